@@ -7,8 +7,11 @@
 //! Pure: whoever asks the engine (`agent/serve/engine`) brings each reading and the time.
 
 mod card;
+mod histogram;
 mod judge;
+mod lately;
 pub mod vllm;
 
 pub use card::{Card, Load, Secret, Served, State};
+pub use histogram::Histogram;
 pub use judge::{Health, Judge, Reading, Terms};

@@ -12,6 +12,7 @@
 mod ask;
 mod explain;
 mod fleet;
+mod handovers;
 mod life;
 mod prefix;
 mod record;
@@ -20,6 +21,7 @@ mod route;
 pub use ask::{Ask, BadBody};
 pub use explain::explain;
 pub use fleet::{Chosen, Fleet};
+pub use handovers::{Handovers, Moving, UnderWay};
 pub use life::{Failure, Life, NoPlace, Place, Refusal, Rules, Step, Told};
 pub use prefix::Blocks;
 pub use record::{RequestRecord, Standing, Try, Way, Why};

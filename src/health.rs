@@ -93,6 +93,21 @@ impl Sample {
     }
 }
 
+/// KV that one engine fetched from another, as a gateway saw it. Neither its time nor its size is known exactly.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Handover {
+    /// What the path took at least, in milliseconds, at least 0.
+    pub least_ms: f64,
+    /// And at most: from `least_ms` to [`MAX_ELAPSED_MS`].
+    pub most_ms: f64,
+    /// KV bytes of the whole prompt.
+    pub bytes: u64,
+    /// Those of them that no engine is known to have cached, and that had to move.
+    pub new_bytes: u64,
+    /// Bytes of other handovers meanwhile, at that end at which they were more.
+    pub beside_bytes: u64,
+}
+
 /// What the shell tells the health core.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Input {
@@ -106,6 +121,13 @@ pub enum Input {
     Sample(Sample),
     /// Time has passed.
     Tick,
+    /// Engines have used a path. The reference profile makes nothing of it.
+    Handover {
+        /// The path.
+        path: PathId,
+        /// What it took.
+        handover: Handover,
+    },
 }
 
 /// What the health core says.

@@ -30,6 +30,7 @@ mod routes;
 pub mod rules;
 pub mod score;
 pub mod select;
+mod slow;
 pub(crate) mod tie;
 mod transfers;
 pub mod view;

@@ -131,6 +131,8 @@ pub struct Load {
     pub bytes_per_token: u64,
     /// Its time per output token lately, in milliseconds.
     pub token_time_ms: Option<f64>,
+    /// The least and the most that any fetch of KV took in the last five seconds, in milliseconds.
+    pub fetch_ms: Option<(f64, f64)>,
 }
 
 #[cfg(test)]

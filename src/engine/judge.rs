@@ -1,7 +1,6 @@
 //! From one reading after the other to how an engine is.
 
-use std::collections::VecDeque;
-
+use super::lately::Lately;
 use super::vllm::Figures;
 use super::{Card, Load, Served, State};
 use crate::core::{Mono, Now};
@@ -14,11 +13,6 @@ const NO_CONNECTOR: &str = "its metrics know no NixlConnector, without which no 
 const LATE_READINGS: u32 = 3;
 /// An engine waits so long for KV that nobody has any more, in milliseconds.
 const KV_EXPIRES_MS: u64 = 60_000;
-/// The time per output token is taken over so many readings.
-const TOKEN_READINGS: usize = 10;
-/// While no token comes the last time holds for so long, in milliseconds: an engine that is slow gets no requests,
-/// and would look like any other at once.
-const TOKEN_TIME_HOLDS_MS: u64 = 30_000;
 /// What a token takes is learned once so many have come from other engines.
 const LEARN_FROM_TOKENS: f64 = 512.0;
 /// And learned anew where it has changed by more than this share.
@@ -72,7 +66,7 @@ struct Worked {
 pub struct Judge {
     card: Card,
     worked: Option<Worked>,
-    tokens: Tokens,
+    lately: Lately,
     learned: bool,
     /// How often in a row it did not answer in time.
     late: u32,
@@ -82,7 +76,7 @@ impl Judge {
     /// Nothing is known yet; `card` has what is configured.
     #[must_use]
     pub fn new(card: Card) -> Self {
-        Self { card, worked: None, tokens: Tokens::default(), learned: false, late: 0 }
+        Self { card, worked: None, lately: Lately::default(), learned: false, late: 0 }
     }
 
     /// How the engine is after a reading.
@@ -116,8 +110,9 @@ impl Judge {
             (Health::Broken(how) | Health::Late(how), _) => {
                 // Whatever comes back is another process, or has lost what it was doing.
                 self.worked = None;
-                self.tokens = Tokens::default();
-                self.card.load = Load { running: 0, waiting: 0, token_time_ms: None, ..self.card.load.clone() };
+                self.lately = Lately::default();
+                self.card.load =
+                    Load { running: 0, waiting: 0, token_time_ms: None, fetch_ms: None, ..self.card.load.clone() };
                 (State::Dead, how)
             }
             (Health::Well, None) => (State::Up, NO_FIGURES.to_owned()),
@@ -157,7 +152,8 @@ impl Judge {
         let load = &mut self.card.load;
         (load.running, load.waiting) = (figures.running, figures.waiting);
         (load.kv_tokens, load.kv_tokens_free) = (figures.kv_tokens, figures.kv_tokens_free);
-        load.token_time_ms = self.tokens.time_ms(now, figures);
+        self.lately.read(now, figures);
+        (load.token_time_ms, load.fetch_ms) = (self.lately.token_time_ms(now), self.lately.fetch_ms());
         if figures.asleep {
             self.worked = None;
             return (State::Asleep, "it was put to sleep".to_owned());
@@ -188,34 +184,6 @@ impl Judge {
             self.card.load.bytes_per_token = found as u64;
             self.learned = true;
         }
-    }
-}
-
-/// How long output tokens take.
-#[derive(Clone, Debug, Default)]
-struct Tokens {
-    /// Seconds and tokens of the newest readings, the oldest first.
-    readings: VecDeque<(f64, f64)>,
-    /// The last time that was measured, in milliseconds, and when.
-    last: Option<(Mono, f64)>,
-}
-
-impl Tokens {
-    /// The mean time per output token over the newest readings; the last one known where no token came in them.
-    fn time_ms(&mut self, now: Mono, figures: &Figures) -> Option<f64> {
-        let newest = (figures.token_seconds, figures.token_count);
-        if self.readings.back().is_some_and(|last| last.1 > newest.1) {
-            *self = Self::default();
-        }
-        self.readings.push_back(newest);
-        if self.readings.len() > TOKEN_READINGS {
-            self.readings.pop_front();
-        }
-        let (seconds, count) = self.readings.front().map(|oldest| (newest.0 - oldest.0, newest.1 - oldest.1))?;
-        if count > 0.0 && seconds >= 0.0 {
-            self.last = Some((now, (seconds / count * 1e5).round() / 1e2));
-        }
-        self.last.filter(|(at, _)| now.ms_since(*at) < TOKEN_TIME_HOLDS_MS).map(|(_, ms)| ms)
     }
 }
 
@@ -292,10 +260,22 @@ mod tests {
         for second in 2..=10 {
             judge.read(at(second), TERMS, tokens(10.5, 110.0));
         }
-        assert_eq!(judge.read(at(38), TERMS, tokens(10.5, 110.0)).load.token_time_ms, Some(50.0), "idle since");
-        assert_eq!(judge.read(at(39), TERMS, tokens(10.5, 110.0)).load.token_time_ms, None, "for too long");
+        assert_eq!(judge.read(at(30), TERMS, tokens(10.5, 110.0)).load.token_time_ms, Some(50.0), "idle since");
+        assert_eq!(judge.read(at(31), TERMS, tokens(10.5, 110.0)).load.token_time_ms, None, "for too long");
         judge.read(at(41), TERMS, tokens(10.8, 120.0));
         assert_eq!(judge.read(at(42), TERMS, tokens(0.1, 1.0)).load.token_time_ms, None, "another process");
+    }
+
+    #[test]
+    fn the_many_tokens_of_before_do_not_hide_that_an_engine_has_become_slow() {
+        let mut judge = Judge::new(Card::default());
+        let mut figures = Figures::default();
+        for (second, tokens) in (0..).zip([100.0; 8].into_iter().chain([4.0; 2])) {
+            figures.token_seconds += 1.0;
+            figures.token_count += tokens;
+            judge.read(at(second), TERMS, well(figures));
+        }
+        assert_eq!(judge.card().load.token_time_ms, Some(250.0));
     }
 
     #[test]

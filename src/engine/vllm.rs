@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::Served;
+use super::{Histogram, Served};
 
 /// Models and adapters of one engine that are taken in at most.
 const MAX_MODELS: usize = 1_000;
@@ -32,6 +32,8 @@ pub struct Figures {
     pub fetched_bytes: f64,
     /// See `fetched_bytes`.
     pub fetched_tokens: f64,
+    /// How long each fetch of them took, in seconds.
+    pub fetch_seconds: Histogram,
     /// It has no connector that could hand KV to another engine, or take it.
     pub keeps_kv: bool,
 }
@@ -79,6 +81,13 @@ pub fn figures(text: &str) -> Option<Figures> {
             "inter_token_latency_seconds_sum" => found.token_seconds += series.value,
             "inter_token_latency_seconds_count" => found.token_count += series.value,
             "nixl_bytes_transferred_sum" => found.fetched_bytes += series.value,
+            "nixl_xfer_time_seconds_sum" => found.fetch_seconds.sum += series.value,
+            "nixl_xfer_time_seconds_count" => found.fetch_seconds.count += series.value,
+            "nixl_xfer_time_seconds_bucket" => {
+                if let Some(bound) = series.label("le").and_then(|bound| bound.parse().ok()) {
+                    found.fetch_seconds.add(bound, series.value);
+                }
+            }
             "external_prefix_cache_hits_total" => found.fetched_tokens += series.value,
             _ => {}
         }
@@ -188,6 +197,7 @@ process_start_time_seconds 1.7e9
             token_count: 40.0,
             fetched_bytes: 3_686_400.0,
             fetched_tokens: 100.0,
+            fetch_seconds: Histogram::default(),
             keeps_kv: false,
         };
         assert_eq!(found, expected);

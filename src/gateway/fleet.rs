@@ -7,8 +7,9 @@ mod retries;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ask::Ask;
+use super::handovers::Moving;
 use crate::core::Mono;
-use crate::engine::{Card, Secret, Served, State};
+use crate::engine::{Card, Load, Secret, Served, State};
 use crate::model::{NodeName, Role};
 use breaker::{Breakers, Who};
 use host::Host;
@@ -176,6 +177,20 @@ impl Fleet {
     #[must_use]
     pub fn state(&self, node: &NodeName) -> State {
         self.hosts.get(node).map_or(State::Unknown, |host| host.card.state)
+    }
+
+    /// How loaded a host's engine is, while its agent tells of it.
+    #[must_use]
+    pub fn load(&self, node: &NodeName) -> Option<&Load> {
+        self.hosts.get(node).filter(|host| !host.has_left).map(|host| &host.card.load)
+    }
+
+    /// The KV of a request that `decode` is to fetch.
+    #[must_use]
+    pub fn moving(&self, ask: &Ask, prefill: &Chosen, decode: &NodeName) -> Moving {
+        let per_token = self.load(decode).map_or(0, |load| load.bytes_per_token);
+        let (bytes, new_bytes) = (per_token.saturating_mul(ask.tokens), per_token.saturating_mul(prefill.computes));
+        Moving { prefill: prefill.node.clone(), decode: decode.clone(), bytes, new_bytes }
     }
 
     /// Where a host's engine is reached.

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::live::Proven;
 use super::stall::Stall;
 use super::{
-    Canary, Discard, Input, Output, PathReport, ProfileTrack, Sample, SampleKind, SampleOutcome, Settings, sample,
+    Canary, Discard, Handover, Input, MAX_ELAPSED_MS, Output, PathReport, ProfileTrack, Sample, SampleKind,
+    SampleOutcome, Settings, sample,
 };
 use crate::core::{Core, Mono, Now};
 use crate::model::{BackendKind, PathHealth, PathId, PathSpec, RailName};
@@ -171,10 +172,7 @@ impl HealthCore {
         if health.state != from {
             out.push(Output::Transition { path: sample.path.clone(), from, to: health.state });
         }
-        let age_ms = match self.stall.frozen() {
-            true => 0,
-            false => known.track.newest().map_or(0, |newest| now.ms_since(newest)),
-        };
+        let age_ms = self.stall.age_ms(now, known.track.newest());
         let due_now = known.track.canary_due();
         if due != due_now {
             self.canaries.extend(due_now.map(|at| (at, sample.path.clone())));
@@ -184,6 +182,28 @@ impl HealthCore {
         }
         self.reports = self.reports.saturating_add(1);
         out.push(Output::Report(PathReport { path: sample.path, version: self.reports, age_ms, health }));
+    }
+
+    fn handover(&mut self, now: Mono, path: PathId, handover: &Handover, out: &mut Vec<Output>) {
+        let is_valid = (0.0..=handover.most_ms).contains(&handover.least_ms) && handover.most_ms <= MAX_ELAPSED_MS;
+        let track = match self.paths.get_mut(&path) {
+            None => Err(Discard::UnknownPath),
+            Some(_) if !is_valid => Err(Discard::Invalid),
+            Some(known) => Ok(&mut known.track),
+        };
+        let track = match track {
+            Ok(track) => track,
+            Err(reason) => return out.push(Output::Discarded { path, reason }),
+        };
+        // Others have measured it: it counts however late this host is.
+        let from = track.state();
+        let Some(health) = track.hand_over(&self.settings.thresholds, now, handover) else { return };
+        if health.state != from {
+            out.push(Output::Transition { path: path.clone(), from, to: health.state });
+        }
+        let age_ms = self.stall.age_ms(now, track.newest());
+        self.reports = self.reports.saturating_add(1);
+        out.push(Output::Report(PathReport { path, version: self.reports, age_ms, health }));
     }
 
     /// Asks for every canary that is due.
@@ -214,6 +234,7 @@ impl Core for HealthCore {
             Input::PathUp(spec) => self.path_up(now.mono, spec, out),
             Input::PathGone(path) => self.path_gone(path, out),
             Input::Sample(sample) => self.sample(now.mono, sample, out),
+            Input::Handover { path, handover } => self.handover(now.mono, path, &handover, out),
             Input::Tick => {}
         }
     }

@@ -1,8 +1,9 @@
-//! One path under the mesh profile: three tracks, of which the worst is the path's state.
+//! One path under the mesh profile: four tracks, of which the worst is the path's state.
 //!
 //! ```text
 //! small samples ──▶ fresh window ──▶ GFS ─────────▶ latency track ─┐
 //! large samples ──▶ achieved / expected bandwidth ─▶ bandwidth track ─┼─▶ worst ─▶ state
+//! engines' handovers ──▶ usual / actual time ──────▶ handover track ─┤
 //! what failed, and what worked of its size ────────▶ transfer track ─┘
 //! ```
 //!
@@ -11,6 +12,7 @@
 
 mod bandwidth;
 mod flaps;
+mod handovers;
 mod latency;
 mod proven;
 mod transfers;
@@ -21,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::sample::Measured;
 use super::score::gfs;
 use super::window::Point;
-use super::{Discard, Sample, SampleKind, SampleOutcome, Settings, Thresholds};
+use super::{Discard, Handover, Sample, SampleKind, SampleOutcome, Settings, Thresholds};
 use crate::core::Mono;
 use crate::model::{PathHealth, PathState};
 
@@ -45,6 +47,11 @@ pub struct MeshTrack {
     transfers: TransferTrack,
     /// When the newest sample of any kind was taken.
     newest: Option<Mono>,
+    /// Apart from `bandwidth`: engines may move their bytes over another network than probes take.
+    #[serde(default)]
+    handovers: BandwidthTrack,
+    #[serde(default)]
+    usual: handovers::Usual,
 }
 
 impl MeshTrack {
@@ -118,6 +125,14 @@ impl MeshTrack {
         Ok(self.settled(&settings.thresholds))
     }
 
+    /// Takes a handover between engines; the health that follows, where it says anything.
+    pub(super) fn hand_over(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<PathHealth> {
+        self.handovers.add(now, self.usual.judge(thresholds, now, handover)?);
+        self.handovers.expect(Some(1.0));
+        self.handovers.settle(thresholds, now);
+        Some(self.health(thresholds))
+    }
+
     /// The health after the last sample; [`PathHealth::UNKNOWN`] before the first.
     #[must_use]
     pub fn health(&self, thresholds: &Thresholds) -> PathHealth {
@@ -129,15 +144,18 @@ impl MeshTrack {
             jitter_ms: stats.jitter_ms,
             mean_drop_rate: stats.mean_drop_rate,
             sample_count: stats.sample_count,
-            bandwidth_ratio: self.bandwidth.ratio(),
+            bandwidth_ratio: self.bandwidth.ratio().into_iter().chain(self.handovers.ratio()).reduce(f64::min),
             failed_bytes: self.transfers.failed_bytes(),
         }
     }
 
-    /// The worst of the three tracks' states.
+    /// The worst of the four tracks' states.
     #[must_use]
     pub fn state(&self) -> PathState {
-        worse(worse(self.latency.state(), self.bandwidth.state()), self.transfers.state())
+        worse(
+            worse(self.latency.state(), self.bandwidth.state()),
+            worse(self.handovers.state(), self.transfers.state()),
+        )
     }
 
     /// The track of latency, jitter and losses.
@@ -194,6 +212,7 @@ impl MeshTrack {
 
     fn settled(&mut self, thresholds: &Thresholds) -> PathHealth {
         self.bandwidth.settle(thresholds, self.newest.unwrap_or_default());
+        self.handovers.settle(thresholds, self.newest.unwrap_or_default());
         self.health(thresholds)
     }
 }

@@ -7,7 +7,7 @@ use super::live::Proven;
 use super::sample::{Measured, RAIL_QUEUE_BYTES};
 use super::state::StateTrack;
 use super::window::Point;
-use super::{Discard, MeshTrack, Sample, SampleKind, Settings, Thresholds, Track};
+use super::{Discard, Handover, MeshTrack, Sample, SampleKind, Settings, Thresholds, Track};
 use crate::core::Mono;
 use crate::model::{PathHealth, PathState, Profile};
 
@@ -90,6 +90,14 @@ impl ProfileTrack {
                 None => Ok(track.feed(&settings.thresholds, measured.point)),
             },
             Self::Mesh(track) => track.take(settings, now, sample, measured, rail),
+        }
+    }
+
+    /// Takes a handover between engines; the health that follows, where it says anything.
+    pub(super) fn hand_over(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<PathHealth> {
+        match self {
+            Self::Reference(_) => None,
+            Self::Mesh(track) => track.hand_over(thresholds, now, handover),
         }
     }
 

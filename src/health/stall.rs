@@ -29,6 +29,11 @@ pub struct Stall {
 }
 
 impl Stall {
+    /// How old a path's newest sample counts as, in milliseconds: nothing ages while this host is to blame.
+    pub(super) fn age_ms(&self, now: Mono, newest: Option<Mono>) -> u64 {
+        newest.filter(|_| !self.frozen()).map_or(0, |newest| now.ms_since(newest))
+    }
+
     /// Whether most of the newest samples were late, and most have not been on time since.
     #[must_use]
     pub fn frozen(&self) -> bool {

@@ -18,7 +18,7 @@ use super::view::Demand;
 use super::{Output, Policy};
 use crate::core::Now;
 use crate::model::{
-    Lease, LeaseAsk, LeaseRefusal, LeaseReply, Mode, NodeName, PathId, Profile, Quote, Reason, RequestId,
+    Lease, LeaseAsk, LeaseRefusal, LeaseReply, Mode, Mover, NodeName, PathId, Profile, Quote, Reason, RequestId,
 };
 
 /// Once a lease is offered, a second host has this long to offer a better one, in milliseconds.
@@ -163,13 +163,21 @@ impl Policy {
             return;
         };
         asking.draft.predict(&path, predicted_ms);
-        let new = Offer { lease, path, place, predicted_ms };
+        // Where Seam moves the bytes, what is on its way to a host is in the prediction already, and spreads the work.
+        let token_time_ms = quote.token_time_ms.filter(|_| self.settings.mover == Mover::Engine);
+        let new = Offer { lease, path, place, predicted_ms, sessions: quote.active_sessions, token_time_ms };
         let kept = match asking.offer.take() {
             None => new,
             Some(old) => {
-                let earlier = new.predicted_ms < old.predicted_ms;
-                let as_early = new.predicted_ms <= old.predicted_ms && new.place < old.place;
-                let (kept, back) = if earlier || as_early { (new, old) } else { (old, new) };
+                let is_better = (new.cost_ms(&old), new.place) < (old.cost_ms(&new), old.place);
+                let (kept, back) = if is_better { (new, old) } else { (old, new) };
+                if kept.token_time_ms.or(back.token_time_ms).is_some() {
+                    let (sessions, its_ms, kept_ms) = (back.sessions, back.cost_ms(&kept), kept.cost_ms(&back));
+                    let why = format!(
+                        "its quote promised {its_ms:.2} ms ≥ {kept_ms:.2} ms, with a token for each session ({sessions})"
+                    );
+                    asking.draft.outbid(&back.path, why);
+                }
                 out.push(Output::GiveBack(back.lease.id));
                 kept
             }

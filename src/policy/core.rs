@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::messages::{Input, Output};
 use super::overrides::{MAX_OVERRIDE_TTL_MS, Overrides};
 use super::routes::{Question, Routes};
+use super::rules::Rules;
 use super::view::{Own, View};
 use crate::core::{Core, Mono, Now};
 use crate::health::Thresholds;
@@ -171,6 +172,13 @@ impl Policy {
             Profile::Reference => 1.0,
             Profile::Mesh => self.settings.max_excluded_fraction,
         }
+    }
+
+    /// Whether the tokens of this host's own engine take so long that others of its pool are taken before it.
+    #[must_use]
+    pub fn own_engine_is_slow(&self) -> bool {
+        let rules = Rules::of(self.settings.profile, &self.settings.thresholds);
+        rules.live.is_some_and(|live| live.slowness(self.view.own_token_time_ratio()) > 0.0)
     }
 
     /// The settings that hold.

@@ -10,7 +10,7 @@ pub use super::demand::Terms;
 use super::round::round4;
 use super::rules::{GFS_BAND, Rules, banded};
 use super::select::{Rank, SelectionPolicy, lexical};
-use super::{admit, exclude, score};
+use super::{admit, exclude, score, slow};
 use crate::model::{Outcome, Reason};
 
 /// The share of a pool that may be excluded, unless configured otherwise.
@@ -76,7 +76,7 @@ pub fn decide(terms: &Terms<'_>, candidates: &[Candidate]) -> Decision {
     if let Some(live) = &rules.live {
         let mut taken = exclude::beyond_the_share(terms.max_excluded_fraction, candidates, &assessments);
         if best.is_empty() && taken.is_empty() && demand.takes_least_bad {
-            taken.extend(exclude::least_bad(live, terms.tie, candidates, &assessments));
+            taken.extend(exclude::least_bad(live, terms.tie, candidates, &assessments, |_| true));
         }
         for index in taken {
             if let (Some(candidate), Some(assessment)) = (candidates.get(index), assessments.get_mut(index)) {
@@ -85,6 +85,22 @@ pub fn decide(terms: &Terms<'_>, candidates: &[Candidate]) -> Decision {
                 assessment.verdict.code = Reason::AdmittedLeastBad;
                 assessment.rank = Some(rank);
                 best.consider(index, rank, assessment.verdict.code, Wellness::of(&rules, candidate, &assessment.load));
+            }
+        }
+        if demand.takes_least_bad
+            && let Some((chosen, ..)) = best.ranked
+            && let Some(index) = slow::way_around(live, terms.tie, chosen, candidates, &assessments)
+            && let (Some(candidate), Some(assessment)) = (candidates.get(index), assessments.get_mut(index))
+        {
+            if assessment.rank.is_none() {
+                assessment.verdict.code = Reason::AdmittedLeastBad;
+                assessment.rank = Some(Rank::of(policy, &rules, candidate, &assessment.load, terms.tie));
+            }
+            best = Best::default();
+            for (index, (candidate, assessment)) in candidates.iter().zip(&mut assessments).enumerate() {
+                let Some(rank) = &mut assessment.rank else { continue };
+                rank.last_resort |= slow::is_slow(live, candidate);
+                best.consider(index, *rank, assessment.verdict.code, Wellness::of(&rules, candidate, &assessment.load));
             }
         }
     }

@@ -54,6 +54,7 @@ pub(super) fn least_bad(
     tie: u64,
     candidates: &[Candidate],
     assessments: &[Assessment],
+    among: impl Fn(&Candidate) -> bool,
 ) -> Option<usize> {
     let by_health = |code: Reason| {
         matches!(
@@ -74,7 +75,10 @@ pub(super) fn least_bad(
         [severity, gfs, live.ranked_load(&assessment.load), f64::from(tie::of_target(tie, &candidate.target))]
     };
     let eligible = candidates.iter().zip(assessments.iter()).enumerate().filter(|(_, (candidate, assessment))| {
-        candidate.barred.is_none() && by_health(assessment.verdict.code) && candidate.health.failed_bytes == 0
+        candidate.barred.is_none()
+            && by_health(assessment.verdict.code)
+            && candidate.health.failed_bytes == 0
+            && among(candidate)
     });
     let ordered = eligible.map(|(index, (candidate, assessment))| (index, order(candidate, assessment)));
     let least = ordered.reduce(|least, next| if lexical(&next.1, &least.1) == Ordering::Less { next } else { least });

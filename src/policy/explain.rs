@@ -81,10 +81,27 @@ fn conclusion(record: &DecisionRecord) -> String {
             )
         }
         Outcome::ReroutedToAlternate => rerouted(record, chosen),
+        Outcome::AdmittedLeastBad if record.candidates.iter().any(is_left_for_its_engine) => {
+            "what is admissible has a slow engine, and of the others it is the least bad".to_owned()
+        }
         Outcome::AdmittedLeastBad => "nothing was admissible, and it is the least bad".to_owned(),
         Outcome::NoAdmissiblePool => "although nothing was admissible".to_owned(),
     };
     format!("{name} was chosen: {why}")
+}
+
+/// Whether it is a last resort though neither its path nor this request speaks against it.
+fn is_left_for_its_engine(candidate: &CandidateRecord) -> bool {
+    candidate.skipped_reason == Some(Skipped::LastResort)
+        && candidate.code != Reason::AdmittedLeastBad
+        && candidate.detail.is_none()
+}
+
+fn slower_tokens(candidate: &CandidateRecord) -> String {
+    match candidate.capacity.token_time_ratio {
+        Some(ratio) => format!("its tokens take {ratio:.1} times as long as is usual in its pool"),
+        None => "its tokens take longer than is usual in its pool".to_owned(),
+    }
 }
 
 fn rerouted(record: &DecisionRecord, chosen: &CandidateRecord) -> String {
@@ -200,13 +217,15 @@ fn worse(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateR
         Skipped::FewerRemaining => {
             format!("{} sessions left < {}", candidate.capacity.remaining, best.capacity.remaining)
         }
+        Skipped::LastResort if is_left_for_its_engine(candidate) => slower_tokens(candidate),
         Skipped::LastResort => match &candidate.detail {
             Some(detail) => format!("{detail}: it is taken only for want of better"),
             None => format!("it is {}, and taken only for want of better", candidate.path_state),
         },
-        Skipped::SlowerTokens => "its tokens take longer than is usual in its pool".to_owned(),
-        Skipped::SlowerQuote => match (candidate.predicted_ms, best.predicted_ms) {
-            (Some(this), Some(that)) => format!("its quote promised {this:.2} ms > {that:.2} ms"),
+        Skipped::SlowerTokens => slower_tokens(candidate),
+        Skipped::SlowerQuote => match (&candidate.detail, candidate.predicted_ms, best.predicted_ms) {
+            (Some(detail), ..) => detail.to_string(),
+            (None, Some(this), Some(that)) => format!("its quote promised {this:.2} ms > {that:.2} ms"),
             _ => "its quote promised a later end".to_owned(),
         },
         Skipped::LaterBackend => "as good as the chosen one, whose backend is configured first".to_owned(),

@@ -275,10 +275,20 @@ impl DecisionRecord {
 impl DecisionRecord {
     /// What a candidate's host has promised with its quote, in milliseconds.
     pub(super) fn predict(&mut self, path: &PathId, predicted_ms: f64) {
-        let of_path = |candidate: &&mut CandidateRecord| candidate.target.path.as_ref() == Some(path);
-        if let Some(candidate) = self.candidates.iter_mut().find(of_path) {
+        if let Some(candidate) = self.on(path) {
             candidate.predicted_ms = Some(predicted_ms);
         }
+    }
+
+    /// Says why the offer of `path` was handed back.
+    pub(super) fn outbid(&mut self, path: &PathId, why: String) {
+        if let Some(candidate) = self.on(path) {
+            (candidate.skipped_reason, candidate.detail) = (Some(Skipped::SlowerQuote), Some(why.into()));
+        }
+    }
+
+    fn on(&mut self, path: &PathId) -> Option<&mut CandidateRecord> {
+        self.candidates.iter_mut().find(|candidate| candidate.target.path.as_ref() == Some(path))
     }
 
     /// Chooses `path`, which ranked as well as the one chosen before it; that one carries `why` it

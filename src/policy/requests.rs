@@ -101,6 +101,21 @@ pub(super) struct Offer {
     pub(super) place: u8,
     /// When its bytes would have landed, in milliseconds from now.
     pub(super) predicted_ms: f64,
+    /// Its host's sessions, this one included.
+    #[serde(default)]
+    pub(super) sessions: u32,
+    /// Its engine's time for a token, in milliseconds.
+    #[serde(default)]
+    pub(super) token_time_ms: Option<f64>,
+}
+
+impl Offer {
+    /// What it is compared with `other` by, in milliseconds: its bytes' time, and a token of each session there. Of two
+    /// sound paths one is always a little quicker, and its engine would get all the work. An engine that says no time is
+    /// taken to be like the other.
+    pub(super) fn cost_ms(&self, other: &Self) -> f64 {
+        self.predicted_ms + f64::from(self.sessions) * self.token_time_ms.or(other.token_time_ms).unwrap_or(0.0)
+    }
 }
 
 /// How a request ended.

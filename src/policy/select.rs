@@ -46,7 +46,7 @@ coded!(
         HigherGfs = "higher_gfs",
         /// Fewer sessions remain.
         FewerRemaining = "fewer_remaining",
-        /// It was refused, or its engine has fallen silent: it would be taken only for want of better.
+        /// It was refused, or its engine is slow or has fallen silent: it would be taken only for want of better.
         LastResort = "last_resort",
         /// Its tokens take longer than is usual in its pool.
         SlowerTokens = "slower_tokens",
@@ -110,8 +110,8 @@ pub struct Rank {
     pub policy: SelectionPolicy,
     /// By whose rules.
     pub profile: Profile,
-    /// It is taken for want of better, since it was refused, or its engine has fallen silent: behind whatever
-    /// is not.
+    /// It is taken for want of better, since it was refused, or its engine is slow or has fallen silent: behind
+    /// whatever is not.
     pub last_resort: bool,
     /// The numbers.
     pub vector: SelectionVector,

@@ -427,9 +427,19 @@ impl View {
 
     /// Takes the median token time of every pool anew, if anything has changed since.
     pub(super) fn take_medians(&mut self) {
-        if !std::mem::take(&mut self.medians_are_old) {
-            return;
+        if std::mem::take(&mut self.medians_are_old) {
+            self.token_medians = self.medians();
         }
+    }
+
+    /// This host's own token time over the median of its pool.
+    pub(super) fn own_token_time_ratio(&self) -> Option<f64> {
+        let own = self.peers.get(&self.own.node)?;
+        let median = self.medians().remove(own.record.pool.as_ref()?).filter(|median| *median > 0.0)?;
+        Some(own.load.as_ref()?.record.token_time_ms? / median)
+    }
+
+    fn medians(&self) -> BTreeMap<PoolName, f64> {
         let mut times: BTreeMap<&PoolName, Vec<f64>> = BTreeMap::new();
         for peer in self.peers.values() {
             if let (Some(pool), Some(load)) = (&peer.record.pool, &peer.load)
@@ -445,7 +455,7 @@ impl View {
             let median = times.get(middle).copied().filter(|_| times.len() >= MEDIAN_HOSTS)?;
             Some((pool.clone(), median))
         };
-        self.token_medians = times.into_iter().filter_map(median).collect();
+        times.into_iter().filter_map(median).collect()
     }
 
     /// Adds the paths to a decode host, and forgets those that its new record no longer has.

@@ -2,6 +2,7 @@
 
 mod bandwidth;
 mod episodes;
+mod handovers;
 mod load;
 mod quarantine;
 mod stall;

@@ -15,6 +15,7 @@ mod common;
 mod engine_cases;
 mod faults;
 mod front;
+mod gray;
 mod mesh;
 mod production;
 #[path = "../agents/tapes.rs"]

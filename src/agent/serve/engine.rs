@@ -9,6 +9,7 @@
 
 mod link;
 mod reach;
+mod trial;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -37,8 +38,15 @@ const PATIENCE: Duration = Duration::from_millis(1_400);
 /// Bytes of one answer at most.
 const MAX_ANSWER: usize = 16 << 20;
 
-/// Reads the engine for as long as it is polled.
+/// Looks after the engine for as long as it is polled.
 pub(crate) async fn keep(links: Arc<Links>, config: watch::Receiver<Arc<Config>>) {
+    tokio::select! {
+        () = keep_reading(&links, &config) => {}
+        () = trial::keep(&links, &config) => {}
+    }
+}
+
+async fn keep_reading(links: &Links, config: &watch::Receiver<Arc<Config>>) {
     let Some(link) = links.engine.get().cloned() else { return };
     let engines = Engines::default();
     let mut judge = Judge::new(Card::clone(&link.card.borrow()));
@@ -69,7 +77,7 @@ pub(crate) async fn keep(links: Arc<Links>, config: watch::Receiver<Arc<Config>>
         match &reading {
             // One that counts its requests, and did not now, has said nothing of these.
             Reading { health: Health::Well, figures, .. } if figures.is_some() || !counted => {
-                tell_ledger(&links, &link, &now_configured, &card, contained);
+                tell_ledger(links, &link, &now_configured, &card, contained);
             }
             _ => {
                 let refused = link.begun(contained);

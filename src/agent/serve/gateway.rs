@@ -11,6 +11,7 @@
 //! What to do is decided in [`crate::gateway`]; here it is done.
 
 mod answer;
+mod handovers;
 mod headers;
 mod hosts;
 mod keys;
@@ -23,7 +24,7 @@ mod places;
 mod serve;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
@@ -43,7 +44,7 @@ use crate::agent::serve::api::{ApiError, ApiServer, Limits, serve_router};
 use crate::agent::serve::http::Engines;
 use crate::agent::settings;
 use crate::config::{Config, GatewayConfig};
-use crate::gateway::{Route, Rules};
+use crate::gateway::{Handovers, Route, Rules};
 use crate::model::{Generation, NodeName};
 use answer::Fault;
 pub(crate) use hosts::follow;
@@ -78,6 +79,7 @@ pub(crate) struct Gateway {
     engines: Engines,
     fleet: Arc<FleetLink>,
     places: places::Places,
+    handovers: Mutex<Handovers>,
     link: Arc<GatewayLink>,
     /// KiB of room for the bodies of all requests under way.
     bodies: Arc<Semaphore>,
@@ -98,6 +100,7 @@ pub(crate) async fn start(
     let _ = links.gateway.set(link.clone());
     let shared = Arc::new(Gateway {
         places: places::Places::start(links.clone(), node.clone(), generation),
+        handovers: Mutex::default(),
         fleet: links.fleet.clone(),
         links: links.clone(),
         node,
@@ -108,6 +111,7 @@ pub(crate) async fn start(
         bodies: Arc::new(Semaphore::new(MAX_BODIES_KIB)),
         requests: AtomicU64::new(0),
     });
+    tokio::spawn(handovers::tell(Arc::downgrade(&shared)));
     let router = Router::new().fallback(handle).with_state(shared);
     let limits = Limits { connections: 16_384, head_timeout: IDLE, grace: gateway.drain, ..Limits::default() };
     let names = ("gateway.bind", "gateway_connections");

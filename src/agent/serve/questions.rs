@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::health::Handover;
 use crate::model::{DecisionId, LeaseId, ModelName, NodeName, Outcome, RequestId, WorkloadName};
 use crate::policy::record::DecisionRecord;
 
@@ -27,6 +28,8 @@ pub(crate) enum Question {
     Cancel { request_id: RequestId },
     /// The requests of these leases are with this decode host's engine: [`Heard`].
     Begun { leases: Vec<LeaseId> },
+    /// What this prefill host's KV took to decode hosts: [`Heard`].
+    Handovers { to: Vec<(NodeName, Handover)> },
     /// What is known of requests, by any of their names: [`Found`](crate::api::Found).
     Requests { names: Vec<String> },
 }

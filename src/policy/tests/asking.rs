@@ -392,3 +392,27 @@ fn a_pools_median_follows_the_hosts_that_are_left() {
     desk.step(Input::PeerGone { node: name("d1"), generation: 1 });
     assert_eq!(ratio(&mut desk), None, "one host makes no median");
 }
+
+#[test]
+fn of_two_engines_behind_sound_paths_the_one_with_less_to_do_is_kept() {
+    for (engines, kept) in [
+        ([(5, Some(20.0)), (2, Some(20.0))], 1),
+        ([(3, Some(20.0)), (2, Some(35.0))], 0),
+        ([(5, Some(20.0)), (1, None)], 1),
+        ([(2, Some(20.0)), (5, None)], 0),
+    ] {
+        let mut desk = Desk::with(Settings { mover: crate::model::Mover::Engine, ..mesh() }, &["d0", "d1"]);
+        ["d0", "d1"].iter().for_each(|host| desk.healthy(host));
+        let asked = asks(&desk.route(1, "a", request("interactive")));
+        let mut out = Vec::new();
+        for ((node, ask), (sessions, token_time_ms)) in asked.iter().zip(engines) {
+            let lease = Lease { id: lease_of(node, ask), kv_bytes: ask.kv_bytes, extents: Vec::new(), ttl_ms: 1_000 };
+            let quote = Quote { token_time_ms, ..quote(2, sessions) };
+            out = desk.step(Input::LeaseAnswer { ask: ask.ask, reply: LeaseReply::Granted { lease, quote } });
+        }
+        let record = answer(&out, 1).unwrap();
+        assert_eq!(chosen(&record), Some(asked[kept].0.as_str()), "{engines:?}");
+        let other = record.candidates.iter().find(|candidate| !candidate.chosen).unwrap();
+        assert!(other.detail.as_ref().unwrap().contains("a token for each session"), "{other:?}");
+    }
+}

@@ -25,6 +25,7 @@ pub(super) struct Work {
     pub(super) next_token: Histogram,
     pub(super) whole: Histogram,
     pub(super) kv_bytes: Histogram,
+    pub(super) kv_time: Histogram,
 }
 
 impl Default for Work {
@@ -43,6 +44,7 @@ impl Default for Work {
             first_token: Histogram::new(&[0.001, 0.005, 0.01, 0.02, 0.04, 0.08, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0]),
             next_token: Histogram::new(&[0.01, 0.025, 0.05, 0.075, 0.1, 0.15, 0.2, 0.3, 0.4, 0.5, 0.75, 1.0, 2.5]),
             whole: Histogram::new(WHOLE),
+            kv_time: Histogram::new(&[0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.2, 0.3, 0.5, 0.75, 1.0, 5.0]),
             kv_bytes: Histogram::new(&[2_048.0, 131_072.0, 2_097_152.0, 33_554_432.0, 536_870_912.0, 8_589_934_592.0]),
         }
     }
@@ -118,6 +120,7 @@ pub(super) fn text(core: &Core, life: &Life) -> String {
         page.counter("nixl_num_failed_transfers", work.failed_reads);
         page.counter("nixl_num_kv_expired_reqs", core.fabric.expired_of(&life.name));
         page.histogram("nixl_bytes_transferred", &work.kv_bytes);
+        page.histogram("nixl_xfer_time_seconds", &work.kv_time);
     }
     page.text
 }

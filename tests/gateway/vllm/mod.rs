@@ -112,6 +112,8 @@ struct Switches {
     asleep: bool,
     busy: (u64, u64),
     slow: f64,
+    /// An engine from which each fetch takes so long.
+    far: Option<(String, Duration)>,
 }
 
 impl Engine {
@@ -120,8 +122,16 @@ impl Engine {
         assert!(options.blocks() > 0 && !options.models.is_empty(), "{options:?}");
         let port = socket(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
         let address = port.local_addr().unwrap();
-        let switches =
-            Switches { hang: false, refuse: None, sick: false, stall: false, asleep: false, busy: (0, 0), slow: 1.0 };
+        let switches = Switches {
+            hang: false,
+            refuse: None,
+            sick: false,
+            stall: false,
+            asleep: false,
+            busy: (0, 0),
+            slow: 1.0,
+            far: None,
+        };
         let life = Mutex::new(Arc::new(Life::new(fabric, &options)));
         let (switches, seen) = (watch::Sender::new(switches), Mutex::default());
         let core = Arc::new(Core { address, options, fabric: fabric.clone(), switches, seen, life });
@@ -193,6 +203,11 @@ impl Engine {
     /// All work takes so many times as long from now on.
     pub(crate) fn slow(&self, times: f64) {
         self.core.switches.send_modify(|switches| switches.slow = times);
+    }
+
+    /// Each fetch of that engine's KV takes so long from now on.
+    pub(crate) fn fetches_from(&self, prefill: &Self, time: Duration) {
+        self.core.switches.send_modify(|switches| switches.far = Some((prefill.core.life().name.clone(), time)));
     }
 
     /// How many requests have come for a route, whatever became of them.

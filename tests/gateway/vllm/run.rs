@@ -143,6 +143,10 @@ async fn read(visit: &Visit, ask: &Ask) -> Result<Vec<Words>, Refusal> {
         let _end = life.end.clone().drop_guard();
         return std::future::pending().await;
     };
+    let far = core.switches.borrow().far.clone().filter(|(far, _)| far == engine).map(|(_, time)| time);
+    if let Some(time) = far {
+        tokio::time::sleep(time).await;
+    }
     let mut words = Vec::new();
     for prompt in ask.each_choice() {
         let read = core.fabric.read(engine, request);
@@ -155,6 +159,7 @@ async fn read(visit: &Visit, ask: &Ask) -> Result<Vec<Words>, Refusal> {
         let mut work = life.work.lock().unwrap();
         work.external_queries += prompt.tokens.len() as u64;
         work.external_hits += prompt.tokens.len() as u64;
+        work.kv_time.add(far.unwrap_or_default().as_secs_f64());
         work.kv_bytes.add((prompt.tokens.len() * core.options.kv_bytes_per_token) as f64);
     }
     Ok(words)

@@ -67,7 +67,7 @@ impl Recorded for HealthCore {
         match input {
             Input::Configure(_) => SETTINGS_BYTES,
             Input::PathUp(spec) => spec.address.len(),
-            Input::PathGone(_) | Input::Sample(_) | Input::Tick => 0,
+            Input::PathGone(_) | Input::Sample(_) | Input::Handover { .. } | Input::Tick => 0,
         }
     }
 

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::opening::{ABORTED, Opening, opening, was_aborted};
+use super::opening::{ABORTED, Opening, opening, tokens_made, was_aborted};
 use super::{Gateway, OfEngine, headers};
 use crate::engine::Secret;
 use crate::gateway::{Failure, Route};
@@ -109,6 +109,8 @@ pub(super) struct Begun {
     pub(super) parts: axum::http::response::Parts,
     pub(super) first: Option<Frame<Bytes>>,
     pub(super) rest: Incoming,
+    /// Tokens that the engine had made by then, where that is known.
+    pub(super) tokens: Option<u64>,
 }
 
 impl Leg<'_> {
@@ -154,8 +156,9 @@ impl Leg<'_> {
             if was_aborted(&beginning) {
                 return Err(Failure::Lost(ABORTED.to_owned()).into());
             }
+            let tokens = if is_stream { Some(1) } else { tokens_made(&beginning) };
             let first = (!beginning.is_empty()).then(|| Frame::data(beginning));
-            Ok(Answered::Begun(Begun { parts, first, rest }))
+            Ok(Answered::Begun(Begun { parts, first, rest, tokens }))
         };
         self.kept(begun).await
     }

@@ -11,6 +11,14 @@ pub(super) fn was_aborted(answer: &[u8]) -> bool {
     memmem::find(answer, b"\"finish_reason\":\"abort\"").is_some()
 }
 
+/// How many tokens a whole answer says that it has.
+pub(super) fn tokens_made(answer: &[u8]) -> Option<u64> {
+    let after = |name: &str| answer.get(memmem::rfind(answer, name.as_bytes())? + name.len()..);
+    let rest = after("\"completion_tokens\":").or_else(|| after("\"output_tokens\":"))?.trim_ascii_start();
+    let digits = rest.get(..rest.iter().position(|byte| !byte.is_ascii_digit())?)?;
+    std::str::from_utf8(digits).ok()?.parse().ok()
+}
+
 /// What a stream has said so far.
 #[derive(Debug, PartialEq)]
 pub(super) enum Opening {
@@ -60,6 +68,14 @@ pub(super) fn opening(stream: &[u8]) -> Opening {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_tokens_of_a_whole_answer_are_those_of_its_usage() {
+        assert_eq!(tokens_made(br#"{"usage":{"prompt_tokens":9,"completion_tokens":24}}"#), Some(24));
+        assert_eq!(tokens_made(br#"{"usage": {"output_tokens": 7}}"#), Some(7));
+        assert_eq!(tokens_made(br#"{"text":"\"completion_tokens\":3 "}"#), None);
+        assert_eq!(tokens_made(br#"{"usage":{"completion_tokens":2"#), None, "more digits may come");
+    }
 
     #[test]
     fn a_stream_begins_with_its_first_word_and_an_error_is_none() {

@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 
 use super::answer::{ANSWERED, BROKE_OFF, Fault, LEFT, Passing, REFUSED, SILENT};
+use super::handovers::Timed;
 use super::kv::Kv;
 use super::legs::{Answered, Begun, Computed, Failed, Leg, SIDE_CHANNEL, whole};
 use super::opening::ABORTED;
@@ -408,7 +409,12 @@ impl Serving {
         self.there = self.placed.take().and_then(Placed::begun);
         // From here on another engine may have fetched it. A second time it would be another prompt's.
         let told = kv.as_mut().and_then(Kv::tell);
+        let moving = self.gateway.fleet.lock().moving(self.life.ask(), prefill, host);
+        let mut timed = Timed::begin(&self.gateway, moving);
         let next = self.answer(host, url, body).await;
+        if let Next::Begun(begun) = &next {
+            timed.end(begun.tokens);
+        }
         if let (Next::Told(Told::Failed(Failure::Unreached(_))), Some(kv), Some(handed)) = (&next, kv, told) {
             // The engine has not heard of it: another one may go on from there.
             self.kv = Some(kv.with(handed));
@@ -428,7 +434,7 @@ impl Serving {
     }
 
     /// Gives the client an engine's answer, as its bytes come.
-    fn pass(mut self, Begun { mut parts, first, rest }: Begun) -> Response {
+    fn pass(mut self, Begun { mut parts, first, rest, .. }: Begun) -> Response {
         parts.headers = headers::to_client(&parts.headers);
         parts.extensions.insert(OfEngine);
         self.life.answered(&mut self.gateway.fleet.lock());

@@ -12,8 +12,9 @@ use super::{Heard, Question, Refused, RouteQuestion, Routed};
 use crate::agent::links::{Answering, Links};
 use crate::agent::serve::service::{Agency, Service, ServiceError};
 use crate::api::RouteRequest;
+use crate::health::{self, Handover};
 use crate::ledger;
-use crate::model::LeaseId;
+use crate::model::{LeaseId, NodeName};
 use crate::policy::record::DecisionRecord;
 
 /// Whoever hears nothing for five seconds takes the stream for broken.
@@ -58,6 +59,10 @@ async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<
             begun(links, leases);
             let _ = say(&answers, &Heard { changed }).await;
         }
+        Question::Handovers { to } => {
+            to.iter().for_each(|(decode, handover)| handed_over(links, decode, *handover));
+            let _ = say(&answers, &Heard::default()).await;
+        }
         Question::Requests { names } => _ = say(&answers, &links.find_requests(&names)).await,
     }
 }
@@ -78,6 +83,15 @@ fn begun(links: &Links, leases: Vec<LeaseId>) {
     if refused > 0 {
         links.metrics.dropped_many("engine_leases", refused as u64);
     }
+}
+
+/// Engines choose their rail themselves: what they took counts for every path to that host.
+fn handed_over(links: &Links, decode: &NodeName, handover: Handover) {
+    links.known(|directory| {
+        for path in directory.paths().filter(|path| path.id.destination == *decode) {
+            links.offer_health(health::Input::Handover { path: path.id.clone(), handover });
+        }
+    });
 }
 
 async fn tell_of_engine(links: &Links, answers: mpsc::Sender<Vec<u8>>) {

@@ -152,6 +152,25 @@ fn a_slow_decode_host_ranks_behind_its_pool() {
 }
 
 #[test]
+fn work_that_is_served_in_any_case_takes_an_unsteady_path_before_a_slow_engine() {
+    let slow = Candidate { token_time_ratio: Some(3.0), ..candidate("slow", Healthy, 0.0, 0) };
+    let served = Workload { on_no_admissible: OnNoAdmissible::LeastBad, ..workload("interactive") };
+    let mut narrow = candidate("other", DegradedRestricted, 0.0, 0);
+    narrow.health.bandwidth_ratio = Some(0.2);
+    for (other, chosen, outcome) in [
+        (candidate("other", Healthy, 0.1, 0), 1, Outcome::Admitted),
+        (candidate("other", DegradedRestricted, 0.5, 0), 1, Outcome::AdmittedLeastBad),
+        (candidate("other", Quarantined, 0.9, 0), 0, Outcome::Admitted),
+        (candidate("other", Healthy, 0.0, 8), 0, Outcome::Admitted),
+        (narrow, 0, Outcome::Admitted),
+    ] {
+        let both = [slow.clone(), other];
+        assert_eq!(decide_as(Profile::Mesh, &served, &both).choice, Choice { outcome, chosen: Some(chosen) });
+        assert_eq!(in_mesh("interactive", &both).choice.chosen, Some(0), "a class that may be refused goes by paths");
+    }
+}
+
+#[test]
 fn session_load_ranks_in_bands_and_below_three_quarters_only_for_work_that_spares_headroom() {
     let open = |name: &str, active| {
         let base = candidate(name, Healthy, 0.0, active);
