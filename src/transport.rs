@@ -10,7 +10,6 @@ mod bell;
 mod blocks;
 mod dial;
 pub mod fabric;
-mod library;
 #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
 mod loader;
 pub mod mock;

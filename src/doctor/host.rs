@@ -6,7 +6,7 @@ use super::{Finding, Kernel};
 use crate::config::{Config, RailConfig};
 use crate::model::BackendKind;
 use crate::transport::fabric::SCRATCH_BYTES;
-use crate::transport::nixl::{self, Found, LibraryError};
+use crate::transport::nixl;
 use crate::transport::verbs::sysfs::{self, Port};
 
 /// What a rail's endpoint asks of the system for its buffers, in bytes.
@@ -144,53 +144,63 @@ fn verbs_rails(kernel: &Kernel, config: Option<&Config>) -> Vec<Finding> {
     verbs.map(finding).collect()
 }
 
-/// What the rails of a backend need of its library, rail by rail; without any, what is there.
-fn libraries(
-    config: Option<&Config>,
-    backend: BackendKind,
-    remedy: &str,
-    find: impl Fn(Option<&RailConfig>) -> Result<Found, LibraryError>,
-) -> Vec<Finding> {
-    let name = backend.as_str().to_uppercase();
-    let said = |found: &Found| format!("{}, {}", found.version, found.path.display());
+/// What the nixl rails need, rail by rail; without any, what is there.
+fn nixl_libraries(config: Option<&Config>) -> Vec<Finding> {
     let rails = config.into_iter().flat_map(|config| &config.rails);
-    let needed = rails.filter(|rail| rail.backend == backend).map(|rail| {
-        let what = format!("{name} for rail {}", rail.name);
-        match find(Some(rail)) {
+    let needed = rails.filter(|rail| rail.backend == BackendKind::Nixl).map(|rail| {
+        let configured = rail.nixl.as_ref().and_then(|nixl| nixl.library.as_deref());
+        let what = format!("NIXL for rail {}", rail.name);
+        let found = nixl::find(configured);
+        // Where this build can: a file may be there and lack what it needs itself.
+        #[cfg(feature = "nixl")]
+        let found = found.and_then(|found| nixl::try_load(&found).map(|()| found));
+        match found {
             Ok(found) => Finding::ok(&what, said(&found)),
-            Err(error) => Finding::fail(&what, error.to_string(), remedy),
+            Err(error) => Finding::fail(&what, error.to_string(), "without it the rail is left out"),
         }
     });
     let needed: Vec<Finding> = needed.collect();
     if !needed.is_empty() {
         return needed;
     }
-    let found = match find(None) {
-        Ok(found) => said(&found),
-        Err(LibraryError::Missing { .. }) => format!("not installed; {backend} rails need it"),
-        Err(error) => format!("{error}; {backend} rails need it"),
-    };
-    vec![Finding::ok(&name, found)]
+    vec![match nixl::find(None) {
+        Ok(found) => Finding::ok("NIXL", said(&found)),
+        Err(nixl::LibraryError::Missing { .. }) => Finding::ok("NIXL", "not installed; nixl rails need it"),
+        Err(error) => Finding::ok("NIXL", format!("{error}; nixl rails need it")),
+    }]
 }
 
-fn nixl_libraries(config: Option<&Config>) -> Vec<Finding> {
-    libraries(config, BackendKind::Nixl, "without it the rail is left out", |rail| {
-        let found = nixl::find(rail.and_then(|rail| rail.nixl.as_ref()?.library.as_deref()))?;
-        // Where this build can: a file may be there and lack what it needs itself.
-        #[cfg(feature = "nixl")]
-        if rail.is_some() {
-            nixl::try_load(&found)?;
-        }
-        Ok(found)
-    })
+fn said(found: &nixl::Found) -> String {
+    format!("{}, {}", found.version.as_deref().unwrap_or("of unknown version"), found.path.display())
 }
 
-/// The library is loaded: only it knows its version.
+/// What the ucx rails need, rail by rail; without any, what is there. The library is loaded: only it
+/// knows its version.
 #[cfg(feature = "ucx")]
 fn ucx_libraries(config: Option<&Config>) -> Vec<Finding> {
-    libraries(config, BackendKind::Ucx, "apt-get install libucx0; without it the rail is left out", |rail| {
-        crate::transport::ucx::find(rail.and_then(|rail| rail.ucx.as_ref()?.library.as_deref()))
-    })
+    use crate::transport::ucx;
+
+    let said = |found: &ucx::Found| format!("{}, {}", found.version, found.path.display());
+    let rails = config.into_iter().flat_map(|config| &config.rails);
+    let needed = rails.filter(|rail| rail.backend == BackendKind::Ucx).map(|rail| {
+        let configured = rail.ucx.as_ref().and_then(|ucx| ucx.library.as_deref());
+        let what = format!("UCX for rail {}", rail.name);
+        match ucx::find(configured) {
+            Ok(found) => Finding::ok(&what, said(&found)),
+            Err(error) => {
+                Finding::fail(&what, error.to_string(), "apt-get install libucx0; without it the rail is left out")
+            }
+        }
+    });
+    let needed: Vec<Finding> = needed.collect();
+    if !needed.is_empty() {
+        return needed;
+    }
+    vec![match ucx::find(None) {
+        Ok(found) => Finding::ok("UCX", said(&found)),
+        Err(ucx::LibraryError::Missing { .. }) => Finding::ok("UCX", "not installed; ucx rails need it"),
+        Err(error) => Finding::ok("UCX", format!("{error}; ucx rails need it")),
+    }]
 }
 
 /// In a build that cannot load it, whether it is there.
@@ -269,21 +279,6 @@ mod tests {
         let [found] = &verbs_libraries(Some(&config))[..] else { panic!("one rail") };
         assert_eq!((found.what.as_str(), found.verdict), ("libibverbs for rail r1", Verdict::Fail));
         assert!(found.found.contains("/nowhere/libibverbs.so.1") && found.found.contains("No such file"), "{found:?}");
-    }
-
-    #[test]
-    fn without_a_rail_that_needs_it_a_library_is_well_whatever_there_is_of_it() {
-        let found = |found: Result<Found, LibraryError>| {
-            let find = |_: Option<&RailConfig>| found.clone();
-            libraries(Some(&config()), BackendKind::Ucx, "install it", find).remove(0)
-        };
-        let path = std::path::PathBuf::from("/libucp.so.0");
-        let there = found(Ok(Found { path: path.clone(), version: "1.13.1".to_owned() }));
-        assert_eq!(there, Finding::ok("UCX", "1.13.1, /libucp.so.0"));
-        let missing = LibraryError::Missing { file: "libucp.so.0", looked_in: "/".to_owned(), remedy: "install it" };
-        assert_eq!(found(Err(missing)), Finding::ok("UCX", "not installed; ucx rails need it"));
-        let unusable = found(Err(LibraryError::Unusable { path, detail: "file too short".to_owned() }));
-        assert_eq!(unusable, Finding::ok("UCX", "/libucp.so.0: file too short; ucx rails need it"));
     }
 
     #[cfg(feature = "nixl")]

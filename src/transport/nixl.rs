@@ -23,12 +23,11 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-pub use super::library::{Found, LibraryError};
 #[cfg(feature = "nixl")]
 pub use fabric::{Nixl, NixlError};
-pub use library::find;
 #[cfg(feature = "nixl")]
 pub use library::try_load;
+pub use library::{Found, LibraryError, find};
 
 /// What an operator may have to say about NIXL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

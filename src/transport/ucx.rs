@@ -33,11 +33,9 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 #[cfg(feature = "ucx")]
-pub use super::library::{Found, LibraryError};
-#[cfg(feature = "ucx")]
 pub use fabric::{Expected, Ucx, UcxError};
 #[cfg(feature = "ucx")]
-pub use library::find;
+pub use library::{Found, LibraryError, find};
 
 /// What an operator may have to say about UCX.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -240,7 +240,7 @@ pub(super) struct Worker<E: Engine> {
     scratch: u64,
     /// Peers put into the arena.
     receives: bool,
-    /// The library's version, and what peers must be told to know it.
+    /// The library's.
     version: String,
     words: E::Words,
     /// What was said last of each peer's version: said once, however often it is dialled.

@@ -4,9 +4,10 @@ use std::ffi::CString;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::NixlConfig;
 use super::fabric::NixlError;
+use super::library::{self, Found};
 use super::objects::{Agent, Registered, Request};
-use super::{Found, NixlConfig, library};
 use crate::model::NodeName;
 use crate::transport::fabric::FabricError;
 use crate::transport::worker::{Announcement, Ends, Engine, Members, Memory, Place, Progress, Span};

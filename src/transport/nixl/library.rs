@@ -6,19 +6,53 @@ use std::path::{Path, PathBuf};
 
 #[cfg(feature = "nixl")]
 use super::api::Api;
-use crate::transport::library::{Found, LibraryError, minor};
 
 /// The file.
 const NAME: &str = "libnixl_capi.so";
-/// What is to be done where it is missing.
-const REMEDY: &str = "install NIXL (pip install nixl-cu12, on Debian into a virtual environment), and say where it is: \
-                      rails.nixl.library, $NIXL_PREFIX";
 /// The folders of the wheels, beside the packages that they belong to.
 const WHEELS: [(&str, &str); 2] = [(".nixl_cu12.mesonpy.libs", "nixl_cu12"), (".nixl_cu13.mesonpy.libs", "nixl_cu13")];
 /// Where an installation puts it, below its prefix.
 const BELOW: [&str; 3] = ["lib/x86_64-linux-gnu", "lib64", "lib"];
 /// The oldest version whose functions are known to take these arguments.
-const OLDEST: (u32, u32) = (1, 0);
+pub(super) const OLDEST: (u32, u32) = (1, 0);
+
+/// A library that is there.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Found {
+    /// The file.
+    pub path: PathBuf,
+    /// Its version, where its package says.
+    pub version: Option<String>,
+}
+
+/// Why there is no library to use.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LibraryError {
+    /// It is in none of the places.
+    #[error(
+        "no {NAME} in {looked_in}; install NIXL (pip install nixl-cu12, on Debian into a virtual environment), and say where it is: rails.nixl.library, $NIXL_PREFIX"
+    )]
+    Missing {
+        /// The places, joined.
+        looked_in: String,
+    },
+    /// It is too old.
+    #[error("{}: NIXL {version}, at least {}.{} is needed", path.display(), OLDEST.0, OLDEST.1)]
+    TooOld {
+        /// The file.
+        path: PathBuf,
+        /// Its version.
+        version: String,
+    },
+    /// It cannot be loaded.
+    #[error("{}: {detail}", path.display())]
+    Unusable {
+        /// The file.
+        path: PathBuf,
+        /// The loader's words.
+        detail: String,
+    },
+}
 
 /// Looks for the library: where `configured` says, and only there; else in `$NIXL_PREFIX`, the usual
 /// prefixes, and the wheels of every Python that is installed.
@@ -52,12 +86,13 @@ fn find_in(places: &[PathBuf]) -> Result<Found, LibraryError> {
         let mut folders: Vec<String> =
             places.iter().filter_map(|path| path.parent()).map(|folder| folder.display().to_string()).collect();
         folders.dedup();
-        return Err(LibraryError::Missing { file: NAME, looked_in: folders.join(", "), remedy: REMEDY });
+        return Err(LibraryError::Missing { looked_in: folders.join(", ") });
     };
-    let version = version(path).unwrap_or_else(|| "of unknown version".to_owned());
-    if minor(&version).is_some_and(|minor| minor < OLDEST) {
-        let needed = format!("at least {}.{}", OLDEST.0, OLDEST.1);
-        return Err(LibraryError::Unfit { path: path.clone(), found: format!("NIXL {version}"), needed });
+    let version = version(path);
+    if let Some(version) = &version
+        && parsed(version).is_some_and(|parsed| parsed < OLDEST)
+    {
+        return Err(LibraryError::TooOld { path: path.clone(), version: version.clone() });
     }
     Ok(Found { path: path.clone(), version })
 }
@@ -104,6 +139,11 @@ fn version(path: &Path) -> Option<String> {
     })
 }
 
+fn parsed(version: &str) -> Option<(u32, u32)> {
+    let mut parts = version.split('.').map(|part| part.parse().ok());
+    Some((parts.next()??, parts.next()??))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,7 +162,7 @@ mod tests {
     fn a_wheel_says_its_version_and_an_old_one_is_refused() {
         let (_site, library) = wheel("1.5.1");
         let found = find(Some(&library)).unwrap();
-        assert_eq!(found, Found { path: library.clone(), version: "1.5.1".to_owned() });
+        assert_eq!(found, Found { path: library.clone(), version: Some("1.5.1".to_owned()) });
         assert_eq!(find(library.parent()).unwrap(), found);
         let (_site, library) = wheel("0.10.1");
         let error = find(Some(&library)).unwrap_err();

@@ -5,19 +5,54 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::api::Api;
-use crate::transport::library::{Found, LibraryError, minor};
 
 /// The file.
 const NAME: &str = "libucp.so.0";
 /// Names the file, or its folder, where the configuration does not.
 const VARIABLE: &str = "SEAM_UCX_LIBRARY";
-/// What is to be done where it is missing.
-const REMEDY: &str = "install UCX (Debian: libucx0), or say where it is: rails.ucx.library, $SEAM_UCX_LIBRARY";
 /// The oldest version whose structures and functions are known.
 const OLDEST: (u32, u32) = (1, 13);
 
+/// A library that is there. It has been loaded, and stays so.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Found {
+    /// The file; its mere name where the loader knows the place.
+    pub path: PathBuf,
+    /// What it says of itself.
+    pub version: String,
+}
+
+/// Why there is no library to use.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LibraryError {
+    /// It is not there.
+    #[error(
+        "no {NAME} in {looked_in}; install UCX (Debian: libucx0), or say where it is: rails.ucx.library, ${VARIABLE}"
+    )]
+    Missing {
+        /// Where it was looked for.
+        looked_in: String,
+    },
+    /// It is too old, or of a generation that is not known.
+    #[error("{}: UCX {version}, at least {}.{} and below 2 is needed", path.display(), OLDEST.0, OLDEST.1)]
+    Unfit {
+        /// The file.
+        path: PathBuf,
+        /// Its version.
+        version: String,
+    },
+    /// It cannot be loaded.
+    #[error("{}: {detail}", path.display())]
+    Unusable {
+        /// The file.
+        path: PathBuf,
+        /// The loader's words.
+        detail: String,
+    },
+}
+
 /// Looks for the library: where `configured` says, and only there; else where `$SEAM_UCX_LIBRARY`
-/// says, and only there; else where the loader looks. What is found has been loaded, and stays so.
+/// says, and only there; else where the loader looks.
 ///
 /// # Errors
 /// It is not there, cannot be loaded, or is of a version that does not fit.
@@ -35,8 +70,7 @@ pub(super) fn open(configured: Option<&Path>) -> Result<(Api, Found), LibraryErr
     let (major, minor, release) = api.version();
     let version = format!("{major}.{minor}.{release}");
     if !fits(major, minor) {
-        let needed = format!("at least {}.{} and below 2", OLDEST.0, OLDEST.1);
-        return Err(LibraryError::Unfit { path, found: format!("UCX {version}"), needed });
+        return Err(LibraryError::Unfit { path, version });
     }
     Ok((api, Found { path, version }))
 }
@@ -47,14 +81,10 @@ fn load(path: &Path) -> Result<Api, LibraryError> {
         // named is known to be there.
         let is_missing = detail.contains("No such file") && detail.starts_with(&*path.to_string_lossy());
         match is_missing {
-            true => missing("the folders of the loader".to_owned()),
+            true => LibraryError::Missing { looked_in: "the folders of the loader".to_owned() },
             false => LibraryError::Unusable { path: path.to_owned(), detail },
         }
     })
-}
-
-fn missing(looked_in: String) -> LibraryError {
-    LibraryError::Missing { file: NAME, looked_in, remedy: REMEDY }
 }
 
 fn fits(major: u32, minor: u32) -> bool {
@@ -64,6 +94,10 @@ fn fits(major: u32, minor: u32) -> bool {
 /// Whether two versions may be connected. Two that do not understand each other find out too late: 1.13
 /// aborts its process when 1.23 connects to it.
 pub(super) fn are_alike(ours: &str, theirs: &str) -> bool {
+    fn minor(version: &str) -> Option<(&str, &str)> {
+        let mut parts = version.split('.');
+        Some((parts.next()?, parts.next()?))
+    }
     minor(ours).is_some_and(|ours| Some(ours) == minor(theirs))
 }
 
@@ -80,7 +114,8 @@ fn file(named: &Path) -> Result<PathBuf, LibraryError> {
     names.sort_by_key(|name| (name != NAME, name.clone()));
     let is_file = named.file_name().and_then(|name| name.to_str()).is_some_and(is_one);
     let folder = named.parent().filter(|_| is_file).unwrap_or(named);
-    names.first().map(|name| named.join(name)).ok_or_else(|| missing(folder.display().to_string()))
+    let missing = || LibraryError::Missing { looked_in: folder.display().to_string() };
+    names.first().map(|name| named.join(name)).ok_or_else(missing)
 }
 
 #[cfg(test)]
@@ -117,7 +152,7 @@ mod tests {
     #[test]
     fn a_name_that_the_loader_does_not_find_is_missing_and_what_to_do_is_said() {
         let error = load(Path::new("libucp-nowhere.so.0")).err().unwrap();
-        assert_eq!(error, missing("the folders of the loader".to_owned()));
+        assert_eq!(error, LibraryError::Missing { looked_in: "the folders of the loader".to_owned() });
         assert!(error.to_string().contains("install UCX (Debian: libucx0)"), "{error}");
     }
 
