@@ -21,7 +21,7 @@ pub struct RouteRequest {
     pub workload: WorkloadName,
     /// How many KV bytes will move; at least 1.
     pub kv_bytes: u64,
-    /// The caller's name of the request; the same again gets the same answer. Made up if absent.
+    /// The caller's name of the request; the same again gets the same lease while that is held. Made up if absent.
     #[serde(default)]
     pub request_id: Option<RequestId>,
     /// Only hosts of this model.

@@ -73,6 +73,9 @@ pub struct Held {
     /// Since when the engine has said that it runs nothing, though this had landed.
     #[serde(default)]
     idle_since: Option<Mono>,
+    /// Whether the engine has once run as many sessions as had landed, this among them.
+    #[serde(default)]
+    has_run: bool,
 }
 
 /// The ledger: see the [module documentation](self).
@@ -94,6 +97,9 @@ pub struct Ledger {
     /// How it reports.
     #[serde(default)]
     habit: Habit,
+    /// When the engine's life before this one began, as it said.
+    #[serde(default)]
+    earlier_started_ms: Option<u64>,
     /// The host takes no new work.
     draining: bool,
     /// Set while what an earlier life granted is not known.
@@ -212,6 +218,7 @@ impl Ledger {
             epoch_ms: None,
             engine: EngineWord::default(),
             habit: Habit::default(),
+            earlier_started_ms: None,
             draining: false,
             recovery: None,
             noted: LongestLease::default(),
@@ -346,6 +353,7 @@ impl Ledger {
             landed: None,
             taken_up: false,
             idle_since: None,
+            has_run: false,
         };
         self.held.insert(number, held);
         out.push(Output::Staged { lease: id, from: None, to: Some(Stage::Granted) });

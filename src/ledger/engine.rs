@@ -6,12 +6,20 @@ use super::{EngineWord, Held, Ledger, Output, Stage};
 use crate::core::Now;
 use crate::model::LeaseId;
 
+/// For so long after an engine's word its earlier life is not heard, in milliseconds. Not for ever: first words can
+/// overtake each other, and then it is the one that lives.
+const OVERLAP_MS: u64 = 10_000;
+
 impl Ledger {
-    /// Takes the engine's word, unless a later reading was taken already.
+    /// Takes the engine's word, unless a later reading, or one of a later life, was taken already.
     pub(super) fn engine_said(&mut self, now: Now, mut word: EngineWord, out: &mut Vec<Output>) -> bool {
         if let (Some(known), Some(said)) = (self.engine.as_of_ms, word.as_of_ms)
             && said < known
         {
+            return false;
+        }
+        let is_earlier = word.started_ms.is_some() && word.started_ms == self.earlier_started_ms;
+        if is_earlier && self.habit.quiet_ms(now.mono) < OVERLAP_MS {
             return false;
         }
         self.recover_by(now, &word);
@@ -34,13 +42,20 @@ impl Ledger {
         let known = self.engine.started_ms;
         word.started_ms = word.started_ms.or(known);
         if known.is_some() && known != word.started_ms {
-            self.started_anew(word.as_of_ms.unwrap_or(now.wall_ms), is_named, out);
+            self.earlier_started_ms = known;
+            self.started_anew(now, is_named, out);
         } else if word.active_sessions > 0 {
-            // Any of them may be what it runs, or wait behind that.
-            self.held.values_mut().for_each(|held| held.idle_since = None);
-        } else if word.started_ms.is_some() {
-            // Others may count no sessions at all, or keep what no session runs on: they end their leases themselves.
-            seen.iter().filter(|number| !is_named(number)).for_each(|&number| self.unclaimed(now, number, out));
+            self.runs(&word, named.is_some());
+        } else {
+            for &number in seen.iter().filter(|number| !is_named(number)) {
+                if word.started_ms.is_some() {
+                    self.unclaimed(now, number, out);
+                } else if named.is_some() && self.held.get(&number).is_some_and(|held| held.has_run && !held.taken_up) {
+                    // Such an engine may count no sessions at all, or keep what no session runs on. But it ran this
+                    // one, runs nothing now, and has never called it its own.
+                    self.free(number, out);
+                }
+            }
         }
         let before = std::mem::replace(&mut self.engine, word);
         let repeats = !has_more && self.engine.repeats(&before);
@@ -56,8 +71,21 @@ impl Ledger {
         }
     }
 
-    /// The engine is another one than before: what had landed until it said so is nobody's.
-    fn started_anew(&mut self, until_ms: u64, is_named: impl Fn(&u64) -> bool, out: &mut Vec<Output>) {
+    /// The engine runs sessions. Any lease may be one of them, or wait behind them, unless it names its own.
+    fn runs(&mut self, word: &EngineWord, names_them: bool) {
+        let is_landed = |held: &Held| held.stage == Stage::Delivered;
+        let runs_all =
+            !names_them && self.held.values().filter(|held| is_landed(held)).count() <= word.active_sessions as usize;
+        for held in self.held.values_mut() {
+            held.idle_since = None;
+            held.has_run |= runs_all && is_landed(held) && word.as_of_ms.is_none_or(|at| held.delivered_ms < at);
+        }
+    }
+
+    /// The engine is another one than before: what had landed until the last word of the earlier one is nobody's. What
+    /// came later may have found no engine at all, and this one hears of it.
+    fn started_anew(&mut self, now: Now, is_named: impl Fn(&u64) -> bool, out: &mut Vec<Output>) {
+        let until_ms = now.wall_ms.saturating_sub(self.habit.quiet_ms(now.mono));
         let lost = |held: &Held| held.stage == Stage::Delivered && held.delivered_ms <= until_ms;
         let lost = self.held.iter().filter(|(number, held)| lost(held) && !is_named(number));
         for number in lost.map(|(&number, _)| number).collect::<Vec<_>>() {

@@ -1,8 +1,8 @@
 //! Whether the engine still speaks.
 //!
 //! Some engines report by the clock, others when something has changed. Only of the first kind silence says
-//! something, and they are known by repeating themselves. Their last word does not hold for ever: a host whose
-//! engine died idle would look like the best one there is.
+//! something, and they are known by repeating themselves, or by their beat. Their last word does not hold for ever: a
+//! host whose engine died idle would look like the best one there is.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +12,10 @@ use crate::core::{Mono, Now};
 /// So many words in a row that said nothing new make an engine one that reports by the clock. Now and then one that
 /// reports changes says the same again, too.
 const REPEATS: u32 = 3;
+/// So do so many pauses in a row that are alike to within a quarter: a busy engine never says the same twice.
+const BEATS: u32 = 8;
+/// Shorter pauses, in milliseconds, are those of a burst of changes.
+const MIN_BEAT_MS: u64 = 50;
 /// So many times its longest pause must pass before it has fallen silent, and at least so many milliseconds.
 const PAUSES: u64 = 5;
 const SILENT_MS: u64 = 10_000;
@@ -24,6 +28,9 @@ pub(super) struct Habit {
     last: Option<Mono>,
     /// How many words in a row repeated the one before; once they were enough, they stay so.
     repeats: u32,
+    /// Its last pause, in milliseconds, and how many of late were like the one before: a stutter does not undo them.
+    beat_ms: u64,
+    beats: u32,
     /// Its longest pause of late, in milliseconds.
     pause_ms: u64,
     /// It has fallen silent, and others know.
@@ -31,9 +38,15 @@ pub(super) struct Habit {
 }
 
 impl Habit {
-    /// When it counts as silent, if it does not speak before.
-    fn silent_at(&self) -> Option<Mono> {
-        let last = self.last.filter(|_| self.repeats >= REPEATS)?;
+    /// Milliseconds since its last word.
+    pub(super) fn quiet_ms(&self, now: Mono) -> u64 {
+        self.last.map_or(0, |last| now.ms_since(last))
+    }
+
+    /// When it counts as silent, if it does not speak before. Changes may come in a beat as well: that counts only while
+    /// sessions run, whose end would make such an engine speak again.
+    fn silent_at(&self, runs: bool) -> Option<Mono> {
+        let last = self.last.filter(|_| self.repeats >= REPEATS || (runs && self.beats >= BEATS))?;
         Some(last.plus_ms(self.pause_ms.saturating_mul(PAUSES).max(SILENT_MS)))
     }
 }
@@ -70,7 +83,14 @@ impl Ledger {
         {
             // One long pause is forgotten after some words.
             let faded = habit.pause_ms - habit.pause_ms / 8;
-            habit.pause_ms = faded.max(now.mono.ms_since(last));
+            let pause_ms = now.mono.ms_since(last);
+            habit.pause_ms = faded.max(pause_ms);
+            let is_alike = std::mem::replace(&mut habit.beat_ms, pause_ms).abs_diff(pause_ms) < pause_ms / 4;
+            habit.beats = if is_alike && pause_ms >= MIN_BEAT_MS {
+                (habit.beats + 1).min(2 * BEATS)
+            } else {
+                habit.beats.saturating_sub(2)
+            };
         }
         if habit.repeats < REPEATS {
             habit.repeats = if repeats { habit.repeats + 1 } else { 0 };
@@ -79,7 +99,7 @@ impl Ledger {
     }
 
     pub(super) fn silence_at(&self) -> Option<Mono> {
-        self.habit.silent_at().filter(|_| !self.habit.silent)
+        self.habit.silent_at(self.engine.active_sessions > 0).filter(|_| !self.habit.silent)
     }
 
     /// Others hear of a silence as soon as it is one.

@@ -32,6 +32,10 @@ async fn an_engine_that_begins_to_listen_hears_of_what_has_landed_and_is_not_tak
     };
     let heard = first().await;
     assert_eq!((heard.lease, heard.source.as_str(), heard.bytes), (landed[0].clone(), "p0", 1000));
+    let mut again = d0.client.events("/v1/arrivals").await.unwrap();
+    let later = p0.route(&request("batch", 1000)).await.unwrap().lease.unwrap().id;
+    p0.transfer(&later, &[(0, 1000)]).await.unwrap();
+    assert_eq!(again.next().await.unwrap().unwrap().json::<Arrival>().unwrap().lease, later, "each is told once");
     // It could not tell that it hears of it again, unless it says which of its lives it is.
     let begins = json!({"active_sessions": 0, "started": 1});
     let _: Done = d0.client.put("/v1/capacity", &begins).await.unwrap();

@@ -60,7 +60,7 @@ pub(crate) struct Route {
     /// Decide only; ask for no lease.
     #[arg(long)]
     dry_run: bool,
-    /// A name of the request; the same again gets the same answer.
+    /// A name of the request; the same again gets the same lease while that is held.
     #[arg(long, value_name = "ID")]
     request_id: Option<RequestId>,
     /// Only hosts of this model.

@@ -155,3 +155,54 @@ fn an_engine_that_reported_by_the_clock_and_stops_has_fallen_silent() {
     desk.tick();
     assert!(!desk.ledger.engine_is_silent());
 }
+
+#[test]
+fn a_busy_engine_is_known_by_its_beat_and_missed_while_it_has_sessions() {
+    for (last, is_missed) in [(3, true), (0, false)] {
+        let mut desk = Desk::new(settings());
+        for (sessions, pause_ms) in (1..12).chain([last]).zip([480, 520].into_iter().cycle()) {
+            desk.pass(pause_ms);
+            desk.engine(word(sessions, None, desk.now.wall_ms));
+        }
+        desk.pass(10_000);
+        desk.tick();
+        assert_eq!(desk.ledger.engine_is_silent(), is_missed);
+    }
+}
+
+#[test]
+fn what_an_engine_ran_ends_when_it_runs_nothing_and_has_taken_up_none_of_it() {
+    for (ran, has_named, left) in [(2, false, 0), (1, false, 2), (2, true, 2)] {
+        let mut desk = Desk::new(settings());
+        let both = [&delivered(&mut desk), &delivered(&mut desk)];
+        desk.engine(EngineWord { as_of_ms: None, ..word(ran, has_named.then_some(&both), 0) });
+        desk.pass(1_000);
+        desk.engine(word(0, Some(&[]), desk.now.wall_ms));
+        assert_eq!(desk.ledger.held().count(), left, "{ran} ran, named: {has_named}");
+    }
+}
+
+#[test]
+fn what_lands_between_two_lives_is_the_later_ones_whatever_the_earlier_still_says() {
+    let mut desk = Desk::new(settings());
+    desk.engine(of_life(5, word(0, Some(&[]), desk.now.wall_ms)));
+    desk.pass(10);
+    let lease = delivered(&mut desk);
+    desk.engine(of_life(6, word(0, Some(&[]), desk.now.wall_ms)));
+    assert_eq!(desk.ledger.landed().count(), 1);
+    desk.engine(of_life(6, word(1, Some(&[&lease]), desk.now.wall_ms)));
+    assert!(!desk.engine(of_life(5, EngineWord::default())));
+    assert_eq!(desk.stage(&lease), Some(Stage::Delivered));
+    desk.pass(10_000);
+    assert!(desk.engine(of_life(5, EngineWord::default())), "it is the only one that speaks");
+}
+
+#[test]
+fn what_landed_after_a_reading_is_none_of_the_sessions_in_it() {
+    let mut desk = Desk::new(settings());
+    let reading = word(1, None, desk.now.wall_ms);
+    let lease = delivered(&mut desk);
+    desk.engine(reading);
+    desk.engine(word(0, Some(&[]), desk.now.wall_ms));
+    assert_eq!(desk.stage(&lease), Some(Stage::Delivered));
+}
