@@ -139,7 +139,7 @@ pub(super) async fn follow(seed: HostPort, world: impl Seek) {
     let mut retry = RETRY.0;
     let mut known: Option<(NodeName, SocketAddr)> = None;
     // Said once until the seed has answered again: it is tried for ever.
-    let mut warned = false;
+    let mut warned = None;
     loop {
         if known.as_ref().is_none_or(|(name, _)| !world.connected(name)) {
             known = find(&seed, &world, &mut warned).await;
@@ -157,10 +157,11 @@ pub(super) async fn follow(seed: HostPort, world: impl Seek) {
     }
 }
 
-/// Looks a seed up and connects to it, whoever it is, unless it is this node itself.
-async fn find(seed: &HostPort, world: &impl Seek, warned: &mut bool) -> Option<(NodeName, SocketAddr)> {
+/// Looks a seed up and connects to it, whoever it is, unless it is this node itself. Warns whenever the reason why it
+/// cannot is another than that in `warned`.
+async fn find(seed: &HostPort, world: &impl Seek, warned: &mut Option<&'static str>) -> Option<(NodeName, SocketAddr)> {
     let addrs = world.resolve(seed).await;
-    if addrs.is_empty() && !std::mem::replace(warned, true) {
+    if addrs.is_empty() && warned.replace("no address") != Some("no address") {
         tracing::warn!(%seed, "seed has no address to which there is a way from mesh.bind; it is looked up again until it has");
     }
     let unanswered = Mutex::new(None);
@@ -180,13 +181,15 @@ async fn find(seed: &HostPort, world: &impl Seek, warned: &mut bool) -> Option<(
     let found = first_of(addrs, connect).await;
     let error = unanswered.into_inner().unwrap_or_else(PoisonError::into_inner);
     if found.is_some() {
-        *warned = false;
-    } else if let Some(error) = error.filter(|_| !std::mem::replace(warned, true)) {
+        *warned = None;
+    } else if let Some(error) = error {
         let what = match &error {
             NetError::Identity { .. } => "seed and this node do not accept each other's certificate",
             _ => "seed does not answer",
         };
-        tracing::warn!(%seed, %error, "{what}; it is tried again until that changes");
+        if warned.replace(what) != Some(what) {
+            tracing::warn!(%seed, %error, "{what}; it is tried again until that changes");
+        }
     }
     found
 }

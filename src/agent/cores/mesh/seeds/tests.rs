@@ -27,6 +27,7 @@ impl Seek for Zone {
     fn connect(&self, addr: SocketAddr) -> BoxFuture<'_, Result<Option<NodeName>, NetError>> {
         Box::pin(async move {
             match self.listeners.iter().find(|(at, _, until)| *at == addr && self.started.elapsed() < *until) {
+                Some((_, "stranger", _)) => Err(NetError::Identity { addr, detail: "another CA".to_owned() }),
                 Some((_, name, _)) => Ok(Some(NodeName::new(name).unwrap())),
                 None => {
                     sleep(Duration::from_secs(5)).await;
@@ -99,4 +100,21 @@ async fn a_seed_whose_name_leads_nowhere_and_then_elsewhere_is_looked_up_until_i
     let (at, node, addr) = seen.iter().find(|(_, _, addr)| *addr != first).unwrap();
     assert!(*at >= 120 * SECOND && *at <= 120 * SECOND + LOOK + 2 * RETRY.1, "{at:?}");
     assert_eq!((node.as_str(), *addr), ("s2", second));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_seed_that_was_silent_and_then_shows_another_authority_is_warned_of_again() {
+    let [silent, stranger]: [SocketAddr; 2] = ["10.0.0.1:7981", "10.0.0.2:7981"].map(|text| text.parse().unwrap());
+    let zone = Zone {
+        started: Instant::now(),
+        entries: Arc::new(vec![(Duration::ZERO, Some(silent)), (SECOND, Some(stranger))]),
+        listeners: Arc::new(vec![(stranger, "stranger", 1_000 * SECOND)]),
+        lookups: Arc::default(),
+        seen: Arc::default(),
+    };
+    let mut warned = None;
+    for expected in ["does not answer", "certificate"] {
+        assert_eq!(find(&"seed.example".parse().unwrap(), &zone, &mut warned).await, None);
+        assert!(warned.unwrap().ends_with(expected), "{warned:?}");
+    }
 }
