@@ -160,8 +160,8 @@ impl EngineUrl {
 
     /// The same on another host.
     #[must_use]
-    pub fn at(&self, host: &str) -> Self {
-        Self { host: host.to_owned(), ..self.clone() }
+    pub fn at(&self, host: impl fmt::Display) -> Self {
+        Self { host: host.to_string(), ..self.clone() }
     }
 }
 

@@ -136,7 +136,7 @@ fn verbs_rails(kernel: &Kernel, config: Option<&Config>) -> Vec<Finding> {
         match sysfs::choose(&kernel.root, &rail.verbs.clone().unwrap_or_default()) {
             Ok(chosen) => {
                 let Port { device, number, .. } = &chosen.port;
-                Finding::ok(&what, format!("port {number} of {device}, its address at {}", chosen.address.gid_index))
+                Finding::ok(&what, format!("port {number} of {device}, its address at {}", chosen.gid_index))
             }
             Err(error) => Finding::fail(&what, error.to_string(), "without it the rail is left out"),
         }

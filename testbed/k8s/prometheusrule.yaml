@@ -62,6 +62,15 @@ spec:
             / (sum by (cluster, namespace, node) (seam:transfers:increase1m{result!~"cancelled|local"}) > 0)
         - record: seam:gateway_requests:rate1m
           expr: sum by (cluster, namespace, workload, code) (rate(seam_gateway_requests_total[1m]))
+        - record: seam:gateway_requests:increase1m
+          expr: >-
+            sum by (cluster, namespace, node, code) (
+            (seam_gateway_requests_total unless last_over_time(seam_gateway_requests_total[1m] offset 1m))
+            or increase(seam_gateway_requests_total[1m]))
+        - record: seam:gateway_failures:ratio1m
+          expr: >-
+            sum by (cluster, namespace, node) (seam:gateway_requests:increase1m{code=~"5.."})
+            / (sum by (cluster, namespace, node) (seam:gateway_requests:increase1m) > 0)
         - record: seam:gateway_requests:increase5m
           expr: >-
             sum by (cluster, namespace, node, code) (
@@ -236,6 +245,13 @@ spec:
           annotations:
             summary: "{{ $labels.node }}: its {{ $labels.kind }} engine takes no requests"
             runbook: docs/operations.md#seamenginedown
+        - alert: SeamEngineSilent
+          expr: max by (cluster, namespace, node) (seam_engine_silent_seconds) > 0
+          for: 1m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.node }}: its engine has stopped reporting"
+            runbook: docs/operations.md#seamenginesilent
         - alert: SeamGatewayNoEngine
           expr: max by (cluster, namespace, node) (seam_gateway_engines{state="up"}) == 0
           for: 30s

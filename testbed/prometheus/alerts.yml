@@ -147,6 +147,13 @@ groups:
         annotations:
           summary: "{{ $labels.node }}: its {{ $labels.kind }} engine takes no requests"
           runbook: docs/operations.md#seamenginedown
+      - alert: SeamEngineSilent
+        expr: max by (cluster, namespace, node) (seam_engine_silent_seconds) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }}: its engine has stopped reporting"
+          runbook: docs/operations.md#seamenginesilent
       - alert: SeamGatewayNoEngine
         expr: max by (cluster, namespace, node) (seam_gateway_engines{state="up"}) == 0
         for: 30s

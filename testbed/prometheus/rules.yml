@@ -56,6 +56,15 @@ groups:
           / (sum by (cluster, namespace, node) (seam:transfers:increase1m{result!~"cancelled|local"}) > 0)
       - record: seam:gateway_requests:rate1m
         expr: sum by (cluster, namespace, workload, code) (rate(seam_gateway_requests_total[1m]))
+      - record: seam:gateway_requests:increase1m
+        expr: >-
+          sum by (cluster, namespace, node, code) (
+          (seam_gateway_requests_total unless last_over_time(seam_gateway_requests_total[1m] offset 1m))
+          or increase(seam_gateway_requests_total[1m]))
+      - record: seam:gateway_failures:ratio1m
+        expr: >-
+          sum by (cluster, namespace, node) (seam:gateway_requests:increase1m{code=~"5.."})
+          / (sum by (cluster, namespace, node) (seam:gateway_requests:increase1m) > 0)
       - record: seam:gateway_requests:increase5m
         expr: >-
           sum by (cluster, namespace, node, code) (

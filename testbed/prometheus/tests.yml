@@ -427,6 +427,19 @@ tests:
           - exp_labels: {severity: warning, node: d1}
             exp_annotations: {summary: "d1 grants nothing until its engine reports", runbook: docs/operations.md#seamrecovering}
 
+  - name: SeamEngineSilent
+    interval: 15s
+    input_series:
+      - {series: 'seam_engine_silent_seconds{node="d0"}', values: "0x20"}
+      - {series: 'seam_engine_silent_seconds{node="d1"}', values: "0x2 15+15x17"}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: SeamEngineSilent, exp_alerts: []}
+      - eval_time: 3m
+        alertname: SeamEngineSilent
+        exp_alerts:
+          - exp_labels: {severity: warning, node: d1}
+            exp_annotations: {summary: "d1: its engine has stopped reporting", runbook: docs/operations.md#seamenginesilent}
+
   - name: SeamEngineDown
     interval: 15s
     input_series:

@@ -247,13 +247,21 @@ impl Service {
         found.ok_or_else(|| ServiceError::NotFound(format!("no ended transfer {id} is known here")))
     }
 
+    /// What lands on this decode host from now on.
+    #[must_use]
+    pub fn arrivals(&self) -> broadcast::Receiver<Arc<Arrival>> {
+        self.agency().map_or_else(|_| broadcast::channel(1).1, |agency| agency.links.arrivals.listen())
+    }
+
     /// What has landed on this decode host and waits for its engine to take it up, the earliest first, and what
     /// lands from now on. The latter may begin with some of the former. An engine that does not tell its lives
     /// hears of each once.
     ///
     /// # Errors
     /// The agent is full or shutting down.
-    pub async fn arrivals(&self) -> Result<(Vec<Arc<Arrival>>, broadcast::Receiver<Arc<Arrival>>), ServiceError> {
+    pub async fn landed_and_arrivals(
+        &self,
+    ) -> Result<(Vec<Arc<Arrival>>, broadcast::Receiver<Arc<Arrival>>), ServiceError> {
         let links = &self.agency()?.links;
         let landing = links.arrivals.listen();
         let Some(ledger) = links.ledger.get() else { return Ok((Vec::new(), landing)) };

@@ -87,8 +87,10 @@ pub struct Address {
 pub struct Chosen {
     /// The port.
     pub port: Port,
+    /// The address's place in the port's table.
+    pub gid_index: u8,
     /// The address.
-    pub address: Address,
+    pub gid: [u8; 16],
 }
 
 /// Why no port can be used.
@@ -201,7 +203,8 @@ impl Port {
             let (device, port) = (self.device.clone(), self.number);
             return Err(NoPort::Down { device, port, state: self.state.clone() });
         }
-        Ok(Chosen { port: self.clone(), address: self.address(index)? })
+        let Address { gid_index, gid } = self.address(index)?;
+        Ok(Chosen { port: self.clone(), gid_index, gid })
     }
 
     /// The address to use now. Asked for each connection: one that goes and comes back may have another place in the
@@ -382,10 +385,10 @@ mod tests {
         ];
         device(&dir, "mlx5_0", "4: ACTIVE", "Ethernet", &gids);
         let chosen = choose(dir.path(), &VerbsConfig::default()).unwrap();
-        assert_eq!((chosen.port.device.as_str(), chosen.port.number, chosen.address.gid_index), ("mlx5_0", 1, 5));
-        assert!(is_ipv4(&chosen.address.gid));
+        assert_eq!((chosen.port.device.as_str(), chosen.port.number, chosen.gid_index), ("mlx5_0", 1, 5));
+        assert!(is_ipv4(&chosen.gid));
         let at = |index| choose(dir.path(), &VerbsConfig { gid_index: Some(index), ..VerbsConfig::default() });
-        assert_eq!(at(1).unwrap().address.gid_index, 1);
+        assert_eq!(at(1).unwrap().gid_index, 1);
         for unfit in [0, 2, 4, 9] {
             let error = at(unfit).unwrap_err().to_string();
             assert!(error.contains(&format!("no usable address at index {unfit}, found: IB/RoCE v1 at 0")), "{error}");
@@ -417,7 +420,7 @@ mod tests {
         let mut gids = vec![("", NONE); 9];
         gids.extend([("IB/RoCE v1", LINK), ("IB/RoCE v1", LINK)]);
         device(&dir, "mlx5_1", "4: ACTIVE", "InfiniBand", &gids);
-        assert_eq!(choose(dir.path(), &VerbsConfig::default()).unwrap().address.gid_index, 9);
+        assert_eq!(choose(dir.path(), &VerbsConfig::default()).unwrap().gid_index, 9);
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub(super) async fn events(State(api): State<Arc<Shared>>) -> Result<Response, R
 /// Begins with what has landed and waits for the engine, so that nothing is lost on a reader that was not there.
 pub(super) async fn arrivals(State(api): State<Arc<Shared>>) -> Result<Response, Refusal> {
     let place = place(&api)?;
-    let (landed, receiver) = api.service.arrivals().await?;
+    let (landed, receiver) = api.service.landed_and_arrivals().await?;
     let known: HashSet<LeaseId> = landed.iter().map(|arrival| arrival.lease.clone()).collect();
     let later = BroadcastStream::new(receiver)
         .filter(move |received| ready(received.as_ref().map_or(true, |arrival| !known.contains(&arrival.lease))));
