@@ -3,7 +3,8 @@
 use super::Step;
 use super::lease_calls::Call;
 use crate::model::LeaseCall;
-use crate::policy::Output;
+use crate::policy::record::DecisionRecord;
+use crate::policy::{Input, Output};
 
 /// What follows from an output of the policy. Answers go to whoever asked, by their keys.
 pub fn policy_said(output: Output, out: &mut Vec<Step>) {
@@ -24,4 +25,10 @@ pub fn policy_said(output: Output, out: &mut Vec<Step>) {
         Output::Stop { transfer, lease, cancelled } => out.push(Step::Stop { transfer, lease, cancelled }),
         Output::Answer { .. } | Output::Plan { .. } | Output::Done { .. } | Output::OverrideEnded(_) => {}
     }
+}
+
+/// What the policy hears of a decision whose caller had gone before it came.
+#[must_use]
+pub fn unheard(record: &DecisionRecord) -> Option<Input> {
+    record.lease.as_ref().map(|lease| Input::Unheard { lease: lease.id.clone() })
 }

@@ -141,6 +141,9 @@ async fn a_second_agent_on_one_folder_does_not_start_and_says_who_holds_it() {
     let refused_arena = refused(Agent::start(Config::from_toml(&same, "d2").unwrap()).await);
     let found = format!("arena.path: {} is in use by d0, process {own}", d0.arena.display());
     assert!(refused_arena.starts_with(&found), "{refused_arena}");
+    let findings = seam::doctor::examine(Some(&Config::from_toml(&same, "d2").unwrap()));
+    let arena = findings.iter().find(|finding| finding.what == "arena").unwrap();
+    assert!(arena.verdict == seam::doctor::Verdict::Fail && arena.found.contains("in use by d0"), "{arena:?}");
     d0.agent.shutdown().await;
 
     // Both are free again, and the next life writes beside the first.

@@ -1,6 +1,7 @@
 //! The journal of a live mesh, and what `seam::host` makes of it.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use rustix::process::Signal;
 use seam::api::Done;
@@ -14,7 +15,7 @@ use crate::wiring::{Sender, follow};
 
 const MIB: u64 = 1 << 20;
 
-/// All that an agent without an engine can tell its cores.
+/// All that an agent without an engine can tell its cores, while its name leads to the same address.
 const INPUTS: &[&str] = &[
     "health Configure",
     "health PathUp",
@@ -40,6 +41,7 @@ const INPUTS: &[&str] = &[
     "policy Tick",
     "policy TransferWaited",
     "policy Host",
+    "policy Unheard",
     "ledger Call",
     "ledger Open",
     "ledger Delivered",
@@ -81,6 +83,20 @@ async fn what_the_cores_of_six_hosts_were_told_is_what_the_wiring_makes_of_their
     for host in [&*p0, &*p1, &*p2] {
         host.settled(3).await;
     }
+
+    // A caller hangs up while the only host that it would take stands still.
+    let impatient = json!({"workload": "batch", "kv_bytes": 1, "exclude": ["d0", "d2"]});
+    until("a lease was granted for nobody", async || {
+        d1.stop().await;
+        let asking = p2.client.post::<serde_json::Value>("/v1/route", &impatient);
+        let _ = tokio::time::timeout(Duration::from_millis(30), asking).await;
+        p2.status().await;
+        d1.signal(Signal::CONT);
+        p2.settled(3).await;
+        let (header, entries) = lives(life_so_far(&journal("p2"))).remove(0);
+        follow(&header.node, header.generation, &entries).inputs.contains("policy Unheard")
+    })
+    .await;
 
     // One path is gray, and others hear of it.
     let gray = json!({"rail": "r0", "mode": "jitter", "base_ms": 20, "peers": ["d1"]});
@@ -176,7 +192,7 @@ async fn work(host: &Process) {
         let chunk = json!({"index": index, "final": is_final});
         let body = json!({"lease": lease, "blocks": blocks, "chunk": chunk});
         let _: serde_json::Value = host.client.post("/v1/transfers", &body).await.unwrap();
-        tokio::time::sleep(std::time::Duration::from_millis(700)).await;
+        tokio::time::sleep(Duration::from_millis(700)).await;
     }
     let record = host.route(&request("batch", MIB / 8)).await.unwrap();
     let id = record.request_id.unwrap();

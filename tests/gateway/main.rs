@@ -16,6 +16,7 @@ mod engine_cases;
 mod faults;
 mod front;
 mod gray;
+mod manual;
 mod mesh;
 mod production;
 #[path = "../agents/tapes.rs"]

@@ -56,7 +56,7 @@ fn a_hosts_long_name_becomes_one_that_the_mesh_can_say() {
 
 #[test]
 fn the_effective_configuration_reads_back_equal_and_keeps_its_hash() {
-    for name in ["seam", "prefill", "decode", "engine-mover"] {
+    for name in ["seam", "prefill", "decode", "engine-mover", "vllm-prefill", "vllm-decode", "gateway"] {
         let config = Config::load(Path::new(&format!("configs/{name}.toml"))).unwrap();
         let again = Config::from_toml(&config.to_toml(), "effective").unwrap();
         assert_eq!(again, config, "{name}");

@@ -9,7 +9,7 @@ use crate::agent::cores::owner::Effects;
 use crate::agent::links::Links;
 use crate::agent::serve::store::Event;
 use crate::core::Now;
-use crate::host::errands::policy_said;
+use crate::host::errands::{policy_said, unheard};
 use crate::policy::record::DecisionRecord;
 use crate::policy::{Input, Output, Policy};
 pub(crate) use answer::Answer;
@@ -53,9 +53,9 @@ impl Effects for PolicyEffects {
 
     fn unheard(&mut self, answer: Answer) {
         if let Answer::Route(Ok(record)) = answer
-            && let Some(lease) = &record.lease
+            && let Some(told) = unheard(&record)
         {
-            self.links.tell_policy(Input::Unheard { lease: lease.id.clone() });
+            self.links.tell_policy(told);
         }
     }
 
