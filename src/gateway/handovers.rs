@@ -76,7 +76,8 @@ impl Handovers {
         let Some(tokens) = tokens else { return };
         under_way.beside_bytes = under_way.beside_bytes.max(self.beside(moving));
         let untold = self.untold.entry((moving.prefill.clone(), moving.decode.clone())).or_default();
-        if untold.len() < UNTOLD {
+        // One moment in which an engine stands still holds up all that are under way: they say it once.
+        if untold.len() < UNTOLD && untold.back().is_none_or(|last| last.at <= under_way.since) {
             untold.push_back(Answered { under_way, at: now, tokens });
         }
     }
@@ -108,11 +109,14 @@ impl Answered {
     fn on_its_path(&self, load: &Load) -> Option<Handover> {
         let UnderWay { moving: Moving { bytes, new_bytes, .. }, since, beside_bytes } = self.under_way;
         let (shortest_ms, longest_ms) = load.fetch_ms?;
-        // One step more: that in which the engine finds the KV arrived.
-        let own_ms = load.token_time_ms.unwrap_or(0.0) * (self.tokens as f64 + 1.0);
         let elapsed_ms = self.at.ms_since(since) as f64;
-        let without = |own_ms: f64| (elapsed_ms - own_ms).max(shortest_ms).min(longest_ms).min(elapsed_ms);
-        let (least_ms, most_ms) = (without(own_ms * PACE_DOUBT), without(own_ms / PACE_DOUBT));
+        let without = |step_ms: f64| {
+            // The step in which the engine finds the KV arrived is part of its own figure too.
+            let fetch_ms = (elapsed_ms - step_ms * self.tokens as f64).max(shortest_ms).min(longest_ms).min(elapsed_ms);
+            (fetch_ms - step_ms).max(0.0)
+        };
+        let step_ms = load.token_time_ms.unwrap_or(0.0);
+        let (least_ms, most_ms) = (without(step_ms * PACE_DOUBT), without(step_ms / PACE_DOUBT));
         Some(Handover { least_ms, most_ms, bytes, new_bytes, beside_bytes })
     }
 }
@@ -135,9 +139,9 @@ mod tests {
     fn a_path_is_charged_with_neither_the_engines_pace_nor_its_queue() {
         for (tokens, fetch_ms, expected, why) in [
             (1, Some((0.0, 5_000.0)), Some((960.0, 990.0)), "a stream"),
-            (1, Some((0.0, 25.0)), Some((25.0, 25.0)), "it waited in the engine"),
+            (1, Some((0.0, 25.0)), Some((5.0, 20.0)), "it waited in the engine"),
             (49, Some((0.0, 5_000.0)), Some((0.0, 750.0)), "a whole answer hides its fetch"),
-            (49, Some((300.0, 500.0)), Some((300.0, 500.0)), "unless all of that host are slow"),
+            (49, Some((300.0, 500.0)), Some((280.0, 495.0)), "unless all of that host are slow"),
             (1, None, None, "nothing was fetched"),
         ] {
             let mut handovers = Handovers::default();
@@ -150,14 +154,14 @@ mod tests {
     }
 
     #[test]
-    fn what_shares_a_host_counts_beside_it_a_few_are_told_and_nothing_stays() {
+    fn what_shares_a_host_counts_beside_it_a_burst_is_told_once_and_nothing_stays() {
         let mut handovers = Handovers::default();
         let apart = handovers.begin(NOW, moving("p1", "d1"));
         let burst: Vec<_> = (0..7).map(|_| handovers.begin(NOW, moving("p0", "d0"))).collect();
-        burst.into_iter().for_each(|under_way| handovers.end(NOW, under_way, Some(1)));
+        burst.into_iter().for_each(|under_way| handovers.end(NOW.plus_ms(1), under_way, Some(1)));
         handovers.end(NOW, apart, None);
-        let found = told(&mut handovers, NOW.plus_ms(1_000), Some((0.0, 1.0)));
-        assert_eq!(found.iter().map(|found| found.beside_bytes).collect::<Vec<_>>(), [600, 500, 400, 300, 400]);
+        let found = told(&mut handovers, NOW.plus_ms(1_001), Some((0.0, 1.0)));
+        assert_eq!(found.iter().map(|found| found.beside_bytes).collect::<Vec<_>>(), [600]);
         assert!(handovers.bytes.is_empty() && handovers.untold.is_empty());
     }
 }

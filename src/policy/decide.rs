@@ -76,7 +76,7 @@ pub fn decide(terms: &Terms<'_>, candidates: &[Candidate]) -> Decision {
     if let Some(live) = &rules.live {
         let mut taken = exclude::beyond_the_share(terms.max_excluded_fraction, candidates, &assessments);
         if best.is_empty() && taken.is_empty() && demand.takes_least_bad {
-            taken.extend(exclude::least_bad(live, terms.tie, candidates, &assessments, |_| true));
+            taken.extend(exclude::least_bad(live, terms.tie, candidates, &assessments, |_, _| true));
         }
         for index in taken {
             if let (Some(candidate), Some(assessment)) = (candidates.get(index), assessments.get_mut(index)) {

@@ -54,7 +54,7 @@ pub(super) fn least_bad(
     tie: u64,
     candidates: &[Candidate],
     assessments: &[Assessment],
-    among: impl Fn(&Candidate) -> bool,
+    among: impl Fn(&Candidate, Reason) -> bool,
 ) -> Option<usize> {
     let by_health = |code: Reason| {
         matches!(
@@ -78,7 +78,7 @@ pub(super) fn least_bad(
         candidate.barred.is_none()
             && by_health(assessment.verdict.code)
             && candidate.health.failed_bytes == 0
-            && among(candidate)
+            && among(candidate, assessment.verdict.code)
     });
     let ordered = eligible.map(|(index, (candidate, assessment))| (index, order(candidate, assessment)));
     let least = ordered.reduce(|least, next| if lexical(&next.1, &least.1) == Ordering::Less { next } else { least });

@@ -69,12 +69,13 @@ async fn kv_that_is_slow_between_two_engines_is_held_against_their_path_alone() 
     gateway.knows(3).await;
     let ratio = async |prefill| seen(prefill, "d0").await.and_then(|line| line.health.bandwidth_ratio);
     let mut number = 0;
+    d0.engine().fetches_from(p1.engine(), Duration::from_millis(200));
     until("what is usual is known of both paths", async || {
         ask(&gateway, &mut number, 1).await;
         ratio(&p0).await.is_some() && ratio(&p1).await.is_some()
     })
     .await;
-    d0.engine().fetches_from(p0.engine(), Duration::from_secs(1));
+    d0.engine().fetches_from(p0.engine(), Duration::from_secs(2));
     until("one path is slow, and the other is not", async || {
         ask(&gateway, &mut number, 2).await;
         ratio(&p0).await.is_some_and(|ratio| ratio < 0.4) && ratio(&p1).await.is_some_and(|ratio| ratio >= 0.6)

@@ -13,6 +13,8 @@ use crate::health::{Handover, Thresholds};
 
 /// Earlier handovers that are kept of a path.
 const KEPT: usize = 32;
+/// Once they are there one is replaced in so long, in milliseconds: congestion that builds up must not become usual.
+const RENEW_MS: u64 = 10_000;
 /// So many of them, the nearest in bytes, say what is usual; with fewer nothing is judged.
 const LIKE: usize = 8;
 /// A handover may take this many times what is usual: sizes are guessed from the length of a text.
@@ -64,10 +66,12 @@ impl Usual {
     }
 
     fn keep(&mut self, taken: Mono, handover: &Handover) {
-        if handover.new_bytes == 0 {
+        let is_full = self.0.len() >= KEPT;
+        let is_soon = self.0.back().is_some_and(|last| taken.ms_since(last.taken) < RENEW_MS);
+        if handover.new_bytes == 0 || (is_full && is_soon) {
             return;
         }
-        if self.0.len() >= KEPT {
+        if is_full {
             self.0.pop_front();
         }
         let bytes = handover.new_bytes as f64;

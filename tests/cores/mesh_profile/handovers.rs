@@ -78,3 +78,11 @@ fn times_that_cannot_be_are_discarded_and_the_reference_knows_no_handovers() {
     assert_eq!(bench.discarded, [Discard::Invalid; 4]);
     assert_eq!(known(Profile::Reference).hand_over(9, took(9_000.0, 0)), PathState::Healthy);
 }
+
+#[test]
+fn congestion_that_builds_up_over_seconds_does_not_become_usual() {
+    let mut bench = known(Profile::Mesh);
+    bench.hand_over(30, took(100.0, 0));
+    assert_eq!(bench.hand_over(5, took(290.0, 0)), PathState::Healthy);
+    assert_eq!(bench.hand_over(5, took(760.0, 0)), PathState::DegradedRestricted);
+}

@@ -16,6 +16,7 @@ mod serve;
 mod text;
 mod typed;
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -112,8 +113,8 @@ struct Switches {
     asleep: bool,
     busy: (u64, u64),
     slow: f64,
-    /// An engine from which each fetch takes so long.
-    far: Option<(String, Duration)>,
+    /// Engines from which each fetch takes so long.
+    far: BTreeMap<String, Duration>,
 }
 
 impl Engine {
@@ -130,7 +131,7 @@ impl Engine {
             asleep: false,
             busy: (0, 0),
             slow: 1.0,
-            far: None,
+            far: BTreeMap::new(),
         };
         let life = Mutex::new(Arc::new(Life::new(fabric, &options)));
         let (switches, seen) = (watch::Sender::new(switches), Mutex::default());
@@ -207,7 +208,7 @@ impl Engine {
 
     /// Each fetch of that engine's KV takes so long from now on.
     pub(crate) fn fetches_from(&self, prefill: &Self, time: Duration) {
-        self.core.switches.send_modify(|switches| switches.far = Some((prefill.core.life().name.clone(), time)));
+        self.core.switches.send_modify(|switches| _ = switches.far.insert(prefill.core.life().name.clone(), time));
     }
 
     /// How many requests have come for a route, whatever became of them.

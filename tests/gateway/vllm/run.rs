@@ -143,7 +143,7 @@ async fn read(visit: &Visit, ask: &Ask) -> Result<Vec<Words>, Refusal> {
         let _end = life.end.clone().drop_guard();
         return std::future::pending().await;
     };
-    let far = core.switches.borrow().far.clone().filter(|(far, _)| far == engine).map(|(_, time)| time);
+    let far = core.switches.borrow().far.get(engine).copied();
     if let Some(time) = far {
         tokio::time::sleep(time).await;
     }

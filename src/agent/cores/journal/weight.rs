@@ -13,7 +13,7 @@ use crate::policy::{self, Policy};
 /// One path and its health, names shared.
 const PATH_BYTES: usize = 256;
 /// A path with its samples.
-const HISTORY_BYTES: usize = 6 * 1024;
+const HISTORY_BYTES: usize = 7 * 1024;
 /// One candidate of a decision record.
 const CANDIDATE_BYTES: usize = 512;
 /// A request and its lease, or a lease of a ledger.

@@ -162,6 +162,7 @@ fn work_that_is_served_in_any_case_takes_an_unsteady_path_before_a_slow_engine()
         (candidate("other", DegradedRestricted, 0.5, 0), 1, Outcome::AdmittedLeastBad),
         (candidate("other", Quarantined, 0.9, 0), 0, Outcome::Admitted),
         (candidate("other", Healthy, 0.0, 8), 0, Outcome::Admitted),
+        (samples(candidate("other", Healthy, 0.0, 0), 0), 0, Outcome::Admitted),
         (narrow, 0, Outcome::Admitted),
     ] {
         let both = [slow.clone(), other];
