@@ -1,6 +1,14 @@
-"""One prefill and two decode engines, an agent beside each, and the gateway."""
+"""Prefill and decode engines, an agent beside each, and the gateway."""
 
+import signal
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from subprocess import SubprocessError
+
+import openai
 
 import engines
 from agents import Mesh
@@ -18,30 +26,36 @@ AGENT_STARTS_S = 30
 
 
 class Cluster:
-    def __init__(self, installed: Path, programs: Path, state: Path) -> None:
+    def __init__(
+        self,
+        installed: Path,
+        programs: Path,
+        state: Path,
+        stand_ins: dict[str, Role] | None,
+    ) -> None:
         self.engines: dict[str, Engine] = {}
         self.processes: list[Started] = []
         """All that were ever started."""
-        self._installed = installed
-        self._state = state
-        first, *ports = free_ports(1 + len(ROLES) + 2 * (len(ROLES) + 1))
-        self.gateway = f"http://{HOST}:{first}"
-        self._gateway_port = first
-        self._engine_ports = dict(zip(ROLES, ports, strict=False))
-        self._mesh = Mesh(programs, state, ports[len(ROLES) :])
+        self.installed = installed
+        self.state = state
+        self._programs = programs
+        self._roles = stand_ins or ROLES
+        self._start = engines.start_stand_in if stand_ins else engines.start
+        ports = free_ports(len(self._roles))
+        self._engine_ports = dict(zip(self._roles, ports, strict=True))
 
     @property
     def decode(self) -> list[Engine]:
         return [engine for engine in self.engines.values() if engine.role == "decode"]
 
     def start_engines(self) -> None:
-        for engine in [self.start_engine(name) for name in ROLES]:
+        for engine in [self.start_engine(name) for name in self._roles]:
             self.wait_for(engine)
 
     def start_engine(self, name: str) -> Engine:
         """Starts it, or starts it again at the same address."""
         port = self._engine_ports[name]
-        engine = engines.start(name, ROLES[name], port, self._installed, self._state)
+        engine = self._start(name, self._roles[name], port, self.installed, self.state)
         self.engines[name] = engine
         self.processes.append(engine.process)
         return engine
@@ -51,9 +65,14 @@ class Cluster:
         what = f"{engine.name} is healthy"
         return wait_until(engine.healthy, ENGINE_STARTS_S, what, [engine.process])
 
-    def start_agents(self) -> None:
-        agents = [self._mesh.start_beside(engine) for engine in self.engines.values()]
-        self._gateway_agent = self._mesh.start_gateway(self._gateway_port)
+    def start_agents(self, without: str | None = None) -> list[Started]:
+        """A new mesh, with all engines but that one."""
+        known = [engine for engine in self.engines.values() if engine.name != without]
+        port, *ports = free_ports(1 + 2 * (len(known) + 1))
+        self.gateway = f"http://{HOST}:{port}"
+        self._mesh = Mesh(self._programs, Path(tempfile.mkdtemp(dir=self.state)), ports)
+        agents = [self._mesh.start_beside(engine) for engine in known]
+        self._gateway_agent = self._mesh.start_gateway(port)
         agents.append(self._gateway_agent)
         started = [agent.process for agent in agents]
         self.processes += started
@@ -63,15 +82,42 @@ class Cluster:
             "all agents have joined",
             started,
         )
+        all_up = f'seam_gateway_engines{{state="up"}} {len(known)}'
         wait_until(
-            lambda: get(f"{self.gateway}/health") is not None,
+            lambda: all_up in (get(f"{self._gateway_agent.url}/metrics") or ""),
             AGENT_STARTS_S,
-            "the gateway can serve",
+            "the gateway knows every engine",
             started,
         )
+        return started
 
     def explain(self, request_id: str) -> str:
         return self._mesh.explain(request_id, self._gateway_agent)
 
     def end(self) -> None:
         end_all(self.processes)
+
+
+@contextmanager
+def running(
+    installed: Path, programs: Path, stand_ins: dict[str, Role] | None = None
+) -> Iterator[Cluster]:
+    """A cluster of which nothing is left afterwards. A failure ends the program."""
+    # Both end all that was started.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with tempfile.TemporaryDirectory(prefix="seam-engines-") as state:
+        cluster = Cluster(installed, programs, Path(state), stand_ins)
+        try:
+            yield cluster
+        except KeyboardInterrupt:
+            sys.exit(130)
+        except (RuntimeError, OSError, SubprocessError, openai.OpenAIError) as error:
+            for process in cluster.processes:
+                print(process.tail(), file=sys.stderr)
+            print(f"FAILED: {error}", file=sys.stderr)
+            sys.exit(1)
+        finally:
+            signal.signal(signal.SIGINT, signal.SIG_IGN)
+            signal.signal(signal.SIGTERM, signal.SIG_IGN)
+            cluster.end()

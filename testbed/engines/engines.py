@@ -96,6 +96,15 @@ def start(name: str, role: Role, port: int, installed: Path, state: Path) -> Eng
     return Engine(name, role, port, process)
 
 
+def start_stand_in(
+    name: str, role: Role, port: int, installed: Path, state: Path
+) -> Engine:
+    """Starts one that only takes its time."""
+    python = installed / "bin" / "python"
+    command: list[str | Path] = [python, HERE / "stand_in.py", name, str(port)]
+    return Engine(name, role, port, Started(name, command, state / f"{name}.log"))
+
+
 def end_by_a_request(decode: Engine, prefill: Engine) -> None:
     """Sends a decode engine what vLLM dies of: where to fetch a prompt's KV cache, but
     not which blocks hold it. No client of the gateway can."""

@@ -40,14 +40,15 @@ class Started:
         )
 
     def ask_to_end(self) -> None:
-        self._signal(signal.SIGTERM)
+        self.signal(signal.SIGTERM)
 
     def kill(self) -> None:
         """Ends the whole group at once."""
-        self._signal(signal.SIGKILL)
+        self.signal(signal.SIGKILL)
         self._leader.wait(10)
 
-    def _signal(self, number: signal.Signals) -> None:
+    def signal(self, number: int) -> None:
+        """To the whole group."""
         if self._leader.returncode is None:
             os.killpg(self._leader.pid, number)
 

@@ -5,21 +5,18 @@ import itertools
 import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from subprocess import SubprocessError
 
 import openai
 
 from alone import ALIKE, Alone, ask_alone
 from client import Answer, ask, connect
-from cluster import Cluster
+from cluster import Cluster, running
 from engines import MODEL, ROOT, end_by_a_request
 from load import Load
 from processes import wait_until
@@ -194,24 +191,8 @@ def prove(cluster: Cluster, count: int) -> None:
 
 def main() -> int:
     installed, programs, count = Path(sys.argv[1]), Path(sys.argv[2]), int(sys.argv[3])
-    # Both end all that was started.
-    signal.signal(signal.SIGINT, signal.default_int_handler)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with tempfile.TemporaryDirectory(prefix="seam-engines-") as state:
-        cluster = Cluster(installed, programs, Path(state))
-        try:
-            prove(cluster, count)
-        except KeyboardInterrupt:
-            return 130
-        except (RuntimeError, OSError, SubprocessError, openai.OpenAIError) as error:
-            for process in cluster.processes:
-                print(process.tail(), file=sys.stderr)
-            print(f"FAILED: {error}", file=sys.stderr)
-            return 1
-        finally:
-            signal.signal(signal.SIGINT, signal.SIG_IGN)
-            signal.signal(signal.SIGTERM, signal.SIG_IGN)
-            cluster.end()
+    with running(installed, programs) as cluster:
+        prove(cluster, count)
     print("passed")
     return 0
 

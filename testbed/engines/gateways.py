@@ -1,0 +1,45 @@
+"""The gateways that are compared, each before the same engines for one round."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from cluster import Cluster
+from loopback import HOST, free_ports, get
+from processes import Started, end_all, wait_until
+
+POLICIES = ["cache_aware", "round_robin", "power_of_two"]
+ROUTER_STARTS_S = 120
+
+
+@contextmanager
+def seam(cluster: Cluster, without: str | None) -> Iterator[str]:
+    """The URL of new agents' gateway, which know of no earlier round."""
+    agents = cluster.start_agents(without)
+    yield cluster.gateway
+    end_all(agents)
+
+
+@contextmanager
+def router(cluster: Cluster, policy: str) -> Iterator[str]:
+    """The URL of a vllm-router with its defaults."""
+    port, metrics = free_ports(2)
+    command: list[str | Path] = [
+        cluster.installed / "bin" / "vllm-router", "--vllm-pd-disaggregation",
+        "--policy", policy, "--log-level", "warning",
+        "--host", HOST, "--port", str(port),
+        "--prometheus-host", HOST, "--prometheus-port", str(metrics),
+    ]  # fmt: skip
+    for engine in cluster.engines.values():
+        command += [f"--{engine.role}", engine.url]
+    process = Started("vllm-router", command, cluster.state / f"{policy}.log")
+    cluster.processes.append(process)
+    url = f"http://{HOST}:{port}"
+    wait_until(
+        lambda: get(f"{url}/health") is not None,
+        ROUTER_STARTS_S,
+        "vllm-router can serve",
+        [process],
+    )
+    yield url
+    process.kill()

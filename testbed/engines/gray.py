@@ -1,0 +1,141 @@
+"""The same requests through Seam and vllm-router; half way something becomes slow.
+
+engine   real vLLM, one prefill and two decode engines: one runs a fifth of the time
+path     stand-ins, two of each: KV takes twenty times as long between one pair
+nothing  real vLLM, and nothing becomes slow
+"""
+
+import argparse
+import asyncio
+import json
+import signal
+import sys
+from collections import Counter
+from dataclasses import asdict
+from pathlib import Path
+
+import gateways
+import report
+import stream
+from cluster import Cluster, running
+from engines import Engine, Role
+from loopback import post
+
+STAND_INS: dict[str, Role] = {
+    "prefill-0": "prefill",
+    "prefill-1": "prefill",
+    "decode-0": "decode",
+    "decode-1": "decode",
+}
+SLOW = "decode-1"
+# What a gateway could reach at best: Seam, which is not given that engine at all.
+WITHOUT = "without"
+
+
+async def throttle(engine: Engine) -> None:
+    """Lets it run for a fifth of the time, until this is cancelled."""
+    try:
+        while True:
+            engine.process.signal(signal.SIGSTOP)
+            await asyncio.sleep(0.08)
+            engine.process.signal(signal.SIGCONT)
+            await asyncio.sleep(0.02)
+    finally:
+        engine.process.signal(signal.SIGCONT)
+
+
+async def narrow(engine: Engine) -> None:
+    """Makes its path from one prefill engine slow, until this is cancelled."""
+    try:
+        post(f"{engine.url}/slow", {"from": "prefill-0"})
+        await asyncio.Future()
+    finally:
+        post(f"{engine.url}/slow", {"from": None})
+
+
+def play(
+    cluster: Cluster, name: str, seed: int, args: argparse.Namespace
+) -> list[stream.Answer]:
+    """One round through one gateway, which is started for it."""
+
+    async def fault() -> None:
+        if args.slow != "nothing":
+            await (narrow if args.slow == "path" else throttle)(cluster.engines[SLOW])
+
+    if name in gateways.POLICIES:
+        gateway = gateways.router(cluster, name)
+    else:
+        gateway = gateways.seam(cluster, without=SLOW if name == WITHOUT else None)
+    with gateway as url:
+        return asyncio.run(stream.play(url, seed, args.rate, args.seconds, fault))
+
+
+def compare(cluster: Cluster, args: argparse.Namespace) -> None:
+    cluster.start_engines()
+    rounds: report.Rounds = {name: [] for name in args.gateways}
+    for seed in range(args.rounds):
+        # Each round begins with another one, so that a drift of the machine hits all.
+        first = seed % len(rounds)
+        for name in args.gateways[first:] + args.gateways[:first]:
+            rounds[name].append(play(cluster, name, seed, args))
+            line = report.row(name, rounds[name][-1:], args.seconds)
+            print(f"round {seed + 1} {line}", file=sys.stderr)
+    print(report.table(rounds, args.seconds))
+    if args.slow == "path":
+        for name, played in rounds.items():
+            pairs = Counter(one.way for one in report.after(played, args.seconds))
+            print(f"{name}: {dict(sorted(pairs.items()))}")
+    if args.out:
+        args.out.mkdir(parents=True, exist_ok=True)
+        file = args.out / f"gray-{args.slow}"
+        file.with_suffix(".json").write_text(json.dumps(rounds, default=asdict))
+        report.draw(rounds, args.seconds, args.slow, file.with_suffix(".svg"))
+    errors = [
+        one.error for played in rounds.get("seam", []) for one in played if one.error
+    ]
+    if errors:
+        raise RuntimeError(f"Seam failed {len(errors)} requests, first: {errors[0]}")
+
+
+def arguments() -> argparse.Namespace:
+    names = ["seam", *gateways.POLICIES]
+    parser = argparse.ArgumentParser(
+        "gray", description=__doc__, formatter_class=argparse.RawTextHelpFormatter
+    )
+    add = parser.add_argument
+    add("slow", nargs="?", default="engine", choices=list(report.TITLES))
+    add(
+        "--gateways",
+        nargs="+",
+        choices=[*names, WITHOUT],
+        metavar="NAME",
+        help=f"seam; vllm-router's {', '.join(gateways.POLICIES)};\n"
+        f"{WITHOUT}: Seam without the slow engine (all that apply)",
+    )
+    add("--rounds", type=int, default=1, help="through each gateway (1)")
+    add("--seconds", type=int, default=70, help="of one round (70)")
+    add("--rate", type=float, help="requests a second (0.5; path: 10)")
+    add("--out", type=Path, help="a folder for the chart and every request's time")
+    add("--installed", type=Path, help=argparse.SUPPRESS)
+    add("--programs", type=Path, help=argparse.SUPPRESS)
+    args = parser.parse_args()
+    if args.slow == "engine":
+        names.append(WITHOUT)
+    args.gateways = list(dict.fromkeys(args.gateways or names))
+    if args.rate is None:
+        args.rate = 10 if args.slow == "path" else 0.5
+    for key, least, most in ("rounds", 1, 10), ("seconds", 20, 600), ("rate", 0.2, 50):
+        if not least <= (found := getattr(args, key)) <= most:
+            parser.error(f"--{key}: found {found}, allowed {least} to {most}")
+    return args
+
+
+def main() -> None:
+    args = arguments()
+    stand_ins = STAND_INS if args.slow == "path" else None
+    with running(args.installed, args.programs, stand_ins) as cluster:
+        compare(cluster, args)
+
+
+if __name__ == "__main__":
+    main()

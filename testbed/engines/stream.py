@@ -1,0 +1,90 @@
+"""Streamed completions that arrive at drawn times, whatever is still under way."""
+
+import asyncio
+import json
+import random
+import time
+import uuid
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+import aiohttp
+
+from engines import MODEL
+
+# Each is one token, and long: the prompt is split with the gateway's defaults, and a
+# processor computes it soon.
+WORDS = ["government", "information", "development", "university", "environment"]
+PROMPT_WORDS = 100
+ANSWER_TOKENS = 24
+TIMEOUT_S = 120
+# Before the clock starts, so that engines have met each other.
+WARM_UP = 4
+
+
+@dataclass
+class Answer:
+    sent_s: float
+    """Since the round began."""
+    took_s: float = 0
+    """The whole timeout where it failed."""
+    way: str = ""
+    """Both engines, where they are stand-ins."""
+    error: str | None = None
+
+
+async def play(
+    url: str,
+    seed: int,
+    rate: float,
+    seconds: float,
+    fault: Callable[[], Awaitable[None]],
+) -> list[Answer]:
+    """The fault runs from half way until the end. A seed gives the same arrivals."""
+    draw = random.Random(seed)
+    arrivals = sorted(draw.uniform(0, seconds) for _ in range(round(rate * seconds)))
+
+    async def half_way() -> None:
+        await asyncio.sleep(seconds / 2)
+        await fault()
+
+    async with aiohttp.ClientSession(
+        url,
+        timeout=aiohttp.ClientTimeout(total=TIMEOUT_S),
+        connector=aiohttp.TCPConnector(limit=0),
+    ) as client:
+        await asyncio.gather(*(ask(client, draw, 0) for _ in range(WARM_UP)))
+        faulty = asyncio.create_task(half_way())
+        answers = await asyncio.gather(*(ask(client, draw, at) for at in arrivals))
+        if not faulty.cancel():
+            faulty.result()
+        return answers
+
+
+async def ask(
+    client: aiohttp.ClientSession, draw: random.Random, after_s: float
+) -> Answer:
+    # No engine has its beginning cached from the round of another gateway.
+    words = [uuid.uuid4().hex[:6], *draw.choices(WORDS, k=PROMPT_WORDS)]
+    body = {
+        "model": MODEL,
+        "prompt": " ".join(words),
+        "max_tokens": ANSWER_TOKENS,
+        "ignore_eos": True,
+        "temperature": 0,
+        "stream": True,
+    }
+    await asyncio.sleep(after_s)
+    answer, began = Answer(round(after_s, 3)), time.monotonic()
+    try:
+        async with client.post("/v1/completions", json=body) as reply:
+            text = await reply.text()
+        if reply.status != 200 or '"length"' not in text:
+            answer.error = f"{reply.status}: {text[-200:]}"
+        else:
+            first = text.partition("\n")[0].removeprefix("data:")
+            answer.way = json.loads(first).get("way", "")
+    except (aiohttp.ClientError, TimeoutError) as error:
+        answer.error = repr(error)
+    answer.took_s = TIMEOUT_S if answer.error else round(time.monotonic() - began, 3)
+    return answer
