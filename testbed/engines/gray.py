@@ -45,9 +45,12 @@ async def throttle(engine: Engine) -> None:
 
 
 async def narrow(engine: Engine) -> None:
-    """Makes its path from one prefill engine slow, until this is cancelled."""
+    """Makes its path from one prefill engine slow, until this is cancelled.
+
+    From the one of its own number: a round robin uses no other pairs.
+    """
     try:
-        post(f"{engine.url}/slow", {"from": "prefill-0"})
+        post(f"{engine.url}/slow", {"from": "prefill-1"})
         await asyncio.Future()
     finally:
         post(f"{engine.url}/slow", {"from": None})

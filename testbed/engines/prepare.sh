@@ -7,7 +7,7 @@ NEEDED_GB=8
 
 for program in seam-agent seamctl; do
     if [ ! -x "$programs/$program" ]; then
-        echo "$programs/$program is not there: build it first, with cargo build" >&2
+        echo "$programs/$program is not there: build it first, with cargo build, or name its folder in SEAM_BIN" >&2
         exit 2
     fi
 done
