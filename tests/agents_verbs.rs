@@ -62,8 +62,13 @@ async fn scattered_blocks_of_every_size_arrive_as_they_were() {
 async fn a_transfer_whose_host_is_killed_fails_over() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let Some(devices) = devices() else { return };
-    let kit =
-        Kit { large: 64 << 20, blocks: 1, rail: &|node| rails(&devices, 1, node), more: MORE, pace: Pace::EMULATED };
+    let kit = Kit {
+        large: 64 << 20,
+        blocks: 1,
+        rail: &|node| rails(&devices, 1, node),
+        more: MORE,
+        pace: Pace::EMULATED_RARE,
+    };
     kit.a_transfer_whose_host_is_killed_fails_over().await;
 }
 

@@ -58,6 +58,8 @@ impl Pace {
     pub(crate) const USUAL: Self = Self { size: "local", probe: "interval = \"50ms\"" };
     /// On an emulated machine members would be taken for dead, and probes would be all that it does.
     pub(crate) const EMULATED: Self = Self { size: "wan", probe: "interval = \"250ms\"\nbulk = \"1MiB\"" };
+    /// As [`EMULATED`](Self::EMULATED), for three hosts: more probes would keep a slow machine late all the time.
+    pub(crate) const EMULATED_RARE: Self = Self { size: "wan", probe: "interval = \"1s\"\nbulk = \"1MiB\"" };
     /// As [`EMULATED`](Self::EMULATED), with small probes alone.
     pub(crate) const EMULATED_SMALL: Self = Self { size: "wan", probe: "interval = \"250ms\"\nbulk = \"0B\"" };
 }
