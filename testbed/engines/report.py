@@ -65,8 +65,7 @@ def row(name: str, played: Played, seconds: float) -> str:
 def table(rounds: Rounds, seconds: float) -> str:
     head = [
         "Whole answers in seconds, p50 / p90 / p99 (requests); 95 % interval of rounds",
-        f"| gateway | first half | from {STEP_S} s into the second | mean of all "
-        "| failed |",
+        f"| gateway | first half | second, from {STEP_S} s on | mean of all | failed |",
         "| --- | --- | --- | --- | --- |",
     ]
     return "\n".join(head + [row(*each, seconds) for each in rounds.items()])
