@@ -1,8 +1,12 @@
 //! From a raw measurement to a sample that counts, or a reason why it does not.
 
 use super::window::Point;
-use super::{Discard, Sample, SampleOutcome, Settings};
+use super::{Discard, Sample, SampleKind, SampleOutcome, Settings};
+use crate::model::BackendKind;
 
+/// What one QUIC connection carries at most, in Gb/s, however fast its wire is: a processor bounds it. Held to a faster
+/// wire, the time of its bytes would pass for latency.
+const QUIC_GBPS: f64 = 10.0;
 /// Nothing on a path takes longer than a day, in milliseconds: a larger number is a broken clock.
 pub const MAX_ELAPSED_MS: f64 = 86_400_000.0;
 
@@ -22,7 +26,7 @@ pub(super) struct Measured {
     pub(super) point: Point,
     /// How many bytes it moved, or was to move, without an echo.
     pub(super) size_bytes: u64,
-    /// How long those alone take on the wire, in milliseconds.
+    /// How long those alone take at best, in milliseconds.
     pub(super) alone_ms: f64,
     /// How long its bytes take beside this host's other bytes in flight, in milliseconds.
     pub(super) explained_ms: f64,
@@ -52,6 +56,7 @@ pub(super) fn admit(settings: &Settings, bandwidth_gbps: f64, sample: &Sample) -
     // as all bytes together take alone.
     let explained_ms = wire_ms(sample.bytes as f64 + settings.beside_bytes(sample) as f64, bandwidth_gbps);
     let size_bytes = sample.bytes.max(sample.attempted_bytes);
+    let is_over_quic = sample.path.backend == BackendKind::Quic && sample.kind != SampleKind::Reported;
     Ok(Measured {
         point: Point {
             latency_ms: (sample.elapsed_ms - explained_ms).max(0.0),
@@ -62,7 +67,7 @@ pub(super) fn admit(settings: &Settings, bandwidth_gbps: f64, sample: &Sample) -
             bytes: sample.bytes,
         },
         size_bytes,
-        alone_ms: wire_ms(size_bytes as f64, bandwidth_gbps),
+        alone_ms: wire_ms(size_bytes as f64, if is_over_quic { bandwidth_gbps.min(QUIC_GBPS) } else { bandwidth_gbps }),
         explained_ms,
         doubt: if late { Some(Discard::Late) } else { too_fast.then_some(Discard::Implausible) },
     })

@@ -4,6 +4,10 @@ use super::{Ledger, Output};
 use crate::core::Now;
 use crate::model::{LoadRecord, Quote};
 
+/// Bytes on their way are told in steps of so many at most. Others work out a time from them, and an engine that does
+/// not say its size counts as one of terabytes.
+const INBOUND_STEP: u64 = 1 << 30;
+
 impl Ledger {
     /// The headroom as an asker is told of it. What is not known counts as used.
     #[must_use]
@@ -54,7 +58,7 @@ impl Ledger {
             max_sessions: quote.max_sessions,
             soft_fraction: self.settings.soft_fraction,
             kv_bytes_free: quote.kv_bytes_free / quantum * quantum,
-            inbound_bytes: quote.inbound_bytes.div_ceil(quantum) * quantum,
+            inbound_bytes: quote.inbound_bytes.next_multiple_of(quantum.min(INBOUND_STEP)),
             token_time_ms: quote.token_time_ms,
             draining: self.draining,
         };

@@ -370,3 +370,11 @@ fn the_mesh_hears_that_all_is_as_before_once_somebody_was_quoted_otherwise() {
     assert_eq!(told.active_sessions, 0);
     assert!(told.revision > 2, "newer than the quote");
 }
+
+#[test]
+fn one_byte_on_its_way_to_a_very_large_host_is_not_told_as_a_terabyte() {
+    let mut desk = Desk::new(Settings { kv_bytes: 64 << 40, arena_bytes: None, ..settings() });
+    desk.grant(1);
+    desk.ledger.tell(Now { mono: Mono(u64::MAX / 2), wall_ms: 0 }, &mut Vec::new());
+    assert_eq!(desk.ledger.told.unwrap().1.inbound_bytes, 1 << 30);
+}

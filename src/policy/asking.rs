@@ -25,12 +25,19 @@ use crate::model::{
 const SECOND_OFFER_MS: u64 = 20;
 
 /// The paths whose hosts are to be asked: the chosen one, and the next of another host if only the
-/// tie tells the two apart.
-pub(super) fn whom_to_ask(profile: Profile, candidates: &[Candidate], decision: &Decision) -> Vec<PathId> {
+/// tie tells the two apart. Where engines move the bytes, GFS within one state does not either: a millisecond of
+/// jitter would send a whole burst to one engine, and the quotes weigh both.
+pub(super) fn whom_to_ask(
+    profile: Profile,
+    mover: Mover,
+    candidates: &[Candidate],
+    decision: &Decision,
+) -> Vec<PathId> {
     let path = |index: usize| candidates.get(index).and_then(|candidate| candidate.target.path.clone());
     let Some(chosen) = decision.choice.chosen else { return Vec::new() };
     let Some(first) = path(chosen) else { return Vec::new() };
     let rank = |index: usize| decision.assessments.get(index).and_then(|assessment| assessment.rank);
+    let rank = |index| rank(index).map(|rank| if mover == Mover::Engine { rank.without_gfs() } else { rank });
     let mut asked = vec![first];
     if profile == Profile::Mesh
         && let (Some(best), Some(first)) = (rank(chosen), asked.first())
@@ -39,7 +46,7 @@ pub(super) fn whom_to_ask(profile: Profile, candidates: &[Candidate], decision: 
         let as_good = (0..candidates.len())
             .filter(|index| *index != chosen && elsewhere(index))
             .filter_map(|index| Some((rank(index)?, index)))
-            .filter(|(rank, _)| rank.ties_with(&best));
+            .filter(|(rank, _)| rank.ties_with(&best) || rank.compare(&best).is_lt());
         let second = as_good.min_by(|(left, _), (right, _)| left.compare(right)).and_then(|(_, index)| path(index));
         asked.extend(second);
     }

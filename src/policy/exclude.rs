@@ -72,7 +72,10 @@ pub(super) fn least_bad(
     };
     let order = |candidate: &Candidate, assessment: &Assessment| {
         let [severity, gfs] = badness(candidate);
-        [severity, gfs, live.ranked_load(&assessment.load), f64::from(tie::of_target(tie, &candidate.target))]
+        // Jitter costs a request milliseconds, a fifth of the bandwidth five times its transfer.
+        let step = candidate.health.bandwidth_ratio.and_then(|ratio| live.bandwidth_step(ratio));
+        let narrow = step.map_or(0.0, |(state, _)| state.severity());
+        [severity, narrow, gfs, live.ranked_load(&assessment.load), f64::from(tie::of_target(tie, &candidate.target))]
     };
     let eligible = candidates.iter().zip(assessments.iter()).enumerate().filter(|(_, (candidate, assessment))| {
         candidate.barred.is_none()

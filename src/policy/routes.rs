@@ -202,7 +202,7 @@ impl Policy {
             },
             &candidates,
         );
-        let asked = asking::whom_to_ask(self.settings.profile, &candidates, &decision);
+        let asked = asking::whom_to_ask(self.settings.profile, self.settings.mover, &candidates, &decision);
         let context = Context {
             id: DecisionId { node: self.own.node.clone(), generation: self.generation, input: self.decided },
             ts: Some(now.wall_ms),

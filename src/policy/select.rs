@@ -179,6 +179,13 @@ impl Rank {
         self.last_resort == other.last_resort && matches!(self.behind(other), Skipped::TieHash | Skipped::LaterInList)
     }
 
+    /// The same as if its path's GFS were 0.
+    pub(super) fn without_gfs(mut self) -> Self {
+        let values = self.vector.values.iter_mut().zip(self.policy.keys(self.profile));
+        values.filter(|(_, key)| **key == Skipped::HigherGfs).for_each(|(value, _)| *value = 0.0);
+        self
+    }
+
     pub(super) fn compare(&self, other: &Self) -> Ordering {
         let resort = self.last_resort.cmp(&other.last_resort);
         resort.then_with(|| lexical(&self.vector.values, &other.vector.values))

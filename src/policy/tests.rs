@@ -544,3 +544,18 @@ fn a_request_that_is_to_be_served_in_any_case_takes_the_least_bad_path_whatever_
     assert_eq!((record.outcome, chosen(&record)), (Outcome::AdmittedLeastBad, Some("d1")));
     assert!(record.lease.is_some());
 }
+
+#[test]
+fn between_engines_a_little_jitter_does_not_keep_a_second_host_from_being_asked() {
+    for (mover, state, hosts) in [
+        (Mover::Engine, PathState::Healthy, 2),
+        (Mover::Engine, PathState::DegradedUsable, 1),
+        (Mover::Seam, PathState::Healthy, 1),
+    ] {
+        let mut desk = Desk::with(Settings { profile: Profile::Mesh, mover, ..settings() }, &["d0", "d1"]);
+        desk.report("d0", PathState::Healthy, 0.01, 0.2);
+        desk.report("d1", state, 0.08, 1.5);
+        let out = desk.route(1, "a", request("interactive"));
+        assert_eq!(out.iter().filter(|said| matches!(said, Output::Ask { .. })).count(), hosts, "{mover:?} {state:?}");
+    }
+}

@@ -1,5 +1,6 @@
 """Prefill and decode engines, an agent beside each, and the gateway."""
 
+import json
 import signal
 import sys
 import tempfile
@@ -72,6 +73,7 @@ class Cluster:
         self.gateway = f"http://{HOST}:{port}"
         self._mesh = Mesh(self._programs, Path(tempfile.mkdtemp(dir=self.state)), ports)
         agents = [self._mesh.start_beside(engine) for engine in known]
+        self._agents = list(agents)
         self._gateway_agent = self._mesh.start_gateway(port)
         agents.append(self._gateway_agent)
         started = [agent.process for agent in agents]
@@ -93,6 +95,11 @@ class Cluster:
 
     def explain(self, request_id: str) -> str:
         return self._mesh.explain(request_id, self._gateway_agent)
+
+    def decisions(self) -> list[object]:
+        """The newest of each agent beside an engine."""
+        said = (get(f"{agent.url}/v1/decisions?limit=1000") for agent in self._agents)
+        return [record for text in said for record in json.loads(text or "[]")]
 
     def end(self) -> None:
         end_all(self.processes)

@@ -70,7 +70,11 @@ def play(
     else:
         gateway = gateways.seam(cluster, without=SLOW if name == WITHOUT else None)
     with gateway as url:
-        return asyncio.run(stream.play(url, seed, args.rate, args.seconds, fault))
+        answers = asyncio.run(stream.play(url, seed, args.rate, args.seconds, fault))
+        if args.out and name == "seam":
+            lines = (json.dumps(record) + "\n" for record in cluster.decisions())
+            (args.out / f"decisions-{seed + 1}.jsonl").write_text("".join(lines))
+        return answers
 
 
 def compare(cluster: Cluster, args: argparse.Namespace) -> None:
@@ -89,7 +93,6 @@ def compare(cluster: Cluster, args: argparse.Namespace) -> None:
             pairs = Counter(one.way for one in report.after(played, args.seconds))
             print(f"{name}: {dict(sorted(pairs.items()))}")
     if args.out:
-        args.out.mkdir(parents=True, exist_ok=True)
         file = args.out / f"gray-{args.slow}"
         file.with_suffix(".json").write_text(json.dumps(rounds, default=asdict))
         report.draw(rounds, args.seconds, args.slow, file.with_suffix(".svg"))
@@ -118,7 +121,7 @@ def arguments() -> argparse.Namespace:
     add("--rounds", type=int, default=1, help="through each gateway (1)")
     add("--seconds", type=int, default=70, help="of one round (70)")
     add("--rate", type=float, help="requests a second (0.5; path: 10)")
-    add("--out", type=Path, help="a folder for the chart and every request's time")
+    add("--out", type=Path, help="a folder for the chart, all times and decisions")
     add("--installed", type=Path, help=argparse.SUPPRESS)
     add("--programs", type=Path, help=argparse.SUPPRESS)
     args = parser.parse_args()
@@ -135,6 +138,8 @@ def arguments() -> argparse.Namespace:
 
 def main() -> None:
     args = arguments()
+    if args.out:
+        args.out.mkdir(parents=True, exist_ok=True)
     stand_ins = STAND_INS if args.slow == "path" else None
     with running(args.installed, args.programs, stand_ins) as cluster:
         compare(cluster, args)

@@ -85,3 +85,15 @@ fn large_samples_are_no_latency_and_small_ones_no_bandwidth() {
     assert_eq!(health.sample_count, 1);
     assert!(health.bandwidth_ratio.unwrap() > 0.95, "4 MiB are 3.4 ms on this wire: too few");
 }
+
+#[test]
+fn what_a_bulk_probe_over_quic_takes_on_a_far_faster_wire_is_no_jitter() {
+    let mut bench = Bench::new(Profile::Mesh, 1, 100.0);
+    for second in 1..=60 {
+        bench.until(second * 1_000);
+        let bulk = Sample { kind: SampleKind::Bulk, bytes: 8 * MIB, attempted_bytes: 8 * MIB, ..probe(0, 22.0) };
+        let health = bench.sample(if second % 10 == 0 { bulk } else { probe(0, 0.5) });
+        assert!(health.jitter_ms < 0.01, "{health:?}");
+    }
+    assert_eq!((bench.states(0), bench.health(&path(0)).bandwidth_ratio), (Vec::new(), Some(1.0)));
+}

@@ -233,6 +233,9 @@ fn the_least_bad_is_taken_where_a_class_asks_for_it_or_is_only_advised() {
         let reference = decide_as(Profile::Reference, class, &bad);
         assert_eq!(reference.choice.outcome, Outcome::NoAdmissiblePool, "the reference knows no such answer");
     }
+    let mut narrow = [candidate("a", DegradedRestricted, 0.0, 0), bad[1].clone()];
+    narrow[0].health.bandwidth_ratio = Some(0.2);
+    assert_eq!(decide_as(Profile::Mesh, &willing[0], &narrow).choice.chosen, Some(1), "jitter costs less");
     let full = [candidate("a", Healthy, 0.0, 8)];
     assert_eq!(decide_as(Profile::Mesh, &willing[0], &full).choice.chosen, None, "what is full stays full");
     let hung = candidate("a", QuarantineCandidate, 0.8, 0);
