@@ -5,6 +5,7 @@
 mod address;
 mod check;
 mod engine;
+mod gateway;
 mod policy_file;
 mod reader;
 mod sections;
@@ -19,7 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Role, Workload};
 
-pub use engine::{EngineUrl, GatewayConfig, LocalEngineConfig, LocalEngineKind};
+pub use engine::{EngineUrl, LocalEngineConfig, LocalEngineKind};
+pub use gateway::{ClassRule, GatewayConfig};
 pub use policy_file::{PolicyText, Said};
 pub use sections::{
     ApiConfig, ApiTls, ArenaConfig, DecodeConfig, EngineConfig, EngineKind, JournalConfig, MeshConfig, MetricsConfig,

@@ -12,6 +12,6 @@ mod judge;
 mod lately;
 pub mod vllm;
 
-pub use card::{Card, Load, Secret, Served, State};
+pub use card::{Card, Load, Priority, Secret, Served, State};
 pub use histogram::Histogram;
 pub use judge::{Health, Judge, Reading, Terms};

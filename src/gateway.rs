@@ -10,19 +10,23 @@
 //! decided by the agent of its prefill host, which alone knows its paths.
 
 mod ask;
+mod class;
 mod explain;
 mod fleet;
 mod handovers;
+mod join;
 mod life;
 mod prefix;
 mod record;
 mod route;
 
-pub use ask::{Ask, BadBody};
+pub use ask::{Ask, BadBody, Parts};
+pub use class::Class;
 pub use explain::explain;
 pub use fleet::{Chosen, Fleet};
 pub use handovers::{Handovers, Moving, UnderWay};
-pub use life::{Failure, Life, NoPlace, Place, Refusal, Rules, Step, Told};
+pub use join::{Join, Unjoined};
+pub use life::{Failure, LINE_FULL, Life, NoPlace, Place, Refusal, Rules, Step, Told};
 pub use prefix::Blocks;
 pub use record::{RequestRecord, Standing, Try, Way, Why};
 pub use route::Route;

@@ -109,6 +109,7 @@ fn running(old: &Config, new: &Config) -> Config {
     config.api.token_file.clone_from(&new.api.token_file);
     config.api.tls.clone_from(&new.api.tls);
     if let (Some(engine), Some(new)) = (&mut config.engine, &new.engine) {
+        engine.priority = new.priority;
         engine.stuck_after = new.stuck_after;
         engine.kv_bytes_per_token = new.kv_bytes_per_token;
         engine.token_file.clone_from(&new.token_file);

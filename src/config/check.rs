@@ -1,11 +1,13 @@
 //! Ranges, and rules across keys.
 
+mod serving;
+
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Config, EngineKind, LocalEngineKind, PolicyConfig, Problem, RailConfig, format_size};
+use super::{Config, EngineKind, PolicyConfig, Problem, RailConfig, format_size};
 use crate::health::Thresholds;
 use crate::health::score::ThresholdField;
 use crate::model::{BackendKind, Mover, NodeName, PAGE_BYTES, Profile, Role};
@@ -33,8 +35,8 @@ pub(super) fn check(config: &Config) -> Vec<Problem> {
     mesh(&mut checks, config);
     tls(&mut checks, config);
     api(&mut checks, config);
-    engine(&mut checks, config);
-    gateway(&mut checks, config);
+    serving::engine(&mut checks, config);
+    serving::gateway(&mut checks, config);
     decode(&mut checks, config);
     rails(&mut checks, config);
     probe(&mut checks, config);
@@ -158,45 +160,6 @@ fn api(checks: &mut Checks, config: &Config) {
     checks.require(api.bind.ip().is_loopback() || api.token_file.is_some(), "api.token_file", || {
         format!("the key is missing: api.bind is {}, not loopback, so callers must show a token", api.bind)
     });
-}
-
-fn engine(checks: &mut Checks, config: &Config) {
-    let Some(engine) = &config.engine else { return };
-    checks.require(engine.kind == LocalEngineKind::Vllm, "engine.kind", || {
-        "sglang is not available in this version; allowed vllm".to_owned()
-    });
-    checks.require(config.has_role(Role::Prefill) || config.has_role(Role::Decode), "engine", || {
-        "found the section, but node.roles names neither prefill nor decode".to_owned()
-    });
-    checks.require(config.transfer.mover == Mover::Engine, "transfer.mover", || {
-        "found seam beside [engine]; allowed engine, which it is without the key: vLLM moves its KV itself".to_owned()
-    });
-    checks.require(
-        engine.ca.is_none() || engine.url.is_tls() || config.engine_address().is_some_and(|url| url.is_tls()),
-        "engine.ca",
-        || format!("found beside {}, which has no certificate; allowed for an engine at https://", engine.url),
-    );
-    checks.lasts("engine.stuck_after", engine.stuck_after, SECOND, HOUR);
-    checks.measures("engine.kv_bytes_per_token", engine.kv_bytes_per_token, 1, 1 << 30);
-}
-
-fn gateway(checks: &mut Checks, config: &Config) {
-    let Some(gateway) = &config.gateway else { return };
-    let classes = config.workloads();
-    checks.require(classes.iter().any(|class| class.name == gateway.workload), "gateway.workload", || {
-        let known: Vec<&str> = classes.iter().map(|class| class.name.as_str()).collect();
-        format!("found {}, known are {}", gateway.workload, known.join(", "))
-    });
-    let others = [("api.bind", Some(config.api.bind)), ("metrics.bind", config.metrics.bind)];
-    for (key, other) in others {
-        checks.require(gateway.bind.port() == 0 || other != Some(gateway.bind), "gateway.bind", || {
-            format!("found {}, which is {key} too; allowed an address of its own", gateway.bind)
-        });
-    }
-    checks.between("gateway.local_below_tokens", gateway.local_below_tokens, 0, 1_000_000_000);
-    checks.lasts("gateway.wait", gateway.wait, Duration::ZERO, HOUR);
-    checks.lasts("gateway.notice", gateway.notice, Duration::ZERO, HOUR);
-    checks.lasts("gateway.drain", gateway.drain, Duration::ZERO, HOUR);
 }
 
 fn decode(checks: &mut Checks, config: &Config) {

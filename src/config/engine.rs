@@ -1,4 +1,4 @@
-//! `[engine]` and `[gateway]`: the inference engine beside an agent, and one address for clients.
+//! `[engine]`: the inference engine beside an agent.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::address::bind;
 use super::units::{duration, size};
 use super::{Config, DecodeConfig, Problem, RailConfig};
-use crate::model::{BackendKind, Mover, PoolName, RailName, Role, WorkloadName};
+use crate::model::{BackendKind, Mover, PoolName, RailName, Role};
 
 /// Requests that an engine has at once, those that wait in it included, unless `decode.max_sessions` says so:
 /// what vLLM runs at once on large GPUs.
@@ -48,6 +47,9 @@ pub struct LocalEngineConfig {
     /// KV bytes of one token, until they are learned from what is moved.
     #[serde(default = "default_bytes_per_token", with = "size")]
     pub kv_bytes_per_token: u64,
+    /// vLLM runs with `--scheduling-policy priority`, which none of its routes tells.
+    #[serde(default)]
+    pub priority: bool,
 }
 
 /// `engine.kind`.
@@ -68,50 +70,6 @@ impl LocalEngineKind {
         match self {
             Self::Vllm => "vllm",
             Self::Sglang => "sglang",
-        }
-    }
-}
-
-/// `[gateway]`: one address that speaks OpenAI's API for all engines of the mesh.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct GatewayConfig {
-    /// Where it listens (TCP). Port 0 takes a free one.
-    #[serde(deserialize_with = "bind")]
-    pub bind: SocketAddr,
-    /// The class of a request that names none in `x-seam-workload`.
-    pub workload: WorkloadName,
-    /// Whether a decode engine may serve a request alone, its prompt included.
-    pub local: bool,
-    /// Shorter prompts are served so at once; in tokens, of which one counts four bytes.
-    pub local_below_tokens: u64,
-    /// A file with clients' keys, a name and a key a line. Without it whoever reaches the gateway may use it, and
-    /// a client's own key goes on to the engines.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub token_file: Option<PathBuf>,
-    /// How long a request waits for an engine with room, before its client hears 503.
-    #[serde(with = "duration")]
-    pub wait: Duration,
-    /// How long it still serves new requests when the agent ends, while `/health` says 503.
-    #[serde(with = "duration")]
-    pub notice: Duration,
-    /// How long answers that have begun may take after that.
-    #[serde(with = "duration")]
-    pub drain: Duration,
-}
-
-impl Default for GatewayConfig {
-    fn default() -> Self {
-        Self {
-            bind: SocketAddr::from(([127, 0, 0, 1], 7985)),
-            // The literal is in the name's alphabet, so the fallback never runs; it avoids a panic path.
-            workload: WorkloadName::new("interactive").unwrap_or_else(|_| unreachable!("a valid literal")),
-            local: true,
-            local_below_tokens: 256,
-            token_file: None,
-            wait: Duration::from_secs(30),
-            notice: Duration::from_secs(5),
-            drain: Duration::from_secs(20),
         }
     }
 }

@@ -29,6 +29,8 @@ pub struct Card {
     pub is_late: bool,
     /// It has no connector that could hand KV to another engine, or take it.
     pub keeps_kv: bool,
+    /// Whether it takes a `priority` with a request, and which way round.
+    pub priority: Priority,
     /// Its host takes no new work, at an operator's word.
     pub draining: bool,
     /// What it serves: models, then adapters.
@@ -42,6 +44,32 @@ pub struct Card {
     /// system of whoever asks trusts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca: Option<Secret>,
+}
+
+/// Which `priority` an engine serves first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Priority {
+    /// As vLLM does.
+    LowFirst,
+    /// As SGLang does.
+    HighFirst,
+    /// It serves in the order of arrival, and may refuse a request that names one.
+    #[default]
+    #[serde(other)]
+    None,
+}
+
+impl Priority {
+    /// The engine's number for an urgency of 0 to 100.
+    #[must_use]
+    pub fn of(self, urgency: u8) -> Option<u8> {
+        match self {
+            Self::LowFirst => Some(100_u8.saturating_sub(urgency)),
+            Self::HighFirst => Some(urgency),
+            Self::None => None,
+        }
+    }
 }
 
 /// A word that members may know, and that no log shows.

@@ -17,7 +17,8 @@ pub fn explain(request: &RequestRecord) -> String {
         page.line(2, &format!("first byte after {first} ms, the last after {total} ms"));
     }
     for (number, this) in request.tries.iter().enumerate() {
-        page.line(2, &format!("try {}, called {} by engines and agents", number + 1, this.name));
+        let choice = this.choice.map_or_else(String::new, |index| format!(", for choice {index}"));
+        page.line(2, &format!("try {}{choice}, called {} by engines and agents", number + 1, this.name));
         for line in lines(this) {
             page.line(4, &line);
         }

@@ -1,43 +1,34 @@
 //! Who has which engine, how loaded it is, and what it has cached: what a request's hosts are chosen by.
 
 mod breaker;
+mod choice;
 mod host;
+mod lines;
+mod outcomes;
+mod pace;
 mod retries;
+mod room;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ask::Ask;
+use super::class::Class;
 use super::handovers::Moving;
 use crate::core::Mono;
 use crate::engine::{Card, Load, Secret, Served, State};
 use crate::model::{NodeName, Role};
-use breaker::{Breakers, Who};
+use breaker::Breakers;
 use host::Host;
+use lines::Lines;
+pub(super) use lines::Ticket;
 use retries::Retries;
 
-/// A token that is computed though another host has it costs a place in a cache too: it weighs as much as so
-/// many that wait. Of 1 to 10 on recorded conversations, 3 and more were best.
-const OWN_TOKENS_WEIGH: u64 = 5;
-/// Long prompts that one engine computes beside its decoding at once.
-const LONG_AT_ONCE: u32 = 2;
-/// An engine that said it is busy is passed over for so long, in milliseconds.
-const BUSY_MS: u64 = 250;
-/// And for twice as long each time that it says so again, so often at most: 4 s.
-const MAX_BUSY_TIMES: u32 = 4;
-/// One that hands over no KV is so for longer: that is how it was started.
-const NO_KV_MS: u64 = 30_000;
-/// An agent that did not answer is not asked for so long, in milliseconds.
-const SILENT_MS: u64 = 3_000;
 /// An engine that counts no request for so long, though it was sent one, has lost it.
 const LOST_MS: u64 = 30_000;
 /// One that answers nothing, not even how it is, may be busy for so long beyond that.
 const SILENCE_MS: u64 = 10_000;
 /// So long after the first engine the others have been heard of too.
 const NEW_MS: u64 = 10_000;
-/// Requests that may wait for room.
-const MAX_WAITING: u32 = 8_192;
-/// Hosts that a question names as not to be used at most.
-const MAX_EXCLUDED: usize = 1_000;
 /// Hosts whose agents are gone that are kept at most.
 const MAX_LEFT: usize = 1_024;
 /// A host that is gone, and whose engine is not known to live, may come back within so long, in milliseconds.
@@ -56,6 +47,8 @@ pub struct Chosen {
     pub(super) has_agent: bool,
     /// Tokens that it computes for the request and had not cached.
     pub(super) computes: u64,
+    /// Tokens of others that waited there.
+    pub(super) behind: u64,
 }
 
 /// Why no host is chosen.
@@ -74,10 +67,7 @@ pub struct Fleet {
     breakers: Breakers,
     retries: Retries,
     uses: u64,
-    /// Requests that no engine has room for.
-    waiting: u32,
-    /// Requests whose prompts are being computed, which will need a decode host.
-    coming: u32,
+    pub(super) lines: Lines,
     /// When the first engine was heard of.
     since: Option<Mono>,
 }
@@ -222,7 +212,7 @@ impl Fleet {
     /// Whether nothing is under way.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.waiting == 0 && self.hosts.values().all(Host::is_idle)
+        self.lines.is_empty() && self.hosts.values().all(Host::is_idle)
     }
 
     /// Why a request that was sent to a host at `since` will not be answered, if that can be said.
@@ -260,305 +250,11 @@ impl Fleet {
         self.hosts.values().any(|host| host.serves(ask))
     }
 
-    /// Whether a host can be sent a request now.
-    fn is_able(&self, now: Mono, node: &NodeName, host: &Host, ask: &Ask, passed: &BTreeSet<NodeName>) -> bool {
-        host.is_up(now)
-            && host.serves(ask)
-            && !passed.contains(node)
-            && !self.breakers.is_out(now, &Who::Host(node.clone()))
+    /// The `priority` that a host's engine is to give a request, if it takes any.
+    #[must_use]
+    pub fn priority(&self, node: &NodeName, class: Class) -> Option<u8> {
+        self.hosts.get(node)?.card.priority.of(class.urgency)
     }
-
-    /// The prefill host with the least of: tokens that wait there, and five times those of this prompt that it
-    /// has not cached. One whose agent is gone, or that is blamed for its paths, is taken after all others.
-    pub(super) fn prefill(&mut self, now: Mono, ask: &Ask, passed: &BTreeSet<NodeName>) -> Result<Chosen, NoHost> {
-        let computes = |host: &Host| host.is(Role::Prefill) && !host.card.draining && host.hands_over(now);
-        let hosts =
-            self.hosts.iter().filter(|(node, host)| computes(host) && self.is_able(now, node, host, ask, passed));
-        let cost = |host: &Host| {
-            let cached = ask.cached(host.cache.cached_tokens(&ask.blocks));
-            let own = OWN_TOKENS_WEIGH * (ask.tokens - cached);
-            (host.has_left, host.is_blamed, host.waiting_tokens.saturating_add(own), host.used, cached)
-        };
-        let able: Vec<_> = hosts.map(|(node, host)| (cost(host), node)).collect();
-        let of = able.len();
-        let Some(((_, is_blamed, _, _, cached), node)) = able.into_iter().min() else {
-            let is_busy = |(node, host): (&NodeName, &Host)| {
-                computes(host) && host.is_busy(now) && host.serves(ask) && !passed.contains(node)
-            };
-            return Err(if self.hosts.iter().any(is_busy) { NoHost::Busy } else { NoHost::None });
-        };
-        let node = node.clone();
-        self.uses += 1;
-        self.breakers.tries(now, &Who::Host(node.clone()));
-        let host = self.hosts.get_mut(&node).ok_or(NoHost::None)?;
-        let (waiting, computes) = (host.waiting_tokens, ask.tokens - cached);
-        host.used = self.uses;
-        host.waiting_tokens += computes;
-        self.coming += 1;
-        let room = host.cache_tokens();
-        host.cache.take(&ask.blocks, room);
-        let blame = if is_blamed { "; all are blamed for their paths" } else { "" };
-        let why = format!(
-            "the least work of {of}: {waiting} tokens wait there, {cached} of {} are cached{blame}",
-            ask.tokens
-        );
-        Ok(Chosen { node, url: host.card.url.clone(), why, has_agent: host.has_agent(now), computes })
-    }
-
-    /// What a prefill host was chosen to compute has come back, or will not.
-    pub(super) fn computed(&mut self, chosen: &Chosen) {
-        self.coming = self.coming.saturating_sub(1);
-        if let Some(host) = self.hosts.get_mut(&chosen.node) {
-            host.waiting_tokens = host.waiting_tokens.saturating_sub(chosen.computes);
-        }
-    }
-
-    /// Whether there are decode hosts for a request, and none has room beside those that are on their way.
-    pub(super) fn is_full(&self, now: Mono, ask: &Ask) -> bool {
-        let nobody = BTreeSet::new();
-        let decodes =
-            |host: &Host| host.is(Role::Decode) && host.may_serve() && host.serves(ask) && !host.card.keeps_kv;
-        let mut hosts = self.hosts.iter().filter(|(_, host)| decodes(host)).peekable();
-        let is_free = |(node, host): &(&NodeName, &Host)| {
-            !host.is_full(ask.tokens) && self.is_able(now, node, host, ask, &nobody)
-        };
-        let is_any = hosts.peek().is_some();
-        let places = hosts.filter(is_free).map(|(_, host)| host.places());
-        is_any && places.fold(0, u32::saturating_add) <= self.coming
-    }
-
-    /// Whether no decode engine that has the model could fetch KV: none has a connector.
-    pub(super) fn fetches_nothing(&self, ask: &Ask) -> bool {
-        let decodes = |host: &&Host| host.is(Role::Decode) && host.may_serve() && host.serves(ask);
-        let mut hosts = self.hosts.values().filter(decodes).peekable();
-        hosts.peek().is_some() && hosts.all(|host| host.card.keeps_kv)
-    }
-
-    /// The decode hosts that cannot go on from `prefill`, for whoever decides by paths alone.
-    pub(super) fn unfit(&self, now: Mono, ask: &Ask, prefill: &NodeName, passed: &BTreeSet<NodeName>) -> Vec<NodeName> {
-        let is_apart = |decode: &NodeName| {
-            self.breakers.is_out(now, &Who::Pair { prefill: prefill.clone(), decode: decode.clone() })
-        };
-        let unfit = |(node, host): &(&NodeName, &Host)| {
-            let is_unfit = host.card.keeps_kv || !self.is_able(now, node, host, ask, passed) || is_apart(node);
-            host.is(Role::Decode) && is_unfit
-        };
-        self.hosts.iter().filter(unfit).map(|(node, _)| node.clone()).take(MAX_EXCLUDED).collect()
-    }
-
-    /// The KV bytes of a request on whichever decode host it comes to.
-    pub(super) fn kv_bytes(&self, ask: &Ask) -> u64 {
-        let able = self.hosts.values().filter(|host| host.is(Role::Decode) && host.serves(ask));
-        let bytes = able.map(|host| host.card.load.bytes_per_token).max().unwrap_or(0);
-        bytes.saturating_mul(ask.tokens).max(1)
-    }
-
-    /// A decode host for KV that is at `prefill`, where no agent can decide: `only_left` if that is only so for
-    /// hosts whose own agents are gone.
-    pub(super) fn decode(
-        &mut self,
-        now: Mono,
-        ask: &Ask,
-        prefill: &NodeName,
-        passed: &BTreeSet<NodeName>,
-        only_left: bool,
-    ) -> Option<Chosen> {
-        let unfit = self.unfit(now, ask, prefill, passed);
-        let can = |node: &NodeName, host: &Host| {
-            host.is(Role::Decode)
-                && node != prefill
-                && !host.card.draining
-                && !unfit.contains(node)
-                && (host.has_left || !only_left)
-        };
-        let able: Vec<_> = self.hosts.iter().filter(|(node, host)| can(node, host)).collect();
-        let node = soonest(&able)?;
-        self.choose(now, &node)
-    }
-
-    /// Whether a host that was decided on earlier can still be sent a request.
-    pub(super) fn still_serves(&self, node: &NodeName) -> bool {
-        self.hosts.get(node).is_some_and(|host| matches!(host.card.state, State::Up | State::Unknown))
-    }
-
-    /// Whoever can fetch KV that is at `prefill` and that nobody wants any more, and where its engine is.
-    pub fn fetcher(&self, now: Mono, ask: &Ask, prefill: &NodeName) -> Option<(NodeName, String)> {
-        let nobody = BTreeSet::new();
-        let unfit = self.unfit(now, ask, prefill, &nobody);
-        let mut able =
-            self.hosts.iter().filter(|(node, host)| host.is(Role::Decode) && *node != prefill && !unfit.contains(node));
-        able.next().map(|(node, host)| (node.clone(), host.card.url.clone()))
-    }
-
-    /// The decode engine that is soonest done with a request all by itself: few requests, quick tokens. Where
-    /// none is well a prefill engine does it.
-    pub(super) fn alone(
-        &mut self,
-        now: Mono,
-        ask: &Ask,
-        is_long: bool,
-        passed: &BTreeSet<NodeName>,
-    ) -> Result<Chosen, NoHost> {
-        let knows = |host: &Host| host.card.state == State::Up && host.serves(ask) && !host.card.draining;
-        let decodes =
-            self.hosts.iter().any(|(node, host)| host.is(Role::Decode) && knows(host) && !passed.contains(node));
-        let able: Vec<_> = self
-            .hosts
-            .iter()
-            .filter(|(node, host)| knows(host) && (host.is(Role::Decode) || !decodes) && !passed.contains(*node))
-            .collect();
-        if able.is_empty() {
-            return Err(NoHost::None);
-        }
-        let free: Vec<_> = able
-            .into_iter()
-            .filter(|(node, host)| {
-                // Nobody is asked for a place that is known not to be there.
-                let has_room = !host.is_full(ask.tokens) && (!is_long || host.long < LONG_AT_ONCE);
-                has_room && self.is_able(now, node, host, ask, passed)
-            })
-            .collect();
-        let node = soonest(&free).ok_or(NoHost::Busy)?;
-        let chosen = self.choose(now, &node).ok_or(NoHost::None)?;
-        if let Some(host) = self.hosts.get_mut(&node) {
-            host.long += u32::from(is_long);
-            host.answering += 1;
-        }
-        Ok(chosen)
-    }
-
-    fn choose(&mut self, now: Mono, node: &NodeName) -> Option<Chosen> {
-        self.uses += 1;
-        self.breakers.tries(now, &Who::Host(node.clone()));
-        let host = self.hosts.get_mut(node)?;
-        host.used = self.uses;
-        let time = host.card.load.token_time_ms.map_or_else(String::new, |ms| format!(", {ms} ms a token"));
-        let why = format!("soonest done: {} requests there{time}", host.requests());
-        let has_agent = host.has_agent(now);
-        Some(Chosen { node: node.clone(), url: host.card.url.clone(), why, has_agent, computes: 0 })
-    }
-
-    /// A host answers a request whose prompt `prefill` computed.
-    pub(super) fn answers(&mut self, now: Mono, node: &NodeName, prefill: &NodeName) {
-        self.breakers.tries(now, &Who::Host(node.clone()));
-        self.breakers.tries(now, &Who::Pair { prefill: prefill.clone(), decode: node.clone() });
-        if let Some(host) = self.hosts.get_mut(node) {
-            host.answering += 1;
-        }
-    }
-
-    /// A host is done with a request; `is_long` if it counted as one with a long prompt.
-    pub(super) fn answered(&mut self, node: &NodeName, is_long: bool) {
-        if let Some(host) = self.hosts.get_mut(node) {
-            host.answering = host.answering.saturating_sub(1);
-            host.long = host.long.saturating_sub(u32::from(is_long));
-        }
-    }
-
-    /// A long prompt has been computed by the engine that answers it.
-    pub(super) fn long_is_computed(&mut self, node: &NodeName) {
-        if let Some(host) = self.hosts.get_mut(node) {
-            host.long = host.long.saturating_sub(1);
-        }
-    }
-
-    /// One request more waits for room, or one fewer; false if as many do as may.
-    pub(super) fn waits(&mut self, one_more: bool) -> bool {
-        match one_more {
-            true if self.waiting >= MAX_WAITING => return false,
-            true => self.waiting += 1,
-            false => self.waiting = self.waiting.saturating_sub(1),
-        }
-        true
-    }
-
-    /// A request has come.
-    pub(super) fn came(&mut self, now: Mono) {
-        self.retries.request(now);
-    }
-
-    /// Whether a request may begin anew now; if not, when to ask again.
-    pub(super) fn may_retry(&mut self, now: Mono) -> Result<(), Mono> {
-        self.retries.take(now)
-    }
-
-    /// An engine has done what it was asked, with what `prefill` had computed if that was another one.
-    pub(super) fn worked(&mut self, node: &NodeName, prefill: Option<&NodeName>) {
-        if let Some(host) = self.hosts.get_mut(node) {
-            host.busy_times = 0;
-        }
-        self.breakers.worked(&Who::Host(node.clone()));
-        if let Some(prefill) = prefill {
-            self.breakers.worked(&Who::Pair { prefill: prefill.clone(), decode: node.clone() });
-        }
-    }
-
-    /// An engine failed a request: others are taken for a while.
-    pub(super) fn failed(&mut self, now: Mono, node: &NodeName) {
-        if let Some(host) = self.hosts.get_mut(node).filter(|host| host.has_left) {
-            // Nobody will say that it is back, unless its agent comes back too.
-            host.card.state = State::Dead;
-        }
-        self.breakers.failed(now, Who::Host(node.clone()));
-    }
-
-    /// An engine answered a request with an error of its own, going on from the KV of `prefill` if that was another
-    /// one. Where several do so in a row, it or the two are kept out of the way for a while.
-    pub(super) fn erred(&mut self, now: Mono, node: &NodeName, prefill: Option<&NodeName>) {
-        let who = match prefill {
-            Some(prefill) => Who::Pair { prefill: prefill.clone(), decode: node.clone() },
-            None => Who::Host(node.clone()),
-        };
-        self.breakers.erred(now, who);
-        if let Some(host) = self.hosts.get_mut(node).filter(|host| host.has_left) {
-            // Nobody looks after it.
-            host.card.state = State::Dead;
-        }
-    }
-
-    /// A host had no place for a request: others are asked first for a moment.
-    pub(super) fn has_no_room(&mut self, now: Mono, node: &NodeName) {
-        if let Some(host) = self.hosts.get_mut(node).filter(|host| !host.is_busy(now)) {
-            host.busy_until = Some(now.plus_ms(BUSY_MS));
-        }
-    }
-
-    /// An engine said that it is busy, which is no failure. One that says so again is left alone for longer.
-    pub(super) fn is_busy(&mut self, now: Mono, node: &NodeName) {
-        if let Some(host) = self.hosts.get_mut(node).filter(|host| !host.is_busy(now)) {
-            host.busy_until = Some(now.plus_ms(BUSY_MS << host.busy_times.min(MAX_BUSY_TIMES)));
-            host.busy_times += 1;
-        }
-    }
-
-    /// A prefill engine handed over no KV.
-    pub(super) fn hands_over_nothing(&mut self, now: Mono, node: &NodeName) {
-        if let Some(host) = self.hosts.get_mut(node) {
-            host.no_kv_until = Some(now.plus_ms(NO_KV_MS));
-        }
-    }
-
-    /// An agent did not answer: its engine is used without it.
-    pub(super) fn is_silent(&mut self, now: Mono, node: &NodeName) {
-        if let Some(host) = self.hosts.get_mut(node) {
-            host.silent_until = Some(now.plus_ms(SILENT_MS));
-        }
-    }
-}
-
-/// Of some hosts the one that is soonest done with one request more; one whose agent is gone after all others.
-fn soonest(hosts: &[(&NodeName, &Host)]) -> Option<NodeName> {
-    let times: Vec<f64> = hosts.iter().filter_map(|(_, host)| host.card.load.token_time_ms).collect();
-    let usual = if times.is_empty() { 1.0 } else { times.iter().sum::<f64>() / times.len() as f64 };
-    let cost = |host: &Host| {
-        let time = host.card.load.token_time_ms.unwrap_or(usual).max(0.01);
-        f64::from(host.requests().saturating_add(1)) * time
-    };
-    let order = |one: &&(&NodeName, &Host), other: &&(&NodeName, &Host)| {
-        let left = one.1.has_left.cmp(&other.1.has_left);
-        left.then(cost(one.1).total_cmp(&cost(other.1))).then(one.1.used.cmp(&other.1.used))
-    };
-    hosts.iter().min_by(order).map(|(node, _)| (*node).clone())
 }
 
 #[cfg(test)]

@@ -13,24 +13,29 @@
 //! What a prefill engine hands over is used once, at once: every other try begins with a new prompt. How many
 //! requests may begin anew is bounded for all together; whoever is beyond that waits its turn.
 
+mod failing;
 mod steps;
+mod waiting;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::ask::Ask;
-use super::fleet::{Chosen, Fleet, NoHost};
+use super::ask::{Ask, Parts};
+use super::class::Class;
+use super::fleet::{Chosen, Fleet, NoHost, Ticket};
 use super::record::{Try, Way, Why};
 use crate::core::Mono;
 use crate::model::NodeName;
 pub use steps::{Failure, NoPlace, Place, Refusal, Step, Told};
+pub use waiting::LINE_FULL;
 
-/// Engines that may fail one request, one after the other: it begins anew twice.
-const MAX_FAILURES: u32 = 3;
 /// Tries that are remembered: one that waits for room may have many.
 const MAX_TRIES: usize = 8;
-/// Time for a round of engines that have no room, however short a request may wait, in milliseconds.
-const ROUND_MS: u64 = 1_000;
+/// A request that no engine may serve alone asks so often again for a place that should be there: a decode host that
+/// was late once, or is full by a reading of half a second ago, is no reason to refuse it.
+const MAX_UNPLACED: u32 = 30;
+/// And so long after the last time at most, in milliseconds.
+const UNPLACED_MS: u64 = 50;
 /// What a client that was sent away should wait, in seconds.
 const RETRY_AFTER_S: u64 = 5;
 
@@ -45,6 +50,15 @@ pub struct Rules {
     pub wait_ms: u64,
 }
 
+impl Rules {
+    /// Whether a request for several answers is served in its parts, rather than by one engine.
+    #[must_use]
+    pub fn takes_apart(&self, fleet: &Fleet, ask: &Ask, parts: &Parts) -> bool {
+        let is_worth = parts.longest >= self.local_below_tokens && !parts.is_pointless && fleet.can_split(ask);
+        is_worth || !self.local
+    }
+}
+
 /// One request on its way.
 #[derive(Clone, Debug)]
 pub struct Life {
@@ -57,7 +71,13 @@ pub struct Life {
     /// Hosts that failed it, as the one that computes and as the one that answers.
     failed: [BTreeSet<NodeName>; 2],
     failures: u32,
-    waits_until: Option<Mono>,
+    /// How often in a row it got no place, though not all are full.
+    unplaced: u32,
+    class: Class,
+    ticket: Ticket,
+    waits_since: Option<Mono>,
+    /// When its answer has to have begun.
+    deadline: Option<Mono>,
     /// The engine that does all of it has begun to answer.
     is_computed: bool,
     /// How many tries there were.
@@ -69,8 +89,12 @@ enum Stage {
     Begun,
     Waiting(Again),
     Placing(Chosen),
-    Computing(Chosen, Option<Place>),
-    Decoding { prefill: Chosen, node: NodeName },
+    /// And since when.
+    Computing(Chosen, Option<Place>, Mono),
+    Decoding {
+        prefill: Chosen,
+        node: NodeName,
+    },
     Alone(Chosen),
     Over,
 }
@@ -97,10 +121,20 @@ impl Life {
             why: None,
             failed: Default::default(),
             failures: 0,
-            waits_until: None,
+            unplaced: 0,
+            class: Class::FIRST,
+            ticket: Ticket::default(),
+            waits_since: None,
+            deadline: None,
             is_computed: false,
             number: 0,
         }
+    }
+
+    /// The same of this class, and of no use unless its answer begins by `deadline`.
+    #[must_use]
+    pub fn within(self, class: Class, deadline: Option<Mono>) -> Self {
+        Self { class, deadline, ..self }
     }
 
     /// What it asks for.
@@ -143,31 +177,32 @@ impl Life {
         if !fleet.knows(&self.ask) {
             return self.unknown(now, fleet);
         }
-        if self.ask.whole.is_some() {
-            return self.alone(now, fleet, Why::CannotSplit);
-        }
-        if self.rules.local && self.ask.tokens < self.rules.local_below_tokens {
-            return self.alone(now, fleet, Why::Short);
-        }
-        self.split(now, fleet)
+        self.ticket = fleet.lines.ticket(self.ask.model.clone(), self.class.urgency);
+        let is_short = self.rules.local && self.ask.tokens < self.rules.local_below_tokens;
+        self.why = self.ask.whole.map(|_| Why::CannotSplit).or(is_short.then_some(Why::Short));
+        self.again(now, fleet, Again::Room { split: self.why.is_none() })
     }
 
     /// The step after one that went like this.
     pub fn next(&mut self, now: Mono, fleet: &mut Fleet, told: Told) -> Step {
         match (std::mem::replace(&mut self.stage, Stage::Over), told) {
             (Stage::Placing(prefill), Told::Placed(placed)) => match self.place(now, fleet, &prefill, placed) {
-                Ok(place) => self.compute(prefill, Some(place)),
+                Ok(place) => self.compute(now, prefill, Some(place)),
                 Err(why) => {
                     fleet.computed(&prefill);
                     self.no_place(now, fleet, why)
                 }
             },
-            (Stage::Computing(prefill, known), Told::Computed(leg, asked)) => {
+            (Stage::Computing(prefill, known, since), Told::Computed(leg, asked)) => {
                 fleet.computed(&prefill);
                 if let Err(failure) = leg {
                     return self.fail(now, fleet, &prefill.node, None, &failure, true);
                 }
                 fleet.worked(&prefill.node, None);
+                fleet.took(now, &prefill, since);
+                if let Some(refusal) = self.too_late(now, 0) {
+                    return refusal;
+                }
                 let placed = known.map(Ok).or(asked).unwrap_or(Err(NoPlace::Silent));
                 match self.place(now, fleet, &prefill, placed) {
                     Ok(place) => self.decode(now, fleet, prefill, place),
@@ -194,7 +229,7 @@ impl Life {
                 self.elsewhere(now, fleet, Again::Room { split: false })
             }
             (Stage::Waiting(again), Told::Waited) => {
-                fleet.waits(false);
+                fleet.lines.leave(&self.ticket);
                 if matches!(again, Again::Room { split: true }) && fleet.is_full(now, &self.ask) {
                     return self.wait(now, fleet, again, None);
                 }
@@ -238,8 +273,8 @@ impl Life {
     pub fn leave(&mut self, fleet: &mut Fleet) {
         match std::mem::replace(&mut self.stage, Stage::Over) {
             Stage::Begun | Stage::Over => {}
-            Stage::Waiting(_) => _ = fleet.waits(false),
-            Stage::Placing(prefill) | Stage::Computing(prefill, _) => fleet.computed(&prefill),
+            Stage::Waiting(_) => fleet.lines.leave(&self.ticket),
+            Stage::Placing(prefill) | Stage::Computing(prefill, ..) => fleet.computed(&prefill),
             Stage::Decoding { node, .. } => fleet.answered(&node, false),
             Stage::Alone(host) => fleet.answered(&host.node, self.is_long() && !self.is_computed),
         }
@@ -261,24 +296,24 @@ impl Life {
         self.note(|this| (this.prefill, this.prefill_why) = (Some(prefill.node.clone()), prefill.why.clone()));
         if !prefill.has_agent {
             return match self.place(now, fleet, &prefill, Err(NoPlace::Silent)) {
-                Ok(place) => self.compute(prefill, Some(place)),
+                Ok(place) => self.compute(now, prefill, Some(place)),
                 Err(why) => {
                     fleet.computed(&prefill);
                     self.no_path(now, fleet, why)
                 }
             };
         }
-        if is_full {
+        if is_full || self.unplaced > 0 {
             // Nobody computes what cannot be taken.
             self.stage = Stage::Placing(prefill.clone());
             return Step::Place { prefill };
         }
-        self.compute(prefill, None)
+        self.compute(now, prefill, None)
     }
 
-    fn compute(&mut self, prefill: Chosen, place: Option<Place>) -> Step {
+    fn compute(&mut self, now: Mono, prefill: Chosen, place: Option<Place>) -> Step {
         let is_placed = place.is_some();
-        self.stage = Stage::Computing(prefill.clone(), place);
+        self.stage = Stage::Computing(prefill.clone(), place, now);
         Step::Prefill { prefill, is_placed }
     }
 
@@ -330,11 +365,13 @@ impl Life {
 
     /// Nobody can take the KV: because all are full, which passes, or because no path leads to them.
     fn no_place(&mut self, now: Mono, fleet: &mut Fleet, why: String) -> Step {
-        if !fleet.is_full(now, &self.ask) {
+        self.unplaced = if fleet.is_full(now, &self.ask) { 0 } else { self.unplaced + 1 };
+        if self.unplaced > if self.rules.local { 0 } else { MAX_UNPLACED } {
             return self.no_path(now, fleet, why);
         }
         self.note(|this| this.failed = Some(why));
-        self.wait(now, fleet, Again::Room { split: true }, None)
+        let turn = (self.unplaced > 0).then(|| now.plus_ms(UNPLACED_MS));
+        self.wait(now, fleet, Again::Room { split: true }, turn)
     }
 
     fn no_path(&mut self, now: Mono, fleet: &mut Fleet, why: String) -> Step {
@@ -366,163 +403,6 @@ impl Life {
         });
         self.stage = Stage::Alone(host.clone());
         Step::Alone { host }
-    }
-
-    /// An engine failed it: another way, while there is one.
-    fn fail(
-        &mut self,
-        now: Mono,
-        fleet: &mut Fleet,
-        node: &NodeName,
-        prefill: Option<&NodeName>,
-        failure: &Failure,
-        split: bool,
-    ) -> Step {
-        if let (Failure::Hidden(words), Some(prefill)) = (failure, prefill) {
-            // Neither the decode host nor the request has to do with it.
-            self.note(|this| this.failed = Some(words.clone()));
-            fleet.hands_over_nothing(now, prefill);
-            return self.again(now, fleet, Again::Room { split });
-        }
-        self.note(|this| this.failed = Some(format!("{node}: {failure}")));
-        let is_prefill = split && prefill.is_none();
-        let again = match (failure, prefill) {
-            // It is asked again once it has had time.
-            (Failure::Busy(_), _) => {
-                fleet.is_busy(now, node);
-                return self.elsewhere(now, fleet, Again::Room { split });
-            }
-            (Failure::NoKv | Failure::Hidden(_), _) => {
-                fleet.hands_over_nothing(now, node);
-                Again::Room { split }
-            }
-            // Nothing goes on from there: one engine says the same.
-            (Failure::Absent(_), _) if is_prefill => return self.alone(now, fleet, Why::NoPrefill),
-            (Failure::Absent(_), _) => Again::Room { split },
-            (Failure::Unable(_), prefill) => {
-                fleet.erred(now, node, prefill);
-                Again::Retry { split }
-            }
-            // It has cost nobody anything, so that it takes no turn.
-            (Failure::Unreached(_), None) => {
-                fleet.failed(now, node);
-                Again::Room { split }
-            }
-            (Failure::Unreached(_) | Failure::Broken(_) | Failure::Lost(_), _) => {
-                fleet.failed(now, node);
-                Again::Retry { split }
-            }
-        };
-        if let Some(failed) = self.failed.get_mut(usize::from(!is_prefill)) {
-            failed.insert(node.clone());
-        }
-        // What an engine does not have was no fault of this request's way.
-        self.failures += u32::from(matches!(again, Again::Retry { .. }) || matches!(failure, Failure::Unreached(_)));
-        if self.failures >= MAX_FAILURES {
-            let message = format!("{MAX_FAILURES} engines failed this request, the last was {node}: {failure}");
-            return self.refuse(502, "engines_failed", message, Some(RETRY_AFTER_S));
-        }
-        self.again(now, fleet, again)
-    }
-
-    /// Another decode host for KV that one was to fetch and has not heard of.
-    fn instead(
-        &mut self,
-        now: Mono,
-        fleet: &mut Fleet,
-        prefill: &Chosen,
-        node: &NodeName,
-        failure: &Failure,
-    ) -> Option<Chosen> {
-        if !matches!(failure, Failure::Unreached(_)) || self.failures + 1 >= MAX_FAILURES {
-            return None;
-        }
-        let mut passed = self.failed[1].clone();
-        passed.insert(node.clone());
-        let host = fleet.decode(now, &self.ask, &prefill.node, &passed, false)?;
-        fleet.failed(now, node);
-        self.failures += 1;
-        self.failed[1] = passed;
-        self.note(|this| this.failed = Some(format!("{node}: {failure}")));
-        self.try_anew();
-        self.note(|this| {
-            (this.prefill, this.prefill_why) = (Some(prefill.node.clone()), "it has computed the prompt".to_owned());
-        });
-        Some(host)
-    }
-
-    /// Looks for another engine, and waits where there is none. Whoever has waited for long enough does no more.
-    fn elsewhere(&mut self, now: Mono, fleet: &mut Fleet, again: Again) -> Step {
-        let until = *self.waits_until.get_or_insert(now.plus_ms(self.rules.wait_ms));
-        let is_over = now >= until.plus_ms(ROUND_MS);
-        if is_over { self.wait(now, fleet, again, None) } else { self.again(now, fleet, again) }
-    }
-
-    fn again(&mut self, now: Mono, fleet: &mut Fleet, again: Again) -> Step {
-        let split = match again {
-            Again::Room { split } => split,
-            Again::Retry { split } => match fleet.may_retry(now) {
-                Ok(()) => split,
-                Err(until) => return self.wait(now, fleet, again, Some(until)),
-            },
-        };
-        if split { self.split(now, fleet) } else { self.alone(now, fleet, self.why.unwrap_or(Why::NoPath)) }
-    }
-
-    /// Waits for room, or for its turn, which comes at `turn` at the earliest.
-    fn wait(&mut self, now: Mono, fleet: &mut Fleet, again: Again, turn: Option<Mono>) -> Step {
-        let until = *self.waits_until.get_or_insert(now.plus_ms(self.rules.wait_ms));
-        if until <= now {
-            let message = format!(
-                "every engine that could serve this request has been full or failing for {} s: come again, or add \
-                 decode hosts",
-                self.rules.wait_ms / 1_000
-            );
-            return self.refuse(503, "engines_full", message, Some(RETRY_AFTER_S));
-        }
-        if !fleet.waits(true) {
-            let message = "every engine that could serve this request is full, and as many wait as may: come again, \
-                           or add decode hosts";
-            return self.refuse(503, "engines_full", message.to_owned(), Some(RETRY_AFTER_S));
-        }
-        self.stage = Stage::Waiting(again);
-        Step::Wait(turn.map_or(until, |turn| turn.min(until)))
-    }
-
-    fn unknown(&mut self, now: Mono, fleet: &Fleet) -> Step {
-        let known: Vec<String> = fleet.models().into_iter().take(20).map(|model| model.id).collect();
-        match (&self.ask.model, known.is_empty() || fleet.is_new(now)) {
-            (Some(model), false) => {
-                let message = format!("the model `{model}` does not exist here; known are {}", known.join(", "));
-                self.refuse(404, "model_not_found", message, None)
-            }
-            _ => self.nobody(fleet),
-        }
-    }
-
-    fn nobody(&mut self, fleet: &Fleet) -> Step {
-        let troubles = fleet.troubles();
-        let troubles = if troubles.is_empty() { troubles } else { format!(" ({troubles})") };
-        let message = format!(
-            "no engine that could serve this request is up{troubles}: the logs of their agents and `seamctl doctor` say \
-             why"
-        );
-        self.refuse(503, "no_engine", message, Some(RETRY_AFTER_S))
-    }
-
-    fn not_alone(&mut self, why: Why) -> Step {
-        let what = match why {
-            Why::CannotSplit => {
-                let what = self.ask.whole.unwrap_or("it cannot be split");
-                let message =
-                    format!("this request needs one engine for all of it, since {what}, and gateway.local is false");
-                return self.refuse(400, "cannot_split", message, None);
-            }
-            Why::NoPrefill => "no prefill engine can compute its prompt",
-            Why::NoPath | Why::Short => "no path leads to a decode host with room",
-        };
-        let message = format!("{what}, and gateway.local is false: no decode engine may do it alone");
-        self.refuse(503, "no_way", message, Some(RETRY_AFTER_S))
     }
 
     fn refuse(&mut self, status: u16, code: &'static str, message: String, retry_after_s: Option<u64>) -> Step {

@@ -92,6 +92,9 @@ pub struct RequestRecord {
 pub struct Try {
     /// What engines, leases and decisions call it.
     pub name: String,
+    /// The index of the choice that it was for, where each went its own way.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub choice: Option<usize>,
     /// Which host computed the prompt for another one.
     pub prefill: Option<NodeName>,
     /// Why that one, or why none.

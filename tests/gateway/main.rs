@@ -8,6 +8,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod classes;
 mod clients;
 #[path = "../agents/common.rs"]
 #[allow(dead_code, reason = "each test file uses its own part")]
@@ -19,6 +20,7 @@ mod gray;
 mod manual;
 mod mesh;
 mod production;
+mod several;
 #[path = "../agents/tapes.rs"]
 #[allow(dead_code, reason = "shared with the tests of agents")]
 mod tapes;
@@ -77,10 +79,10 @@ async fn what_is_short_or_cannot_be_split_is_one_engines() {
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
     let gateway = mesh.gateway().await;
     gateway.knows(2).await;
-    let several = json!({"model": "tiny", "prompt": [long(1), long(2)], "max_tokens": 3});
+    let several = json!({"model": "tiny", "prompt": ["one", "two"], "max_tokens": 3});
     let reply = gateway.ask(PLAIN, &several).await;
     assert_eq!([reply.choice(0), reply.choice(1)].to_vec(), expected_texts(&several));
-    let two = json!({"model": "tiny", "prompt": long(3), "max_tokens": 3, "n": 2, "temperature": 0.5});
+    let two = json!({"model": "tiny", "prompt": long(3), "max_tokens": 3, "n": 2, "best_of": 2, "temperature": 0.5});
     assert_eq!(gateway.ask(PLAIN, &two).await.choice(1), expected_texts(&two)[1]);
     let short = json!({"model": "tiny", "prompt": "hello", "max_tokens": 3});
     assert_eq!(gateway.ask(PLAIN, &short).await.choice(0), expected_text(&short));

@@ -6,11 +6,12 @@ use seam::agent::Agent;
 use seam::api::{Found, LeaseLine, Status};
 use seam::client::Client;
 use seam::config::Config;
+use seam::gateway::RequestRecord;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::common::until;
-use crate::vllm::client::{Reply, post};
+use crate::vllm::client::{Reply, asks, open, post};
 use crate::vllm::{Engine, Fabric, Options};
 
 pub(crate) const CHAT: &str = "/v1/chat/completions";
@@ -72,7 +73,12 @@ impl Mesh {
     }
 
     pub(crate) async fn gateway(&mut self) -> Host {
-        let (agent, client) = self.agent("g0", "router", GATEWAY).await;
+        self.gateway_with("g0", "").await
+    }
+
+    /// `more` is said of the gateway.
+    pub(crate) async fn gateway_with(&mut self, name: &str, more: &str) -> Host {
+        let (agent, client) = self.agent(name, "router", &format!("{GATEWAY}{more}")).await;
         Host { agent, engine: None, client }
     }
 }
@@ -93,11 +99,26 @@ impl Host {
 
     /// Waits until the gateway knows so many engines that are up: it serves with fewer, in other ways.
     pub(crate) async fn knows(&self, engines: usize) {
-        until("the gateway knows every engine", async || {
-            let text = self.client.text("/metrics").await.unwrap();
-            text.lines().any(|line| line == format!("seam_gateway_engines{{state=\"up\"}} {engines}"))
-        })
-        .await;
+        self.shows(&format!("seam_gateway_engines{{state=\"up\"}} {engines}")).await;
+    }
+
+    /// Waits until its metrics have this line.
+    pub(crate) async fn shows(&self, wanted: &str) {
+        until(wanted, async || self.client.text("/metrics").await.unwrap().lines().any(|line| line == wanted)).await;
+    }
+
+    pub(crate) async fn ask_with(&self, headers: &[(&'static str, &str)], body: &Value) -> Reply {
+        let mut request = asks(route(body), body);
+        for (name, value) in headers {
+            request.headers_mut().insert(*name, value.parse().unwrap());
+        }
+        open(&self.url(), request).await.unwrap().whole().await.unwrap()
+    }
+
+    /// The one record of the request that got this answer.
+    pub(crate) async fn record(&self, reply: &Reply) -> RequestRecord {
+        let [record] = self.found(reply.headers["x-request-id"].to_str().unwrap()).await.requests.try_into().unwrap();
+        record
     }
 
     /// How many requests the gateway counts without a whole answer, for one reason.
@@ -155,4 +176,14 @@ pub(crate) fn text(reply: &Reply, stream: bool) -> String {
         choice["text"].as_str().or(choice["delta"]["content"].as_str()).unwrap_or("").to_owned()
     };
     reply.events().iter().map(part).collect()
+}
+
+pub(crate) async fn end(hosts: impl IntoIterator<Item = Host>) {
+    futures_util::future::join_all(hosts.into_iter().map(Host::ends)).await;
+}
+
+/// A body with more fields.
+pub(crate) fn with(mut body: Value, more: &Value) -> Value {
+    body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    body
 }

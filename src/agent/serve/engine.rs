@@ -25,7 +25,7 @@ use crate::agent::links::Links;
 use crate::agent::serve::http::{self, Engines, NoAnswer};
 use crate::agent::settings;
 use crate::config::{Config, LocalEngineConfig};
-use crate::engine::{Card, Health, Judge, Reading, State, Terms, vllm};
+use crate::engine::{Card, Health, Judge, Priority, Reading, State, Terms, vllm};
 use crate::ledger::{EngineWord, Input};
 use crate::model::LeaseId;
 pub(crate) use link::EngineLink;
@@ -63,7 +63,8 @@ async fn keep_reading(links: &Links, config: &watch::Receiver<Arc<Config>>) {
         let counted = judge.card().load.kv_tokens > 0;
         let word = judge.drain(links.doors.operator_closed()).state;
         let card = judge.read(links.clock.now(), terms(&now_configured, engine), reading.clone()).clone();
-        let mut card = Card { key: reach.key, ca: reach.ca, ..card };
+        let priority = if engine.priority { Priority::LowFirst } else { Priority::None };
+        let mut card = Card { priority, key: reach.key, ca: reach.ca, ..card };
         if card.state == State::Up
             && card.models.is_empty()
             && let Some(why) = no_models

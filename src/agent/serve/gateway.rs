@@ -10,10 +10,12 @@
 //!
 //! What to do is decided in [`crate::gateway`]; here it is done.
 
+mod account;
 mod answer;
 mod handovers;
 mod headers;
 mod hosts;
+mod intake;
 mod keys;
 mod kv;
 mod legs;
@@ -22,6 +24,7 @@ mod log;
 mod opening;
 mod places;
 mod serve;
+mod several;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -45,7 +48,7 @@ use crate::agent::serve::http::Engines;
 use crate::agent::settings;
 use crate::config::{Config, GatewayConfig};
 use crate::gateway::{Handovers, Route, Rules};
-use crate::model::{Generation, NodeName};
+use crate::model::{Generation, NodeName, WorkloadName};
 use answer::Fault;
 pub(crate) use hosts::follow;
 pub(crate) use keys::Keys;
@@ -142,12 +145,12 @@ async fn handle(extract::State(gateway): extract::State<Arc<Gateway>>, mut reque
             let shown = if has_key { "the key that was shown is none of this gateway's" } else { "no key was shown" };
             let message = format!("{shown}: send `Authorization: Bearer KEY` with one that its operator gave you");
             let fault = Fault::new(StatusCode::UNAUTHORIZED, "invalid_api_key", message);
-            gateway.links.metrics.gateway_answered(&gateway.rules().1, fault.status.as_u16(), None, None);
+            gateway.links.metrics.gateway_answered(&gateway.workload(), fault.status.as_u16(), None, None);
             fault.into_response()
         }
         (&Method::GET, "/v1/models", _) => gateway.models(request.headers()).await,
         (&Method::POST, _, Some(route)) => {
-            serve::serve(gateway.clone(), route, &id, client.unwrap_or_default(), request).await
+            intake::serve(gateway.clone(), route, &id, client.unwrap_or_default(), request).await
         }
         (_, "/health" | "/v1/models", _) | (_, _, Some(_)) => {
             let allowed = if Route::of(path).is_some() { "POST" } else { "GET" };
@@ -207,11 +210,25 @@ impl Gateway {
         format!("{}.{}.g{number}", self.node, self.generation)
     }
 
-    fn rules(&self) -> (Rules, crate::model::WorkloadName) {
-        let config = self.config.borrow();
-        let gateway = config.gateway.clone().unwrap_or_default();
-        let wait_ms = settings::millis(gateway.wait);
-        (Rules { local: gateway.local, local_below_tokens: gateway.local_below_tokens, wait_ms }, gateway.workload)
+    /// Something of what is configured now.
+    fn configured<T>(&self, read: impl FnOnce(&GatewayConfig) -> T) -> T {
+        match &self.config.borrow().gateway {
+            Some(config) => read(config),
+            None => read(&GatewayConfig::default()),
+        }
+    }
+
+    fn rules(&self) -> Rules {
+        self.configured(|&GatewayConfig { local, local_below_tokens, wait, .. }| Rules {
+            local,
+            local_below_tokens,
+            wait_ms: settings::millis(wait),
+        })
+    }
+
+    /// The class that a request counts in whose own is not known.
+    fn workload(&self) -> WorkloadName {
+        self.configured(|config| config.workload.clone())
     }
 
     /// Who a request comes from, where clients have keys. Such a key ends here.

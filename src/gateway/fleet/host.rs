@@ -2,6 +2,7 @@
 
 use super::super::ask::Ask;
 use super::super::prefix::Cache;
+use super::pace::Pace;
 use crate::core::Mono;
 use crate::engine::{Card, State};
 use crate::model::Role;
@@ -29,6 +30,11 @@ pub(super) struct Host {
     pub(super) idle_since: Option<Mono>,
     /// Tokens that were sent there and have not come back, without those that it had cached.
     pub(super) waiting_tokens: u64,
+    /// The requests that those are of.
+    pub(super) computing: u32,
+    pub(super) pace: Pace,
+    /// Requests that it was sent to answer since its agent's last word.
+    pub(super) unheard: u32,
     /// Requests of this gateway that it answers.
     pub(super) answering: u32,
     /// How many of them have long prompts that it computes itself.
@@ -45,7 +51,14 @@ impl Host {
         let is_ill = !matches!(card.state, State::Up | State::Unknown);
         self.ill_since = is_ill.then(|| self.ill_since.unwrap_or(now));
         self.is_back();
+        self.unheard = 0;
         self.card = card;
+    }
+
+    /// It is sent one request more to answer.
+    pub(super) fn answers(&mut self) {
+        self.answering += 1;
+        self.unheard = self.unheard.saturating_add(1);
     }
 
     /// Its agent can be asked.
@@ -71,7 +84,16 @@ impl Host {
     }
 
     pub(super) fn serves(&self, ask: &Ask) -> bool {
-        ask.model.as_ref().is_none_or(|model| self.card.models.iter().any(|served| served.id == *model))
+        self.has(ask.model.as_deref())
+    }
+
+    pub(super) fn has(&self, model: Option<&str>) -> bool {
+        model.is_none_or(|model| self.card.models.iter().any(|served| served.id == model))
+    }
+
+    /// It is a decode host that takes requests of this model.
+    pub(super) fn decodes(&self, ask: &Ask) -> bool {
+        self.is(Role::Decode) && self.may_serve() && self.serves(ask)
     }
 
     pub(super) fn is(&self, role: Role) -> bool {
@@ -94,6 +116,14 @@ impl Host {
         } else {
             self.card.load.max_sessions.saturating_sub(self.requests())
         }
+    }
+
+    /// Those of its places that its own agent counts as free too, which learns of an answer's end only by the next
+    /// reading.
+    pub(super) fn sure_places(&self, tokens: u64) -> u32 {
+        let load = &self.card.load;
+        let counted = load.running.saturating_add(load.waiting).saturating_add(self.unheard.min(self.answering));
+        if self.is_full(tokens) { 0 } else { self.places().saturating_sub(counted.saturating_sub(self.requests())) }
     }
 
     /// Its engine takes requests, even if nobody speaks for it.

@@ -1,3 +1,5 @@
+mod classes;
+
 use super::super::fleet::tests::{NOW, ask, card, fleet, node};
 use super::*;
 use crate::engine::State;
@@ -221,4 +223,18 @@ fn with_no_time_to_wait_every_engine_is_asked_once() {
     let busy = || Told::Failed(Failure::Busy("429".to_owned()));
     assert_eq!(shown(&life.next(NOW, &mut fleet, busy())), "alone d1");
     assert_eq!(shown(&life.next(NOW, &mut fleet, busy())), "503 engines_full");
+}
+
+#[test]
+fn what_no_engine_may_serve_alone_asks_again_for_a_place_before_it_is_refused() {
+    let (mut life, mut fleet) = (life("a", Rules { local: false, ..RULES }), fleet());
+    let refused = || Err(NoPlace::Refused("late".to_owned()));
+    life.begin(NOW, &mut fleet);
+    let mut step = life.next(NOW, &mut fleet, Told::Computed(Ok(()), Some(refused())));
+    for _ in 0..MAX_UNPLACED {
+        assert_eq!(shown(&step), "wait");
+        assert!(shown(&life.next(NOW, &mut fleet, Told::Waited)).starts_with("place"), "nothing is computed in vain");
+        step = life.next(NOW, &mut fleet, Told::Placed(refused()));
+    }
+    assert_eq!((shown(&step).as_str(), fleet.is_idle()), ("503 no_way", true));
 }

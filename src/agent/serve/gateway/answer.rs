@@ -17,6 +17,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::opening::{ABORTED, was_aborted};
 use super::serve::Serving;
 use crate::engine::Served;
+use crate::gateway::{BadBody, Refusal};
 
 /// An error of the gateway's own.
 #[derive(Debug)]
@@ -35,6 +36,19 @@ pub(super) struct Fault {
 impl Fault {
     pub(super) fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
         Self { status, code, message: message.into(), param: None, retry_after_s: None }
+    }
+}
+
+impl From<BadBody> for Fault {
+    fn from(bad: BadBody) -> Self {
+        Self { param: bad.field(), ..Self::new(StatusCode::BAD_REQUEST, "invalid_body", bad.to_string()) }
+    }
+}
+
+impl From<Refusal> for Fault {
+    fn from(Refusal { status, code, message, retry_after_s }: Refusal) -> Self {
+        let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        Self { status, code, message, param: None, retry_after_s }
     }
 }
 

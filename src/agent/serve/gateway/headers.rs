@@ -1,8 +1,8 @@
 //! Which headers go on, in both directions.
 
 use axum::http::header::{
-    ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, EXPECT, HOST, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER,
-    TRANSFER_ENCODING, UPGRADE,
+    ACCEPT_ENCODING, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HOST, PROXY_AUTHENTICATE,
+    PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 
@@ -81,6 +81,12 @@ pub(super) fn to_client(engine: &HeaderMap) -> HeaderMap {
     let mut headers = passing(engine);
     headers.remove(REQUEST_ID);
     headers
+}
+
+/// Whether an answer is a stream of events that can be read as it is.
+pub(super) fn is_stream(answer: &HeaderMap) -> bool {
+    let is_events = answer.get(CONTENT_TYPE).is_some_and(|form| form.as_bytes().starts_with(b"text/event-stream"));
+    is_events && !answer.contains_key(CONTENT_ENCODING)
 }
 
 fn passing(headers: &HeaderMap) -> HeaderMap {

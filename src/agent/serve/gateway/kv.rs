@@ -4,9 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::HeaderMap;
-
 use super::Gateway;
+use super::intake::Caller;
 use super::legs::{Handed, Leg};
 use crate::gateway::{Ask, Chosen};
 
@@ -23,8 +22,7 @@ struct Request {
     gateway: Arc<Gateway>,
     prefill: Chosen,
     ask: Arc<Ask>,
-    client: HeaderMap,
-    is_known: bool,
+    caller: Arc<Caller>,
     name: String,
 }
 
@@ -34,11 +32,11 @@ impl Kv {
         gateway: &Arc<Gateway>,
         prefill: &Chosen,
         ask: &Arc<Ask>,
-        (client, is_known): (&HeaderMap, bool),
+        caller: &Arc<Caller>,
         name: &str,
     ) -> Self {
         let (gateway, prefill, ask) = (gateway.clone(), prefill.clone(), ask.clone());
-        let request = Request { gateway, prefill, ask, client: client.clone(), is_known, name: format!("{name}.0") };
+        let request = Request { gateway, prefill, ask, caller: caller.clone(), name: format!("{name}.0") };
         Self { handed: None, request: Arc::new(request) }
     }
 
@@ -67,22 +65,13 @@ impl Drop for Kv {
 
 impl Request {
     async fn fetch_for_nobody(&self, handed: Handed) {
-        let Self { gateway, prefill, ask, client, is_known, name } = self;
+        let Self { gateway, prefill, ask, caller, name } = self;
         let now = gateway.links.clock.now().mono;
         let Some((host, url)) = gateway.fleet.lock().fetcher(now, ask, &prefill.node) else { return };
         if handed.hidden_at(&prefill.url, &url).is_some() {
             return;
         }
-        let leg = Leg {
-            gateway,
-            host: &host,
-            url: &url,
-            route: ask.route,
-            client,
-            is_known: *is_known,
-            name,
-            fetches: false,
-        };
+        let leg = Leg { gateway, host: &host, url: &url, route: ask.route, caller, name, fetches: false };
         let tokens = handed.tokens.as_ref().map(|tokens| tokens.get());
         let last = leg.drop_answer(ask.last_leg(handed.parameters.get(), tokens));
         let _ = tokio::time::timeout(HELD_FOR, last).await;

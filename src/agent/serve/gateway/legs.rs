@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE};
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::intake::Caller;
 use super::opening::{ABORTED, Opening, opening, tokens_made, was_aborted};
 use super::{Gateway, OfEngine, headers};
 use crate::engine::Secret;
@@ -22,7 +23,7 @@ use crate::gateway::{Failure, Route};
 /// Bytes of a prefill engine's answer at most: one token, and what its client wants to know of the prompt.
 const MAX_LEG: usize = 64 << 20;
 /// Bytes of an engine's error that are kept, in case nobody has a better answer.
-const MAX_ERROR: usize = 1 << 20;
+pub(super) const MAX_ERROR: usize = 1 << 20;
 /// How long an engine may fetch pictures and the like, in milliseconds; vLLM allows itself 30 s for each.
 const FETCH_MS: u64 = 120_000;
 /// Bytes of a stream's beginning that are held back until it says something.
@@ -36,10 +37,7 @@ pub(super) struct Leg<'a> {
     pub(super) host: &'a crate::model::NodeName,
     pub(super) url: &'a str,
     pub(super) route: Route,
-    /// The client's headers.
-    pub(super) client: &'a HeaderMap,
-    /// The client's key was the gateway's, and has ended there.
-    pub(super) is_known: bool,
+    pub(super) caller: &'a Caller,
     /// What the engine is to call the request.
     pub(super) name: &'a str,
     /// The engine fetches something for it before it counts it.
@@ -135,9 +133,7 @@ impl Leg<'_> {
                 return Err(Failed { failure, word: Some(Box::new(word)) });
             }
             let (parts, mut rest) = response.into_parts();
-            let form = parts.headers.get(CONTENT_TYPE).and_then(|form| form.to_str().ok());
-            let is_plain = !parts.headers.contains_key(CONTENT_ENCODING);
-            let is_stream = is_plain && form.is_some_and(|form| form.starts_with("text/event-stream"));
+            let is_stream = headers::is_stream(&parts.headers);
             let mut beginning = Bytes::new();
             loop {
                 let frame = rest.frame().await.transpose();
@@ -196,9 +192,9 @@ impl Leg<'_> {
         let mut request = hyper::Request::post(format!("{}{}", self.url, self.route.path()))
             .body(Full::new(body))
             .map_err(|error| Failure::Broken(error.to_string()))?;
-        *request.headers_mut() = headers::to_engine(self.client, self.name, &self.gateway.node, is_read_here);
+        *request.headers_mut() = headers::to_engine(&self.caller.headers, self.name, &self.gateway.node, is_read_here);
         let (key, ca) = self.gateway.fleet.lock().reach(self.host);
-        if self.is_known
+        if self.caller.name.is_some()
             && let Some(Secret(key)) = key
             && let Ok(shown) = HeaderValue::try_from(format!("Bearer {key}"))
         {

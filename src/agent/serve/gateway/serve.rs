@@ -1,36 +1,27 @@
 //! One request, step by step, until an engine's answer is on its way to the client.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::extract::Request;
-use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
-use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 
-use super::answer::{ANSWERED, BROKE_OFF, Fault, LEFT, Passing, REFUSED, SILENT};
+use super::account::Account;
+use super::answer::{Fault, LEFT, Passing, REFUSED};
 use super::handovers::Timed;
+use super::intake::Caller;
 use super::kv::Kv;
 use super::legs::{Answered, Begun, Computed, Failed, Leg, SIDE_CHANNEL, whole};
-use super::opening::ABORTED;
 use super::places::{Placed, Places, There};
-use super::{Gateway, MAX_BODY, OfEngine, headers, log};
-use crate::agent::clock::wall_ms;
+use super::{Gateway, OfEngine, headers};
 use crate::agent::serve::questions::RouteQuestion;
 use crate::core::Mono;
-use crate::gateway::{
-    Ask, Chosen, Failure, Fleet, Life, NoPlace, Place, Refusal, RequestRecord, Route, Standing, Step, Told,
-};
-use crate::model::{NodeName, RequestId, WorkloadName};
+use crate::gateway::{Ask, Chosen, Failure, Fleet, LINE_FULL, Life, NoPlace, Place, Refusal, Standing, Step, Told};
+use crate::model::{NodeName, RequestId};
 
-/// How long a client may take to send a body.
-const BODY_LIMIT: Duration = Duration::from_secs(60);
 /// Longer than any request lasts.
 const FAR: Duration = Duration::from_secs(86_400);
 /// Who waits for room looks for it at least so often.
@@ -38,128 +29,14 @@ const LONGEST_LOOK: Duration = Duration::from_secs(1);
 /// And at most so often.
 const SPACING: Duration = Duration::from_millis(100);
 
-/// Serves a request whose client calls it `id`.
-pub(super) async fn serve(
-    gateway: Arc<Gateway>,
-    route: Route,
-    id: &str,
-    client: Option<String>,
-    request: Request,
-) -> Response {
-    let begun = Instant::now();
-    let (parts, body) = request.into_parts();
-    let refuse = |fault: Fault| {
-        gateway.links.metrics.gateway_answered(&gateway.rules().1, fault.status.as_u16(), None, None);
-        tracing::info!(request_id = id, status = fault.status.as_u16(), why = fault.message, "request refused");
-        fault.into_response()
-    };
-    let workload = match workload(&gateway, &parts.headers) {
-        Ok(workload) => workload,
-        Err(fault) => return refuse(fault),
-    };
-    let (body, room) = match read(&gateway, &parts.headers, body).await {
-        Ok(read) => read,
-        Err(fault) => return refuse(fault),
-    };
-    let ask = match Ask::read(route, body.clone()) {
-        Ok(ask) => Arc::new(ask),
-        // Sound, for one, comes in parts that are no JSON.
-        Err(_) if route.is_whole() && is_in_parts(&parts.headers) => Arc::new(Ask::opaque(route, body)),
-        Err(bad) => {
-            let fault = Fault::new(StatusCode::BAD_REQUEST, "invalid_body", bad.to_string());
-            return refuse(Fault { param: bad.field(), ..fault });
-        }
-    };
-    let record = RequestRecord {
-        request_id: id.to_owned(),
-        ts: wall_ms(),
-        gateway: gateway.node.clone(),
-        client,
-        route: ask.route.path().to_owned(),
-        workload: workload.clone(),
-        model: ask.model.clone(),
-        tokens: ask.tokens,
-        status: 0,
-        way: None,
-        why: None,
-        ended: None,
-        first_byte_ms: None,
-        total_ms: None,
-        tries: Vec::new(),
-    };
-    Serving::new(gateway, ask, record, (parts.headers, room), begun).run().await
-}
-
-fn is_in_parts(headers: &HeaderMap) -> bool {
-    let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
-    kind.trim_start().to_ascii_lowercase().starts_with("multipart/")
-}
-
-/// The class that a client names, or the configured one.
-fn workload(gateway: &Gateway, headers: &HeaderMap) -> Result<WorkloadName, Fault> {
-    let Some(named) = headers.get("x-seam-workload") else { return Ok(gateway.rules().1) };
-    let classes = gateway.config.borrow().workloads();
-    let known = classes.iter().find(|class| named.as_bytes().eq_ignore_ascii_case(class.name.as_str().as_bytes()));
-    known.map(|class| class.name.clone()).ok_or_else(|| {
-        let found: String = String::from_utf8_lossy(named.as_bytes()).chars().take(80).collect();
-        let known: Vec<&str> = classes.iter().map(|class| class.name.as_str()).collect();
-        let message = format!("x-seam-workload: found {found:?}, known are {}", known.join(", "));
-        let fault = Fault::new(StatusCode::BAD_REQUEST, "unknown_workload", message);
-        Fault { param: Some("x-seam-workload"), ..fault }
-    })
-}
-
-/// A body, and the room that it takes among all.
-async fn read(gateway: &Gateway, headers: &HeaderMap, body: Body) -> Result<(Bytes, OwnedSemaphorePermit), Fault> {
-    let refuse = |status, code, message: &str| Err(Fault::new(status, code, message));
-    let too_large = || {
-        let message = format!("the body is too large: allowed at most {MAX_BODY} bytes");
-        refuse(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", &message)
-    };
-    let said = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-    let length: usize = said.unwrap_or(MAX_BODY);
-    if length > MAX_BODY {
-        return too_large();
-    }
-    let room = gateway.bodies.clone().try_acquire_many_owned(kib(length));
-    let Ok(mut room) = room else {
-        gateway.links.metrics.dropped("gateway_bodies");
-        let message = "the requests under way are too large together: come again, or add a gateway";
-        let fault = Fault::new(StatusCode::SERVICE_UNAVAILABLE, "bodies_full", message);
-        return Err(Fault { retry_after_s: Some(5), ..fault });
-    };
-    match tokio::time::timeout(BODY_LIMIT, Limited::new(body, MAX_BODY).collect()).await {
-        Ok(Ok(body)) => {
-            let body = body.to_bytes();
-            // One that came without its length had room for the largest.
-            drop(room.split((kib(length) as usize).saturating_sub(kib(body.len()) as usize)));
-            Ok((body, room))
-        }
-        Ok(Err(error)) if error.is::<LengthLimitError>() => too_large(),
-        Ok(Err(error)) => refuse(StatusCode::BAD_REQUEST, "broken_body", &format!("the body broke off: {error}")),
-        Err(_) => {
-            let message = format!("the body was not complete within {} s", BODY_LIMIT.as_secs());
-            refuse(StatusCode::REQUEST_TIMEOUT, "slow_body", &message)
-        }
-    }
-}
-
-fn kib(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(1_024)).unwrap_or(u32::MAX)
-}
-
 /// A request that is being served. Whatever happens to it, dropping it leaves nothing behind.
 pub(super) struct Serving {
     gateway: Arc<Gateway>,
     life: Life,
-    workload: WorkloadName,
-    client: HeaderMap,
-    /// Its client's key was one of this gateway's, and has ended here.
-    is_known: bool,
+    caller: Arc<Caller>,
     /// What its body takes.
     _room: OwnedSemaphorePermit,
-    begun: Instant,
-    entry: log::Entry,
+    account: Account,
     standing: Option<Standing>,
     news: watch::Receiver<()>,
     /// The place of the try that is under way.
@@ -184,27 +61,21 @@ enum Next {
 }
 
 impl Serving {
-    fn new(
+    pub(super) fn new(
         gateway: Arc<Gateway>,
-        ask: Arc<Ask>,
-        record: RequestRecord,
-        (client, room): (HeaderMap, OwnedSemaphorePermit),
-        begun: Instant,
+        caller: Arc<Caller>,
+        ask: Ask,
+        account: Account,
+        room: OwnedSemaphorePermit,
     ) -> Self {
-        let is_known = record.client.is_some();
-        let workload = record.workload.clone();
-        let entry = gateway.links.gateway_log.keep(record);
-        let life = Life::new(ask, gateway.rules().0, gateway.own_name());
+        let life = Life::new(Arc::new(ask), gateway.rules(), gateway.own_name()).within(caller.class, caller.deadline);
         let news = gateway.fleet.news.subscribe();
         Self {
             gateway,
             life,
-            workload,
-            client,
-            is_known,
+            caller,
             _room: room,
-            begun,
-            entry,
+            account,
             standing: None,
             news,
             placed: None,
@@ -215,7 +86,7 @@ impl Serving {
         }
     }
 
-    async fn run(mut self) -> Response {
+    pub(super) async fn run(mut self) -> Response {
         let mut step = self.decide(|life, now, fleet| life.begin(now, fleet));
         loop {
             if !matches!(step, Step::Decode { .. } | Step::Prefill { is_placed: true, .. }) {
@@ -244,7 +115,7 @@ impl Serving {
                         Err(why) => Next::Told(Told::NoRoom(why)),
                         Ok(lease) => {
                             self.there = lease.map(|lease| self.gateway.places.begun(lease));
-                            let body = self.life.ask().alone();
+                            let body = self.ask_of(&host.node).alone();
                             self.answer(&host.node, &host.url, body).await
                         }
                     }
@@ -313,9 +184,9 @@ impl Serving {
         let (kv_bytes, exclude) = self.demand(prefill);
         let request_id = RequestId::new(self.life.try_name());
         let request_id = request_id.map_err(|invalid| NoPlace::Refused(invalid.to_string()))?;
-        let traceparent = self.client.get("traceparent").and_then(|value| value.to_str().ok()).map(Into::into);
+        let traceparent = self.caller.headers.get("traceparent").and_then(|value| value.to_str().ok()).map(Into::into);
         let question = RouteQuestion {
-            workload: self.workload.clone(),
+            workload: self.caller.workload.clone(),
             kv_bytes,
             request_id,
             model: None,
@@ -329,29 +200,29 @@ impl Serving {
         Places::on_path(&self.gateway, prefill, question).await
     }
 
+    /// The request with the priority that its class has in a host's engine.
+    fn ask_of(&self, host: &NodeName) -> Arc<Ask> {
+        let ask = self.life.ask();
+        let priority = self.gateway.fleet.lock().priority(host, self.caller.class);
+        match priority.filter(|_| !ask.route.is_whole()) {
+            Some(priority) => Arc::new(Ask::clone(ask).with_field("priority", priority.to_string())),
+            None => ask.clone(),
+        }
+    }
+
     fn leg<'a>(&'a self, host: &'a NodeName, url: &'a str) -> Leg<'a> {
         let (route, name) = (self.life.ask().route, self.life.try_name());
-        Leg {
-            gateway: &self.gateway,
-            host,
-            url,
-            route,
-            client: &self.client,
-            is_known: self.is_known,
-            name,
-            fetches: self.life.ask().fetches,
-        }
+        Leg { gateway: &self.gateway, host, url, route, caller: &self.caller, name, fetches: self.life.ask().fetches }
     }
 
     /// Has the prompt computed, and asks for a place meanwhile; holds the place for as long as it takes.
     async fn prefill(&mut self, prefill: Chosen, is_placed: bool) -> Next {
         let mut held = self.placed.take().map(Ok);
         // Whatever becomes of this request, the KV is somebody's from the moment it is there.
-        let client = (&self.client, self.is_known);
-        let kv = Kv::new(&self.gateway, &prefill, self.life.ask(), client, self.life.try_name());
+        let kv = Kv::new(&self.gateway, &prefill, self.life.ask(), &self.caller, self.life.try_name());
         let leg = {
             let leg = self.leg(&prefill.node, &prefill.url);
-            let mut computing = std::pin::pin!(leg.compute(self.life.ask().prefill_leg()));
+            let mut computing = std::pin::pin!(leg.compute(self.ask_of(&prefill.node).prefill_leg()));
             let mut placing = std::pin::pin!(self.place(&prefill.node));
             let computed = loop {
                 let renewal = match &held {
@@ -404,7 +275,7 @@ impl Serving {
         }
         let parameters = handed.map_or("null", |handed| handed.parameters.get());
         let tokens = handed.and_then(|handed| handed.tokens.as_ref()).map(|tokens| tokens.get());
-        let body = self.life.ask().decode_leg(parameters, tokens);
+        let body = self.ask_of(host).decode_leg(parameters, tokens);
         // Told as it sets off: the engine is read twice a second, and the way there is shorter.
         self.there = self.placed.take().and_then(Placed::begun);
         // From here on another engine may have fetched it. A second time it would be another prompt's.
@@ -438,7 +309,8 @@ impl Serving {
         parts.headers = headers::to_client(&parts.headers);
         parts.extensions.insert(OfEngine);
         self.life.answered(&mut self.gateway.fleet.lock());
-        self.first_byte(parts.status);
+        self.account.went(&self.life);
+        self.account.first_byte(parts.status);
         Response::from_parts(parts, Passing::body(first, rest, self))
     }
 
@@ -447,35 +319,19 @@ impl Serving {
         if let ("engines_failed" | "no_engine", Some(word)) = (refusal.code, self.last_word.take()) {
             return self.finish(whole(*word), REFUSED);
         }
-        let status = StatusCode::from_u16(refusal.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        if refusal.message == LINE_FULL {
+            self.gateway.links.metrics.dropped("gateway_waiting");
+        }
         let how = format!("refused: {}", refusal.message);
-        let fault = Fault::new(status, refusal.code, refusal.message);
-        self.finish(Fault { retry_after_s: refusal.retry_after_s, ..fault }.into_response(), &how)
+        self.finish(Fault::from(refusal).into_response(), &how)
     }
 
     /// The whole answer is there.
     fn finish(&mut self, response: Response, how: &str) -> Response {
-        self.first_byte(response.status());
+        self.account.went(&self.life);
+        self.account.first_byte(response.status());
         self.ended(how);
         response
-    }
-
-    /// The client's answer begins.
-    fn first_byte(&mut self, status: StatusCode) {
-        let elapsed = self.begun.elapsed();
-        let (way, why) = self.life.way();
-        // One that nobody was found for went no way.
-        let way = (!self.life.tries().is_empty()).then_some(way);
-        let mut record = self.entry.lock().unwrap_or_else(PoisonError::into_inner);
-        (record.status, record.way, record.why) = (status.as_u16(), way, why);
-        record.first_byte_ms = Some(millis(elapsed));
-        record.tries = self.life.tries().to_vec();
-        drop(record);
-        let metrics = &self.gateway.links.metrics;
-        metrics.gateway_answered(&self.workload, status.as_u16(), way, why);
-        if status.is_success() {
-            metrics.gateway_first_token(&self.workload, elapsed);
-        }
     }
 
     /// Why an answer that has fallen silent will not go on, if that is known.
@@ -497,38 +353,8 @@ impl Serving {
         }
         // Whoever waits for room may find some.
         self.gateway.fleet.news.send_replace(());
-        let elapsed = self.begun.elapsed();
-        self.gateway.links.metrics.gateway_took(&self.workload, elapsed);
-        let mut record = self.entry.lock().unwrap_or_else(PoisonError::into_inner);
-        record.total_ms = Some(millis(elapsed));
-        let unfinished = match how {
-            BROKE_OFF | SILENT | ABORTED => Some("broken"),
-            LEFT if record.status == 0 => Some("left"),
-            _ => None,
-        };
-        if let Some(reason) = unfinished {
-            self.gateway.links.metrics.gateway_unfinished(&self.workload, reason);
-        }
-        let is_refused = how == ANSWERED && record.status >= 400;
-        let how = if is_refused { REFUSED } else { how };
-        record.ended = Some(how.to_owned());
-        record.tries = self.life.tries().to_vec();
-        let last = record.tries.last();
-        tracing::info!(
-            request_id = %record.request_id,
-            route = %record.route,
-            status = record.status,
-            way = record.way.map(|way| way.as_str()),
-            why = record.why.map(|why| why.as_str()),
-            prefill = last.and_then(|this| this.prefill.as_ref()).map(|node| node.as_str()),
-            decode = last.and_then(|this| this.decode.as_ref()).map(|node| node.as_str()),
-            tries = record.tries.len(),
-            tokens = record.tokens,
-            first_byte_ms = record.first_byte_ms,
-            total_ms = record.total_ms,
-            ended = how,
-            "request"
-        );
+        self.account.went(&self.life);
+        self.account.close(how);
     }
 }
 
@@ -536,8 +362,4 @@ impl Drop for Serving {
     fn drop(&mut self) {
         self.ended(LEFT);
     }
-}
-
-fn millis(elapsed: Duration) -> f64 {
-    (elapsed.as_secs_f64() * 1e5).round() / 1e2
 }

@@ -1,0 +1,124 @@
+//! The bodies that engines get: the client's own, without what is the gateway's, and with what each leg needs.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use super::{Ask, Field, Top};
+
+/// Fields that say where KV is, name a request inside an engine, or choose a part of it. They are the
+/// gateway's alone: a wrong one ends an engine, or brings another request's text.
+const OURS: [&str; 10] = [
+    "kv_transfer_params",
+    "ec_transfer_params",
+    "request_id",
+    "rid",
+    "bootstrap_host",
+    "bootstrap_port",
+    "bootstrap_room",
+    "routed_dp_rank",
+    "data_parallel_rank",
+    "disagg_prefill_dp_rank",
+];
+/// A field with fields of its own, some of which vLLM takes for outermost ones.
+const EXTRA: &str = "vllm_xargs";
+/// What a leg that computes one token says in its own way, or not at all.
+const NOT_IN_A_TOKEN: [&str; 7] = [
+    "stream",
+    "stream_options",
+    "max_tokens",
+    "max_completion_tokens",
+    "max_output_tokens",
+    "min_tokens",
+    "return_token_ids",
+];
+
+impl Ask {
+    /// The same with an outermost field set to this JSON value.
+    #[must_use]
+    pub fn with_field(mut self, name: &str, value: impl Into<Bytes>) -> Self {
+        self.fields.retain(|field| &*field.name != name);
+        self.fields.push(Field { name: name.into(), value: value.into() });
+        Self { is_changed: true, ..self }
+    }
+
+    /// The body for an engine that computes the prompt for another one.
+    #[must_use]
+    pub fn prefill_leg(&self) -> Bytes {
+        let tokens = if self.route.tells_tokens() { r#","return_token_ids":true"# } else { "" };
+        self.one_token(&format!(r#"{{"do_remote_decode":true}}{tokens}"#))
+    }
+
+    /// The body for the engine that goes on from there. `parameters` is what the first leg answered, as it came,
+    /// and `tokens` the prompt's, so that both legs have the same whatever their templates do.
+    #[must_use]
+    pub fn decode_leg(&self, parameters: &str, tokens: Option<&str>) -> Bytes {
+        self.with(|_| true, &format!(r#""kv_transfer_params":{}"#, with_tokens(parameters, tokens)))
+    }
+
+    /// The body for an engine that is to fetch the KV for nobody, so that it is not held in vain.
+    #[must_use]
+    pub fn last_leg(&self, parameters: &str, tokens: Option<&str>) -> Bytes {
+        self.one_token(&with_tokens(parameters, tokens))
+    }
+
+    /// The body for an engine that does all of it.
+    #[must_use]
+    pub fn alone(&self) -> Bytes {
+        let is_ours = |field: &Field| OURS.contains(&&*field.name) || &*field.name == EXTRA;
+        if self.is_changed || self.fields.iter().any(is_ours) { self.with(|_| true, "") } else { self.body.clone() }
+    }
+
+    fn one_token(&self, parameters: &str) -> Bytes {
+        let capped = if self.value("max_completion_tokens").is_some() { r#","max_completion_tokens":1"# } else { "" };
+        let limit = self.route.limit();
+        let more = format!(r#""stream":false,"{limit}":1{capped},"kv_transfer_params":{parameters}"#);
+        self.with(|name| !NOT_IN_A_TOKEN.contains(&name), &more)
+    }
+
+    /// The client's fields that are `kept`, but for those that are the gateway's, and then `more`.
+    pub(super) fn with(&self, kept: impl Fn(&str) -> bool, more: &str) -> Bytes {
+        let bytes: usize = self.fields.iter().map(|field| field.name.len() + field.value.len() + 4).sum();
+        let mut body = Vec::with_capacity(bytes + more.len() + 2);
+        body.push(b'{');
+        for field in self.fields.iter().filter(|field| !OURS.contains(&&*field.name) && kept(&field.name)) {
+            // A name that was read can be written.
+            if let Ok(name) = serde_json::to_string(&field.name) {
+                body.extend_from_slice(name.as_bytes());
+                body.push(b':');
+                match &*field.name {
+                    EXTRA => body.extend_from_slice(&harmless(&field.value)),
+                    _ => body.extend_from_slice(&field.value),
+                }
+                body.push(b',');
+            }
+        }
+        if more.is_empty() && body.len() > 1 {
+            body.pop();
+        }
+        body.extend_from_slice(more.as_bytes());
+        body.push(b'}');
+        body.into()
+    }
+}
+
+/// An object without the fields that are the gateway's.
+fn harmless(object: &[u8]) -> Cow<'_, [u8]> {
+    let Ok(Top(fields)) = serde_json::from_slice(object) else { return Cow::Borrowed(object) };
+    if !fields.iter().any(|(name, _)| OURS.contains(&&**name)) {
+        return Cow::Borrowed(object);
+    }
+    let kept = fields.iter().filter(|(name, _)| !OURS.contains(&&**name));
+    let kept = kept.filter_map(|(name, value)| Some(format!("{}:{}", serde_json::to_string(name).ok()?, value.get())));
+    Cow::Owned(format!("{{{}}}", kept.collect::<Vec<_>>().join(",")).into_bytes())
+}
+
+/// What a prefill engine handed over, and the prompt's tokens in it.
+fn with_tokens<'a>(parameters: &'a str, tokens: Option<&str>) -> Cow<'a, str> {
+    match (parameters.trim_start().strip_prefix('{'), tokens) {
+        (Some(rest), Some(tokens)) if !rest.trim_start().starts_with('}') => {
+            format!(r#"{{"prompt_token_ids":{tokens},{rest}"#).into()
+        }
+        _ => parameters.into(),
+    }
+}

@@ -1,0 +1,54 @@
+//! How soon a prompt can be computed at best, by what prompts took lately.
+
+use std::collections::VecDeque;
+
+use super::{Chosen, Fleet};
+use crate::core::Mono;
+use crate::engine::Priority;
+use crate::gateway::Ask;
+use crate::model::Role;
+
+/// Prompts that are looked back on.
+const KEPT: usize = 16;
+/// Fewer say nothing: an engine's first ones are slow.
+const ENOUGH: usize = 3;
+/// One counts for so long, in milliseconds: a host that gets nothing for its pace could not show a better one.
+const COUNTS_MS: u64 = 30_000;
+/// The time of fewer tokens is mostly that of any request.
+const FEWEST_TOKENS: u64 = 256;
+
+/// When each was done, and its milliseconds for a token.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Pace(VecDeque<(Mono, f64)>);
+
+impl Pace {
+    /// The best of them; 0 while too few are known.
+    fn token_ms(&self, now: Mono) -> f64 {
+        let fresh = || self.0.iter().filter(|(at, _)| now.ms_since(*at) < COUNTS_MS).map(|(_, ms)| *ms);
+        if fresh().count() < ENOUGH { 0.0 } else { fresh().fold(f64::MAX, f64::min) }
+    }
+}
+
+impl Fleet {
+    /// A prefill host has computed what it was sent at `since`.
+    pub(in crate::gateway) fn took(&mut self, now: Mono, chosen: &Chosen, since: Mono) {
+        let tokens = chosen.behind.saturating_add(chosen.computes);
+        if let Some(host) = self.hosts.get_mut(&chosen.node).filter(|_| tokens >= FEWEST_TOKENS) {
+            host.pace.0.push_front((now, now.ms_since(since) as f64 / tokens as f64));
+            host.pace.0.truncate(KEPT);
+        }
+    }
+
+    /// Milliseconds until the quickest prefill host can have computed a prompt; 0 where that is not known.
+    pub(in crate::gateway) fn soonest_ms(&self, now: Mono, ask: &Ask) -> u64 {
+        let hosts = self.hosts.values().filter(|host| host.is(Role::Prefill) && host.may_serve() && host.serves(ask));
+        let times = hosts.map(|host| {
+            let own = ask.tokens - ask.cached(host.cache.cached_tokens(&ask.blocks));
+            // With a priority it may pass all that wait. One of them may be all but done.
+            let waiting = host.waiting_tokens - host.waiting_tokens / u64::from(host.computing.max(1));
+            let before = if host.card.priority == Priority::None { waiting } else { 0 };
+            ((own + before) as f64 * host.pace.token_ms(now)) as u64
+        });
+        times.min().unwrap_or(0)
+    }
+}

@@ -1,0 +1,69 @@
+//! Which class a request has, and what that is worth where engines are full.
+
+use serde_json::json;
+
+use crate::common::until;
+use crate::mesh::{Mesh, chat, end, plain, with};
+use crate::vllm::{Engine, Leg, Options};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_class_comes_from_header_key_model_or_route_and_is_the_priority_of_engines_that_take_one() {
+    let mut mesh = Mesh::new();
+    let keys = mesh.dir.path().join("keys");
+    std::fs::write(&keys, "web the-long-key-of-web\nnightly the-long-key-of-nightly\n").unwrap();
+    let options = Options { models: vec!["tiny".to_owned(), "judge".to_owned()], ..Options::default() };
+    let p0 = mesh.host_with("p0", "prefill", options.clone(), "").await;
+    let engine = Engine::start(&mesh.fabric, options).await;
+    let d0 = mesh.beside("d0", "decode", engine, "priority = true").await;
+    let rules = r#"classes = [{model = "judge", workload = "release"}, {client = "nightly", workload = "batch"},
+        {route = "/v1/chat/completions", workload = "strict-online"}]"#;
+    let gateway = mesh.gateway_with("g0", &format!("token_file = {keys:?}\n{rules}")).await;
+    gateway.knows(2).await;
+    let judge = with(plain(0), &json!({"model": "judge"}));
+    for (client, named, body, class, priority) in [
+        ("web", None, with(plain(0), &json!({"priority": 0})), "interactive", 30),
+        ("web", None, judge.clone(), "release", 5),
+        ("web", None, chat(0), "strict-online", 18),
+        ("web", Some("batch"), chat(0), "batch", 80),
+        ("nightly", None, judge, "batch", 80),
+        ("nightly", Some("release"), plain(0), "batch", 80),
+    ] {
+        let key = format!("the-long-key-of-{client}");
+        let headers: Vec<_> =
+            named.map(|named| ("x-seam-workload", named)).into_iter().chain([("x-api-key", &*key)]).collect();
+        let reply = gateway.ask_with(&headers, &body).await;
+        assert_eq!((reply.status, gateway.record(&reply).await.workload.as_str()), (200, class));
+        assert_eq!(d0.engine().newest().pop().unwrap().json()["priority"], priority);
+        assert_eq!(p0.engine().newest().pop().unwrap().json()["priority"], body["priority"], "it takes none");
+    }
+    end([gateway, p0, d0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn batch_waits_at_the_reserve_while_interactive_goes_on_and_a_deadline_ends_a_wait() {
+    let mut mesh = Mesh::new();
+    let p0 = mesh.host("p0", "prefill").await;
+    let d0 = mesh.host_with("d0", "decode", Options::default(), "[decode]\nmax_sessions = 10\n").await;
+    d0.engine().busy(8, 0);
+    let (gateway, hasty) = (mesh.gateway().await, mesh.gateway_with("g1", "wait = \"0s\"").await);
+    tokio::join!(gateway.knows(2), hasty.knows(2));
+    let (batch, body) = ([("x-seam-workload", "batch")], plain(0));
+    until("batch is told to come back", async || {
+        let reply = hasty.ask_with(&batch, &body).await;
+        reply.status == 503 && reply.headers.contains_key("retry-after") && reply.text().contains("gateway.reserve")
+    })
+    .await;
+    let (waited, ()) = tokio::join!(gateway.ask_with(&batch, &body), async {
+        gateway.shows("seam_gateway_requests{state=\"waiting\"} 1").await;
+        let computed = p0.engine().legs(Leg::Prefill);
+        for (deadline, status) in [("50", 504), ("0", 504), ("soon", 400), ("-1", 400), ("1798175926000", 400)] {
+            let reply = gateway.ask_with(&[batch[0], ("x-seam-deadline-ms", deadline)], &body).await;
+            assert!(reply.status == status && reply.text().contains("x-seam-deadline-ms: "), "{}", reply.text());
+        }
+        assert_eq!(p0.engine().legs(Leg::Prefill), computed, "nothing was begun");
+        assert_eq!(gateway.ask_with(&[("x-seam-deadline-ms", "600000")], &body).await.status, 200);
+        d0.engine().busy(0, 0);
+    });
+    assert_eq!(waited.status, 200);
+    end([gateway, hasty, p0, d0]).await;
+}

@@ -1,0 +1,58 @@
+//! Lists of prompts, and several choices of one.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::common::until;
+use crate::mesh::{Mesh, PLAIN, chat, end, long, plain, route, with};
+use crate::vllm::client::{asks, open, post};
+use crate::vllm::{Leg, Options, expected_texts};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_choice_has_its_own_pair_of_legs_and_the_answer_is_that_of_one_engine() {
+    let mut mesh = Mesh::new();
+    let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
+    let gateway = mesh.gateway_with("g0", "local = false").await;
+    gateway.knows(2).await;
+    let list = |count| with(plain(0), &json!({"prompt": (0..count).map(long).collect::<Vec<_>>(), "n": 2}));
+    let mut choices = 0;
+    for body in [list(3), list(34), with(chat(0), &json!({"n": 3}))] {
+        let usage = post(&d0.engine().url(), route(&body), &body).await.unwrap().json()["usage"].clone();
+        let whole = gateway.ask(route(&body), &body).await;
+        assert_eq!(whole.status, 200, "{}: {:#?}", whole.text(), gateway.record(&whole).await);
+        let streamed = with(body.clone(), &json!({"stream": true, "stream_options": {"include_usage": true}}));
+        let streamed = gateway.ask(route(&body), &streamed).await;
+        for (index, text) in expected_texts(&body).into_iter().enumerate() {
+            assert_eq!((whole.choice(index), streamed.choice(index)), (text.clone(), text));
+            choices += 2;
+        }
+        let events = streamed.events();
+        assert_eq!((&whole.json()["usage"], &events.last().unwrap()["usage"]), (&usage, &usage));
+        assert!(events.iter().all(|event| event["id"] == events[0]["id"]));
+        assert!(gateway.record(&whole).await.tries.iter().all(|this| this.choice.is_some()));
+    }
+    assert_eq!((d0.engine().legs(Leg::Decode), mesh.fabric.held(), mesh.fabric.fetched_twice()), (choices, 0, 0));
+    gateway.shows(r#"seam_gateway_requests_total{workload="interactive",code="200",way="split",why=""} 6"#).await;
+    end([gateway, p0, d0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_part_at_fault_or_a_client_that_leaves_ends_all_parts() {
+    let mut mesh = Mesh::new();
+    let slow = Options { token: Duration::from_millis(100), ..Options::default() };
+    let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host_with("d0", "decode", slow, "").await);
+    let gateway = mesh.gateway().await;
+    gateway.knows(2).await;
+    let too_long = json!({"model": "tiny", "prompt": [long(0), "a".repeat(300_000)], "max_tokens": 9_000});
+    assert_eq!(gateway.ask(PLAIN, &too_long).await.status, 400);
+    let streamed = gateway.ask(PLAIN, &with(too_long, &json!({"stream": true}))).await;
+    assert!(streamed.text().contains("maximum context length") && !streamed.text().contains("[DONE]"));
+    let endless = with(plain(1), &json!({"n": 3, "stream": true, "max_tokens": 9_000}));
+    let opened = open(&gateway.url(), asks(PLAIN, &endless)).await.unwrap();
+    gateway.shows("seam_gateway_requests{state=\"answering\"} 3").await;
+    drop(opened);
+    until("nothing is under way", async || gateway.busy().await.is_empty()).await;
+    assert_eq!(gateway.unfinished("left").await, 0, "parts are no clients");
+    end([gateway, p0, d0]).await;
+}
