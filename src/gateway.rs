@@ -23,7 +23,7 @@ mod route;
 pub use ask::{Ask, BadBody, Parts};
 pub use class::Class;
 pub use explain::explain;
-pub use fleet::{Chosen, Fleet};
+pub use fleet::{Chosen, Fleet, News};
 pub use handovers::{Handovers, Moving, UnderWay};
 pub use join::{Join, Unjoined};
 pub use life::{Failure, LINE_FULL, Life, NoPlace, Place, Refusal, Rules, Step, Told};

@@ -4,6 +4,7 @@ mod breaker;
 mod choice;
 mod host;
 mod lines;
+mod others;
 mod outcomes;
 mod pace;
 mod retries;
@@ -21,6 +22,8 @@ use breaker::Breakers;
 use host::Host;
 use lines::Lines;
 pub(super) use lines::Ticket;
+pub use others::News;
+use others::Sent;
 use retries::Retries;
 
 /// An engine that counts no request for so long, though it was sent one, has lost it.
@@ -66,6 +69,7 @@ pub struct Fleet {
     hosts: BTreeMap<NodeName, Host>,
     breakers: Breakers,
     retries: Retries,
+    sent: Sent,
     uses: u64,
     pub(super) lines: Lines,
     /// When the first engine was heard of.

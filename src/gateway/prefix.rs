@@ -1,4 +1,4 @@
-//! What an engine has cached of a prompt, as far as the gateway can know: what it sent there lately.
+//! What an engine has cached of a prompt, as far as the gateway can know: what gateways sent there lately.
 //!
 //! A prompt is known by hashes of its text in blocks, each hash of all that comes before it too, so that no
 //! text is kept and no tokenizer is needed.
@@ -81,11 +81,27 @@ impl Cache {
             taken += block_tokens(at);
             taken <= room
         };
-        let fitting = blocks.iter().enumerate().take_while(fits).count();
+        let fitting = blocks.iter().take(MAX_BLOCKS).enumerate().take_while(fits).count();
         // From behind, so that the end of a prompt is older than its beginning.
-        for (at, &block) in blocks.iter().enumerate().take(fitting).rev() {
+        let fitting = blocks.iter().enumerate().take(fitting).rev();
+        self.note(fitting.map(|(at, &block)| (block, block_tokens(at))), room);
+    }
+
+    /// Each block with its tokens, the oldest first.
+    pub(super) fn all(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.uses.iter().filter(|one| self.used.get(&one.block) == Some(&one.at)).map(|one| (one.block, one.tokens))
+    }
+
+    /// Takes in [`all`](Self::all) of another gateway, as older than what is known here.
+    pub(super) fn inherit(&mut self, older: &[(u64, u64)], room: u64) {
+        let newer = std::mem::take(self);
+        let older = older.iter().map(|&(block, tokens)| (block, tokens.min(block_tokens(MAX_BLOCKS))));
+        self.note(older.chain(newer.all()), room);
+    }
+
+    fn note(&mut self, uses: impl Iterator<Item = (u64, u64)>, room: u64) {
+        for (block, tokens) in uses {
             self.count += 1;
-            let tokens = block_tokens(at);
             if self.used.insert(block, self.count).is_none() {
                 self.tokens += tokens;
             }
@@ -96,7 +112,7 @@ impl Cache {
         {
             if self.used.get(&oldest.block) == Some(&oldest.at) {
                 self.used.remove(&oldest.block);
-                self.tokens -= oldest.tokens;
+                self.tokens = self.tokens.saturating_sub(oldest.tokens);
             }
         }
         if self.uses.len() > 2 * self.used.len() + OVERTAKEN {

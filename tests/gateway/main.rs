@@ -19,6 +19,7 @@ mod front;
 mod gray;
 mod manual;
 mod mesh;
+mod others;
 mod production;
 mod several;
 #[path = "../agents/tapes.rs"]

@@ -22,6 +22,7 @@ mod legs;
 mod link;
 mod log;
 mod opening;
+mod others;
 mod places;
 mod serve;
 mod several;
@@ -55,6 +56,7 @@ pub(crate) use keys::Keys;
 pub(crate) use legs::{SIDE_CHANNEL, handed};
 pub(crate) use link::{FleetLink, GatewayLink};
 pub(crate) use log::Log;
+pub(crate) use others::tell as tell_news;
 pub(in crate::agent) use places::ask;
 
 /// Bytes of a request's body at most: a conversation with pictures.

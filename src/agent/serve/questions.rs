@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::health::Handover;
 use crate::model::{DecisionId, LeaseId, ModelName, NodeName, Outcome, RequestId, WorkloadName};
 use crate::policy::record::DecisionRecord;
+pub(crate) use answer::{HEARTBEAT, say};
 
 /// A question.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -30,6 +31,10 @@ pub(crate) enum Question {
     Begun { leases: Vec<LeaseId> },
     /// What this prefill host's KV took to decode hosts: [`Heard`].
     Handovers { to: Vec<(NodeName, Handover)> },
+    /// What this gateway sends where: [`News`](crate::gateway::News), again and again; null where there is none.
+    News,
+    /// What this gateway takes a host to have cached: [`Fleet::cached`](crate::gateway::Fleet::cached).
+    Cached { node: NodeName },
     /// What is known of requests, by any of their names: [`Found`](crate::api::Found).
     Requests { names: Vec<String> },
 }

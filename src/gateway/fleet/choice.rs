@@ -48,7 +48,7 @@ impl Fleet {
         let cost = |host: &Host| {
             let cached = ask.cached(host.cache.cached_tokens(&ask.blocks));
             let own = OWN_TOKENS_WEIGH * (ask.tokens - cached);
-            (host.has_left, host.is_blamed, host.waiting_tokens.saturating_add(own), host.used, cached)
+            (host.has_left, host.is_blamed, host.backlog().saturating_add(own), host.used, cached)
         };
         let able: Vec<_> = hosts.map(|(node, host)| (cost(host), node)).collect();
         let of = able.len();
@@ -62,12 +62,13 @@ impl Fleet {
         self.uses += 1;
         self.breakers.tries(now, &Who::Host(node.clone()));
         let host = self.hosts.get_mut(&node).ok_or(NoHost::None)?;
-        let (waiting, computes) = (host.waiting_tokens, ask.tokens - cached);
+        let (waiting, computes) = (host.backlog(), ask.tokens - cached);
         host.used = self.uses;
         host.waiting_tokens += computes;
         host.computing += 1;
         let room = host.cache_tokens();
         host.cache.take(&ask.blocks, room);
+        self.sent.note(&node, &ask.blocks);
         let blame = if is_blamed { "; all are blamed for their paths" } else { "" };
         let why = format!(
             "the least work of {of}: {waiting} tokens wait there, {cached} of {} are cached{blame}",

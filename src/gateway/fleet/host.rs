@@ -1,11 +1,14 @@
 //! One host's engine, as its agent and this gateway's own requests show it.
 
+use std::collections::BTreeMap;
+
 use super::super::ask::Ask;
 use super::super::prefix::Cache;
+use super::others::Work;
 use super::pace::Pace;
 use crate::core::Mono;
 use crate::engine::{Card, State};
-use crate::model::Role;
+use crate::model::{NodeName, Role};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Host {
@@ -39,6 +42,8 @@ pub(super) struct Host {
     pub(super) answering: u32,
     /// How many of them have long prompts that it computes itself.
     pub(super) long: u32,
+    /// What other gateways have under way there.
+    pub(super) others: BTreeMap<NodeName, Work>,
     pub(super) cache: Cache,
     /// When it was chosen last, as a number that grows.
     pub(super) used: u64,
@@ -104,9 +109,24 @@ impl Host {
         if self.card.load.kv_tokens == 0 { u64::MAX } else { self.card.load.kv_tokens }
     }
 
+    pub(super) fn own_work(&self) -> Work {
+        let tokens = u32::try_from(self.waiting_tokens).unwrap_or(u32::MAX);
+        Work { tokens, computing: self.computing, answering: self.answering }
+    }
+
+    /// A count of all gateways together.
+    pub(super) fn of_all(&self, count: impl Fn(&Work) -> u32) -> u32 {
+        self.others.values().map(&count).fold(count(&self.own_work()), u32::saturating_add)
+    }
+
+    /// Tokens of all gateways that wait there.
+    pub(super) fn backlog(&self) -> u64 {
+        self.of_all(|work| work.tokens).into()
+    }
+
     pub(super) fn requests(&self) -> u32 {
-        // Its agent's word is up to half a second old: what this gateway knows better counts.
-        self.card.load.running.saturating_add(self.card.load.waiting).max(self.answering)
+        // Its agent's word is up to half a second old: what gateways know better counts.
+        self.card.load.running.saturating_add(self.card.load.waiting).max(self.of_all(|work| work.answering))
     }
 
     /// Requests that it could still take, as far as that is known.

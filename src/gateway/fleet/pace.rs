@@ -45,7 +45,7 @@ impl Fleet {
         let times = hosts.map(|host| {
             let own = ask.tokens - ask.cached(host.cache.cached_tokens(&ask.blocks));
             // With a priority it may pass all that wait. One of them may be all but done.
-            let waiting = host.waiting_tokens - host.waiting_tokens / u64::from(host.computing.max(1));
+            let waiting = host.backlog() - host.backlog() / u64::from(host.of_all(|work| work.computing).max(1));
             let before = if host.card.priority == Priority::None { waiting } else { 0 };
             ((own + before) as f64 * host.pace.token_ms(now)) as u64
         });

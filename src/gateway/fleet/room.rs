@@ -43,6 +43,10 @@ impl Fleet {
 
     /// Requests whose prompts are being computed, which will need the same decode hosts.
     fn coming(&self, ask: &Ask) -> u32 {
-        self.hosts.values().filter(|host| host.serves(ask)).map(|host| host.computing).fold(0, u32::saturating_add)
+        self.hosts
+            .values()
+            .filter(|host| host.serves(ask))
+            .map(|host| host.of_all(|work| work.computing))
+            .fold(0, u32::saturating_add)
     }
 }

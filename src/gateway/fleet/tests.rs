@@ -204,3 +204,17 @@ fn as_many_prompts_are_computed_as_can_be_taken() {
     fleet.computed(&first);
     assert!(!fleet.is_full(NOW, &ask));
 }
+
+#[test]
+fn another_gateways_work_counts_until_it_is_gone_and_its_prompts_for_good() {
+    let (mut there, mut here, mut told) = (fleet(), fleet(), Some(0));
+    let (one, other) = (ask(&"a".repeat(4_000)), ask(&"b".repeat(4_000)));
+    assert_eq!(prefill(&mut there, &one), "p0");
+    here.hear(&node("g1"), &there.news(&mut told).0);
+    assert_eq!(prefill(&mut here.clone(), &other), "p1", "1,000 tokens wait at p0");
+    here.hear(&node("g1"), &News::default());
+    assert_eq!(prefill(&mut here, &other), "p0");
+    assert_eq!(prefill(&mut here, &one), "p0", "cached there");
+    (0..5_000).for_each(|_| _ = prefill(&mut there, &one));
+    assert_eq!((there.news(&mut told).1, there.news(&mut told).1), (5_000 - 4_096, 0));
+}

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use super::FleetLink;
+use super::{FleetLink, others};
 use crate::agent::links::Links;
 use crate::agent::serve::questions::Question;
 use crate::engine::Card;
@@ -29,7 +29,7 @@ const SILENT_ROUNDS: u32 = 3;
 pub(crate) async fn follow(links: Arc<Links>, node: NodeName) {
     let fleet = links.fleet.clone();
     let mut tasks = JoinSet::new();
-    let mut followed: BTreeMap<NodeName, (Generation, AbortHandle)> = BTreeMap::new();
+    let (mut followed, mut members) = (Followed::default(), Followed::default());
     if let Some(engine) = links.engine.get() {
         let (own, fleet, mut card, clock) = (node.clone(), fleet.clone(), engine.card(), links.clock);
         tasks.spawn(async move {
@@ -49,19 +49,16 @@ pub(crate) async fn follow(links: Arc<Links>, node: NodeName) {
         look.tick().await;
         while tasks.try_join_next().is_some() {}
         let hosts = links.hosts(|record| record.has_role(Role::Prefill) || record.has_role(Role::Decode));
-        followed.retain(|node, (life, task)| {
-            let stays = hosts.get(node) == Some(life);
-            if !stays {
-                task.abort();
-                fleet.lock().gone(links.clock.now().mono, node);
-            }
-            stays
-        });
+        for host in followed.only(&hosts) {
+            fleet.lock().gone(links.clock.now().mono, &host);
+        }
         reconcile(&fleet, &links, &node, &followed);
-        for (host, life) in hosts {
-            followed
-                .entry(host.clone())
-                .or_insert_with(|| (life, tasks.spawn(follow_one(links.clone(), fleet.clone(), host))));
+        followed.all(hosts, |host| tasks.spawn(follow_one(links.clone(), fleet.clone(), host)));
+        if links.gateway.get().is_some() {
+            // Any agent may have a gateway, and no record says so.
+            let all = links.hosts(|_| true);
+            members.only(&all);
+            members.all(all, |member| tasks.spawn(others::hear(links.clone(), node.clone(), member)));
         }
         rounds += 1;
         if rounds.is_multiple_of(BLAME_ROUNDS)
@@ -69,6 +66,33 @@ pub(crate) async fn follow(links: Arc<Links>, node: NodeName) {
             && let Ok(Some(blamed)) = policy.read(|core, _| core.view().blamed_sources()).await
         {
             fleet.lock().blamed(&blamed);
+        }
+    }
+}
+
+/// One task for each life of a member.
+#[derive(Default)]
+struct Followed(BTreeMap<NodeName, (Generation, AbortHandle)>);
+
+impl Followed {
+    /// Ends those of all other lives, and says whose they were.
+    fn only(&mut self, lives: &BTreeMap<NodeName, Generation>) -> Vec<NodeName> {
+        let mut ended = Vec::new();
+        self.0.retain(|node, (life, task)| {
+            let stays = lives.get(node) == Some(life);
+            if !stays {
+                task.abort();
+                ended.push(node.clone());
+            }
+            stays
+        });
+        ended
+    }
+
+    /// Starts those that are missing.
+    fn all(&mut self, lives: BTreeMap<NodeName, Generation>, mut start: impl FnMut(NodeName) -> AbortHandle) {
+        for (node, life) in lives {
+            self.0.entry(node).or_insert_with_key(|node| (life, start(node.clone())));
         }
     }
 }
@@ -102,15 +126,10 @@ async fn follow_one(links: Arc<Links>, fleet: Arc<FleetLink>, host: NodeName) {
 
 /// Decode hosts whose engine is not known are known as such, and whoever is not followed any more is gone,
 /// even if its last word came while it went.
-fn reconcile(
-    fleet: &FleetLink,
-    links: &Links,
-    own: &NodeName,
-    followed: &BTreeMap<NodeName, (Generation, AbortHandle)>,
-) {
+fn reconcile(fleet: &FleetLink, links: &Links, own: &NodeName, followed: &Followed) {
     let mut fleet = fleet.lock();
     let known: Vec<NodeName> = fleet.cards().map(|(node, _)| node.clone()).collect();
-    for node in known.iter().filter(|node| *node != own && !followed.contains_key(*node)) {
+    for node in known.iter().filter(|node| *node != own && !followed.0.contains_key(*node)) {
         fleet.gone(links.clock.now().mono, node);
     }
     for node in links.hosts(|record| record.has_role(Role::Decode)).into_keys() {

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::{Heard, Question, Refused, RouteQuestion, Routed};
 use crate::agent::links::{Answering, Links};
+use crate::agent::serve::gateway;
 use crate::agent::serve::service::{Agency, Service, ServiceError};
 use crate::api::RouteRequest;
 use crate::health::{self, Handover};
@@ -18,7 +19,7 @@ use crate::model::{LeaseId, NodeName};
 use crate::policy::record::DecisionRecord;
 
 /// Whoever hears nothing for five seconds takes the stream for broken.
-const HEARTBEAT: Duration = Duration::from_secs(2);
+pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
 /// Changes of an engine are told at most so often.
 const SPACING: Duration = Duration::from_millis(250);
 
@@ -31,6 +32,7 @@ impl Answering for Agency {
 /// Answers a question, if it is understood. Whoever asked may be gone by then.
 async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<u8>>) {
     let Ok(question) = serde_json::from_slice::<Question>(question) else { return };
+    let has_gateway = agency.config.borrow().gateway.is_some();
     let (links, service) = (agency.links.clone(), Service::of(agency));
     let links = &links;
     match question {
@@ -63,11 +65,18 @@ async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<
             to.iter().for_each(|(decode, handover)| handed_over(links, decode, *handover));
             let _ = say(&answers, &Heard::default()).await;
         }
+        Question::News if has_gateway => gateway::tell_news(links, answers).await,
+        Question::News => _ = say(&answers, &()).await,
+        Question::Cached { node } => {
+            let cached = links.fleet.lock().cached(&node);
+            let _ = say(&answers, &cached).await;
+        }
         Question::Requests { names } => _ = say(&answers, &links.find_requests(&names)).await,
     }
 }
 
-async fn say(answers: &mpsc::Sender<Vec<u8>>, answer: &impl Serialize) -> bool {
+/// Gives one answer; false where nobody listens any more.
+pub(crate) async fn say(answers: &mpsc::Sender<Vec<u8>>, answer: &impl Serialize) -> bool {
     // All of them have string keys; whoever asked may be gone.
     match serde_json::to_vec(answer) {
         Ok(bytes) => answers.send(bytes).await.is_ok(),
