@@ -10,8 +10,12 @@ mod card;
 mod histogram;
 mod judge;
 mod lately;
+mod pairing;
+mod series;
+pub mod sglang;
 pub mod vllm;
 
 pub use card::{Card, Load, Priority, Secret, Served, State};
 pub use histogram::Histogram;
 pub use judge::{Health, Judge, Reading, Terms};
+pub use pairing::{Connector, Facts, Pairing};

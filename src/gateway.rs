@@ -19,6 +19,7 @@ mod life;
 mod prefix;
 mod record;
 mod route;
+mod span;
 
 pub use ask::{Ask, BadBody, Parts};
 pub use class::Class;
@@ -30,6 +31,7 @@ pub use life::{Failure, LINE_FULL, Life, NoPlace, Place, Refusal, Rules, Step, T
 pub use prefix::Blocks;
 pub use record::{RequestRecord, Standing, Try, Way, Why};
 pub use route::Route;
+pub use span::Span;
 
 /// Bytes of text that count as one token.
 pub const BYTES_PER_TOKEN: u64 = 4;

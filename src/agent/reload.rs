@@ -110,6 +110,9 @@ fn running(old: &Config, new: &Config) -> Config {
     config.api.tls.clone_from(&new.api.tls);
     if let (Some(engine), Some(new)) = (&mut config.engine, &new.engine) {
         engine.priority = new.priority;
+        engine.connector = new.connector;
+        engine.bootstrap.clone_from(&new.bootstrap);
+        engine.facts.clone_from(&new.facts);
         engine.stuck_after = new.stuck_after;
         engine.kv_bytes_per_token = new.kv_bytes_per_token;
         engine.token_file.clone_from(&new.token_file);

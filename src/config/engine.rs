@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::units::{duration, size};
 use super::{Config, DecodeConfig, Problem, RailConfig};
+use crate::engine::{Connector, Facts};
 use crate::model::{BackendKind, Mover, PoolName, RailName, Role};
 
 /// Requests that an engine has at once, those that wait in it included, unless `decode.max_sessions` says so:
@@ -50,6 +51,29 @@ pub struct LocalEngineConfig {
     /// vLLM runs with `--scheduling-policy priority`, which none of its routes tells.
     #[serde(default)]
     pub priority: bool,
+    /// What moves vLLM's KV, which none of its routes tells either; NIXL unless said.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "connector")]
+    pub connector: Option<Connector>,
+    /// Where decode engines meet this prefill engine of SGLang or with Mooncake, if not at the host of `advertise` and
+    /// the usual port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bootstrap: Option<EngineUrl>,
+    /// What it is paired by, beside and in place of what it says itself. An empty value leaves that fact out.
+    #[serde(default, skip_serializing_if = "Facts::is_empty")]
+    pub facts: Facts,
+}
+
+/// By Seam's name of it, or by vLLM's.
+fn connector<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Connector>, D::Error> {
+    let found = String::deserialize(deserializer)?;
+    match found.trim().to_ascii_lowercase().replace(['_', '-'], "").trim_end_matches("v1").trim_end_matches("connector")
+    {
+        "nixl" | "nixlpull" => Ok(Some(Connector::Nixl)),
+        "nixlpush" => Ok(Some(Connector::NixlPush)),
+        "mooncake" => Ok(Some(Connector::Mooncake)),
+        "sharedcache" | "lmcache" => Ok(Some(Connector::SharedCache)),
+        _ => Err(serde::de::Error::custom(format!("found {found:?}, allowed nixl, nixl_push, mooncake, shared_cache"))),
+    }
 }
 
 /// `engine.kind`.

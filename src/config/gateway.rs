@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::EngineUrl;
 use super::address::bind;
 use super::units::duration;
 use crate::model::WorkloadName;
@@ -37,6 +38,9 @@ pub struct GatewayConfig {
     /// How long answers that have begun may take after that.
     #[serde(with = "duration")]
     pub drain: Duration,
+    /// A collector that takes a span of each request, by OTLP over HTTP.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub otlp: Option<EngineUrl>,
     /// For a class, the share of the decode hosts' sessions and KV that less critical ones leave free; at most 0.9
     /// together.
     pub reserve: BTreeMap<WorkloadName, f64>,
@@ -57,6 +61,7 @@ impl Default for GatewayConfig {
             local: true,
             local_below_tokens: 256,
             token_file: None,
+            otlp: None,
             wait: Duration::from_secs(30),
             notice: Duration::from_secs(5),
             drain: Duration::from_secs(20),

@@ -7,11 +7,11 @@ use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 
 use super::Finding;
-use crate::agent::engine::Reach;
+use crate::agent::engine::{Reach, Reader};
 use crate::agent::gateway::{SIDE_CHANNEL, handed};
 use crate::agent::http::{self, Engines};
-use crate::config::{Config, EngineUrl};
-use crate::engine::{Secret, vllm};
+use crate::config::{Config, EngineUrl, LocalEngineConfig, LocalEngineKind};
+use crate::engine::{Card, Health, Secret, vllm};
 use crate::gateway::{Ask, Failure, Route};
 use crate::model::Role;
 
@@ -38,11 +38,16 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
         return findings;
     }
     findings.push(look.models(&engine.url).await);
-    findings.push(look.metrics(&engine.url).await);
+    let is_vllm = engine.kind == LocalEngineKind::Vllm;
+    let has_nixl = is_vllm && engine.connector.unwrap_or_default().is_nixl();
+    if is_vllm {
+        findings.push(look.metrics(&engine.url, has_nixl).await);
+    }
+    findings.push(look.pairing(config, engine).await);
     if address != engine.url {
         findings.push(look.outside(&address).await);
     }
-    if config.has_role(Role::Prefill) {
+    if has_nixl && config.has_role(Role::Prefill) {
         findings.push(look.hands_over(&engine.url, &address).await);
     }
     findings
@@ -86,6 +91,21 @@ impl Look {
         }
     }
 
+    /// Reads it as its agent will.
+    async fn pairing(&self, config: &Config, engine: &LocalEngineConfig) -> Finding {
+        const WHAT: &str = "engine pairing";
+        let (mut reader, mut card) = (Reader::default(), Card::default());
+        if let Health::Broken(how) | Health::Late(how) = reader.read(config, engine, &self.reach).await.health {
+            return Finding::warn(WHAT, how, "hold [engine] and node.roles against the flags that it was started with");
+        }
+        reader.describe(config, engine, &mut card);
+        if card.keeps_kv {
+            return Finding::ok(WHAT, "none: it serves requests alone");
+        }
+        let facts: String = card.pairing.facts.iter().map(|(name, value)| format!(", {name} {value:?}")).collect();
+        Finding::ok(WHAT, format!("by connector {:?}{facts}", card.pairing.connector))
+    }
+
     fn to_engine(&self) -> (&Engines, Option<&Secret>) {
         (&self.engines, self.reach.ca.as_ref())
     }
@@ -109,7 +129,7 @@ impl Look {
             Err(found) => Finding::warn(
                 "engine",
                 found,
-                "start vLLM, or set engine.url to where it listens; until it answers its host takes no requests",
+                "start the engine, or set engine.url to where it listens; until it answers its host takes no requests",
             ),
         }
     }
@@ -130,15 +150,18 @@ impl Look {
         }
     }
 
-    async fn metrics(&self, url: &EngineUrl) -> Finding {
+    async fn metrics(&self, url: &EngineUrl, has_nixl: bool) -> Finding {
         const WHAT: &str = "engine metrics";
         let read = self.ask(url, "/metrics").await.map(|text| vllm::figures(&String::from_utf8_lossy(&text)));
         match read {
-            Ok(Some(figures)) if figures.keeps_kv => Finding::warn(
+            Ok(Some(figures)) if has_nixl && figures.keeps_kv => Finding::warn(
                 WHAT,
                 "they know no NixlConnector",
                 "start vLLM with --kv-transfer-config: without it no request is split over this engine",
             ),
+            Ok(Some(figures)) if figures.kv_tokens == 0 => {
+                Finding::ok(WHAT, "they do not say how large its KV cache is")
+            }
             Ok(Some(figures)) => Finding::ok(WHAT, format!("its KV cache holds {} tokens", figures.kv_tokens)),
             Ok(None) => Finding::warn(
                 WHAT,

@@ -7,13 +7,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{Connector, Pairing};
 use crate::model::Role;
 
 /// One engine, as its agent knows it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Card {
-    /// Which program it is: `vllm`.
+    /// Which program it is: `vllm` or `sglang`.
     pub kind: String,
     /// Where others reach it, without a slash at the end.
     pub url: String,
@@ -29,6 +30,8 @@ pub struct Card {
     pub is_late: bool,
     /// It has no connector that could hand KV to another engine, or take it.
     pub keeps_kv: bool,
+    /// How it hands KV over, and with whom it can.
+    pub pairing: Pairing,
     /// Whether it takes a `priority` with a request, and which way round.
     pub priority: Priority,
     /// Its host takes no new work, at an operator's word.
@@ -44,6 +47,14 @@ pub struct Card {
     /// system of whoever asks trusts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca: Option<Secret>,
+}
+
+impl Card {
+    /// Whether it serves a request that no other engine has a part in.
+    #[must_use]
+    pub fn serves_alone(&self) -> bool {
+        self.keeps_kv || self.pairing.connector != Connector::Sglang
+    }
 }
 
 /// Which `priority` an engine serves first.

@@ -8,7 +8,7 @@ use crate::core::{Mono, Now};
 const NO_FIGURES: &str = "GET /metrics there says nothing of requests: start vLLM without --disable-log-stats, and let \
     engine.url name vLLM itself, not a gateway or another program";
 const NO_CONNECTOR: &str = "its metrics know no NixlConnector, without which no request is split over it: start vLLM \
-    with --kv-transfer-config";
+    with --kv-transfer-config, or name another one in engine.connector";
 /// An engine that is late so often in a row is dead.
 const LATE_READINGS: u32 = 3;
 /// An engine waits so long for KV that nobody has any more, in milliseconds.

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::{Histogram, Served};
+use super::series::Series;
+use super::{Facts, Histogram, Served};
 
 /// Models and adapters of one engine that are taken in at most.
 const MAX_MODELS: usize = 1_000;
@@ -100,48 +101,32 @@ pub fn figures(text: &str) -> Option<Figures> {
     Some(found)
 }
 
-/// One line of Prometheus text.
-struct Series<'a> {
-    name: &'a str,
-    labels: &'a str,
-    value: f64,
+/// What the metrics say of the form of its KV.
+#[must_use]
+pub fn facts(text: &str) -> Facts {
+    let cache = text.lines().find(|line| line.starts_with("vllm:cache_config_info")).and_then(Series::read);
+    let fact = |(name, label): (&str, &str)| {
+        let value = cache.as_ref()?.label(label).filter(|value| *value != "None")?;
+        Some((name.to_owned(), value.to_owned()))
+    };
+    [("block_size", "block_size"), ("kv_type", "cache_dtype")].into_iter().filter_map(fact).collect()
 }
 
-impl<'a> Series<'a> {
-    fn read(line: &'a str) -> Option<Self> {
-        let (name, labels, rest) = match line.split_once('{') {
-            // A label's value may hold a brace, but what follows the last one is the value.
-            Some((name, rest)) => {
-                let (labels, rest) = rest.rsplit_once('}')?;
-                (name, labels, rest)
-            }
-            None => {
-                let (name, rest) = line.split_once(' ')?;
-                (name, "", rest)
-            }
-        };
-        let value = rest.split_whitespace().next()?.parse::<f64>().ok()?;
-        value.is_finite().then_some(Self { name, labels, value })
-    }
+/// Reads the answer of `/version`.
+#[must_use]
+pub fn version(text: &[u8]) -> Option<String> {
+    Some(serde_json::from_slice::<serde_json::Value>(text).ok()?.get("version")?.as_str()?.to_owned())
+}
 
-    /// The value of a label, escapes left as they are.
-    fn label(&self, wanted: &str) -> Option<&'a str> {
-        let mut rest = self.labels;
-        while let Some((name, after)) = rest.split_once("=\"") {
-            let mut escaped = false;
-            let end = after.bytes().position(|byte| {
-                let ends = byte == b'"' && !escaped;
-                escaped = byte == b'\\' && !escaped;
-                ends
-            })?;
-            let value = after.get(..end)?;
-            if name.trim_start_matches([',', ' ']) == wanted {
-                return Some(value);
-            }
-            rest = after.get(end + 1..)?;
-        }
-        None
+/// Reads what Mooncake's bootstrap server answers to `/query`: each data parallel rank and its name.
+#[must_use]
+pub fn ranks(text: &[u8]) -> Vec<(u32, String)> {
+    #[derive(Deserialize)]
+    struct Entry {
+        engine_id: String,
     }
+    let ranks: BTreeMap<u32, Entry> = serde_json::from_slice(text).unwrap_or_default();
+    ranks.into_iter().map(|(rank, entry)| (rank, entry.engine_id)).collect()
 }
 
 /// Reads the answer of `/v1/models`. `now_s` is when it came, in seconds since the Unix epoch: vLLM itself
@@ -201,6 +186,7 @@ process_start_time_seconds 1.7e9
             keeps_kv: false,
         };
         assert_eq!(found, expected);
+        assert_eq!(facts(TEXT), Facts::from([("block_size".to_owned(), "16".to_owned())]));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! prompt costs one look and what is unknown passes as it came.
 
 mod legs;
+mod length;
 mod parts;
 
 use std::borrow::Cow;

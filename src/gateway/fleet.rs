@@ -7,6 +7,7 @@ mod lines;
 mod others;
 mod outcomes;
 mod pace;
+mod pairs;
 mod retries;
 mod room;
 
@@ -16,7 +17,7 @@ use super::ask::Ask;
 use super::class::Class;
 use super::handovers::Moving;
 use crate::core::Mono;
-use crate::engine::{Card, Load, Secret, Served, State};
+use crate::engine::{Card, Connector, Load, Secret, Served, State};
 use crate::model::{NodeName, Role};
 use breaker::Breakers;
 use host::Host;
@@ -46,6 +47,8 @@ pub struct Chosen {
     pub url: String,
     /// Why this one, in words.
     pub why: String,
+    /// What moves its KV.
+    pub connector: Connector,
     /// Whether its agent can be asked.
     pub(super) has_agent: bool,
     /// Tokens that it computes for the request and had not cached.
@@ -102,6 +105,7 @@ impl Fleet {
     pub fn gone(&mut self, now: Mono, node: &NodeName) {
         let left = self.hosts.values().filter(|host| host.has_left).count();
         let Some(host) = self.hosts.get_mut(node) else { return };
+        host.free_rooms(now);
         let left_at = *host.left_at.get_or_insert(now);
         let is_over = !host.may_serve() && host.is_idle() && now.ms_since(left_at) >= BACK_MS;
         if is_over || host.card.models.is_empty() || (!host.has_left && left >= MAX_LEFT) {

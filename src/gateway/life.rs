@@ -10,11 +10,14 @@
 //!                                   DECODE ── failed before its first byte ─▶ anew, elsewhere
 //! ```
 //!
+//! Where both legs go at once, PLACE always comes first, and TOGETHER stands for PREFILL and DECODE.
+//!
 //! What a prefill engine hands over is used once, at once: every other try begins with a new prompt. How many
 //! requests may begin anew is bounded for all together; whoever is beyond that waits its turn.
 
 mod failing;
 mod steps;
+mod together;
 mod waiting;
 
 use std::collections::BTreeSet;
@@ -39,6 +42,8 @@ const UNPLACED_MS: u64 = 50;
 /// What a client that was sent away should wait, in seconds.
 const RETRY_AFTER_S: u64 = 5;
 
+const NO_PAIR: &str = "no decode engine is up that fits a prefill engine (see `seamctl status` of the gateway)";
+
 /// The gateway's part of the configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
@@ -55,7 +60,12 @@ impl Rules {
     #[must_use]
     pub fn takes_apart(&self, fleet: &Fleet, ask: &Ask, parts: &Parts) -> bool {
         let is_worth = parts.longest >= self.local_below_tokens && !parts.is_pointless && fleet.can_split(ask);
-        is_worth || !self.local
+        is_worth || !self.may_be_alone(fleet, ask)
+    }
+
+    /// Whether one engine may serve all of a request.
+    fn may_be_alone(&self, fleet: &Fleet, ask: &Ask) -> bool {
+        (self.local || ask.route.is_whole()) && !fleet.needs_pair(ask)
     }
 }
 
@@ -94,6 +104,12 @@ enum Stage {
     Decoding {
         prefill: Chosen,
         node: NodeName,
+    },
+    /// Both legs are under way.
+    Together {
+        prefill: Chosen,
+        node: NodeName,
+        since: Mono,
     },
     Alone(Chosen),
     Over,
@@ -178,7 +194,7 @@ impl Life {
             return self.unknown(now, fleet);
         }
         self.ticket = fleet.lines.ticket(self.ask.model.clone(), self.class.urgency);
-        let is_short = self.rules.local && self.ask.tokens < self.rules.local_below_tokens;
+        let is_short = self.ask.tokens < self.rules.local_below_tokens && self.rules.may_be_alone(fleet, &self.ask);
         self.why = self.ask.whole.map(|_| Why::CannotSplit).or(is_short.then_some(Why::Short));
         self.again(now, fleet, Again::Room { split: self.why.is_none() })
     }
@@ -187,7 +203,7 @@ impl Life {
     pub fn next(&mut self, now: Mono, fleet: &mut Fleet, told: Told) -> Step {
         match (std::mem::replace(&mut self.stage, Stage::Over), told) {
             (Stage::Placing(prefill), Told::Placed(placed)) => match self.place(now, fleet, &prefill, placed) {
-                Ok(place) => self.compute(now, prefill, Some(place)),
+                Ok(place) => self.compute(now, fleet, prefill, Some(place)),
                 Err(why) => {
                     fleet.computed(&prefill);
                     self.no_place(now, fleet, why)
@@ -215,6 +231,14 @@ impl Life {
                     let place = Place { node: host.node, lease: None, decision: None, why: host.why };
                     return self.decode(now, fleet, prefill, place);
                 }
+                self.fail(now, fleet, &node, Some(&prefill.node), &failure, true)
+            }
+            (Stage::Together { prefill, node, .. }, Told::Computed(Err(failure), _)) => {
+                together::failed(now, fleet, &prefill, &node, &failure);
+                self.fail(now, fleet, &prefill.node, None, &failure, true)
+            }
+            (Stage::Together { prefill, node, .. }, Told::Failed(failure)) => {
+                together::failed(now, fleet, &prefill, &node, &failure);
                 self.fail(now, fleet, &node, Some(&prefill.node), &failure, true)
             }
             (Stage::Alone(host), Told::Failed(failure)) => {
@@ -255,7 +279,12 @@ impl Life {
                     fleet.long_is_computed(&host.node);
                 }
             }
-            Stage::Begun | Stage::Waiting(_) | Stage::Placing(_) | Stage::Computing(..) | Stage::Over => {}
+            Stage::Begun
+            | Stage::Waiting(_)
+            | Stage::Placing(_)
+            | Stage::Computing(..)
+            | Stage::Together { .. }
+            | Stage::Over => {}
         }
     }
 
@@ -265,7 +294,12 @@ impl Life {
         match &self.stage {
             Stage::Decoding { node, .. } => Some(node),
             Stage::Alone(host) => Some(&host.node),
-            Stage::Begun | Stage::Waiting(_) | Stage::Placing(_) | Stage::Computing(..) | Stage::Over => None,
+            Stage::Begun
+            | Stage::Waiting(_)
+            | Stage::Placing(_)
+            | Stage::Computing(..)
+            | Stage::Together { .. }
+            | Stage::Over => None,
         }
     }
 
@@ -275,6 +309,7 @@ impl Life {
             Stage::Begun | Stage::Over => {}
             Stage::Waiting(_) => fleet.lines.leave(&self.ticket),
             Stage::Placing(prefill) | Stage::Computing(prefill, ..) => fleet.computed(&prefill),
+            Stage::Together { prefill, node, .. } => together::ended(fleet, &prefill, &node),
             Stage::Decoding { node, .. } => fleet.answered(&node, false),
             Stage::Alone(host) => fleet.answered(&host.node, self.is_long() && !self.is_computed),
         }
@@ -296,22 +331,25 @@ impl Life {
         self.note(|this| (this.prefill, this.prefill_why) = (Some(prefill.node.clone()), prefill.why.clone()));
         if !prefill.has_agent {
             return match self.place(now, fleet, &prefill, Err(NoPlace::Silent)) {
-                Ok(place) => self.compute(now, prefill, Some(place)),
+                Ok(place) => self.compute(now, fleet, prefill, Some(place)),
                 Err(why) => {
                     fleet.computed(&prefill);
                     self.no_path(now, fleet, why)
                 }
             };
         }
-        if is_full || self.unplaced > 0 {
+        if is_full || self.unplaced > 0 || prefill.connector.is_together() {
             // Nobody computes what cannot be taken.
             self.stage = Stage::Placing(prefill.clone());
             return Step::Place { prefill };
         }
-        self.compute(now, prefill, None)
+        self.compute(now, fleet, prefill, None)
     }
 
-    fn compute(&mut self, now: Mono, prefill: Chosen, place: Option<Place>) -> Step {
+    fn compute(&mut self, now: Mono, fleet: &mut Fleet, prefill: Chosen, mut place: Option<Place>) -> Step {
+        if let Some(place) = place.take_if(|_| prefill.connector.is_together()) {
+            return self.decode(now, fleet, prefill, place);
+        }
         let is_placed = place.is_some();
         self.stage = Stage::Computing(prefill.clone(), place, now);
         Step::Prefill { prefill, is_placed }
@@ -351,6 +389,9 @@ impl Life {
             place = Place { node: host.node, lease: None, decision: place.decision, why };
         }
         let Some(url) = fleet.url(&place.node).map(str::to_owned) else {
+            if prefill.connector.is_together() {
+                fleet.computed(&prefill);
+            }
             let why = format!("{} was decided on, and has no engine that is known here", place.node);
             return self.no_path(now, fleet, why);
         };
@@ -359,6 +400,10 @@ impl Life {
             (this.decision, this.lease) = (place.decision.clone(), place.lease.clone());
         });
         fleet.answers(now, &place.node, &prefill.node);
+        if prefill.connector.is_together() {
+            self.stage = Stage::Together { prefill: prefill.clone(), node: place.node.clone(), since: now };
+            return Step::Together { prefill, place, url };
+        }
         self.stage = Stage::Decoding { prefill: prefill.clone(), node: place.node.clone() };
         Step::Decode { prefill, place, url }
     }
@@ -366,7 +411,7 @@ impl Life {
     /// Nobody can take the KV: because all are full, which passes, or because no path leads to them.
     fn no_place(&mut self, now: Mono, fleet: &mut Fleet, why: String) -> Step {
         self.unplaced = if fleet.is_full(now, &self.ask) { 0 } else { self.unplaced + 1 };
-        if self.unplaced > if self.rules.local { 0 } else { MAX_UNPLACED } {
+        if self.unplaced > if self.rules.may_be_alone(fleet, &self.ask) { 0 } else { MAX_UNPLACED } {
             return self.no_path(now, fleet, why);
         }
         self.note(|this| this.failed = Some(why));
@@ -382,20 +427,24 @@ impl Life {
     /// One engine for all of it.
     fn alone(&mut self, now: Mono, fleet: &mut Fleet, why: Why) -> Step {
         self.why = Some(why);
-        if !self.rules.local && !self.ask.route.is_whole() {
-            return self.not_alone(why);
+        if !self.rules.may_be_alone(fleet, &self.ask) {
+            return if why == Why::Short { self.split(now, fleet) } else { self.not_alone(fleet, why) };
         }
         let host = match fleet.alone(now, &self.ask, self.is_long(), &self.failed[1]) {
             Ok(host) => host,
+            // Engines that serve only in pairs may have room.
+            Err(_) if why == Why::Short && fleet.has_rooms(&self.ask) => return self.split(now, fleet),
             Err(NoHost::Busy) => return self.wait(now, fleet, Again::Room { split: false }, None),
             Err(NoHost::None) => return self.nobody(fleet),
         };
         self.try_anew();
         let asked = self.ask.whole;
+        let has_no_pair = why == Why::NoPath && fleet.fetches_nothing(&self.ask);
         self.note(|this| {
             this.prefill_why = match why {
                 Why::Short => "the prompt is short".to_owned(),
                 Why::NoPrefill => "no prefill engine can compute it".to_owned(),
+                Why::NoPath if has_no_pair => NO_PAIR.to_owned(),
                 Why::NoPath => "no path has room for it".to_owned(),
                 Why::CannotSplit => asked.unwrap_or("it cannot be split").to_owned(),
             };

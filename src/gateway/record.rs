@@ -101,7 +101,7 @@ pub struct Try {
     pub prefill_why: String,
     /// Which host gave the answer.
     pub decode: Option<NodeName>,
-    /// Why that one, where no decision says it.
+    /// Why that one: the decision's outcome, or words where none was made.
     pub decode_why: String,
     /// The prefill host's decision on the decode host.
     pub decision: Option<DecisionId>,

@@ -40,24 +40,24 @@ class Agent:
 
 
 class Mesh:
-    """Agents that know each other. Each takes two of the ports."""
+    """Agents that know each other."""
 
-    def __init__(self, programs: Path, state: Path, ports: list[int]) -> None:
+    def __init__(self, programs: Path, state: Path) -> None:
         self._programs = programs
         self._state = state
-        self._seed = ports[0]
-        self._ports = iter(ports)
+        self._seed = 0
 
-    def start_beside(self, engine: Engine) -> Agent:
-        own = f'[engine]\nurl = "{engine.url}"'
-        return self._start(engine.name, engine.role, own)
+    def start_beside(self, engine: Engine, api: int, more: str) -> Agent:
+        own = f'[engine]\nurl = "{engine.url}"\npriority = true\n{more}'
+        return self._start(engine.name, engine.role, api, own)
 
-    def start_gateway(self, port: int) -> Agent:
-        return self._start("gateway", "router", f'[gateway]\nbind = "{HOST}:{port}"')
+    def start_gateway(self, name: str, port: int, api: int) -> Agent:
+        return self._start(name, "router", api, f'[gateway]\nbind = "{HOST}:{port}"')
 
-    def _start(self, name: str, role: str, own: str) -> Agent:
-        places = {"mesh": next(self._ports), "api": next(self._ports)}
-        places["seed"] = self._seed
+    def _start(self, name: str, role: str, api: int, own: str) -> Agent:
+        # The mesh speaks UDP, so the same number will do.
+        self._seed = self._seed or api
+        places = {"mesh": api, "api": api, "seed": self._seed}
         config = self._state / f"{name}.toml"
         config.write_text(
             CONFIG.format(

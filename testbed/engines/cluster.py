@@ -12,7 +12,7 @@ from subprocess import SubprocessError
 import openai
 
 import engines
-from agents import Mesh
+from agents import Agent, Mesh
 from engines import Engine, Role
 from loopback import HOST, free_ports, get
 from processes import Started, end_all, wait_until
@@ -22,8 +22,15 @@ ROLES: dict[str, Role] = {
     "decode-0": "decode",
     "decode-1": "decode",
 }
+STAND_INS: dict[str, Role] = {
+    "prefill-0": "prefill",
+    "prefill-1": "prefill",
+    "decode-0": "decode",
+    "decode-1": "decode",
+}
 ENGINE_STARTS_S = 240
 AGENT_STARTS_S = 30
+MAX_GATEWAYS = 3
 
 
 class Cluster:
@@ -41,9 +48,15 @@ class Cluster:
         self.state = state
         self._programs = programs
         self._roles = stand_ins or ROLES
-        self._start = engines.start_stand_in if stand_ins else engines.start
-        ports = free_ports(len(self._roles))
-        self._engine_ports = dict(zip(self._roles, ports, strict=True))
+        self._is_real = not stand_ins
+        self.reporting: str | None = None
+        """The engine that tells its agent of each fetch."""
+        self.more: dict[Role, str] = {"prefill": "", "decode": ""}
+        """What else agents are configured with."""
+        ports = iter(free_ports(2 * len(self._roles) + 2 * MAX_GATEWAYS))
+        self._engine_ports = {name: next(ports) for name in self._roles}
+        self._agent_ports = {name: next(ports) for name in self._roles}
+        self._gateway_ports = list(zip(ports, ports, strict=True))
 
     @property
     def decode(self) -> list[Engine]:
@@ -55,8 +68,14 @@ class Cluster:
 
     def start_engine(self, name: str) -> Engine:
         """Starts it, or starts it again at the same address."""
-        port = self._engine_ports[name]
-        engine = self._start(name, self._roles[name], port, self.installed, self.state)
+        where = self._roles[name], self._engine_ports[name], self.installed, self.state
+        agent = f"http://{HOST}:{self._agent_ports[name]}"
+        if self._is_real:
+            engine = engines.start(
+                name, *where, agent if name == self.reporting else None
+            )
+        else:
+            engine = engines.start_stand_in(name, *where)
         self.engines[name] = engine
         self.processes.append(engine.process)
         return engine
@@ -66,16 +85,26 @@ class Cluster:
         what = f"{engine.name} is healthy"
         return wait_until(engine.healthy, ENGINE_STARTS_S, what, [engine.process])
 
-    def start_agents(self, without: str | None = None) -> list[Started]:
+    def start_agents(
+        self, without: str | None = None, gateways: int = 1
+    ) -> list[Started]:
         """A new mesh, with all engines but that one."""
         known = [engine for engine in self.engines.values() if engine.name != without]
-        port, *ports = free_ports(1 + 2 * (len(known) + 1))
-        self.gateway = f"http://{HOST}:{port}"
-        self._mesh = Mesh(self._programs, Path(tempfile.mkdtemp(dir=self.state)), ports)
-        agents = [self._mesh.start_beside(engine) for engine in known]
-        self._agents = list(agents)
-        self._gateway_agent = self._mesh.start_gateway(port)
-        agents.append(self._gateway_agent)
+        self._mesh = Mesh(self._programs, Path(tempfile.mkdtemp(dir=self.state)))
+        self._agents = [
+            self._mesh.start_beside(
+                one, self._agent_ports[one.name], self.more[one.role]
+            )
+            for one in known
+        ]
+        self.gateways: dict[str, Agent] = {
+            f"http://{HOST}:{port}": self._mesh.start_gateway(
+                f"gateway-{at}", port, api
+            )
+            for at, (port, api) in enumerate(self._gateway_ports[:gateways])
+        }
+        self.gateway = next(iter(self.gateways))
+        agents = [*self._agents, *self.gateways.values()]
         started = [agent.process for agent in agents]
         self.processes += started
         wait_until(
@@ -86,7 +115,10 @@ class Cluster:
         )
         all_up = f'seam_gateway_engines{{state="up"}} {len(known)}'
         wait_until(
-            lambda: all_up in (get(f"{self._gateway_agent.url}/metrics") or ""),
+            lambda: all(
+                all_up in (get(f"{one.url}/metrics") or "")
+                for one in self.gateways.values()
+            ),
             AGENT_STARTS_S,
             "the gateway knows every engine",
             started,
@@ -94,7 +126,7 @@ class Cluster:
         return started
 
     def explain(self, request_id: str) -> str:
-        return self._mesh.explain(request_id, self._gateway_agent)
+        return self._mesh.explain(request_id, self.gateways[self.gateway])
 
     def decisions(self) -> list[object]:
         """The newest of each agent beside an engine."""

@@ -55,23 +55,31 @@ class Engine:
         return int(self.metric("vllm:nixl_bytes_transferred_count"))
 
 
-def start(name: str, role: Role, port: int, installed: Path, state: Path) -> Engine:
-    """Starts an engine, which is healthy half a minute to a minute later."""
+def start(
+    name: str, role: Role, port: int, installed: Path, state: Path, agent: str | None
+) -> Engine:
+    """Starts an engine, which is healthy half a minute to a minute later.
+
+    With the URL of an agent it tells that of each fetch.
+    """
     [side_channel] = free_ports(1)
     # New at each start: no decode engine can read from one whose name it knows from an
     # earlier life.
-    engine_id = f"{name}-{uuid.uuid4()}"
+    engine_id = f"{name}@{uuid.uuid4()}"
     transfer = {
         "kv_connector": "NixlConnector",
         "kv_role": KV_ROLES[role],
         "engine_id": engine_id,
     }
+    if agent:
+        transfer["kv_connector_module_path"] = "seam_connector"
     command: list[str | Path] = [
         "nice", "-n", "5", installed / "bin" / "python", "-P", HERE / "engine.py",
         "--host", HOST, "--port", str(port),
         "--model", installed / "model" / MODEL, "--served-model-name", MODEL,
         "--dtype", "float32", "--enforce-eager",
         "--max-model-len", "1024", "--max-num-seqs", "16",
+        "--scheduling-policy", "priority",
         "--block-size", "32", "--kv-cache-memory-bytes", str(KV_MIB << 20),
         "--chat-template", CHAT_TEMPLATE,
         "--enable-log-requests", "--disable-uvicorn-access-log",
@@ -81,7 +89,9 @@ def start(name: str, role: Role, port: int, installed: Path, state: Path) -> Eng
         "DO_NOT_TRACK": "1",
         "HF_HUB_OFFLINE": "1",
         "OMP_NUM_THREADS": "1",
+        "PYTHONPATH": str(HERE / "connector"),
         "PYTHONWARNINGS": "ignore",
+        "SEAM_AGENT": agent or "",
         # The first request for logprobs would wait half a minute for a compiler.
         "TORCHDYNAMO_DISABLE": "1",
         "UCX_NET_DEVICES": "lo",

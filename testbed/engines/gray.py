@@ -17,16 +17,10 @@ from pathlib import Path
 import gateways
 import report
 import stream
-from cluster import Cluster, running
-from engines import Engine, Role
+from cluster import STAND_INS, Cluster, running
+from engines import Engine
 from loopback import post
 
-STAND_INS: dict[str, Role] = {
-    "prefill-0": "prefill",
-    "prefill-1": "prefill",
-    "decode-0": "decode",
-    "decode-1": "decode",
-}
 SLOW = "decode-1"
 # What a gateway could reach at best: Seam, which is not given that engine at all.
 WITHOUT = "without"
@@ -91,7 +85,13 @@ def compare(cluster: Cluster, args: argparse.Namespace) -> None:
     if args.slow == "path":
         for name, played in rounds.items():
             pairs = Counter(one.way for one in report.after(played, args.seconds))
-            print(f"{name}: {dict(sorted(pairs.items()))}")
+            slow = f"prefill-1>{SLOW}"
+            lasts = [
+                max((one.sent_s for one in answers if one.way == slow), default=0)
+                for answers in played
+            ]
+            since = [round(last - args.seconds / 2, 1) for last in lasts]
+            print(f"{name}: {dict(sorted(pairs.items()))}, last slow after {since} s")
     if args.out:
         file = args.out / f"gray-{args.slow}"
         file.with_suffix(".json").write_text(json.dumps(rounds, default=asdict))

@@ -14,13 +14,16 @@ PORTS = range(20000, 32000)
 
 # Nothing here lies behind a proxy, whatever the environment says.
 _open = urllib.request.build_opener(urllib.request.ProxyHandler({})).open
+# Some are bound only later.
+_given: set[int] = set()
 
 
 def free_ports(count: int) -> list[int]:
     """Ports in a row that nobody uses now, neither for TCP nor for UDP."""
     for first in random.sample(PORTS[:-count], 50):
         ports = list(range(first, first + count))
-        if all(map(_is_free, ports)):
+        if _given.isdisjoint(ports) and all(map(_is_free, ports)):
+            _given.update(ports)
             return ports
     raise RuntimeError(f"no {count} ports in a row are free on {HOST}")
 

@@ -27,6 +27,7 @@ AT_ONCE = 8
 AT_ONCE_MEANWHILE = 4
 SPLIT_SHARE = 0.95
 VICTIM = "decode-1"
+REPORTING = "decode-0"
 
 Expected = Mapping[Prompt, Alone]
 
@@ -165,6 +166,7 @@ def lose_an_engine(cluster: Cluster, wanted: list[Request], expected: Expected) 
 
 def prove(cluster: Cluster, count: int) -> None:
     began = time.monotonic()
+    cluster.reporting = REPORTING
     cluster.start_engines()
     row(
         f"{len(cluster.engines)} engines healthy, after seconds",
@@ -180,6 +182,8 @@ def prove(cluster: Cluster, count: int) -> None:
         raise RuntimeError(f"the gateway's models are {models}")
     answer = answer_all(cluster, wanted, expected)
     explained = cluster.explain(answer.request_id)
+    if "takes samples" not in cluster.engines[REPORTING].process.log.read_text():
+        raise RuntimeError(f"no sample of the connector in {REPORTING} was taken")
     answer_alike(cluster)
     lose_an_engine(cluster, wanted, expected)
     for engine in cluster.engines.values():

@@ -19,6 +19,10 @@ PREFILL_S = 0.05
 TOKEN_S = 0.02
 FETCH_S = 0.04
 SLOW_FETCH_S = 0.8
+# Streams that it makes at once; others wait in it.
+SESSIONS = 32
+# A prompt is known by so many characters.
+PREFIX = 1_000
 BOUNDS = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.2, 0.3, 0.5, 0.75, 1.0, 5.0]
 
 
@@ -28,6 +32,8 @@ class StandIn:
         self.slow_from: str | None = None
         self.running = 0
         self.tokens = 0
+        self.sessions = asyncio.Semaphore(SESSIONS)
+        self.cached: set[str] = set()
         self.fetches: list[float] = []
 
     async def complete(self, request: web.Request) -> web.StreamResponse:
@@ -43,15 +49,18 @@ class StandIn:
             else:
                 await asyncio.sleep(PREFILL_S)
             if not handed.get("do_remote_decode"):
-                return await self.stream(request, body["max_tokens"], source)
+                async with self.sessions:
+                    return await self.stream(request, body["max_tokens"], handed)
             self.tokens += 1
             handed = {"do_remote_prefill": True, "remote_engine_id": self.name}
+            handed["hit"] = body["prompt"][:PREFIX] in self.cached
+            self.cached.add(body["prompt"][:PREFIX])
             return web.json_response({"choices": [], "kv_transfer_params": handed})
         finally:
             self.running -= 1
 
     async def stream(
-        self, request: web.Request, tokens: int, source: str | None
+        self, request: web.Request, tokens: int, handed: dict[str, object]
     ) -> web.StreamResponse:
         reply = web.StreamResponse(headers={"content-type": "text/event-stream"})
         await reply.prepare(request)
@@ -59,7 +68,8 @@ class StandIn:
             await asyncio.sleep(TOKEN_S)
             self.tokens += 1
             choice = {"text": " word", "finish_reason": None if left else "length"}
-            event = {"way": f"{source}>{self.name}", "choices": [choice]}
+            way = f"{handed.get('remote_engine_id')}>{self.name}"
+            event = {"way": way, "hit": handed.get("hit"), "choices": [choice]}
             await reply.write(f"data: {json.dumps(event)}\n\n".encode())
         await reply.write(b"data: [DONE]\n\n")
         return reply

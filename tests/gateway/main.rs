@@ -20,12 +20,15 @@ mod gray;
 mod manual;
 mod mesh;
 mod others;
+mod pairs;
 mod production;
 mod several;
 #[path = "../agents/tapes.rs"]
 #[allow(dead_code, reason = "shared with the tests of agents")]
 mod tapes;
 mod tls;
+mod together;
+mod traces;
 mod vllm;
 mod vllm_stand_in;
 mod wired;

@@ -9,6 +9,7 @@ use seam::config::Config;
 use seam::gateway::RequestRecord;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::common::until;
 use crate::vllm::client::{Reply, asks, open, post};
@@ -186,4 +187,11 @@ pub(crate) async fn end(hosts: impl IntoIterator<Item = Host>) {
 pub(crate) fn with(mut body: Value, more: &Value) -> Value {
     body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     body
+}
+
+/// Answers at a port of its own until the task is dropped.
+pub(crate) async fn listen(router: axum::Router) -> (SocketAddr, AbortOnDropHandle<()>) {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    (address, AbortOnDropHandle::new(tokio::spawn(async { axum::serve(listener, router).await.unwrap() })))
 }

@@ -26,6 +26,7 @@ mod others;
 mod places;
 mod serve;
 mod several;
+mod traces;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -41,14 +42,14 @@ use axum::http::header::{
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use http_body_util::Full;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::agent::links::Links;
 use crate::agent::serve::api::{ApiError, ApiServer, Limits, serve_router};
 use crate::agent::serve::http::Engines;
 use crate::agent::settings;
 use crate::config::{Config, GatewayConfig};
-use crate::gateway::{Handovers, Route, Rules};
+use crate::gateway::{Handovers, RequestRecord, Route, Rules, Span};
 use crate::model::{Generation, NodeName, WorkloadName};
 use answer::Fault;
 pub(crate) use hosts::follow;
@@ -89,6 +90,7 @@ pub(crate) struct Gateway {
     /// KiB of room for the bodies of all requests under way.
     bodies: Arc<Semaphore>,
     requests: AtomicU64,
+    spans: mpsc::Sender<(Span, RequestRecord)>,
 }
 
 /// Starts to listen.
@@ -103,6 +105,7 @@ pub(crate) async fn start(
 ) -> Result<ApiServer, ApiError> {
     let link = Arc::new(GatewayLink::new(Keys::load(gateway.token_file.as_deref())?));
     let _ = links.gateway.set(link.clone());
+    let (spans, unsent) = mpsc::channel(traces::MAX_UNSENT);
     let shared = Arc::new(Gateway {
         places: places::Places::start(links.clone(), node.clone(), generation),
         handovers: Mutex::default(),
@@ -115,8 +118,10 @@ pub(crate) async fn start(
         link,
         bodies: Arc::new(Semaphore::new(MAX_BODIES_KIB)),
         requests: AtomicU64::new(0),
+        spans,
     });
     tokio::spawn(handovers::tell(Arc::downgrade(&shared)));
+    tokio::spawn(traces::send(Arc::downgrade(&shared), unsent));
     let router = Router::new().fallback(handle).with_state(shared);
     let limits = Limits { connections: 16_384, head_timeout: IDLE, grace: gateway.drain, ..Limits::default() };
     let names = ("gateway.bind", "gateway_connections");

@@ -149,6 +149,11 @@ pub(crate) enum NoAnswer {
     Late(Duration),
 }
 
+/// The URL of a port that speaks plain HTTP; `host` is a name or an address without brackets.
+pub(crate) fn origin(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("http://[{host}]:{port}") } else { format!("http://{host}:{port}") }
+}
+
 /// A request with the key that an engine asks for, if it does.
 pub(crate) fn request(method: Method, url: &str, key: Option<&Secret>) -> Builder {
     let request = Request::builder().method(method).uri(url);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::api::SampleReport;
 use crate::health::Handover;
 use crate::model::{DecisionId, LeaseId, ModelName, NodeName, Outcome, RequestId, WorkloadName};
 use crate::policy::record::DecisionRecord;
@@ -31,6 +32,9 @@ pub(crate) enum Question {
     Begun { leases: Vec<LeaseId> },
     /// What this prefill host's KV took to decode hosts: [`Heard`].
     Handovers { to: Vec<(NodeName, Handover)> },
+    /// What an engine whose steps take `step_ms` says of its fetches from this prefill host: a
+    /// [`SampleVerdict`](crate::api::SampleVerdict) for each.
+    Pulls { reports: Vec<SampleReport>, step_ms: f64 },
     /// What this gateway sends where: [`News`](crate::gateway::News), again and again; null where there is none.
     News,
     /// What this gateway takes a host to have cached: [`Fleet::cached`](crate::gateway::Fleet::cached).

@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use super::{Checks, HOUR, SECOND};
 use crate::config::{Config, GatewayConfig, LocalEngineKind};
+use crate::engine::Connector;
 use crate::gateway::Route;
 use crate::model::{Mover, Role, Workload, WorkloadName};
 
+/// Bytes of `engine.facts`, which go to every gateway with each word on the engine.
+const MAX_FACTS: usize = 4_096;
 /// Rules in `gateway.classes`: each request is held against them.
 const MAX_RULES: usize = 10_000;
 /// Something is left for the least critical class.
@@ -14,9 +17,18 @@ const MAX_RESERVE: f64 = 0.9;
 
 pub(super) fn engine(checks: &mut Checks, config: &Config) {
     let Some(engine) = &config.engine else { return };
-    checks.require(engine.kind == LocalEngineKind::Vllm, "engine.kind", || {
-        "sglang is not available in this version; allowed vllm".to_owned()
+    let is_sglang = engine.kind == LocalEngineKind::Sglang;
+    for (key, is_named) in [("engine.connector", engine.connector.is_some()), ("engine.priority", engine.priority)] {
+        checks.require(!(is_sglang && is_named), key, || {
+            "found for sglang, which says it itself; allowed for vllm".to_owned()
+        });
+    }
+    let meets = is_sglang || engine.connector.is_some_and(Connector::is_together);
+    checks.require(engine.bootstrap.is_none() || meets, "engine.bootstrap", || {
+        "found for an engine that has no such port; allowed for sglang, and with the connector mooncake".to_owned()
     });
+    let bytes: usize = engine.facts.iter().map(|(name, value)| name.len() + value.len()).sum();
+    checks.require(bytes <= MAX_FACTS, "engine.facts", || format!("found {bytes} bytes, allowed at most {MAX_FACTS}"));
     checks.require(config.has_role(Role::Prefill) || config.has_role(Role::Decode), "engine", || {
         "found the section, but node.roles names neither prefill nor decode".to_owned()
     });

@@ -62,6 +62,20 @@ impl Ask {
         self.one_token(&with_tokens(parameters, tokens))
     }
 
+    /// The body for an engine that leaves the prompt's KV in a cache which it shares with others.
+    #[must_use]
+    pub fn caching_leg(&self) -> Bytes {
+        self.one_token_with("")
+    }
+
+    /// The body for both engines of SGLang, which meet in a `room` (1 to 2^63 − 1) at the prefill engine's host and port.
+    #[must_use]
+    pub fn room_leg(&self, host: &str, port: u16, room: u64) -> Bytes {
+        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+        let host = serde_json::Value::from(host);
+        self.with(|_| true, &format!(r#""bootstrap_host":{host},"bootstrap_port":{port},"bootstrap_room":{room}"#))
+    }
+
     /// The body for an engine that does all of it.
     #[must_use]
     pub fn alone(&self) -> Bytes {
@@ -69,10 +83,16 @@ impl Ask {
         if self.is_changed || self.fields.iter().any(is_ours) { self.with(|_| true, "") } else { self.body.clone() }
     }
 
-    fn one_token(&self, parameters: &str) -> Bytes {
+    /// The body that asks for one token, with these `kv_transfer_params`.
+    #[must_use]
+    pub fn one_token(&self, parameters: &str) -> Bytes {
+        self.one_token_with(&format!(r#","kv_transfer_params":{parameters}"#))
+    }
+
+    fn one_token_with(&self, more: &str) -> Bytes {
         let capped = if self.value("max_completion_tokens").is_some() { r#","max_completion_tokens":1"# } else { "" };
         let limit = self.route.limit();
-        let more = format!(r#""stream":false,"{limit}":1{capped},"kv_transfer_params":{parameters}"#);
+        let more = format!(r#""stream":false,"{limit}":1{capped}{more}"#);
         self.with(|name| !NOT_IN_A_TOKEN.contains(&name), &more)
     }
 

@@ -35,20 +35,25 @@ impl Fleet {
     }
 
     /// The prefill host with the least of: tokens that wait there, and five times those of this prompt that it
-    /// has not cached. One whose agent is gone, or that is blamed for its paths, is taken after all others.
+    /// has not cached. One whose partners are full, whose agent is gone, or that is blamed for its paths, is taken after
+    /// all others.
     pub(in crate::gateway) fn prefill(
         &mut self,
         now: Mono,
         ask: &Ask,
         passed: &BTreeSet<NodeName>,
     ) -> Result<Chosen, NoHost> {
-        let computes = |host: &Host| host.is(Role::Prefill) && !host.card.draining && host.hands_over(now);
+        let length = self.length(ask);
+        let has_partner = |host: &Host| self.partners(host, ask, length).next().is_some();
+        let computes =
+            |host: &Host| host.is(Role::Prefill) && !host.card.draining && host.hands_over(now) && has_partner(host);
         let hosts =
             self.hosts.iter().filter(|(node, host)| computes(host) && self.is_able(now, node, host, ask, passed));
         let cost = |host: &Host| {
             let cached = ask.cached(host.cache.cached_tokens(&ask.blocks));
             let own = OWN_TOKENS_WEIGH * (ask.tokens - cached);
-            (host.has_left, host.is_blamed, host.backlog().saturating_add(own), host.used, cached)
+            let is_stranded = self.partners(host, ask, length).all(|partner| partner.is_full(ask.tokens));
+            ((is_stranded, host.has_left), host.is_blamed, host.backlog().saturating_add(own), host.used, cached)
         };
         let able: Vec<_> = hosts.map(|(node, host)| (cost(host), node)).collect();
         let of = able.len();
@@ -74,20 +79,22 @@ impl Fleet {
             "the least work of {of}: {waiting} tokens wait there, {cached} of {} are cached{blame}",
             ask.tokens
         );
-        Ok(Chosen { node, url: host.card.url.clone(), why, has_agent: host.has_agent(now), computes, behind: waiting })
+        Ok(Chosen {
+            node,
+            url: host.card.url.clone(),
+            why,
+            connector: host.card.pairing.connector,
+            has_agent: host.has_agent(now),
+            computes,
+            behind: waiting,
+        })
     }
 
-    /// Whether there are engines for both legs.
-    pub(in crate::gateway) fn can_split(&self, ask: &Ask) -> bool {
-        let hosts = || self.hosts.values().filter(|host| host.may_serve() && host.serves(ask) && !host.card.keeps_kv);
-        hosts().any(|host| host.is(Role::Prefill)) && hosts().any(|host| host.is(Role::Decode))
-    }
-
-    /// Whether no decode engine that has the model could fetch KV: none has a connector.
+    /// Whether there is a prefill engine, and no decode engine that could go on from one.
     pub(in crate::gateway) fn fetches_nothing(&self, ask: &Ask) -> bool {
-        let decodes = |host: &&Host| host.decodes(ask);
-        let mut hosts = self.hosts.values().filter(decodes).peekable();
-        hosts.peek().is_some() && hosts.all(|host| host.card.keeps_kv)
+        let computes =
+            |host: &Host| host.is(Role::Prefill) && host.may_serve() && host.serves(ask) && !host.card.keeps_kv;
+        self.hosts.values().any(computes) && !self.can_split(ask)
     }
 
     /// The decode hosts that cannot go on from `prefill`, for whoever decides by paths alone.
@@ -101,8 +108,10 @@ impl Fleet {
         let is_apart = |decode: &NodeName| {
             self.breakers.is_out(now, &Who::Pair { prefill: prefill.clone(), decode: decode.clone() })
         };
+        let (source, length) = (self.hosts.get(prefill), self.length(ask));
+        let fits = |host: &Host| source.is_some_and(|source| source.fits(host, length)) && !host.is_out_of_rooms();
         let unfit = |(node, host): &(&NodeName, &Host)| {
-            let is_unfit = host.card.keeps_kv || !self.is_able(now, node, host, ask, passed) || is_apart(node);
+            let is_unfit = !fits(host) || !self.is_able(now, node, host, ask, passed) || is_apart(node);
             host.is(Role::Decode) && is_unfit
         };
         self.hosts.iter().filter(unfit).map(|(node, _)| node.clone()).take(MAX_EXCLUDED).collect()
@@ -161,7 +170,8 @@ impl Fleet {
         is_long: bool,
         passed: &BTreeSet<NodeName>,
     ) -> Result<Chosen, NoHost> {
-        let knows = |host: &Host| host.card.state == State::Up && host.serves(ask) && !host.card.draining;
+        let length = self.length(ask);
+        let knows = |host: &Host| host.may_serve() && host.serves(ask) && host.takes_alone(length);
         let decodes =
             self.hosts.iter().any(|(node, host)| host.is(Role::Decode) && knows(host) && !passed.contains(node));
         let able: Vec<_> = self
@@ -197,7 +207,15 @@ impl Fleet {
         let time = host.card.load.token_time_ms.map_or_else(String::new, |ms| format!(", {ms} ms a token"));
         let why = format!("soonest done: {} requests there{time}", host.requests());
         let has_agent = host.has_agent(now);
-        Some(Chosen { node: node.clone(), url: host.card.url.clone(), why, has_agent, computes: 0, behind: 0 })
+        Some(Chosen {
+            node: node.clone(),
+            url: host.card.url.clone(),
+            why,
+            connector: host.card.pairing.connector,
+            has_agent,
+            computes: 0,
+            behind: 0,
+        })
     }
 }
 

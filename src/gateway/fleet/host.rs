@@ -1,13 +1,13 @@
 //! One host's engine, as its agent and this gateway's own requests show it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::super::ask::Ask;
 use super::super::prefix::Cache;
 use super::others::Work;
 use super::pace::Pace;
 use crate::core::Mono;
-use crate::engine::{Card, State};
+use crate::engine::{Card, Connector, State};
 use crate::model::{NodeName, Role};
 
 #[derive(Clone, Debug, Default)]
@@ -42,6 +42,8 @@ pub(super) struct Host {
     pub(super) answering: u32,
     /// How many of them have long prompts that it computes itself.
     pub(super) long: u32,
+    /// Until when each room is taken whose request was cancelled while KV may have moved into it, the soonest first.
+    pub(super) cancelled: VecDeque<Mono>,
     /// What other gateways have under way there.
     pub(super) others: BTreeMap<NodeName, Work>,
     pub(super) cache: Cache,
@@ -52,6 +54,10 @@ pub(super) struct Host {
 impl Host {
     pub(super) fn hear(&mut self, now: Mono, card: Card) {
         let is_idle = card.load.is_read && card.load.running == 0 && card.load.waiting == 0;
+        // SGLang counts no request for a prompt that it is computing.
+        let is_idle =
+            is_idle && (card.pairing.connector != Connector::Sglang || card.load.kv_tokens_free == card.load.kv_tokens);
+        self.free_rooms(now);
         self.idle_since = is_idle.then(|| self.idle_since.unwrap_or(now));
         let is_ill = !matches!(card.state, State::Up | State::Unknown);
         self.ill_since = is_ill.then(|| self.ill_since.unwrap_or(now));
@@ -101,6 +107,30 @@ impl Host {
         self.is(Role::Decode) && self.may_serve() && self.serves(ask)
     }
 
+    pub(super) fn longest_prompt(&self) -> u64 {
+        self.card.pairing.max_prompt_tokens.unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn takes_alone(&self, length: u64) -> bool {
+        self.card.serves_alone() && self.longest_prompt() >= length
+    }
+
+    /// The two can serve a prompt of this length together.
+    pub(super) fn fits(&self, other: &Self, length: u64) -> bool {
+        let can = |host: &Self| !host.card.keeps_kv && host.longest_prompt() >= length;
+        can(self) && can(other) && self.card.pairing.fits(&other.card.pairing)
+    }
+
+    /// Rooms that nobody writes into any more are free.
+    pub(super) fn free_rooms(&mut self, now: Mono) {
+        self.cancelled.retain(|until| *until > now);
+    }
+
+    /// It has no place beside its cancelled rooms, of which its agent knows nothing.
+    pub(super) fn is_out_of_rooms(&self) -> bool {
+        self.of_all(|work| work.cancelled) > 0 && self.places() == 0
+    }
+
     pub(super) fn is(&self, role: Role) -> bool {
         self.card.roles.contains(&role)
     }
@@ -111,7 +141,7 @@ impl Host {
 
     pub(super) fn own_work(&self) -> Work {
         let tokens = u32::try_from(self.waiting_tokens).unwrap_or(u32::MAX);
-        Work { tokens, computing: self.computing, answering: self.answering }
+        Work { tokens, computing: self.computing, answering: self.answering, cancelled: self.cancelled.len() as u32 }
     }
 
     /// A count of all gateways together.
@@ -126,7 +156,8 @@ impl Host {
 
     pub(super) fn requests(&self) -> u32 {
         // Its agent's word is up to half a second old: what gateways know better counts.
-        self.card.load.running.saturating_add(self.card.load.waiting).max(self.of_all(|work| work.answering))
+        let counted = self.card.load.running.saturating_add(self.card.load.waiting);
+        counted.max(self.of_all(|work| work.answering)).saturating_add(self.of_all(|work| work.cancelled))
     }
 
     /// Requests that it could still take, as far as that is known.

@@ -23,6 +23,8 @@ pub(super) struct Work {
     pub(super) computing: u32,
     /// Requests that it answers.
     pub(super) answering: u32,
+    /// Rooms that are still taken after their requests were cancelled.
+    pub(super) cancelled: u32,
 }
 
 /// One gateway's word to another. Later versions may add fields.

@@ -14,6 +14,8 @@ const MAX_BUSY_TIMES: u32 = 4;
 const NO_KV_MS: u64 = 30_000;
 /// An agent that did not answer is not asked for so long, in milliseconds.
 const SILENT_MS: u64 = 3_000;
+/// SGLang keeps a cancelled room for so long at most, until its prefill engine has stopped writing, in milliseconds.
+const CANCELLED_MS: u64 = 30_000;
 
 impl Fleet {
     /// What a prefill host was chosen to compute has come back, or will not.
@@ -38,6 +40,15 @@ impl Fleet {
         if let Some(host) = self.hosts.get_mut(node) {
             host.answering = host.answering.saturating_sub(1);
             host.long = host.long.saturating_sub(u32::from(is_long));
+        }
+    }
+
+    /// A request was cancelled while KV may have been on its way to a host: its place there stays taken.
+    pub(in crate::gateway) fn cancelled(&mut self, now: Mono, node: &NodeName) {
+        if let Some(host) =
+            self.hosts.get_mut(node).filter(|host| host.cancelled.len() < host.card.load.max_sessions as usize)
+        {
+            host.cancelled.push_back(now.plus_ms(CANCELLED_MS));
         }
     }
 

@@ -41,11 +41,12 @@ impl Fleet {
         !hosts.is_empty() && self.lines.has_before(ticket, free, competes)
     }
 
-    /// Requests whose prompts are being computed, which will need the same decode hosts.
+    /// Requests whose prompts are being computed, which will need the same decode hosts. Where both legs go at once they
+    /// count there already.
     fn coming(&self, ask: &Ask) -> u32 {
         self.hosts
             .values()
-            .filter(|host| host.serves(ask))
+            .filter(|host| host.serves(ask) && !host.card.pairing.connector.is_together())
             .map(|host| host.of_all(|work| work.computing))
             .fold(0, u32::saturating_add)
     }

@@ -1,6 +1,6 @@
 //! What follows where an engine fails a request, or none can serve it.
 
-use super::{Again, Failure, Life, RETRY_AFTER_S, Step};
+use super::{Again, Failure, Life, NO_PAIR, RETRY_AFTER_S, Step};
 use crate::core::Mono;
 use crate::gateway::{Chosen, Fleet, Why};
 use crate::model::NodeName;
@@ -75,7 +75,10 @@ impl Life {
         node: &NodeName,
         failure: &Failure,
     ) -> Option<Chosen> {
-        if !matches!(failure, Failure::Unreached(_)) || self.failures + 1 >= MAX_FAILURES {
+        if !matches!(failure, Failure::Unreached(_))
+            || prefill.connector.is_together()
+            || self.failures + 1 >= MAX_FAILURES
+        {
             return None;
         }
         let mut passed = self.failed[1].clone();
@@ -113,18 +116,22 @@ impl Life {
         self.refuse(503, "no_engine", message, Some(RETRY_AFTER_S))
     }
 
-    pub(super) fn not_alone(&mut self, why: Why) -> Step {
+    pub(super) fn not_alone(&mut self, fleet: &Fleet, why: Why) -> Step {
+        let cause = match fleet.needs_pair(&self.ask) {
+            true => "no engine in SGLang's mode null is up",
+            false => "gateway.local is false",
+        };
         let what = match why {
             Why::CannotSplit => {
                 let what = self.ask.whole.unwrap_or("it cannot be split");
-                let message =
-                    format!("this request needs one engine for all of it, since {what}, and gateway.local is false");
+                let message = format!("this request needs one engine for all of it, since {what}, and {cause}");
                 return self.refuse(400, "cannot_split", message, None);
             }
             Why::NoPrefill => "no prefill engine can compute its prompt",
+            Why::NoPath if fleet.fetches_nothing(&self.ask) => NO_PAIR,
             Why::NoPath | Why::Short => "no path leads to a decode host with room",
         };
-        let message = format!("{what}, and gateway.local is false: no decode engine may do it alone");
+        let message = format!("{what}, and {cause}: no decode engine may do it alone");
         self.refuse(503, "no_way", message, Some(RETRY_AFTER_S))
     }
 }

@@ -15,7 +15,7 @@ pub struct Place {
     pub lease: Option<LeaseId>,
     /// The decision that says why.
     pub decision: Option<DecisionId>,
-    /// Why that one, where no decision says it.
+    /// Why that one: the decision's outcome, or words where none was made.
     pub why: String,
 }
 
@@ -46,6 +46,16 @@ pub enum Step {
     /// Have the answer given, from the KV that is at `prefill`.
     Decode {
         /// Where the KV is.
+        prefill: Chosen,
+        /// Who answers.
+        place: Place,
+        /// Its engine.
+        url: String,
+    },
+    /// Send both legs at once, and say [`Life::handed_over`](super::Life::handed_over) when the first has ended well.
+    /// Its failure is told as that of [`Step::Prefill`], the other's as that of [`Step::Decode`].
+    Together {
+        /// Who computes the prompt.
         prefill: Chosen,
         /// Who answers.
         place: Place,

@@ -1,4 +1,5 @@
 mod classes;
+mod together;
 
 use super::super::fleet::tests::{NOW, ask, card, fleet, node};
 use super::*;
@@ -34,6 +35,7 @@ fn shown(step: &Step) -> String {
         Step::Place { prefill } => format!("place {}", prefill.node),
         Step::Prefill { prefill, is_placed } => format!("prefill {} {is_placed}", prefill.node),
         Step::Decode { prefill, place, .. } => format!("decode {} from {}", place.node, prefill.node),
+        Step::Together { prefill, place, .. } => format!("both {} and {}", prefill.node, place.node),
         Step::Alone { host } => format!("alone {}", host.node),
         Step::Wait(_) => "wait".to_owned(),
         Step::Refuse(refusal) => format!("{} {}", refusal.status, refusal.code),

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use seam::engine::vllm;
-use seam::gateway::{Ask, Route};
+use seam::engine::{sglang, vllm};
+use seam::gateway::{Ask, Fleet, Join, Route, Span};
 use serde_json::value::RawValue;
 
 /// A body that is taken makes legs that are JSON, and none lets a client name KV of others.
@@ -12,6 +12,18 @@ pub fn run(data: &[u8]) {
     match choice {
         0 => _ = vllm::figures(&String::from_utf8_lossy(rest)),
         1 => _ = vllm::models(rest, 0),
+        6 => {
+            let text = String::from_utf8_lossy(rest);
+            _ = (vllm::facts(&text), vllm::version(rest), vllm::ranks(rest), Span::begin(Some(&text), (1, 1)));
+            _ = (sglang::settings(rest), sglang::figures(rest, &text));
+        }
+        7 => [false, true].into_iter().for_each(|is_stream| joined(rest, is_stream)),
+        8 => {
+            let (mut fleet, node) = (Fleet::default(), "p".parse().expect("a name"));
+            fleet.member(&node, &[]);
+            fleet.hear(&node, &serde_json::from_slice(rest).unwrap_or_default());
+            fleet.inherit(&node, &serde_json::from_slice::<Vec<_>>(rest).unwrap_or_default());
+        }
         choice => {
             let route = Route::SPLIT[usize::from(choice) % Route::SPLIT.len()];
             let Ok(ask) = Ask::read(route, rest.to_vec().into()) else { return };
@@ -20,11 +32,25 @@ pub fn run(data: &[u8]) {
                 serde_json::from_slice::<BTreeMap<String, Box<RawValue>>>(leg).expect("a leg is a JSON object")
             };
             assert!(!object(&ask.alone()).contains_key("kv_transfer_params"));
+            assert_eq!(object(&ask.room_leg("h", 1, 7))["bootstrap_room"].get(), "7");
+            _ = ask.too_long(1);
+            if let Some(Ok(part)) = ask.parts().map(|parts| parts.part(parts.count() - 1)) {
+                assert!(part.whole.is_none() && !object(&part.alone()).contains_key("kv_transfer_params"));
+            }
             for leg in [ask.prefill_leg(), ask.decode_leg("{\"x\":1}", None), ask.last_leg("{\"x\":1}", Some("[1]"))] {
                 assert!(object(&leg).contains_key("kv_transfer_params"));
             }
             assert_eq!(object(&ask.decode_leg("{\"x\":1}", None))["kv_transfer_params"].get(), "{\"x\":1}");
         }
+    }
+}
+
+/// Whole answers that are taken make one that is JSON.
+fn joined(answer: &[u8], is_stream: bool) {
+    let mut join = Join::new(2, is_stream);
+    if (0..2).all(|index| answer.chunks(7).all(|bytes| join.more(index, bytes).is_ok()) && join.end(index).is_ok()) {
+        let all = join.finish();
+        assert!(is_stream || serde_json::from_str::<&RawValue>(&all).is_ok());
     }
 }
 
@@ -39,5 +65,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = crate::chosen(0, &[figures]);
     seeds.extend(crate::chosen(1, &[b"{\"object\":\"list\",\"data\":[{\"id\":\"m\",\"max_model_len\":9}]}"]));
     seeds.extend((2..6).flat_map(|route| crate::chosen(route, &bodies)));
+    seeds.extend(crate::chosen(5, &[br#"{"prompt":["a",[1]],"n":2,"seed":3}"#]));
+    seeds.extend(crate::chosen(6, &[br#"{"disaggregation_mode":"decode","loads":[{"num_running_reqs":1}]}"#]));
+    seeds.extend(crate::chosen(
+        7,
+        &[br#"{"choices":[{}],"usage":{"a":1}}"#, b"data: {\"usage\":{}}\n\ndata: [DONE]\n\n"],
+    ));
+    seeds.extend(crate::chosen(8, &[br#"{"sent":[["p",[1,2]]],"work":{"p":{"tokens":3}}}"#, b"[[1,64]]"]));
     seeds
 }

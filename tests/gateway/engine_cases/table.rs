@@ -147,6 +147,11 @@ fn answered() -> Vec<Case> {
         plain("tokens", json!({"prompt": (0..400).map(|n| 100 + n % 50).collect::<Vec<_>>()}), 200),
         plain("two lists of tokens", json!({"prompt": [vec![7; 300], vec![8; 300]]}), 200),
         plain("fields that nobody knows", json!({"future": {"nested": [1, 2.5, null]}, "x-y": true}), 200),
+        plain(
+            "a list of texts as a stream",
+            json!({"prompt": [long("a"), long("b")], "stream": true, "stream_options": {"include_usage": true}}),
+            200,
+        ),
         plain("who asks", json!({"user": "ann", "metadata": {"a": "b"}}), 200),
         plain("an end to stop at", json!({"stop": ["\n"], "include_stop_str_in_output": true}), 200),
         plain("a seed", json!({"seed": 7, "temperature": 0.0, "top_p": 1}), 200),

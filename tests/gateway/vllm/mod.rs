@@ -58,6 +58,7 @@ pub(crate) struct Options {
     pub(crate) key: Option<String>,
     /// `--kv-transfer-config`: without it what another engine computed is computed again.
     pub(crate) has_connector: bool,
+    pub(crate) version: &'static str,
 }
 
 impl Default for Options {
@@ -74,6 +75,7 @@ impl Default for Options {
             keep_alive: None,
             key: None,
             has_connector: true,
+            version: "0.32.0",
         }
     }
 }

@@ -120,6 +120,9 @@ async fn routed(visit: &Arc<Visit>, head: &Parts, body: &Bytes) -> Answer {
             let form = "text/plain; version=1.0.0; charset=utf-8";
             said(StatusCode::OK, form, metrics::text(core, &visit.life))
         }
+        (&Method::GET, "/version", _) => {
+            said(StatusCode::OK, JSON, json!({"version": core.options.version}).to_string())
+        }
         (&Method::GET, "/v1/models", _) => said(StatusCode::OK, JSON, models(visit).to_string()),
         (_, "/health" | "/metrics" | "/v1/models" | "/v1/chat/completions" | "/v1/completions", _) => {
             said(StatusCode::METHOD_NOT_ALLOWED, JSON, json!({"detail": "Method Not Allowed"}).to_string())

@@ -34,7 +34,9 @@ pub(super) async fn keep(links: &Links, config: &watch::Receiver<Arc<Config>>) {
         };
         let card = link.card.borrow().clone();
         let is_idle = card.state == State::Up && !card.draining && card.load.running == 0 && card.load.waiting == 0;
-        let Some(model) = card.models.first().filter(|_| is_idle && card.load.token_time_ms.is_some()) else {
+        let Some(model) =
+            card.models.first().filter(|_| is_idle && card.serves_alone() && card.load.token_time_ms.is_some())
+        else {
             continue;
         };
         if !matches!(policy.read(|core, _| core.own_engine_is_slow()).await, Ok(Some(true))) {

@@ -1,4 +1,4 @@
-//! What is told of a request: its record, its metrics and its line in the log.
+//! What is told of a request: its record, its metrics, its span and its line in the log.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use super::answer::{ANSWERED, BROKE_OFF, LEFT, REFUSED, SILENT};
 use super::intake::Caller;
 use super::opening::ABORTED;
-use super::{Gateway, log};
-use crate::gateway::{Ask, Life, RequestRecord, Try, Way};
+use super::{Gateway, log, traces};
+use crate::gateway::{Ask, Life, RequestRecord, Span, Try, Way};
 
 /// Tries of all parts of a request that are kept; as many again of those that failed.
 const MAX_TRIES: usize = 16;
@@ -23,10 +23,11 @@ pub(super) struct Account {
     /// The choice that it is of, where the request is served in parts. A part adds its tries, and counts nowhere.
     choice: Option<usize>,
     has_gone: bool,
+    span: Option<Span>,
 }
 
 impl Account {
-    pub(super) fn open(gateway: &Arc<Gateway>, id: &str, caller: &Caller, ask: &Ask) -> Self {
+    pub(super) fn open(gateway: &Arc<Gateway>, id: &str, caller: &Caller, ask: &Ask, span: Option<Span>) -> Self {
         let entry = gateway.links.gateway_log.keep(RequestRecord {
             request_id: id.to_owned(),
             ts: caller.came.wall_ms,
@@ -45,13 +46,13 @@ impl Account {
             tries: Vec::new(),
         });
         let begun = gateway.links.clock.instant(caller.came.mono);
-        Self { gateway: gateway.clone(), entry, begun, choice: None, has_gone: false }
+        Self { gateway: gateway.clone(), entry, begun, choice: None, span, has_gone: false }
     }
 
     /// That of one of its choices.
     pub(super) fn of_choice(&self, index: usize) -> Self {
         let (gateway, entry) = (self.gateway.clone(), self.entry.clone());
-        Self { gateway, entry, begun: self.begun, choice: Some(index), has_gone: false }
+        Self { gateway, entry, begun: self.begun, choice: Some(index), span: None, has_gone: false }
     }
 
     /// It has had all its tries. Only the first call counts.
@@ -105,6 +106,9 @@ impl Account {
         let is_refused = how == ANSWERED && record.status >= 400;
         let how = if is_refused { REFUSED } else { how };
         record.ended = Some(how.to_owned());
+        if let Some(span) = self.span {
+            traces::end(&self.gateway, span, &record);
+        }
         let last = record.tries.last();
         tracing::info!(
             request_id = %record.request_id,

@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use crate::model::NodeName;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+pub(super) const RANK: HeaderName = HeaderName::from_static("x-data-parallel-rank");
 /// What concerns one connection, and not the request.
 const HOP_BY_HOP: [HeaderName; 9] = [
     CONNECTION,
@@ -22,14 +23,8 @@ const HOP_BY_HOP: [HeaderName; 9] = [
     HeaderName::from_static("proxy-connection"),
 ];
 /// What the gateway says anew, or what steers an engine past it.
-const OURS: [HeaderName; 6] = [
-    HOST,
-    CONTENT_LENGTH,
-    EXPECT,
-    REQUEST_ID,
-    HeaderName::from_static("x-data-parallel-rank"),
-    HeaderName::from_static("x-vllm-priority"),
-];
+const OURS: [HeaderName; 6] =
+    [HOST, CONTENT_LENGTH, EXPECT, REQUEST_ID, RANK, HeaderName::from_static("x-vllm-priority")];
 /// Names the gateways that a request has passed, so that one that comes back is known.
 const PASSED: HeaderName = HeaderName::from_static("x-seam-gateways");
 /// A client's name of a request is remembered up to so many bytes; a longer one is no name.

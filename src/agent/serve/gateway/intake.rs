@@ -15,7 +15,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::account::Account;
 use super::answer::Fault;
 use super::serve::Serving;
-use super::{Gateway, MAX_BODY, several};
+use super::{Gateway, MAX_BODY, several, traces};
 use crate::core::{Mono, Now};
 use crate::gateway::{Ask, Class, Route};
 use crate::model::{Workload, WorkloadName};
@@ -54,7 +54,8 @@ pub(super) async fn serve(
             return fault.into_response();
         }
     };
-    let account = Account::open(&gateway, id, &caller, &ask);
+    let span = traces::begin(&gateway, &mut caller.headers);
+    let account = Account::open(&gateway, id, &caller, &ask, span);
     match ask.parts().filter(|parts| gateway.rules().takes_apart(&gateway.fleet.lock(), &ask, parts)) {
         Some(parts) => {
             // The answers are read here.

@@ -71,7 +71,7 @@ impl Request {
         if handed.hidden_at(&prefill.url, &url).is_some() {
             return;
         }
-        let leg = Leg { gateway, host: &host, url: &url, route: ask.route, caller, name, fetches: false };
+        let leg = Leg { gateway, host: &host, url: &url, route: ask.route, caller, name, fetches: false, rank: None };
         let tokens = handed.tokens.as_ref().map(|tokens| tokens.get());
         let last = leg.drop_answer(ask.last_leg(handed.parameters.get(), tokens));
         let _ = tokio::time::timeout(HELD_FOR, last).await;

@@ -42,6 +42,8 @@ pub(super) struct Leg<'a> {
     pub(super) name: &'a str,
     /// The engine fetches something for it before it counts it.
     pub(super) fetches: bool,
+    /// The data parallel rank that has to serve it.
+    pub(super) rank: Option<u32>,
 }
 
 /// Why a leg came to nothing, and the engine's own answer where it gave one.
@@ -60,6 +62,8 @@ impl From<Failure> for Failed {
 pub(super) enum Computed {
     /// The KV is there for another engine.
     Handed(Handed),
+    /// It is where the other engine looks by itself.
+    Done,
     /// The request is at fault.
     Refused(Response<Bytes>),
 }
@@ -112,11 +116,11 @@ pub(super) struct Begun {
 }
 
 impl Leg<'_> {
-    /// Has a prompt computed for another engine.
-    pub(super) async fn compute(&self, body: Bytes) -> Result<Computed, Failed> {
+    /// Has a prompt computed for another engine; `names_kv` if the answer is to say where that finds it.
+    pub(super) async fn compute(&self, body: Bytes, names_kv: bool) -> Result<Computed, Failed> {
         let response = self.kept(self.read(body)).await?;
         if response.status().is_success() {
-            return Ok(handed(response.body()).map(Computed::Handed)?);
+            return Ok(if names_kv { Computed::Handed(handed(response.body())?) } else { Computed::Done });
         }
         match self.judge(response.status()) {
             None => Ok(Computed::Refused(response)),
@@ -159,6 +163,32 @@ impl Leg<'_> {
         self.kept(begun).await
     }
 
+    /// As [`answer`](Self::answer), and whatever is no success is a refusal.
+    pub(super) async fn answer_well(&self, body: Bytes) -> Result<Answered, Failed> {
+        match self.answer(body).await? {
+            Answered::Begun(begun) if !begun.parts.status.is_success() => {
+                Ok(Answered::Refused(self.rest(begun).await?))
+            }
+            answered => Ok(answered),
+        }
+    }
+
+    /// Reads an answer that has begun to its end, where it has to have come to something.
+    pub(super) async fn finish(&self, begun: Begun) -> Result<(), Failed> {
+        let answer = self.rest(begun).await?.into_body();
+        let mut lines = answer.split_inclusive(|byte| *byte == b'\n');
+        if was_aborted(&answer) || lines.any(|line| matches!(opening(line), Opening::Error(_))) {
+            return Err(Failure::Unable("it gave up after its first word".to_owned()).into());
+        }
+        Ok(())
+    }
+
+    async fn rest(&self, Begun { parts, first, rest, .. }: Begun) -> Result<Response<Bytes>, Failed> {
+        let first = first.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+        let answer = self.kept(async { Ok(collect(Response::from_parts(parts, rest), MAX_LEG).await?) }).await?;
+        Ok(answer.map(|rest| [first, rest].concat().into()))
+    }
+
     /// Reads an answer to its end, for nobody.
     pub(super) async fn drop_answer(&self, body: Bytes) -> Result<(), Failed> {
         self.read(body).await.map(drop)
@@ -193,6 +223,7 @@ impl Leg<'_> {
             .body(Full::new(body))
             .map_err(|error| Failure::Broken(error.to_string()))?;
         *request.headers_mut() = headers::to_engine(&self.caller.headers, self.name, &self.gateway.node, is_read_here);
+        request.headers_mut().extend(self.rank.map(|rank| (headers::RANK, HeaderValue::from(rank))));
         let (key, ca) = self.gateway.fleet.lock().reach(self.host);
         if self.caller.name.is_some()
             && let Some(Secret(key)) = key

@@ -130,7 +130,7 @@ impl Places {
         let outcome = routed.outcome.map_or("no decision", |outcome| outcome.as_str());
         let decision = routed.decision.as_ref().map_or_else(String::new, |id| format!(", see {id}"));
         let node = routed.node.ok_or_else(|| NoPlace::Refused(format!("{prefill}: {outcome}{decision}")))?;
-        let place = Place { node, lease: routed.lease, decision: routed.decision, why: String::new() };
+        let place = Place { node, lease: routed.lease, decision: routed.decision, why: outcome.to_owned() };
         let ttl = Duration::from_millis(routed.ttl_ms.max(1));
         Ok(Placed { place, ttl, gateway: gateway.clone(), holder: prefill.clone(), is_used: false })
     }

@@ -1,5 +1,8 @@
 //! One request, step by step, until an engine's answer is on its way to the client.
 
+mod in_turn;
+mod together;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,19 +14,16 @@ use tokio::time::Instant;
 
 use super::account::Account;
 use super::answer::{Fault, LEFT, Passing, REFUSED};
-use super::handovers::Timed;
 use super::intake::Caller;
 use super::kv::Kv;
-use super::legs::{Answered, Begun, Computed, Failed, Leg, SIDE_CHANNEL, whole};
+use super::legs::{Answered, Begun, Failed, Leg, whole};
 use super::places::{Placed, Places, There};
 use super::{Gateway, OfEngine, headers};
 use crate::agent::serve::questions::RouteQuestion;
 use crate::core::Mono;
-use crate::gateway::{Ask, Chosen, Failure, Fleet, LINE_FULL, Life, NoPlace, Place, Refusal, Standing, Step, Told};
+use crate::gateway::{Ask, Failure, Fleet, LINE_FULL, Life, NoPlace, Place, Refusal, Standing, Step, Told};
 use crate::model::{NodeName, RequestId};
 
-/// Longer than any request lasts.
-const FAR: Duration = Duration::from_secs(86_400);
 /// Who waits for room looks for it at least so often.
 const LONGEST_LOOK: Duration = Duration::from_secs(1);
 /// And at most so often.
@@ -87,9 +87,13 @@ impl Serving {
     }
 
     pub(super) async fn run(mut self) -> Response {
+        let limit = self.gateway.fleet.lock().longest_prompt(self.life.ask());
+        if let Some(refusal) = self.life.ask().too_long(limit) {
+            return self.refused(refusal);
+        }
         let mut step = self.decide(|life, now, fleet| life.begin(now, fleet));
         loop {
-            if !matches!(step, Step::Decode { .. } | Step::Prefill { is_placed: true, .. }) {
+            if !matches!(step, Step::Decode { .. } | Step::Together { .. } | Step::Prefill { is_placed: true, .. }) {
                 // They were of another try.
                 (self.placed, self.kv, self.there) = (None, None, None);
             }
@@ -107,6 +111,10 @@ impl Serving {
                 Step::Decode { prefill, place, url } => {
                     self.stand(Standing::Answering);
                     self.decode(&prefill, &place.node, &url).await
+                }
+                Step::Together { prefill, place, url } => {
+                    self.stand(Standing::Prefill);
+                    self.together(&prefill, &place.node, &url).await
                 }
                 Step::Alone { host } => {
                     self.stand(Standing::Answering);
@@ -212,96 +220,30 @@ impl Serving {
 
     fn leg<'a>(&'a self, host: &'a NodeName, url: &'a str) -> Leg<'a> {
         let (route, name) = (self.life.ask().route, self.life.try_name());
-        Leg { gateway: &self.gateway, host, url, route, caller: &self.caller, name, fetches: self.life.ask().fetches }
-    }
-
-    /// Has the prompt computed, and asks for a place meanwhile; holds the place for as long as it takes.
-    async fn prefill(&mut self, prefill: Chosen, is_placed: bool) -> Next {
-        let mut held = self.placed.take().map(Ok);
-        // Whatever becomes of this request, the KV is somebody's from the moment it is there.
-        let kv = Kv::new(&self.gateway, &prefill, self.life.ask(), &self.caller, self.life.try_name());
-        let leg = {
-            let leg = self.leg(&prefill.node, &prefill.url);
-            let mut computing = std::pin::pin!(leg.compute(self.ask_of(&prefill.node).prefill_leg()));
-            let mut placing = std::pin::pin!(self.place(&prefill.node));
-            let computed = loop {
-                let renewal = match &held {
-                    Some(Ok(placed)) if placed.place.lease.is_some() => tokio::time::sleep(placed.ttl / 2),
-                    _ => tokio::time::sleep(FAR),
-                };
-                tokio::select! {
-                    computed = &mut computing => break computed,
-                    placed = &mut placing, if held.is_none() && !is_placed => held = Some(placed),
-                    () = renewal => {
-                        if let Some(Ok(placed)) = &held {
-                            placed.renew();
-                        }
-                    }
-                }
-            };
-            let computed = match computed {
-                Ok(Computed::Handed(handed)) => Ok(Ok(kv.with(handed))),
-                Ok(Computed::Refused(word)) => Ok(Err(word)),
-                Err(failed) => Err(failed),
-            };
-            if held.is_none() && !is_placed {
-                held = Some(placing.await);
-            }
-            computed
-        };
-        let place = held.map(|placed| self.keep(placed)).filter(|_| !is_placed);
-        match leg {
-            Ok(Ok(kv)) => {
-                self.kv = Some(kv);
-                Next::Told(Told::Computed(Ok(()), place))
-            }
-            // What is wrong with a request is its client's to know, and no other engine's to find out again.
-            Ok(Err(word)) => Next::Answer(word),
-            Err(Failed { failure, word }) => {
-                self.placed = None;
-                self.last_word = word.or(self.last_word.take());
-                Next::Told(Told::Computed(Err(failure), place))
-            }
+        Leg {
+            gateway: &self.gateway,
+            host,
+            url,
+            route,
+            caller: &self.caller,
+            name,
+            fetches: self.life.ask().fetches,
+            rank: None,
         }
-    }
-
-    /// Has the answer given, from the KV that is at `prefill`.
-    async fn decode(&mut self, prefill: &Chosen, host: &NodeName, url: &str) -> Next {
-        let mut kv = self.kv.take();
-        let handed = kv.as_ref().and_then(Kv::handed);
-        if let Some(at) = handed.and_then(|handed| handed.hidden_at(&prefill.url, url)) {
-            let words = format!("{}: its engine offers the KV at {at}: {SIDE_CHANNEL}", prefill.node);
-            return Next::Told(Told::Failed(Failure::Hidden(words)));
-        }
-        let parameters = handed.map_or("null", |handed| handed.parameters.get());
-        let tokens = handed.and_then(|handed| handed.tokens.as_ref()).map(|tokens| tokens.get());
-        let body = self.ask_of(host).decode_leg(parameters, tokens);
-        // Told as it sets off: the engine is read twice a second, and the way there is shorter.
-        self.there = self.placed.take().and_then(Placed::begun);
-        // From here on another engine may have fetched it. A second time it would be another prompt's.
-        let told = kv.as_mut().and_then(Kv::tell);
-        let moving = self.gateway.fleet.lock().moving(self.life.ask(), prefill, host);
-        let mut timed = Timed::begin(&self.gateway, moving);
-        let next = self.answer(host, url, body).await;
-        if let Next::Begun(begun) = &next {
-            timed.end(begun.tokens);
-        }
-        if let (Next::Told(Told::Failed(Failure::Unreached(_))), Some(kv), Some(handed)) = (&next, kv, told) {
-            // The engine has not heard of it: another one may go on from there.
-            self.kv = Some(kv.with(handed));
-        }
-        next
     }
 
     async fn answer(&mut self, host: &NodeName, url: &str, body: Bytes) -> Next {
         match self.leg(host, url).answer(body).await {
             Ok(Answered::Begun(begun)) => Next::Begun(begun),
             Ok(Answered::Refused(word)) => Next::Answer(word),
-            Err(Failed { failure, word }) => {
-                self.last_word = word.or(self.last_word.take());
-                Next::Told(Told::Failed(failure))
-            }
+            Err(failed) => Next::Told(Told::Failed(self.failure(failed))),
         }
+    }
+
+    /// Keeps an engine's own word, in case nobody has a better answer.
+    fn failure(&mut self, Failed { failure, word }: Failed) -> Failure {
+        self.last_word = word.or(self.last_word.take());
+        failure
     }
 
     /// Gives the client an engine's answer, as its bytes come.
@@ -360,6 +302,9 @@ impl Serving {
 
 impl Drop for Serving {
     fn drop(&mut self) {
+        if !self.is_over {
+            self.life.cancel(self.gateway.links.clock.now().mono, &mut self.gateway.fleet.lock());
+        }
         self.ended(LEFT);
     }
 }

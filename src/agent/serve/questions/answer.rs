@@ -65,6 +65,11 @@ async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<
             to.iter().for_each(|(decode, handover)| handed_over(links, decode, *handover));
             let _ = say(&answers, &Heard::default()).await;
         }
+        Question::Pulls { reports, step_ms } => {
+            if let Ok(verdicts) = service.pulls(&reports, step_ms).await {
+                let _ = say(&answers, &verdicts).await;
+            }
+        }
         Question::News if has_gateway => gateway::tell_news(links, answers).await,
         Question::News => _ = say(&answers, &()).await,
         Question::Cached { node } => {

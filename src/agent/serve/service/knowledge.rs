@@ -239,6 +239,7 @@ impl Agency {
             ));
         }
         notes.extend(self.named_twice());
+        notes.extend(self.links.fleet.lock().misfits());
         notes.extend(self.links.closed_ports.lately().into_iter().map(|(node, at)| {
             format!(
                 "no probe reaches {node} at {at}, though the mesh does: that port seems closed, and its paths are \

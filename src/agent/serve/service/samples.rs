@@ -1,13 +1,21 @@
 //! Samples that engines report of transfers that they made themselves.
 
+use std::collections::BTreeMap;
+
 use super::{Agency, Service, ServiceError};
+use crate::agent::serve::gateway::ask;
+use crate::agent::serve::questions::Question;
 use crate::api::{ReportedOutcome, SampleReport, SampleVerdict};
 use crate::core::Mono;
-use crate::health::{Discard, Input, Output, Sample, SampleKind, SampleOutcome};
-use crate::model::PathSpec;
+use crate::health::{Discard, Handover, Input, Output, Sample, SampleKind, SampleOutcome};
+use crate::model::{NodeName, PathSpec};
+
+/// Fetches in one message to another agent at most, well within the bytes of a question.
+const AT_ONCE: usize = 200;
 
 impl Service {
-    /// Takes each sample that counts, the oldest first; says of each whether health has used it.
+    /// Takes each sample that counts, the oldest first; says of each whether health has used it. Those of what
+    /// this host's engine fetched go to the hosts whose paths they took.
     ///
     /// # Errors
     /// The agent is shutting down.
@@ -28,12 +36,64 @@ impl Service {
                 *verdict = agency.take(&path, sample).await;
             }
         }
-        let verdict = |verdict: Result<(), String>| SampleVerdict { accepted: verdict.is_ok(), reason: verdict.err() };
-        Ok(verdicts.into_iter().map(verdict).collect())
+        let mut verdicts: Vec<SampleVerdict> = verdicts.into_iter().map(verdict).collect();
+        agency.pass_on(&samples, &mut verdicts).await;
+        Ok(verdicts)
+    }
+
+    /// Takes what another host's engine fetched from this one's. Engines never come near the wire, so that what worked
+    /// counts as a handover, less the steps in which that engine looks whether it is done.
+    pub(crate) async fn pulls(
+        &self,
+        reports: &[SampleReport],
+        step_ms: f64,
+    ) -> Result<Vec<SampleVerdict>, ServiceError> {
+        let agency = self.agency()?;
+        let take = async |report: &SampleReport| {
+            let (path, sample) = agency.sample(agency.links.clock.now().mono, report)?;
+            let Sample { outcome: SampleOutcome::Ok, elapsed_ms, bytes, inflight_bytes, .. } = sample else {
+                return agency.take(&path, sample).await;
+            };
+            let least_ms = (elapsed_ms - 2.0 * step_ms).max(0.0);
+            let handover =
+                Handover { least_ms, most_ms: elapsed_ms, bytes, new_bytes: bytes, beside_bytes: inflight_bytes };
+            agency.offer(&path, Input::Handover { path: path.id.clone(), handover }, elapsed_ms, bytes).await
+        };
+        let mut verdicts = Vec::with_capacity(reports.len());
+        for report in reports {
+            verdicts.push(verdict(take(report).await));
+        }
+        Ok(verdicts)
     }
 }
 
+fn verdict(taken: Result<(), String>) -> SampleVerdict {
+    SampleVerdict { accepted: taken.is_ok(), reason: taken.err() }
+}
+
 impl Agency {
+    /// Tells prefill hosts what this host's engine fetched from them, and puts their word in `verdicts`.
+    async fn pass_on(&self, reports: &[SampleReport], verdicts: &mut [SampleVerdict]) {
+        let Some(engine) = self.links.engine.get() else { return };
+        let step_ms = engine.card().borrow().load.token_time_ms.unwrap_or(0.0);
+        let mut by_source = BTreeMap::<&NodeName, Vec<_>>::new();
+        for (report, verdict) in reports.iter().zip(verdicts).filter(|(report, _)| report.destination == self.node) {
+            if let Some(source) = &report.source {
+                by_source.entry(source).or_default().push((report, verdict));
+            }
+        }
+        for (source, mut all) in by_source {
+            for some in all.chunks_mut(AT_ONCE) {
+                let reports = some.iter().map(|(report, _)| (*report).clone()).collect();
+                let said: Option<Vec<_>> =
+                    ask(&self.links, &self.node, source, &Question::Pulls { reports, step_ms }).await;
+                let mut said = said.into_iter().flatten();
+                let silent = || verdict(Err(format!("source: found {source}, allowed a member that answers")));
+                some.iter_mut().for_each(|(_, verdict)| **verdict = said.next().unwrap_or_else(silent));
+            }
+        }
+    }
+
     /// What a report says, and of which path.
     fn sample(&self, now: Mono, report: &SampleReport) -> Result<(PathSpec, Sample), String> {
         if let Some(source) = report.source.as_ref().filter(|source| **source != self.node) {
@@ -78,8 +138,12 @@ impl Agency {
 
     /// Health's word on one sample.
     async fn take(&self, path: &PathSpec, sample: Sample) -> Result<(), String> {
-        let health = self.links.health.get().ok_or("the agent is shutting down")?;
         let (duration_ms, bytes) = (sample.elapsed_ms, sample.attempted_bytes);
+        self.offer(path, Input::Sample(sample), duration_ms, bytes).await
+    }
+
+    async fn offer(&self, path: &PathSpec, input: Input, duration_ms: f64, bytes: u64) -> Result<(), String> {
+        let health = self.links.health.get().ok_or("the agent is shutting down")?;
         let discard = |said: &[Output]| {
             said.iter().find_map(|output| match output {
                 Output::Discarded { reason, .. } => Some(*reason),
@@ -91,7 +155,7 @@ impl Agency {
                 | Output::Frozen(_) => None,
             })
         };
-        let heard = health.hear(Input::Sample(sample), discard).await.map_err(|full| {
+        let heard = health.hear(input, discard).await.map_err(|full| {
             self.links.metrics.dropped("health");
             format!("{} samples are waiting already", full.limit)
         })?;

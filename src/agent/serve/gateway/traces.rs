@@ -1,0 +1,78 @@
+//! Sends a span of each request to a collector, where one is configured. No request waits for that.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, Method};
+use http_body_util::Full;
+use tokio::sync::mpsc;
+
+use super::Gateway;
+use crate::agent::serve::http;
+use crate::gateway::{RequestRecord, Span};
+
+/// Spans that wait to be sent.
+pub(super) const MAX_UNSENT: usize = 16_384;
+/// Spans in one message at most.
+const AT_ONCE: usize = 512;
+/// The pause after a message with fewer.
+const SPACING: Duration = Duration::from_millis(200);
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Bytes of the collector's answer at most.
+const MAX_ANSWER: usize = 1 << 20;
+const TRACEPARENT: &str = "traceparent";
+/// What counts spans that are lost.
+const QUEUE: &str = "gateway_spans";
+
+/// A request's span, if it is to have one. Its headers name that from now on.
+pub(super) fn begin(gateway: &Gateway, headers: &mut HeaderMap) -> Option<Span> {
+    if gateway.configured(|config| config.otlp.is_none()) {
+        return None;
+    }
+    let mut trace = [0; 16];
+    getrandom::fill(&mut trace).ok()?;
+    let random = (u128::from_ne_bytes(trace), getrandom::u64().ok()?);
+    let span = Span::begin(headers.get(TRACEPARENT).and_then(|value| value.to_str().ok()), random)?;
+    headers.insert(TRACEPARENT, span.traceparent().try_into().ok()?);
+    Some(span)
+}
+
+/// Its request is over.
+pub(super) fn end(gateway: &Gateway, span: Span, request: &RequestRecord) {
+    if gateway.spans.try_send((span, request.clone())).is_err() {
+        gateway.links.metrics.dropped(QUEUE);
+    }
+}
+
+/// Sends for as long as the gateway is there.
+pub(super) async fn send(gateway: Weak<Gateway>, mut unsent: mpsc::Receiver<(Span, RequestRecord)>) {
+    let mut has_warned = false;
+    loop {
+        let mut spans = Vec::new();
+        let count = unsent.recv_many(&mut spans, AT_ONCE).await;
+        let Some(gateway) = gateway.upgrade() else { return };
+        let sent = post(&gateway, &spans).await;
+        if let Err(error) = &sent {
+            gateway.links.metrics.dropped_many(QUEUE, count as u64);
+            if !has_warned {
+                tracing::warn!(error, "gateway.otlp takes no spans: it has to be the collector's port for HTTP, 4318");
+            }
+        }
+        has_warned = sent.is_err();
+        drop(gateway);
+        if count < AT_ONCE {
+            tokio::time::sleep(SPACING).await;
+        }
+    }
+}
+
+async fn post(gateway: &Gateway, spans: &[(Span, RequestRecord)]) -> Result<(), String> {
+    let Some(url) = gateway.configured(|config| config.otlp.clone()) else { return Ok(()) };
+    let request = http::request(Method::POST, &format!("{url}/v1/traces"), None)
+        .header(CONTENT_TYPE, "application/json")
+        .body(Full::from(Span::export(&gateway.node, spans)));
+    let answer = http::ask((&gateway.engines, None), request, MAX_ANSWER, PATIENCE).await;
+    let (status, _) = answer.map_err(|error| error.to_string())?;
+    if status.is_success() { Ok(()) } else { Err(status.to_string()) }
+}

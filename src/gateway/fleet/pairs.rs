@@ -1,0 +1,83 @@
+//! Which engines can serve a request together, and which alone.
+
+use super::Fleet;
+use super::host::Host;
+use crate::engine::Pairing;
+use crate::gateway::Ask;
+use crate::model::{NodeName, Role};
+
+/// Hosts that are named as having no partner at most.
+const MAX_NAMED: usize = 5;
+
+impl Fleet {
+    /// How a host's engine hands KV over.
+    #[must_use]
+    pub fn pairing(&self, node: &NodeName) -> Option<&Pairing> {
+        self.hosts.get(node).map(|host| &host.card.pairing)
+    }
+
+    /// Tokens of the longest prompt that any engine, or any two, can take for this request; `u64::MAX` where that is
+    /// left to them.
+    #[must_use]
+    pub fn longest_prompt(&self, ask: &Ask) -> u64 {
+        // Those that are down count: what they take is not its client's fault.
+        let longest = |is: fn(&Host) -> bool| {
+            self.hosts.values().filter(|host| is(host) && host.serves(ask)).map(Host::longest_prompt).max()
+        };
+        let alone = longest(|host| host.card.serves_alone());
+        let in_pairs = longest(|host| host.is(Role::Prefill)).min(longest(|host| host.is(Role::Decode)));
+        alone.max(in_pairs).unwrap_or(u64::MAX)
+    }
+
+    /// The length that an engine has to take. Tokens are a guess: what seems too long for all is tried on the largest.
+    pub(super) fn length(&self, ask: &Ask) -> u64 {
+        ask.tokens.min(self.longest_prompt(ask))
+    }
+
+    /// The decode hosts that could go on from a prefill host with a prompt of this length.
+    pub(super) fn partners<'a>(
+        &'a self,
+        prefill: &'a Host,
+        ask: &'a Ask,
+        length: u64,
+    ) -> impl Iterator<Item = &'a Host> {
+        self.hosts.values().filter(move |host| host.decodes(ask) && prefill.fits(host, length))
+    }
+
+    /// Whether there are engines for both legs.
+    pub(in crate::gateway) fn can_split(&self, ask: &Ask) -> bool {
+        let length = self.length(ask);
+        let mut hosts =
+            self.hosts.values().filter(|host| host.is(Role::Prefill) && host.may_serve() && host.serves(ask));
+        hosts.any(|prefill| self.partners(prefill, ask, length).next().is_some())
+    }
+
+    /// Whether it has a decode engine that serves only in pairs.
+    pub(in crate::gateway) fn has_rooms(&self, ask: &Ask) -> bool {
+        self.hosts.values().any(|host| host.decodes(ask) && !host.card.serves_alone())
+    }
+
+    /// Whether there are engines for it, and none that serves a request alone.
+    pub(in crate::gateway) fn needs_pair(&self, ask: &Ask) -> bool {
+        let mut hosts = self.hosts.values().filter(|host| host.may_serve() && host.serves(ask)).peekable();
+        let length = self.length(ask);
+        hosts.peek().is_some() && !hosts.any(|host| host.takes_alone(length))
+    }
+
+    /// Engines that fit none of the other role with their model, and why, in words.
+    #[must_use]
+    pub fn misfits(&self) -> Vec<String> {
+        let hosts = || self.hosts.iter().filter(|(_, host)| host.may_serve() && !host.card.keeps_kv);
+        let misfit = |(node, host): (&NodeName, &Host)| {
+            let role = if host.is(Role::Prefill) { Role::Decode } else { Role::Prefill };
+            let model = &host.card.models.first()?.id;
+            let mut others = hosts().filter(|(_, other)| other.is(role) && other.has(Some(model))).peekable();
+            let &(name, first) = others.peek()?;
+            others.all(|(_, other)| !host.fits(other, 0)).then(|| {
+                let difference = host.card.pairing.difference(&first.card.pairing);
+                format!("no request is split over {node}: its engine fits no other. It and {name} have {difference}")
+            })
+        };
+        hosts().filter_map(misfit).take(MAX_NAMED).collect()
+    }
+}

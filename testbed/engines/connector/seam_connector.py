@@ -1,0 +1,121 @@
+"""vLLM's NixlConnector, which also tells the agent beside it how each fetch of KV went.
+
+For decode engines of vLLM 0.32, with this folder on PYTHONPATH:
+
+    {"kv_connector": "NixlConnector", "kv_connector_module_path": "seam_connector", ...}
+
+The `engine_id` of every engine begins with its agent's `node.name` and an @.
+SEAM_AGENT is the agent's URL, SEAM_TOKEN its token where it has one.
+"""
+
+import json
+import logging
+import os
+import queue
+import threading
+import urllib.request
+from http.client import HTTPException
+from typing import Any
+
+from vllm.distributed.kv_transfer.kv_connector.v1.nixl.connector import (
+    NixlPullConnector,
+)
+
+MAX_UNSENT = 1_000
+TIMEOUT_S = 5
+
+Sample = dict[str, str | float]
+log = logging.getLogger("vllm.seam")
+
+
+class Agent:
+    """Takes samples without holding up a step of the engine."""
+
+    def __init__(self) -> None:
+        self._url = os.environ.get("SEAM_AGENT", "http://127.0.0.1:7980").rstrip("/")
+        self._unsent: queue.Queue[Sample] = queue.Queue(MAX_UNSENT)
+        self._lost = 0
+        threading.Thread(target=self._send, name="seam", daemon=True).start()
+
+    def tell(self, sample: Sample) -> None:
+        try:
+            self._unsent.put_nowait(sample)
+        except queue.Full:
+            self._lose("too many wait")
+
+    def _send(self) -> None:
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        headers = {"content-type": "application/json"}
+        if token := os.environ.get("SEAM_TOKEN"):
+            headers["authorization"] = f"Bearer {token}"
+        is_first = True
+        while True:
+            body = json.dumps([self._unsent.get()]).encode()
+            try:
+                post = urllib.request.Request(f"{self._url}/v1/samples", body, headers)
+                with direct.open(post, timeout=TIMEOUT_S) as answer:
+                    [verdict] = json.load(answer)
+                if not verdict["accepted"]:
+                    self._lose(verdict["reason"])
+                elif is_first:
+                    is_first = False
+                    log.info(
+                        "%s takes samples, the first: %s", self._url, body.decode()
+                    )
+            except (OSError, ValueError, HTTPException) as error:
+                self._lose(str(error))
+
+    def _lose(self, why: str) -> None:
+        self._lost += 1
+        # Ever more seldom.
+        if self._lost.bit_count() == 1:
+            log.warning("%s has not taken %d samples: %s", self._url, self._lost, why)
+
+
+class Watch:
+    """Stands before the step in which a worker looks after its transfers."""
+
+    def __init__(self, worker: Any) -> None:
+        self._worker = worker
+        self._look = worker._pop_done_transfers
+        self._agent = Agent()
+
+    def __call__(self, transfers: dict[str, list[int]]) -> tuple[set[str], set[str]]:
+        done: set[str] = set()
+        failed: set[str] = set()
+        # NIXL's figures name no request, so each is looked after by itself.
+        for request, handles in list(transfers.items()):
+            figures = self._worker.xfer_stats.data
+            known, left = len(figures["transfer_duration"]), {request: handles}
+            has_ended, has_failed = self._look(left)
+            done |= has_ended
+            failed |= has_failed
+            del transfers[request]
+            transfers |= left
+            seconds = figures["transfer_duration"][known:]
+            meta = self._worker._recving_metadata.get(request)
+            if meta and (seconds or has_failed):
+                size = sum(figures["bytes_transferred"][known:])
+                self._agent.tell(
+                    {
+                        "source": meta.remote.engine_id.partition("@")[0],
+                        "destination": self._worker.engine_id.partition("@")[0],
+                        "duration_ms": max(seconds, default=0) * 1e3,
+                        "bytes": size,
+                        # Only their number is known before they end.
+                        "inflight_bytes": size * (len(transfers) + len(done) - 1),
+                        "outcome": "error" if has_failed else "ok",
+                    }
+                )
+        return done, failed
+
+
+class NixlConnector(NixlPullConnector):  # type: ignore[misc]
+    """Under vLLM's own name, by which it chooses the layout of its KV."""
+
+    def __init__(self, vllm_config: Any, role: Any, kv_cache_config: Any) -> None:
+        super().__init__(vllm_config, role, kv_cache_config)
+        worker = self.connector_worker
+        # All ranks fetch at once: what holds up one would be said by each.
+        if worker is not None and worker.tp_rank == 0:
+            worker._pop_done_transfers = Watch(worker)

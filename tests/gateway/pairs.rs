@@ -1,0 +1,86 @@
+//! Which engines are put in a pair, and what they say of the KV between them.
+
+use seam::api::{SampleVerdict, Status};
+use seam::policy::record::DecisionRecord;
+use serde_json::{Value, json};
+
+use crate::common::until;
+use crate::mesh::{Mesh, PLAIN, end, plain};
+use crate::vllm::{Engine, Leg, Options, expected_text};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn half_way_through_an_upgrade_old_goes_with_old_and_new_with_new() {
+    let (mut mesh, mut hosts) = (Mesh::new(), Vec::new());
+    for (name, role, version, block_tokens, facts) in [
+        ("old-p", "prefill", "0.32.0", 16, "revision = 'a'"),
+        ("old-d", "decode", "0.32.1", 16, "version = '0.32.0'"),
+        ("new-p", "prefill", "0.35.0", 16, "revision = 'a'"),
+        ("new-d", "decode", "0.35.0", 16, "revision = 'a'"),
+        ("blocks", "prefill", "0.35.0", 32, ""),
+        ("weights", "decode", "0.35.0", 16, "revision = 'b'"),
+    ] {
+        let engine = Engine::start(&mesh.fabric, Options { version, block_tokens, ..Options::default() }).await;
+        hosts.push(mesh.beside(name, role, engine, &format!("facts = {{{facts}}}")).await);
+    }
+    let gateway = mesh.gateway().await;
+    gateway.knows(6).await;
+    let mut number = 0;
+    until("both halves have served several", async || {
+        number += 1;
+        for this in gateway.record(&gateway.ask(PLAIN, &plain(number)).await).await.tries {
+            if let (Some(prefill), Some(decode)) = (this.prefill, this.decode) {
+                assert_eq!(prefill.as_str()[..3], decode.as_str()[..3]);
+            }
+        }
+        [1, 3].iter().all(|&at| hosts[at].engine().legs(Leg::Decode) >= 8)
+    })
+    .await;
+    assert_eq!(hosts[4].engine().legs(Leg::Prefill), 0);
+    let notes = gateway.client.get::<Status>("/v1/status").await.unwrap().notes.join("\n");
+    assert!(
+        notes.contains(r#"over blocks: its engine fits no other. It and new-d have block_size "32" and "16""#),
+        "{notes}"
+    );
+    end(hosts.into_iter().chain([gateway])).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn engines_that_push_have_nixls_legs_and_those_that_share_a_cache_plain_ones() {
+    for (connector, names_kv) in [("NixlPushConnector", true), ("LMCacheConnectorV1", false)] {
+        let (mut mesh, mut hosts) = (Mesh::new(), Vec::new());
+        for role in ["prefill", "decode"] {
+            let engine = Engine::start(&mesh.fabric, Options { has_connector: names_kv, ..Options::default() }).await;
+            hosts.push(mesh.beside(role, role, engine, &format!("connector = {connector:?}")).await);
+        }
+        let gateway = mesh.gateway_with("g0", "local = false").await;
+        until("it is served", async || gateway.ask(PLAIN, &plain(0)).await.choice(0) == expected_text(&plain(0))).await;
+        for (host, tokens) in hosts.iter().zip([1, 6]) {
+            let mut legs = host.engine().newest().into_iter().map(|seen| seen.json());
+            let leg = legs.find(|leg| leg["max_tokens"] == tokens).unwrap();
+            assert_eq!(leg.get("kv_transfer_params").is_some(), names_kv);
+        }
+        end(hosts.into_iter().chain([gateway])).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_an_engine_tells_its_own_agent_of_its_fetches_is_held_against_the_path_of_their_source() {
+    let mut mesh = Mesh::new();
+    let p0 = mesh.host_with("p0", "prefill", Options::default(), "[probe]\nbulk = \"0B\"\n").await;
+    let d0 = mesh.host("d0", "decode").await;
+    let pulls = async |source: &str, ms: f64, count| {
+        let pull = json!({"source": source, "destination": "d0", "duration_ms": ms, "bytes": 1 << 30, "outcome": "ok"});
+        let verdicts: Vec<SampleVerdict> =
+            d0.client.post("/v1/samples", &Value::from(vec![pull; count])).await.unwrap();
+        verdicts.iter().all(|verdict| verdict.accepted)
+    };
+    let ratio = async || {
+        let question = json!({"workload": "batch", "kv_bytes": 1, "dry_run": true});
+        let record: DecisionRecord = p0.client.post("/v1/route", &question).await.unwrap();
+        record.candidates.first()?.health.bandwidth_ratio
+    };
+    until("a tenth of the wire is usual", async || pulls("p0", 900.0, 12).await && ratio().await == Some(1.0)).await;
+    assert!(pulls("p0", 9_000.0, 3).await && !pulls("nobody", 900.0, 1).await && !pulls("p0", -1.0, 1).await);
+    until("the path is slow", async || ratio().await.is_some_and(|ratio| ratio < 0.2)).await;
+    end([p0, d0]).await;
+}
