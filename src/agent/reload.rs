@@ -68,7 +68,7 @@ impl Agent {
         let config = running(&old, &new);
         config.validate()?;
         let access = Access::load(&config.api)?;
-        let keys = gateway::Keys::load(config.gateway.as_ref().and_then(|gateway| gateway.token_file.as_deref()))?;
+        let keys = config.gateway.as_ref().map_or(Ok(None), gateway::Keys::of)?;
         let reach = engine::Reach::load(&config)?;
         // A throw-away identity is made at the start and kept.
         if !config.tls.dev {

@@ -11,7 +11,7 @@ use crate::agent::engine::{Reach, Reader};
 use crate::agent::gateway::{SIDE_CHANNEL, handed};
 use crate::agent::http::{self, Engines};
 use crate::config::{Config, EngineUrl, LocalEngineConfig, LocalEngineKind};
-use crate::engine::{Card, Health, Secret, vllm};
+use crate::engine::{Card, Health, Secret, sglang, vllm};
 use crate::gateway::{Ask, Failure, Route};
 use crate::model::Role;
 
@@ -39,6 +39,10 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
     }
     findings.push(look.models(&engine.url).await);
     let is_vllm = engine.kind == LocalEngineKind::Vllm;
+    if is_vllm && look.ask(&engine.url, "/server_info").await.is_ok_and(|text| sglang::settings(&text).is_some()) {
+        findings.push(Finding::warn("engine kind", "it answers as SGLang does", "set kind = \"sglang\" in [engine]"));
+        return findings;
+    }
     let has_nixl = is_vllm && engine.connector.unwrap_or_default().is_nixl();
     if is_vllm {
         findings.push(look.metrics(&engine.url, has_nixl).await);

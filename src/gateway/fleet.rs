@@ -98,6 +98,13 @@ impl Fleet {
             self.breakers.forget(node);
         }
         host.hear(now, card);
+        if host.card.state == State::Up
+            && host.idle_since.is_some()
+            && host.is(Role::Prefill)
+            && !host.card.serves_alone()
+        {
+            self.writes_nothing(now, node);
+        }
     }
 
     /// A host's agent is gone. Its engine may live: it is used after all others, for as long as it answers. One that

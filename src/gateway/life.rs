@@ -80,6 +80,8 @@ pub struct Life {
     why: Option<Why>,
     /// Hosts that failed it, as the one that computes and as the one that answers.
     failed: [BTreeSet<NodeName>; 2],
+    /// Pairs that failed it, where either host may be at fault.
+    failed_pairs: Vec<(NodeName, NodeName)>,
     failures: u32,
     /// How often in a row it got no place, though not all are full.
     unplaced: u32,
@@ -136,6 +138,7 @@ impl Life {
             tries: Vec::new(),
             why: None,
             failed: Default::default(),
+            failed_pairs: Vec::new(),
             failures: 0,
             unplaced: 0,
             class: Class::FIRST,
@@ -174,7 +177,7 @@ impl Life {
     /// The KV bytes that it needs on a decode host, and the decode hosts that cannot go on from `prefill`.
     #[must_use]
     pub fn demand(&self, now: Mono, fleet: &Fleet, prefill: &NodeName) -> (u64, Vec<NodeName>) {
-        (fleet.kv_bytes(&self.ask), fleet.unfit(now, &self.ask, prefill, &self.failed[1]))
+        (fleet.kv_bytes(&self.ask), fleet.unfit(now, &self.ask, prefill, &self.passed_from(prefill)))
     }
 
     /// How it is being answered, and why it is not split.
@@ -254,7 +257,8 @@ impl Life {
             }
             (Stage::Waiting(again), Told::Waited) => {
                 fleet.lines.leave(&self.ticket);
-                if matches!(again, Again::Room { split: true }) && fleet.is_full(now, &self.ask) {
+                let is_far_back = self.class.leaves > 0.0 && fleet.lines.is_far_back(&self.ticket);
+                if is_far_back || matches!(again, Again::Room { split: true }) && fleet.is_full(now, &self.ask) {
                     return self.wait(now, fleet, again, None);
                 }
                 self.again(now, fleet, again)
@@ -321,7 +325,11 @@ impl Life {
             return self.alone(now, fleet, Why::NoPath);
         }
         let is_full = fleet.is_full(now, &self.ask);
-        let prefill = match fleet.prefill(now, &self.ask, &self.failed[0]) {
+        let mut passed = self.failed[0].clone();
+        if self.failures + self.unplaced > 0 {
+            passed.extend(fleet.cut_off(now, &self.ask, |prefill, decode| self.passed_from(prefill).contains(decode)));
+        }
+        let prefill = match fleet.prefill(now, &self.ask, &passed) {
             Ok(prefill) => prefill,
             Err(NoHost::Busy) => return self.wait(now, fleet, Again::Room { split: true }, None),
             Err(NoHost::None) => return self.alone(now, fleet, Why::NoPrefill),
@@ -376,14 +384,15 @@ impl Life {
                 (false, format!("the agent of {} does not answer", prefill.node))
             }
         };
-        let host =
-            fleet.decode(now, &self.ask, &prefill.node, &self.failed[1], only_left).ok_or_else(|| words.clone())?;
+        let host = fleet
+            .decode(now, &self.ask, &prefill.node, &self.passed_from(&prefill.node), only_left)
+            .ok_or_else(|| words.clone())?;
         Ok(Place { node: host.node, lease: None, decision: None, why: format!("{words}; {}", host.why) })
     }
 
     fn decode(&mut self, now: Mono, fleet: &mut Fleet, prefill: Chosen, mut place: Place) -> Step {
         if !fleet.still_serves(&place.node)
-            && let Some(host) = fleet.decode(now, &self.ask, &prefill.node, &self.failed[1], false)
+            && let Some(host) = fleet.decode(now, &self.ask, &prefill.node, &self.passed_from(&prefill.node), false)
         {
             let why = format!("{} was decided on, and is not up any more; {}", place.node, host.why);
             place = Place { node: host.node, lease: None, decision: place.decision, why };
@@ -433,7 +442,9 @@ impl Life {
         let host = match fleet.alone(now, &self.ask, self.is_long(), &self.failed[1]) {
             Ok(host) => host,
             // Engines that serve only in pairs may have room.
-            Err(_) if why == Why::Short && fleet.has_rooms(&self.ask) => return self.split(now, fleet),
+            Err(_) if why == Why::Short && fleet.has_rooms(&self.ask) => {
+                return self.again(now, fleet, Again::Room { split: true });
+            }
             Err(NoHost::Busy) => return self.wait(now, fleet, Again::Room { split: false }, None),
             Err(NoHost::None) => return self.nobody(fleet),
         };

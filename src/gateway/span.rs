@@ -15,6 +15,7 @@ pub struct Span {
     trace: u128,
     id: u64,
     parent: Option<u64>,
+    has_failed: bool,
 }
 
 impl Span {
@@ -24,9 +25,17 @@ impl Span {
     pub fn begin(traceparent: Option<&str>, random: (u128, u64)) -> Option<Self> {
         let id = random.1.max(1);
         match traceparent.and_then(parent) {
-            Some((trace, parent, is_sampled)) => is_sampled.then_some(Self { trace, id, parent: Some(parent) }),
-            None => Some(Self { trace: random.0.max(1), id, parent: None }),
+            Some((trace, parent, is_sampled)) => {
+                is_sampled.then_some(Self { trace, id, parent: Some(parent), has_failed: false })
+            }
+            None => Some(Self { trace: random.0.max(1), id, parent: None, has_failed: false }),
         }
+    }
+
+    /// The same once it is over; `has_failed` where that is no fault of its client.
+    #[must_use]
+    pub fn ended(self, has_failed: bool) -> Self {
+        Self { has_failed, ..self }
     }
 
     /// What engines and agents are told, so that theirs stand below it.
@@ -65,7 +74,10 @@ impl Span {
         let texts =
             texts.into_iter().filter_map(|(key, value)| Some(text(key, value.filter(|value| !value.is_empty())?)));
         let numbers = [("http.response.status_code", request.status.into()), ("seam.tries", request.tries.len())];
-        let numbers = numbers.map(|(key, number)| json!({"key": key, "value": {"intValue": number.to_string()}}));
+        let numbers = numbers
+            .into_iter()
+            .filter(|(_, number)| *number > 0)
+            .map(|(key, number)| json!({"key": key, "value": {"intValue": number.to_string()}}));
         let start_ns = u128::from(request.ts) * 1_000_000;
         json!({
             "traceId": format!("{:032x}", self.trace),
@@ -76,7 +88,7 @@ impl Span {
             "startTimeUnixNano": start_ns.to_string(),
             "endTimeUnixNano": start_ns.saturating_add((request.total_ms.unwrap_or(0.0) * 1e6) as u128).to_string(),
             "attributes": texts.chain(numbers).collect::<Vec<_>>(),
-            "status": {"code": if request.status >= 500 { ERROR } else { 0 }},
+            "status": {"code": if self.has_failed { ERROR } else { 0 }},
         })
     }
 }
@@ -100,10 +112,10 @@ mod tests {
     #[test]
     fn a_clients_trace_goes_on_unless_it_is_broken_or_not_recorded() {
         let below = |trace: u8, flags| Span::begin(Some(&format!("00-{trace:032x}-{:016x}-{flags}", 9)), (1, 2));
-        assert_eq!(below(7, "01"), Some(Span { trace: 7, id: 2, parent: Some(9) }));
+        assert_eq!(below(7, "01"), Some(Span { trace: 7, id: 2, parent: Some(9), has_failed: false }));
         assert_eq!(below(7, "00"), None);
         for broken in [below(0, "01"), below(7, "1"), Span::begin(None, (1, 2))] {
-            assert_eq!(broken, Some(Span { trace: 1, id: 2, parent: None }));
+            assert_eq!(broken, Some(Span { trace: 1, id: 2, parent: None, has_failed: false }));
         }
     }
 }

@@ -43,8 +43,9 @@ async fn a_class_comes_from_header_key_model_or_route_and_is_the_priority_of_eng
 async fn batch_waits_at_the_reserve_while_interactive_goes_on_and_a_deadline_ends_a_wait() {
     let mut mesh = Mesh::new();
     let p0 = mesh.host("p0", "prefill").await;
-    let d0 = mesh.host_with("d0", "decode", Options::default(), "[decode]\nmax_sessions = 10\n").await;
-    d0.engine().busy(8, 0);
+    let engine = Engine::start(&mesh.fabric, Options::default()).await;
+    engine.busy(8, 0);
+    let d0 = mesh.beside("d0", "decode", engine, "[decode]\nmax_sessions = 10\n").await;
     let (gateway, hasty) = (mesh.gateway().await, mesh.gateway_with("g1", "wait = \"0s\"").await);
     tokio::join!(gateway.knows(2), hasty.knows(2));
     let (batch, body) = ([("x-seam-workload", "batch")], plain(0));

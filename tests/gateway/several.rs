@@ -32,7 +32,10 @@ async fn every_choice_has_its_own_pair_of_legs_and_the_answer_is_that_of_one_eng
         assert!(events.iter().all(|event| event["id"] == events[0]["id"]));
         assert!(gateway.record(&whole).await.tries.iter().all(|this| this.choice.is_some()));
     }
-    assert_eq!((d0.engine().legs(Leg::Decode), mesh.fabric.held(), mesh.fabric.fetched_twice()), (choices, 0, 0));
+    // KV whose place came too late is fetched for nobody, and computed anew.
+    until("no KV is left behind", async || mesh.fabric.held() == 0).await;
+    assert!(mesh.fabric.fetched() >= choices);
+    assert_eq!((d0.engine().legs(Leg::Alone), mesh.fabric.expired(), mesh.fabric.fetched_twice()), (3, 0, 0));
     gateway.shows(r#"seam_gateway_requests_total{workload="interactive",code="200",way="split",why=""} 6"#).await;
     end([gateway, p0, d0]).await;
 }
@@ -54,5 +57,19 @@ async fn a_part_at_fault_or_a_client_that_leaves_ends_all_parts() {
     drop(opened);
     until("nothing is under way", async || gateway.busy().await.is_empty()).await;
     assert_eq!(gateway.unfinished("left").await, 0, "parts are no clients");
+    end([gateway, p0, d0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn parts_that_wait_behind_their_own_request_run_out_of_neither_patience_nor_time() {
+    let mut mesh = Mesh::new();
+    let slow = Options { token: Duration::from_secs(1), ..Options::default() };
+    let p0 = mesh.host("p0", "prefill").await;
+    let d0 = mesh.host_with("d0", "decode", slow, "[decode]\nmax_sessions = 1\n").await;
+    let gateway = mesh.gateway_with("g0", "wait = '5s'").await;
+    gateway.knows(2).await;
+    let body = with(plain(0), &json!({"n": 2, "stream": true}));
+    let reply = gateway.ask_with(&[("x-seam-deadline-ms", "5000")], &body).await;
+    assert_eq!([reply.choice(0), reply.choice(1)].to_vec(), expected_texts(&body));
     end([gateway, p0, d0]).await;
 }

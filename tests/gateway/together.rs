@@ -58,7 +58,7 @@ async fn both_engines_of_sglang_get_the_clients_body_and_a_room_of_the_gateways(
         assert_eq!((0..6).map(|index| several.choice(index)).collect::<String>(), "aabbcc", "{}", several.text());
     }
     let asked = prefill.seen().len();
-    for prompt in [json!(vec![7; MAX_INPUT]), json!("word ".repeat(MAX_INPUT))] {
+    for prompt in [json!(vec![7; MAX_INPUT]), json!("a ".repeat(MAX_INPUT))] {
         let reply = gateway.ask(PLAIN, &json!({"prompt": prompt})).await;
         assert!(reply.status == 400 && reply.text().contains("at least 500 tokens, allowed at most 499"));
     }

@@ -103,7 +103,7 @@ pub(crate) async fn start(
     links: &Arc<Links>,
     (node, generation): (NodeName, Generation),
 ) -> Result<ApiServer, ApiError> {
-    let link = Arc::new(GatewayLink::new(Keys::load(gateway.token_file.as_deref())?));
+    let link = Arc::new(GatewayLink::new(Keys::of(gateway)?));
     let _ = links.gateway.set(link.clone());
     let (spans, unsent) = mpsc::channel(traces::MAX_UNSENT);
     let shared = Arc::new(Gateway {

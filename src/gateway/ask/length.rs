@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::Ask;
-use crate::gateway::Refusal;
+use crate::gateway::{BYTES_PER_TOKEN, Refusal};
 
 /// Letters and digits of one token at most, on the mean of a long prompt.
 const LETTERS: usize = 16;
@@ -12,7 +12,8 @@ impl Ask {
     /// The refusal of a prompt that cannot but have more than `limit` tokens.
     #[must_use]
     pub fn too_long(&self, limit: u64) -> Option<Refusal> {
-        if self.tokens <= limit || self.whole.is_some() {
+        // A word and its space are two bytes at least.
+        if self.tokens * BYTES_PER_TOKEN / 2 < limit || self.whole.is_some() {
             return None;
         }
         let (field, _) = self.route.prompt();

@@ -44,15 +44,19 @@ impl Fleet {
         passed: &BTreeSet<NodeName>,
     ) -> Result<Chosen, NoHost> {
         let length = self.length(ask);
-        let has_partner = |host: &Host| self.partners(host, ask, length).next().is_some();
-        let computes =
-            |host: &Host| host.is(Role::Prefill) && !host.card.draining && host.hands_over(now) && has_partner(host);
+        let mut kinds = self.kinds(ask, length);
+        kinds.retain(|kind| self.partners(kind, ask, length).next().is_some());
+        let mut stranded = kinds.clone();
+        stranded.retain(|kind| self.partners(kind, ask, length).all(|partner| partner.is_full(ask.tokens)));
+        let computes = |host: &Host| {
+            host.computes(ask, length) && host.hands_over(now) && kinds.iter().any(|kind| kind.is_like(host))
+        };
         let hosts =
             self.hosts.iter().filter(|(node, host)| computes(host) && self.is_able(now, node, host, ask, passed));
         let cost = |host: &Host| {
             let cached = ask.cached(host.cache.cached_tokens(&ask.blocks));
             let own = OWN_TOKENS_WEIGH * (ask.tokens - cached);
-            let is_stranded = self.partners(host, ask, length).all(|partner| partner.is_full(ask.tokens));
+            let is_stranded = stranded.iter().any(|kind| kind.is_like(host));
             ((is_stranded, host.has_left), host.is_blamed, host.backlog().saturating_add(own), host.used, cached)
         };
         let able: Vec<_> = hosts.map(|(node, host)| (cost(host), node)).collect();
@@ -92,9 +96,7 @@ impl Fleet {
 
     /// Whether there is a prefill engine, and no decode engine that could go on from one.
     pub(in crate::gateway) fn fetches_nothing(&self, ask: &Ask) -> bool {
-        let computes =
-            |host: &Host| host.is(Role::Prefill) && host.may_serve() && host.serves(ask) && !host.card.keeps_kv;
-        self.hosts.values().any(computes) && !self.can_split(ask)
+        self.hosts.values().any(|host| host.computes(ask, 0)) && !self.can_split(ask)
     }
 
     /// The decode hosts that cannot go on from `prefill`, for whoever decides by paths alone.

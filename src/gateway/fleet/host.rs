@@ -1,6 +1,6 @@
 //! One host's engine, as its agent and this gateway's own requests show it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use super::super::ask::Ask;
 use super::super::prefix::Cache;
@@ -9,6 +9,9 @@ use super::pace::Pace;
 use crate::core::Mono;
 use crate::engine::{Card, Connector, State};
 use crate::model::{NodeName, Role};
+
+/// SGLang keeps a cancelled room for so long at most, until its prefill engine has stopped writing, in milliseconds.
+const CANCELLED_MS: u64 = 30_000;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Host {
@@ -42,8 +45,8 @@ pub(super) struct Host {
     pub(super) answering: u32,
     /// How many of them have long prompts that it computes itself.
     pub(super) long: u32,
-    /// Until when each room is taken whose request was cancelled while KV may have moved into it, the soonest first.
-    pub(super) cancelled: VecDeque<Mono>,
+    /// Rooms whose requests were cancelled while KV may have moved into them: when, and from whom.
+    pub(super) cancelled: Vec<(Mono, NodeName)>,
     /// What other gateways have under way there.
     pub(super) others: BTreeMap<NodeName, Work>,
     pub(super) cache: Cache,
@@ -111,6 +114,21 @@ impl Host {
         self.card.pairing.max_prompt_tokens.unwrap_or(u64::MAX)
     }
 
+    /// It is a prefill host that hands over prompts of this model and length.
+    pub(super) fn computes(&self, ask: &Ask, length: u64) -> bool {
+        self.is(Role::Prefill)
+            && self.may_serve()
+            && self.serves(ask)
+            && !self.card.keeps_kv
+            && self.longest_prompt() >= length
+    }
+
+    /// Whatever fits one fits the other.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        let (own, its) = (&self.card.pairing, &other.card.pairing);
+        own.connector == its.connector && own.facts == its.facts
+    }
+
     pub(super) fn takes_alone(&self, length: u64) -> bool {
         self.card.serves_alone() && self.longest_prompt() >= length
     }
@@ -123,7 +141,7 @@ impl Host {
 
     /// Rooms that nobody writes into any more are free.
     pub(super) fn free_rooms(&mut self, now: Mono) {
-        self.cancelled.retain(|until| *until > now);
+        self.cancelled.retain(|(at, _)| now.ms_since(*at) < CANCELLED_MS);
     }
 
     /// It has no place beside its cancelled rooms, of which its agent knows nothing.

@@ -6,6 +6,8 @@ use crate::core::Mono;
 
 /// Requests of one urgency that may wait. Each has its own, so that batch work takes nobody else's.
 const MAX_WAITING: usize = 8_192;
+/// So many at the head of a line look for room: each look goes through all hosts.
+const LOOKING: usize = 256;
 /// For so long after somebody has waited in vain a line counts as hopeless, in milliseconds.
 const HOPELESS_MS: u64 = 3_000;
 
@@ -57,6 +59,11 @@ impl Lines {
 
     pub(in crate::gateway) fn is_hopeless(&self, now: Mono, ticket: &Ticket) -> bool {
         self.hopeless_until.get(&ticket.line).is_some_and(|until| *until > now)
+    }
+
+    /// Whether its turn is so far off that it need not look.
+    pub(in crate::gateway) fn is_far_back(&self, ticket: &Ticket) -> bool {
+        self.waiting.get(&ticket.line).is_some_and(|line| line.range(..ticket.number).nth(LOOKING).is_some())
     }
 
     pub(super) fn is_empty(&self) -> bool {

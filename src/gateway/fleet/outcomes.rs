@@ -14,8 +14,8 @@ const MAX_BUSY_TIMES: u32 = 4;
 const NO_KV_MS: u64 = 30_000;
 /// An agent that did not answer is not asked for so long, in milliseconds.
 const SILENT_MS: u64 = 3_000;
-/// SGLang keeps a cancelled room for so long at most, until its prefill engine has stopped writing, in milliseconds.
-const CANCELLED_MS: u64 = 30_000;
+/// By then SGLang has noticed that a connection was closed, and a reading shows it, in milliseconds.
+const NOTICED_MS: u64 = 5_000;
 
 impl Fleet {
     /// What a prefill host was chosen to compute has come back, or will not.
@@ -44,11 +44,18 @@ impl Fleet {
     }
 
     /// A request was cancelled while KV may have been on its way to a host: its place there stays taken.
-    pub(in crate::gateway) fn cancelled(&mut self, now: Mono, node: &NodeName) {
+    pub(in crate::gateway) fn cancelled(&mut self, now: Mono, prefill: &NodeName, node: &NodeName) {
         if let Some(host) =
             self.hosts.get_mut(node).filter(|host| host.cancelled.len() < host.card.load.max_sessions as usize)
         {
-            host.cancelled.push_back(now.plus_ms(CANCELLED_MS));
+            host.cancelled.push((now, prefill.clone()));
+        }
+    }
+
+    /// A prefill engine has no request and no KV, so that it writes into no room.
+    pub(super) fn writes_nothing(&mut self, now: Mono, prefill: &NodeName) {
+        for host in self.hosts.values_mut() {
+            host.cancelled.retain(|(at, from)| from != prefill || now.ms_since(*at) < NOTICED_MS);
         }
     }
 

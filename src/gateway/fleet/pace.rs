@@ -17,15 +17,20 @@ const COUNTS_MS: u64 = 30_000;
 /// The time of fewer tokens is mostly that of any request.
 const FEWEST_TOKENS: u64 = 256;
 
-/// When each was done, and its milliseconds for a token.
+/// When each was done, its tokens, and its milliseconds for one.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pace(VecDeque<(Mono, f64)>);
+pub(super) struct Pace(VecDeque<(Mono, u64, f64)>);
 
 impl Pace {
-    /// The best of them; 0 while too few are known.
-    fn token_ms(&self, now: Mono) -> f64 {
-        let fresh = || self.0.iter().filter(|(at, _)| now.ms_since(*at) < COUNTS_MS).map(|(_, ms)| *ms);
-        if fresh().count() < ENOUGH { 0.0 } else { fresh().fold(f64::MAX, f64::min) }
+    /// Milliseconds for so many tokens at the best of them; 0 while too few are known.
+    fn least_ms(&self, now: Mono, tokens: u64) -> u64 {
+        let fresh = || self.0.iter().filter(|(at, ..)| now.ms_since(*at) < COUNTS_MS);
+        if fresh().count() < ENOUGH {
+            return 0;
+        }
+        // Part of each time is that of any request, so that short prompts say little of far longer ones.
+        let known = fresh().map(|(_, tokens, _)| tokens.saturating_mul(2)).max().unwrap_or(0);
+        (tokens.min(known) as f64 * fresh().map(|(.., ms)| *ms).fold(f64::MAX, f64::min)) as u64
     }
 }
 
@@ -34,7 +39,7 @@ impl Fleet {
     pub(in crate::gateway) fn took(&mut self, now: Mono, chosen: &Chosen, since: Mono) {
         let tokens = chosen.behind.saturating_add(chosen.computes);
         if let Some(host) = self.hosts.get_mut(&chosen.node).filter(|_| tokens >= FEWEST_TOKENS) {
-            host.pace.0.push_front((now, now.ms_since(since) as f64 / tokens as f64));
+            host.pace.0.push_front((now, tokens, now.ms_since(since) as f64 / tokens as f64));
             host.pace.0.truncate(KEPT);
         }
     }
@@ -47,7 +52,7 @@ impl Fleet {
             // With a priority it may pass all that wait. One of them may be all but done.
             let waiting = host.backlog() - host.backlog() / u64::from(host.of_all(|work| work.computing).max(1));
             let before = if host.card.priority == Priority::None { waiting } else { 0 };
-            ((own + before) as f64 * host.pace.token_ms(now)) as u64
+            host.pace.least_ms(now, own + before)
         });
         times.min().unwrap_or(0)
     }

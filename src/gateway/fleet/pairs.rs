@@ -1,7 +1,11 @@
 //! Which engines can serve a request together, and which alone.
 
+use std::collections::BTreeSet;
+
 use super::Fleet;
+use super::breaker::Who;
 use super::host::Host;
+use crate::core::Mono;
 use crate::engine::Pairing;
 use crate::gateway::Ask;
 use crate::model::{NodeName, Role};
@@ -44,12 +48,63 @@ impl Fleet {
         self.hosts.values().filter(move |host| host.decodes(ask) && prefill.fits(host, length))
     }
 
+    /// One prefill host of each kind that could compute it: there are few kinds, however many hosts.
+    pub(super) fn kinds(&self, ask: &Ask, length: u64) -> Vec<&Host> {
+        let mut kinds: Vec<&Host> = Vec::new();
+        for host in self.hosts.values().filter(|host| host.computes(ask, length)) {
+            if !kinds.iter().any(|kind| kind.is_like(host)) {
+                kinds.push(host);
+            }
+        }
+        kinds
+    }
+
+    /// The decode hosts that could go on from any prefill host.
+    pub(super) fn paired<'a>(&'a self, ask: &'a Ask) -> impl Iterator<Item = (&'a NodeName, &'a Host)> {
+        let length = self.length(ask);
+        let kinds = self.kinds(ask, length);
+        self.hosts.iter().filter(move |(_, host)| host.decodes(ask) && kinds.iter().any(|kind| kind.fits(host, length)))
+    }
+
     /// Whether there are engines for both legs.
     pub(in crate::gateway) fn can_split(&self, ask: &Ask) -> bool {
-        let length = self.length(ask);
-        let mut hosts =
-            self.hosts.values().filter(|host| host.is(Role::Prefill) && host.may_serve() && host.serves(ask));
-        hosts.any(|prefill| self.partners(prefill, ask, length).next().is_some())
+        self.paired(ask).next().is_some()
+    }
+
+    /// The prefill hosts whose legs go at once, and all of whose pairs fail lately or are `passed`.
+    pub(in crate::gateway) fn cut_off(
+        &self,
+        now: Mono,
+        ask: &Ask,
+        passed: impl Fn(&NodeName, &NodeName) -> bool,
+    ) -> BTreeSet<NodeName> {
+        let is_out = |prefill: &NodeName, decode: &NodeName| {
+            passed(prefill, decode)
+                || self.breakers.is_out(now, &Who::Pair { prefill: prefill.clone(), decode: decode.clone() })
+        };
+        let (length, decodes) = (self.length(ask), self.paired(ask).collect::<Vec<_>>());
+        let hosts = self
+            .hosts
+            .iter()
+            .filter(|(_, host)| host.card.pairing.connector.is_together() && host.computes(ask, length));
+        let hosts = hosts.filter(|(prefill, host)| {
+            decodes.iter().all(|(decode, other)| !host.fits(other, length) || is_out(prefill, decode))
+        });
+        hosts.map(|(node, _)| node.clone()).collect()
+    }
+
+    /// Whether an engine that serves it alone is known, up or not.
+    pub(in crate::gateway) fn knows_alone(&self, ask: &Ask) -> bool {
+        self.hosts.values().any(|host| host.serves(ask) && host.card.serves_alone())
+    }
+
+    /// Rooms for its model that are taken though their requests were cancelled.
+    pub(in crate::gateway) fn cancelled_rooms(&self, ask: &Ask) -> u64 {
+        self.hosts
+            .values()
+            .filter(|host| host.serves(ask))
+            .map(|host| u64::from(host.of_all(|work| work.cancelled)))
+            .sum()
     }
 
     /// Whether it has a decode engine that serves only in pairs.

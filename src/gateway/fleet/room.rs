@@ -12,8 +12,7 @@ impl Fleet {
     /// Whether there are decode hosts for a request, and none has room beside those that are on their way.
     pub(in crate::gateway) fn is_full(&self, now: Mono, ask: &Ask) -> bool {
         let nobody = BTreeSet::new();
-        let decodes = |host: &Host| host.decodes(ask) && !host.card.keeps_kv;
-        let mut hosts = self.hosts.iter().filter(|(_, host)| decodes(host)).peekable();
+        let mut hosts = self.paired(ask).peekable();
         let is_free = |(node, host): &(&NodeName, &Host)| {
             !host.is_full(ask.tokens) && self.is_able(now, node, host, ask, &nobody)
         };
@@ -23,12 +22,23 @@ impl Fleet {
     }
 
     /// Whether all room is kept for more urgent classes, or is theirs who wait before it.
-    pub(in crate::gateway) fn gives_way(&self, now: Mono, ask: &Ask, class: Class, ticket: &Ticket) -> bool {
+    pub(in crate::gateway) fn gives_way(
+        &self,
+        now: Mono,
+        ask: &Ask,
+        class: Class,
+        ticket: &Ticket,
+        split: bool,
+    ) -> bool {
         if class.leaves <= 0.0 && !self.lines.has_more_urgent(ticket) {
             return false;
         }
-        let able = self.hosts.iter().filter(|(node, host)| self.is_able(now, node, host, ask, &BTreeSet::new()));
-        let hosts: Vec<&Host> = able.map(|(_, host)| host).filter(|host| host.decodes(ask)).collect();
+        let mut hosts: Vec<_> = if split { self.paired(ask).collect() } else { Vec::new() };
+        if hosts.is_empty() {
+            hosts.extend(self.hosts.iter().filter(|(_, host)| host.decodes(ask) && host.card.serves_alone()));
+        }
+        let able = hosts.into_iter().filter(|(node, host)| self.is_able(now, node, host, ask, &BTreeSet::new()));
+        let hosts: Vec<&Host> = able.map(|(_, host)| host).collect();
         let sum = |of: &dyn Fn(&Host) -> u64| hosts.iter().map(|host| of(host)).fold(0, u64::saturating_add);
         let kept = |all: u64| (all as f64 * class.leaves) as u64;
         let is_short_of_kv = sum(&|host| host.card.load.kv_tokens_free) < kept(sum(&|host| host.card.load.kv_tokens));

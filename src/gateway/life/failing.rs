@@ -1,5 +1,7 @@
 //! What follows where an engine fails a request, or none can serve it.
 
+use std::collections::BTreeSet;
+
 use super::{Again, Failure, Life, NO_PAIR, RETRY_AFTER_S, Step};
 use crate::core::Mono;
 use crate::gateway::{Chosen, Fleet, Why};
@@ -54,7 +56,11 @@ impl Life {
                 Again::Retry { split }
             }
         };
-        if let Some(failed) = self.failed.get_mut(usize::from(!is_prefill)) {
+        let is_together = fleet.pairing(node).is_some_and(|pairing| pairing.connector.is_together());
+        if let (Failure::Unable(_), Some(prefill), true) = (failure, prefill, is_together) {
+            // A decode engine says so too where it cannot reach its prefill engine.
+            self.failed_pairs.push((prefill.clone(), node.clone()));
+        } else if let Some(failed) = self.failed.get_mut(usize::from(!is_prefill)) {
             failed.insert(node.clone());
         }
         // What an engine does not have was no fault of this request's way.
@@ -64,6 +70,12 @@ impl Life {
             return self.refuse(502, "engines_failed", message, Some(RETRY_AFTER_S));
         }
         self.again(now, fleet, again)
+    }
+
+    /// The decode hosts that are not tried again with this prefill host.
+    pub(super) fn passed_from(&self, prefill: &NodeName) -> BTreeSet<NodeName> {
+        let pairs = self.failed_pairs.iter().filter(|(from, _)| from == prefill);
+        pairs.map(|(_, decode)| decode).chain(&self.failed[1]).cloned().collect()
     }
 
     /// Another decode host for KV that one was to fetch and has not heard of.
@@ -121,7 +133,13 @@ impl Life {
             true => "no engine in SGLang's mode null is up",
             false => "gateway.local is false",
         };
+        if self.rules.local && self.failures > 0 {
+            let last = self.tries.iter().rev().find_map(|this| this.failed.as_deref()).unwrap_or_default();
+            let message = format!("no other pair of engines is left after {last}");
+            return self.refuse(502, "engines_failed", message, Some(RETRY_AFTER_S));
+        }
         let what = match why {
+            Why::CannotSplit if self.rules.local && fleet.knows_alone(&self.ask) => return self.nobody(fleet),
             Why::CannotSplit => {
                 let what = self.ask.whole.unwrap_or("it cannot be split");
                 let message = format!("this request needs one engine for all of it, since {what}, and {cause}");

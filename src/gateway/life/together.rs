@@ -41,6 +41,6 @@ pub(super) fn ended(fleet: &mut Fleet, prefill: &Chosen, decode: &NodeName) {
 
 fn keep_room(now: Mono, fleet: &mut Fleet, prefill: &Chosen, decode: &NodeName) {
     if prefill.connector == Connector::Sglang {
-        fleet.cancelled(now, decode);
+        fleet.cancelled(now, &prefill.node, decode);
     }
 }

@@ -29,7 +29,7 @@ impl Life {
         if let Some(refusal) = self.too_late(now, needs_ms) {
             return refusal;
         }
-        if fleet.gives_way(now, &self.ask, self.class, &self.ticket) {
+        if fleet.gives_way(now, &self.ask, self.class, &self.ticket, split) {
             return self.wait(now, fleet, again, None);
         }
         if let Again::Retry { .. } = again
@@ -50,8 +50,11 @@ impl Life {
         let until = since.plus_ms(self.rules.wait_ms.min(if is_hopeless { HOPELESS_WAIT_MS } else { u64::MAX }));
         if until <= now {
             fleet.lines.in_vain(now, &self.ticket);
-            let kept =
-                if self.class.leaves > 0.0 { ", but for what gateway.reserve keeps for other classes" } else { "" };
+            let kept = match fleet.cancelled_rooms(&self.ask) {
+                0 if self.class.leaves > 0.0 => ", but for what gateway.reserve keeps for other classes".to_owned(),
+                0 => String::new(),
+                rooms => format!(" ({rooms} sessions are those of cancelled requests, for up to 30 s)"),
+            };
             let message = format!(
                 "every engine that could serve this request has been full or failing for {} s{kept}: come again, or \
                  add decode hosts",

@@ -60,7 +60,7 @@ impl Engine {
             "max_req_input_len": MAX_INPUT, "version": "0.5.23", "enable_priority_scheduling": true});
         let loads = async |State(core): State<Arc<Core>>| {
             Json(json!({"loads": [{"num_running_reqs": 0, "num_waiting_reqs": core.open.receiver_count(),
-                "num_used_tokens": 0, "max_total_num_tokens": 100_000, "max_running_requests": ROOMS}]}))
+                "num_used_tokens": 1, "max_total_num_tokens": 100_000, "max_running_requests": ROOMS}]}))
         };
         let router = Router::new()
             .route("/ready", get(""))

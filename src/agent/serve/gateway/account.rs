@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use tokio::time::Instant;
 
-use super::answer::{ANSWERED, BROKE_OFF, LEFT, REFUSED, SILENT};
+use super::answer::{ANSWERED, BROKE_OFF, LEFT, NOT_WHOLE, REFUSED, SILENT};
 use super::intake::Caller;
 use super::opening::ABORTED;
 use super::{Gateway, log, traces};
@@ -96,7 +96,7 @@ impl Account {
         self.gateway.links.metrics.gateway_took(&record.workload, elapsed);
         record.total_ms = Some(millis(elapsed));
         let unfinished = match how {
-            BROKE_OFF | SILENT | ABORTED => Some("broken"),
+            BROKE_OFF | SILENT | ABORTED | NOT_WHOLE => Some("broken"),
             LEFT if record.status == 0 => Some("left"),
             _ => None,
         };
@@ -107,7 +107,7 @@ impl Account {
         let how = if is_refused { REFUSED } else { how };
         record.ended = Some(how.to_owned());
         if let Some(span) = self.span {
-            traces::end(&self.gateway, span, &record);
+            traces::end(&self.gateway, span.ended(record.status >= 500 || unfinished == Some("broken")), &record);
         }
         let last = record.tries.last();
         tracing::info!(

@@ -114,6 +114,8 @@ pub(super) const ANSWERED: &str = "answered";
 pub(super) const REFUSED: &str = "refused by an engine";
 /// How one ends whose engine is gone in the middle of the answer.
 pub(super) const BROKE_OFF: &str = "the engine broke off";
+/// How a stream of several choices ends where one of them fails.
+pub(super) const NOT_WHOLE: &str = "one of its choices came to nothing";
 /// How one ends whose engine will say nothing more.
 pub(super) const SILENT: &str = "the engine fell silent";
 /// How one ends that its client no longer waited for.

@@ -28,6 +28,7 @@ const DEADLINE: &str = "x-seam-deadline-ms";
 const MAX_DEADLINE_MS: f64 = 86_400_000.0;
 
 /// Who asks, and on which terms.
+#[derive(Clone)]
 pub(super) struct Caller {
     pub(super) headers: HeaderMap,
     /// Whose key of this gateway's it showed. That key has ended here.

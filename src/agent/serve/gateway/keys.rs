@@ -1,6 +1,6 @@
 //! The keys that clients show: a file with a name and a key a line.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use axum::http::HeaderMap;
@@ -8,6 +8,7 @@ use ring::hmac;
 use ring::rand::SystemRandom;
 
 use crate::agent::serve::api::{ApiError, bearer};
+use crate::config::GatewayConfig;
 
 /// Anthropic's clients show their key here.
 pub(super) const API_KEY: &str = "x-api-key";
@@ -80,6 +81,21 @@ impl Keys {
         }
         if keys.names.is_empty() {
             return Err("found no key, allowed a name and a key a line".to_owned());
+        }
+        Ok(keys)
+    }
+
+    /// The keys of a gateway. A rule for a name without one is no error: taking a key away must always work.
+    ///
+    /// # Errors
+    /// As [`load`](Self::load).
+    pub(crate) fn of(gateway: &GatewayConfig) -> Result<Option<Self>, ApiError> {
+        let keys = Self::load(gateway.token_file.as_deref())?;
+        let names: BTreeSet<&String> = keys.iter().flat_map(|keys| keys.names.values()).collect();
+        for client in
+            gateway.classes.iter().filter_map(|rule| rule.client.as_ref()).filter(|name| !names.contains(name))
+        {
+            tracing::warn!(client, "gateway.classes has a rule for a name that gateway.token_file does not have");
         }
         Ok(keys)
     }

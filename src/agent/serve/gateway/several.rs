@@ -1,5 +1,6 @@
 //! A request for several answers: each part is served as a request of its own, and their answers are joined.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -13,10 +14,10 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinSet;
 
 use super::account::Account;
-use super::answer::{ANSWERED, BROKE_OFF, Fault};
+use super::answer::{ANSWERED, Fault, NOT_WHOLE};
 use super::intake::{self, Caller};
 use super::serve::Serving;
-use super::{Gateway, headers};
+use super::{Gateway, MAX_BODY, OfEngine, headers};
 use crate::gateway::{Join, Parts, Unjoined};
 
 /// Parts of one request that are under way at once.
@@ -27,6 +28,8 @@ enum Piece {
     Head(response::Parts),
     Bytes(Bytes),
     End,
+    /// In place of all: the gateway had no room or no time for it, as this answer says.
+    PutOff(Response),
 }
 
 /// Why there is no whole answer.
@@ -43,8 +46,10 @@ struct Several {
     gateway: Arc<Gateway>,
     caller: Arc<Caller>,
     parts: Parts,
-    begun: usize,
-    ended: usize,
+    unbegun: BTreeSet<usize>,
+    under_way: usize,
+    /// Since one has ended none was put off, and they are not too large together.
+    may_begin: bool,
     tasks: JoinSet<()>,
     tell: mpsc::Sender<Heard>,
     heard: mpsc::Receiver<Heard>,
@@ -61,7 +66,19 @@ pub(super) async fn serve(
     room: OwnedSemaphorePermit,
 ) -> Response {
     let ((tell, heard), tasks) = (mpsc::channel(AT_ONCE), JoinSet::new());
-    let mut several = Several { gateway, caller, parts, begun: 0, ended: 0, tasks, tell, heard, account, _room: room };
+    let mut several = Several {
+        gateway,
+        caller,
+        unbegun: (0..parts.count()).collect(),
+        parts,
+        under_way: 0,
+        may_begin: true,
+        tasks,
+        tell,
+        heard,
+        account,
+        _room: room,
+    };
     let mut head = loop {
         match several.hear().await {
             Ok((_, Piece::Head(head))) => break head,
@@ -69,6 +86,8 @@ pub(super) async fn serve(
             Err(spoiled) => return several.refuse(*spoiled),
         }
     };
+    // The answer has begun in time.
+    Arc::make_mut(&mut several.caller).deadline = None;
     head.headers.remove(CONTENT_LENGTH);
     let is_stream = headers::is_stream(&head.headers);
     let mut join = Join::new(several.parts.choices, is_stream);
@@ -85,30 +104,55 @@ pub(super) async fn serve(
 }
 
 impl Several {
-    /// The next piece of any part.
+    /// The next piece of any part. One that found no room behind the others begins anew when one of those has ended.
     async fn hear(&mut self) -> Heard {
         while self.tasks.try_join_next().is_some() {}
-        while self.begun < self.parts.count().min(self.ended + AT_ONCE) {
-            self.begin().map_err(|fault| Spoiled::Refused(fault.into_response()))?;
+        while self.may_begin
+            && self.under_way < AT_ONCE
+            && let Some(index) = self.unbegun.pop_first()
+        {
+            if let Err(fault) = self.begin(index) {
+                self.put_off(index, fault.into_response())?;
+            }
         }
-        self.heard.recv().await.unwrap_or_else(|| Err(broke_off(self.ended)))
+        loop {
+            match self.heard.recv().await.ok_or_else(|| broke_off(0))?? {
+                (index, Piece::PutOff(refusal)) => {
+                    self.under_way -= 1;
+                    self.put_off(index, refusal)?;
+                }
+                ended @ (_, Piece::End) => {
+                    (self.under_way, self.may_begin) = (self.under_way - 1, true);
+                    return Ok(ended);
+                }
+                piece => return Ok(piece),
+            }
+        }
     }
 
-    fn begin(&mut self) -> Result<(), Fault> {
-        let (index, tell) = (self.begun, self.tell.clone());
-        let ask = self.parts.part(index)?;
+    /// The refusal is the request's where no part is left to wait for.
+    fn put_off(&mut self, index: usize, refusal: Response) -> Result<(), Box<Spoiled>> {
+        self.unbegun.insert(index);
+        self.may_begin = false;
+        if self.under_way == 0 { Err(Spoiled::Refused(refusal).into()) } else { Ok(()) }
+    }
+
+    fn begin(&mut self, index: usize) -> Result<(), Fault> {
+        let (ask, tell) = (self.parts.part(index)?, self.tell.clone());
+        // Each has a copy of its prompt.
+        self.may_begin = self.under_way * ask.bytes() < MAX_BODY;
         let (room, account) = (intake::room(&self.gateway, ask.bytes())?, self.account.of_choice(index));
         let serving = Serving::new(self.gateway.clone(), self.caller.clone(), ask, account, room);
         self.tasks.spawn(async move { _ = tell.send(serve_part(serving, index, &tell).await).await });
-        self.begun += 1;
+        self.under_way += 1;
         Ok(())
     }
 
     /// The next events of a stream; none once all parts have ended.
     async fn events(&mut self, join: &mut Join) -> Result<Option<String>, Box<Spoiled>> {
-        while self.ended < self.parts.count() {
+        while self.under_way + self.unbegun.len() > 0 {
             match self.hear().await? {
-                (_, Piece::Head(_)) => {}
+                (_, Piece::Head(_) | Piece::PutOff(_)) => {}
                 (index, Piece::Bytes(bytes)) => {
                     let events = join.more(index, &bytes).map_err(Spoiled::Unjoined)?;
                     if !events.is_empty() {
@@ -117,7 +161,6 @@ impl Several {
                 }
                 (index, Piece::End) => {
                     join.end(index).map_err(Spoiled::Unjoined)?;
-                    self.ended += 1;
                 }
             }
         }
@@ -131,7 +174,7 @@ impl Several {
             let (last, how) = match several.events(&mut join).await {
                 Ok(Some(events)) => return Some((Ok(events), Some((several, join)))),
                 Ok(None) => (Ok(join.finish()), ANSWERED),
-                Err(spoiled) => (spoiled.event().await.map(|event| format!("data: {event}\n\n")), BROKE_OFF),
+                Err(spoiled) => (spoiled.event().await.map(|event| format!("data: {event}\n\n")), NOT_WHOLE),
             };
             several.account.close(how);
             Some((last, None))
@@ -169,6 +212,10 @@ impl Spoiled {
 /// Tells of a part's answer as it comes, and returns its last piece.
 async fn serve_part(serving: Serving, index: usize, tell: &mpsc::Sender<Heard>) -> Heard {
     let response = serving.run().await;
+    let is_later = matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
+    if is_later && response.extensions().get::<OfEngine>().is_none() {
+        return Ok((index, Piece::PutOff(response)));
+    }
     if !response.status().is_success() {
         return Err(Spoiled::Refused(response).into());
     }

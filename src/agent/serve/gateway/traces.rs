@@ -56,7 +56,7 @@ pub(super) async fn send(gateway: Weak<Gateway>, mut unsent: mpsc::Receiver<(Spa
         if let Err(error) = &sent {
             gateway.links.metrics.dropped_many(QUEUE, count as u64);
             if !has_warned {
-                tracing::warn!(error, "gateway.otlp takes no spans: it has to be the collector's port for HTTP, 4318");
+                tracing::warn!(error, "gateway.otlp takes no spans: is a collector there, for HTTP (4318, not 4317)?");
             }
         }
         has_warned = sent.is_err();

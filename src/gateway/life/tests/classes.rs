@@ -95,6 +95,7 @@ fn what_cannot_make_its_deadline_is_not_begun() {
     assert!(!begins('z', NOW.plus_ms(500), 400) && begins('z', NOW.plus_ms(500), 600));
     assert!(begins('a', NOW.plus_ms(500), 400), "cached");
     assert!(begins('z', NOW.plus_ms(31_000), 400), "the pace is forgotten");
+    assert_eq!(fleet.soonest_ms(NOW.plus_ms(500), &ask(&"z".repeat(400_000))), 1_000, "far beyond what was seen");
 
     served(&mut fleet, INTERACTIVE, 8);
     let mut waiting = life("a", RULES).within(BATCH, Some(NOW.plus_ms(700)));

@@ -43,7 +43,39 @@ fn a_room_that_is_cancelled_before_its_kv_is_there_stays_taken_for_half_a_minute
 fn a_prefill_leg_that_breaks_may_still_write_and_one_that_was_not_reached_cannot() {
     for (failure, may_write) in [(broken(), true), (Failure::Unreached(String::new()), false)] {
         let (mut life, mut fleet) = begun();
-        assert_eq!(shown(&life.next(NOW, &mut fleet, Told::Computed(Err(failure), None))), "503 no_way");
+        assert_eq!(shown(&life.next(NOW, &mut fleet, Told::Computed(Err(failure), None))), "502 engines_failed");
         assert_eq!((is_taken(&mut fleet, 0), fleet.is_idle()), (may_write, true));
     }
+}
+
+#[test]
+fn a_cancelled_room_is_free_once_its_prefill_engine_has_nothing_left() {
+    let (mut life, mut fleet) = begun();
+    life.cancel(NOW, &mut fleet);
+    life.leave(&mut fleet);
+    let mut idle = sglang(Role::Prefill);
+    idle.load.is_read = true;
+    for (ms, taken) in [(1_000, true), (5_000, false)] {
+        fleet.card(NOW.plus_ms(ms), &node("p0"), idle.clone());
+        assert_eq!(is_taken(&mut fleet, ms), taken);
+    }
+}
+
+#[test]
+fn a_decode_engine_that_cannot_is_tried_with_another_prefill_engine_and_then_no_more() {
+    let (mut life, mut fleet) = begun();
+    fleet.card(NOW, &node("p1"), sglang(Role::Prefill));
+    let unable = || Told::Failed(Failure::Unable("500".to_owned()));
+    assert_eq!(shown(&life.next(NOW, &mut fleet, unable())), "place p1");
+    assert_eq!(life.demand(NOW, &fleet, &node("p1")).1, []);
+    life.next(NOW, &mut fleet, Told::Placed(Ok(place("d0"))));
+    assert_eq!(shown(&life.next(NOW, &mut fleet, unable())), "502 engines_failed");
+}
+
+#[test]
+fn room_on_a_host_that_fits_no_prefill_engine_is_none() {
+    let (_life, mut fleet) = begun();
+    fleet.card(NOW, &node("d1"), card(Role::Decode));
+    assert!(fleet.is_full(NOW, long().ask()));
+    assert_eq!(shown(&long().within(Class { urgency: 20, leaves: 0.2 }, None).begin(NOW, &mut fleet)), "wait");
 }
