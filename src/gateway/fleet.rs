@@ -55,6 +55,8 @@ pub struct Chosen {
     pub(super) computes: u64,
     /// Tokens of others that waited there.
     pub(super) behind: u64,
+    /// The request counts at no decode host yet.
+    pub(super) is_coming: bool,
 }
 
 /// Why no host is chosen.

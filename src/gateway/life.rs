@@ -342,7 +342,7 @@ impl Life {
                 Ok(place) => self.compute(now, fleet, prefill, Some(place)),
                 Err(why) => {
                     fleet.computed(&prefill);
-                    self.no_path(now, fleet, why)
+                    self.no_place(now, fleet, why)
                 }
             };
         }
@@ -390,7 +390,7 @@ impl Life {
         Ok(Place { node: host.node, lease: None, decision: None, why: format!("{words}; {}", host.why) })
     }
 
-    fn decode(&mut self, now: Mono, fleet: &mut Fleet, prefill: Chosen, mut place: Place) -> Step {
+    fn decode(&mut self, now: Mono, fleet: &mut Fleet, mut prefill: Chosen, mut place: Place) -> Step {
         if !fleet.still_serves(&place.node)
             && let Some(host) = fleet.decode(now, &self.ask, &prefill.node, &self.passed_from(&prefill.node), false)
         {
@@ -410,6 +410,7 @@ impl Life {
         });
         fleet.answers(now, &place.node, &prefill.node);
         if prefill.connector.is_together() {
+            fleet.has_come(&mut prefill);
             self.stage = Stage::Together { prefill: prefill.clone(), node: place.node.clone(), since: now };
             return Step::Together { prefill, place, url };
         }

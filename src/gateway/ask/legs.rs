@@ -68,7 +68,7 @@ impl Ask {
         self.one_token_with("")
     }
 
-    /// The body for both engines of SGLang, which meet in a `room` (1 to 2^63 − 1) at the prefill engine's host and port.
+    /// The body for both engines of SGLang, which meet in a `room` (1 to 2^63 − 1) at this host and port.
     #[must_use]
     pub fn room_leg(&self, host: &str, port: u16, room: u64) -> Bytes {
         let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };

@@ -91,6 +91,7 @@ impl Fleet {
             has_agent: host.has_agent(now),
             computes,
             behind: waiting,
+            is_coming: true,
         })
     }
 
@@ -142,6 +143,8 @@ impl Fleet {
                 && node != prefill
                 && !host.card.draining
                 && !unfit.contains(node)
+                // SGLang turns nothing away, and would hold up its prefill engine too.
+                && (host.card.serves_alone() || host.places() > 0)
                 && (host.has_left || !only_left)
         };
         let able: Vec<_> = self.hosts.iter().filter(|(node, host)| can(node, host)).collect();
@@ -217,6 +220,7 @@ impl Fleet {
             has_agent,
             computes: 0,
             behind: 0,
+            is_coming: false,
         })
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Host {
     pub(super) idle_since: Option<Mono>,
     /// Tokens that were sent there and have not come back, without those that it had cached.
     pub(super) waiting_tokens: u64,
-    /// The requests that those are of.
+    /// The requests that those are of, until they count at a decode host.
     pub(super) computing: u32,
     pub(super) pace: Pace,
     /// Requests that it was sent to answer since its agent's last word.

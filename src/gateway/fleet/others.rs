@@ -19,7 +19,7 @@ const MAX_PROMPTS: usize = 4_096;
 pub(super) struct Work {
     /// Tokens that it is to compute, without those that it had cached.
     pub(super) tokens: u32,
-    /// The requests that those are of.
+    /// The requests that those are of, until they count at a decode host.
     pub(super) computing: u32,
     /// Requests that it answers.
     pub(super) answering: u32,

@@ -21,8 +21,15 @@ impl Fleet {
     /// What a prefill host was chosen to compute has come back, or will not.
     pub(in crate::gateway) fn computed(&mut self, chosen: &Chosen) {
         if let Some(host) = self.hosts.get_mut(&chosen.node) {
-            host.computing = host.computing.saturating_sub(1);
+            host.computing = host.computing.saturating_sub(chosen.is_coming.into());
             host.waiting_tokens = host.waiting_tokens.saturating_sub(chosen.computes);
+        }
+    }
+
+    /// A request counts at its decode host from now on, though its prompt is still being computed.
+    pub(in crate::gateway) fn has_come(&mut self, prefill: &mut Chosen) {
+        if let Some(host) = self.hosts.get_mut(&prefill.node) {
+            host.computing = host.computing.saturating_sub(std::mem::take(&mut prefill.is_coming).into());
         }
     }
 

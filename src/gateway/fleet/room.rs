@@ -51,12 +51,11 @@ impl Fleet {
         !hosts.is_empty() && self.lines.has_before(ticket, free, competes)
     }
 
-    /// Requests whose prompts are being computed, which will need the same decode hosts. Where both legs go at once they
-    /// count there already.
+    /// Requests whose prompts are being computed, which will need the same decode hosts.
     fn coming(&self, ask: &Ask) -> u32 {
         self.hosts
             .values()
-            .filter(|host| host.serves(ask) && !host.card.pairing.connector.is_together())
+            .filter(|host| host.serves(ask))
             .map(|host| host.of_all(|work| work.computing))
             .fold(0, u32::saturating_add)
     }

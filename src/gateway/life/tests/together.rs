@@ -79,3 +79,14 @@ fn room_on_a_host_that_fits_no_prefill_engine_is_none() {
     assert!(fleet.is_full(NOW, long().ask()));
     assert_eq!(shown(&long().within(Class { urgency: 20, leaves: 0.2 }, None).begin(NOW, &mut fleet)), "wait");
 }
+
+#[test]
+fn a_request_counts_once_from_when_its_place_is_asked_for_and_also_without_an_agent() {
+    let (_first, mut fleet) = begun();
+    let mut without_agent = fleet.clone();
+    without_agent.gone(NOW, &node("p0"));
+    assert_eq!(shown(&long().begin(NOW, &mut without_agent)), "wait");
+    fleet.card(NOW, &node("d1"), sglang(Role::Decode));
+    let batch = |()| shown(&long().within(Class { urgency: 20, leaves: 0.2 }, None).begin(NOW, &mut fleet));
+    assert_eq!([(); 2].map(batch), ["place p0", "wait"]);
+}
