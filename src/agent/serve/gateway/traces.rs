@@ -22,8 +22,6 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Bytes of the collector's answer at most.
 const MAX_ANSWER: usize = 1 << 20;
 const TRACEPARENT: &str = "traceparent";
-/// What counts spans that are lost.
-const QUEUE: &str = "gateway_spans";
 
 /// A request's span, if it is to have one. Its headers name that from now on.
 pub(super) fn begin(gateway: &Gateway, headers: &mut HeaderMap) -> Option<Span> {
@@ -41,7 +39,7 @@ pub(super) fn begin(gateway: &Gateway, headers: &mut HeaderMap) -> Option<Span> 
 /// Its request is over.
 pub(super) fn end(gateway: &Gateway, span: Span, request: &RequestRecord) {
     if gateway.spans.try_send((span, request.clone())).is_err() {
-        gateway.links.metrics.dropped(QUEUE);
+        gateway.links.metrics.dropped("gateway_spans");
     }
 }
 
@@ -54,7 +52,7 @@ pub(super) async fn send(gateway: Weak<Gateway>, mut unsent: mpsc::Receiver<(Spa
         let Some(gateway) = gateway.upgrade() else { return };
         let sent = post(&gateway, &spans).await;
         if let Err(error) = &sent {
-            gateway.links.metrics.dropped_many(QUEUE, count as u64);
+            gateway.links.metrics.dropped_many("gateway_spans", count as u64);
             if !has_warned {
                 tracing::warn!(error, "gateway.otlp takes no spans: is a collector there, for HTTP (4318, not 4317)?");
             }
