@@ -86,14 +86,15 @@ impl Beat {
             probe_period: Duration::from_millis(self.probe),
             probe_rtt: Duration::from_millis(self.probe_rtt),
             num_indirect_probes: count(5),
-            max_transmissions: NonZeroU8::MIN.saturating_add(3),
+            // A rumour that each passes on to four misses two hosts in a hundred, who wait for an exchange.
+            max_transmissions: NonZeroU8::MIN.saturating_add(4),
             suspect_to_down_after: Duration::from_millis(self.suspicion),
             remove_down_after: Some(Duration::from_secs(24 * 3600)),
             max_packet_size: count(MAX_PACKET),
             notify_down_members: true,
             periodic_announce: None,
             periodic_announce_to_down_members: every(self.announce_down, 3),
-            periodic_gossip: every(self.gossip, 4),
+            periodic_gossip: every(self.gossip, 5),
         }
     }
 }
