@@ -13,7 +13,7 @@
 //! another's input: on the same node once its mailbox is read, on another after the network's delay.
 //!
 //! What is simplified: a process is one thread that runs, is stopped, or is dead; a rail shares its
-//! bandwidth equally among its transfers; the membership is either the real one
+//! bandwidth fairly among its transfers; the membership is either the real one
 //! ([`Gossip::Cores`]) or a direct delivery of records with a delay ([`Gossip::Direct`]), which
 //! knows no suspicion, no refutation and no lost rumour.
 
@@ -29,11 +29,13 @@ mod members;
 mod mesh;
 mod network;
 mod node;
+mod outside;
 mod prober;
-mod queue;
+pub(crate) mod queue;
 mod rails;
 mod schedule;
 mod settings;
+mod shares;
 mod tape;
 mod transfers;
 mod wiring;
@@ -44,6 +46,7 @@ pub use audit::{Asked, Audit, Fate, Moved, Placed};
 pub use fault::Fault;
 pub use network::Network;
 pub use node::Process;
+pub use outside::Notice;
 pub use schedule::Action;
 pub use settings::{Gossip, Key, Link, Probing, Settings};
 pub use tape::Tapes;

@@ -7,6 +7,7 @@ use super::event::{Event, Heard, Own};
 use super::fault::exponential;
 use super::network::nanos;
 use super::node::PolicyQuestion;
+use super::outside::Notice;
 use super::world::World;
 use crate::api::RouteRequest;
 use crate::fault::gauss;
@@ -127,6 +128,7 @@ impl World {
     ) {
         let then = self.audit.routed(self.now_ns, &request, &result);
         let lease = result.ok().and_then(|record| record.lease.clone());
+        self.notice(|_| lease.is_none().then_some(Notice::Refused(request)));
         if let (Some(lease), Some(Then::Transfer { after_ms })) = (lease, then) {
             self.later(node, after_ms, Own::Start { lease: lease.id, bytes: lease.kv_bytes });
         }

@@ -262,6 +262,10 @@ impl Audit {
         }
     }
 
+    pub(super) fn request_of(&self, transfer: &LeaseId) -> Option<RequestId> {
+        self.by_lease.get(transfer).cloned()
+    }
+
     /// Why a transfer came to nothing, in words.
     #[must_use]
     pub fn failure(&self, transfer: &LeaseId) -> Option<&str> {

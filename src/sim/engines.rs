@@ -55,11 +55,13 @@ impl World {
         if let Some(host) = self.nodes.get_mut(node) {
             host.engine.sessions.insert(lease.clone());
         }
-        self.queue.push(self.now_ns + lasts_ns, Event::SessionEnds { node, lease });
+        if self.outside.is_none() {
+            self.queue.push(self.now_ns + lasts_ns, Event::SessionEnds { node, lease });
+        }
     }
 
     /// A session ends; the agent hears of it if its process lives, or once it goes on.
-    pub(super) fn session_ends(&mut self, node: usize, lease: LeaseId) {
+    pub fn session_ends(&mut self, node: usize, lease: LeaseId) {
         let Some(host) = self.nodes.get_mut(node) else { return };
         if host.engine.sessions.remove(&lease) {
             let life = host.life;
@@ -99,10 +101,15 @@ impl World {
 
     /// A decode engine comes to run so many sessions that no lease explains, and says so.
     pub fn engine_runs(&mut self, node: usize, others: u32) {
+        self.engine_runs_at(node, others, None);
+    }
+
+    /// The same, with its time for a token in milliseconds.
+    pub fn engine_runs_at(&mut self, node: usize, others: u32, token_time_ms: Option<f64>) {
         if let Some(host) = self.nodes.get_mut(node) {
             host.engine.others = others;
         }
-        self.engine_word(node, EngineWord { active_sessions: others, ..EngineWord::default() });
+        self.engine_word(node, EngineWord { active_sessions: others, token_time_ms, ..EngineWord::default() });
     }
 
     /// A decode engine says something, whether it is so or not.

@@ -36,6 +36,11 @@ pub enum Fault {
     },
     /// Everything is refused.
     Refuse,
+    /// Some operations are lost, and the others are as fast as ever.
+    Lossy {
+        /// How many, 0 to 1.
+        share: f64,
+    },
 }
 
 /// What happens to one operation.
@@ -61,7 +66,8 @@ impl Fault {
             // What is left of the bandwidth is the rails' business.
             Self::Collapse { .. } => Drawn::Delay { ms: 0.0 },
             Self::Stall { from_bytes } if bytes >= from_bytes => Drawn::Stall,
-            Self::Stall { .. } => Drawn::Delay { ms: 0.0 },
+            Self::Lossy { share } if rng.random::<f64>() < share => Drawn::Lost { ms: 0.0 },
+            Self::Stall { .. } | Self::Lossy { .. } => Drawn::Delay { ms: 0.0 },
             Self::Refuse => Drawn::Refuse,
         }
     }

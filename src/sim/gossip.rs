@@ -122,7 +122,9 @@ impl World {
             }
         }
         let seq = direct.seq;
-        for to in 0..self.nodes.len() {
+        // Half of all events of a long run would be news for decode hosts, which decide nothing.
+        let hearers = if self.outside.is_some() { self.settings.prefill } else { self.nodes.len() };
+        for to in 0..hearers {
             if to != node {
                 self.spread(node, to, seq, record.clone());
             }
@@ -204,7 +206,7 @@ impl World {
 
     /// Who reaches whom now.
     pub(super) fn beat(&mut self) {
-        if self.direct.is_none() {
+        if self.direct.is_none() || !self.has_agents() {
             return;
         }
         for observer in 0..self.nodes.len() {
@@ -223,7 +225,7 @@ impl World {
     fn judge(&mut self, observer: usize, subject: usize) {
         let Some(other) = self.nodes.get(subject) else { return };
         let alive = other.runs();
-        let (generation, record) = (other.generation, other.record.clone());
+        let generation = other.generation;
         let reached = alive && self.reaches(subject, observer) && self.reaches(observer, subject);
         let now_ns = self.now_ns;
         let Some(direct) = &mut self.direct else { return };
@@ -232,7 +234,7 @@ impl World {
             let before_ns = direct.heard_ns.insert(pair, now_ns).unwrap_or(0);
             if direct.known.get(&pair) != Some(&generation) {
                 if direct.joining.insert(pair) {
-                    self.spread(subject, observer, 0, Rumour::Node(Arc::new(record)));
+                    self.spread(subject, observer, 0, Rumour::Node(Arc::new(other.record.clone())));
                 }
             } else if now_ns.saturating_sub(before_ns) > 2 * BEAT_NS {
                 self.repair(subject, observer);
@@ -245,7 +247,7 @@ impl World {
             && let Some(generation) = direct.known.remove(&pair)
         {
             direct.seen.retain(|(one, origin, _), _| (*one, *origin) != pair);
-            self.learn(observer, MeshEvent::Gone { node: record.node, generation });
+            self.learn(observer, MeshEvent::Gone { node: other.name.clone(), generation });
         }
     }
 

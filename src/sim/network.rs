@@ -15,7 +15,7 @@ const MAX_LOSSES: u32 = 8;
 /// The network between hosts, directed edge by directed edge.
 #[derive(Debug)]
 pub struct Network {
-    link: Link,
+    pub(super) link: Link,
     cut: BTreeSet<(usize, usize)>,
     loss: BTreeMap<(usize, usize), f64>,
     slow_ms: BTreeMap<(usize, usize), f64>,

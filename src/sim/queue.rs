@@ -6,7 +6,7 @@ use std::collections::BinaryHeap;
 /// Events that may wait at once.
 const MAX_EVENTS: usize = 4_000_000;
 
-pub(super) struct Queue<E> {
+pub(crate) struct Queue<E> {
     heap: BinaryHeap<Entry<E>>,
     sequence: u64,
     refused: u64,
@@ -20,11 +20,11 @@ struct Entry<E> {
 }
 
 impl<E> Queue<E> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { heap: BinaryHeap::new(), sequence: 0, refused: 0 }
     }
 
-    pub(super) fn push(&mut self, at_ns: u64, event: E) {
+    pub(crate) fn push(&mut self, at_ns: u64, event: E) {
         if self.heap.len() >= MAX_EVENTS {
             self.refused += 1;
             return;
@@ -33,16 +33,21 @@ impl<E> Queue<E> {
         self.heap.push(Entry { at_ns, sequence: self.sequence, event: Box::new(event) });
     }
 
+    /// When the next event is due.
+    pub(crate) fn next_ns(&self) -> Option<u64> {
+        self.heap.peek().map(|entry| entry.at_ns)
+    }
+
     /// The next event that is due by `end_ns`, and when it is.
-    pub(super) fn pop(&mut self, end_ns: u64) -> Option<(u64, E)> {
-        if self.heap.peek()?.at_ns > end_ns {
+    pub(crate) fn pop(&mut self, end_ns: u64) -> Option<(u64, E)> {
+        if self.next_ns()? > end_ns {
             return None;
         }
         self.heap.pop().map(|entry| (entry.at_ns, *entry.event))
     }
 
     /// Events that found no room.
-    pub(super) fn refused(&self) -> u64 {
+    pub(crate) fn refused(&self) -> u64 {
         self.refused
     }
 }

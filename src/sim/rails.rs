@@ -1,4 +1,4 @@
-//! The rails: writes share the bandwidth of both their ends, each its equal part.
+//! The rails: writes share the bandwidth of both their ends, and of the path between.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use rand_chacha::ChaCha8Rng;
 use super::event::{Event, Heard};
 use super::fault::{Drawn, Fault};
 use super::world::World;
-use crate::model::{Extent, LeaseId, PathId, PathSpec, RailName};
+use crate::model::{Extent, LeaseId, NodeName, PathId, PathSpec, RailName};
 
 /// A probe that meets bulk waits behind at most this many bytes of it.
 const QUEUE_BYTES: f64 = 64.0 * 1024.0;
@@ -17,6 +17,8 @@ const QUEUE_BYTES: f64 = 64.0 * 1024.0;
 pub(super) struct Rails {
     pub(super) writes: BTreeMap<u64, Write>,
     faults: BTreeMap<PathId, (Fault, u64)>,
+    /// Cards that carry only a share of their bandwidth.
+    narrow: Vec<(NodeName, RailName, f64)>,
     /// When each path was last cleared of a fault.
     cleared_ns: BTreeMap<PathId, u64>,
     /// Bytes that have come to each destination on each rail, as of when rails were shared last.
@@ -38,6 +40,8 @@ pub(super) struct Write {
     pub(super) started_ns: u64,
     /// Bytes of its own host on the same rail when it began.
     pub(super) shared_before: u64,
+    /// Those that its host has delivered over that rail since.
+    pub(super) landed_beside: u64,
     pub(super) extra_ns: u64,
     /// The sender still waits for its end.
     pub(super) sending: bool,
@@ -76,6 +80,7 @@ impl Write {
             deadline_ms,
             started_ns,
             shared_before: 0,
+            landed_beside: 0,
             extra_ns: 0,
             sending: true,
             receiving: false,
@@ -101,6 +106,7 @@ impl Rails {
         Self {
             writes: BTreeMap::new(),
             faults: BTreeMap::new(),
+            narrow: Vec::new(),
             cleared_ns: BTreeMap::new(),
             came: BTreeMap::new(),
             rng: ChaCha8Rng::seed_from_u64(seed),
@@ -117,6 +123,24 @@ impl Rails {
                 self.cleared_ns.insert(path, now_ns);
             }
         }
+    }
+
+    pub(super) fn narrow_card(&mut self, node: NodeName, rail: RailName, share: f64) {
+        self.narrow.retain(|(its_node, its_rail, _)| (its_node, its_rail) != (&node, &rail));
+        self.narrow.extend((share < 1.0).then_some((node, rail, share)));
+    }
+
+    /// What the sender's card, the way between and the receiver's card carry, in gigabits per second.
+    fn capacities_gbps(&self, path: &PathSpec) -> [f64; 3] {
+        let card = |end: &NodeName| {
+            let narrow = self.narrow.iter().find(|(node, rail, _)| node == end && *rail == path.id.rail);
+            path.bandwidth_gbps * narrow.map_or(1.0, |(.., share)| *share)
+        };
+        let between = match self.fault(&path.id) {
+            Some(Fault::Collapse { bandwidth_gbps }) => bandwidth_gbps,
+            _ => path.bandwidth_gbps,
+        };
+        [card(&path.id.source), between, card(&path.id.destination)]
     }
 
     pub(super) fn fault(&self, path: &PathId) -> Option<Fault> {
@@ -172,10 +196,7 @@ impl Rails {
         let sending = flowing(&|id| id.source == path.id.source);
         let receiving = flowing(&|id| id.destination == path.id.destination);
         let sharing = sending.max(receiving);
-        let mut gbps = path.bandwidth_gbps;
-        if let Some(Fault::Collapse { bandwidth_gbps }) = self.fault(&path.id) {
-            gbps = gbps.min(bandwidth_gbps);
-        }
+        let gbps = self.capacities_gbps(path).into_iter().fold(f64::MAX, f64::min);
         let ahead = if sharing > 0 { QUEUE_BYTES * self.rng.random::<f64>() } else { 0.0 };
         let large = bytes as f64 > QUEUE_BYTES;
         let wanted = if large { bytes as f64 * (sharing as f64 + 1.0) } else { bytes as f64 + ahead };
@@ -188,34 +209,10 @@ impl World {
     /// was cut, a fault came or went.
     pub(super) fn share_rails(&mut self) {
         let now_ns = self.now_ns;
-        let mut senders: BTreeMap<(usize, &str), u32> = BTreeMap::new();
-        let mut receivers: BTreeMap<(usize, &str), u32> = BTreeMap::new();
-        let moves = |write: &Write| {
-            let both = [write.source, write.destination];
-            write.flows
-                && both.iter().all(|end| self.nodes.get(*end).is_some_and(super::node::Node::runs))
-                && self.network.connects_both(write.source, write.destination)
-        };
-        for write in self.rails.writes.values().filter(|write| moves(write)) {
-            let rail = write.path.id.rail.as_str();
-            *senders.entry((write.source, rail)).or_default() += 1;
-            *receivers.entry((write.destination, rail)).or_default() += 1;
-        }
-        let mut rates = Vec::new();
-        for (id, write) in &self.rails.writes {
-            let rail = write.path.id.rail.as_str();
-            let sharing = [senders.get(&(write.source, rail)), receivers.get(&(write.destination, rail))];
-            let sharing = sharing.into_iter().flatten().copied().max().unwrap_or(1);
-            let mut gbps = write.path.bandwidth_gbps / f64::from(sharing);
-            match self.rails.fault(&write.path.id) {
-                Some(Fault::Collapse { bandwidth_gbps }) => gbps = gbps.min(bandwidth_gbps),
-                Some(Fault::Stall { from_bytes }) if write.bytes >= from_bytes => gbps = 0.0,
-                _ => {}
-            }
+        let ids: Vec<u64> = self.rails.writes.keys().copied().collect();
+        for (id, gbps) in ids.into_iter().zip(self.rates_gbps(self.rails.writes.values())) {
             // A gigabit per second is an eighth of a byte per nanosecond.
-            rates.push((*id, if moves(write) { gbps / 8.0 } else { 0.0 }));
-        }
-        for (id, rate) in rates {
+            let rate = gbps / 8.0;
             self.rails.count(id, now_ns);
             let Some(write) = self.rails.writes.get_mut(&id) else { continue };
             if (write.rate - rate).abs() < f64::EPSILON {
@@ -229,6 +226,24 @@ impl World {
                 self.queue.push(now_ns.saturating_add(takes_ns), event);
             }
         }
+    }
+
+    /// What each of these writes gets beside the others.
+    pub(super) fn rates_gbps<'a>(&self, writes: impl Iterator<Item = &'a Write> + Clone) -> Vec<f64> {
+        let moves = |write: &&Write| {
+            let both = [write.source, write.destination];
+            write.flows
+                && both.iter().all(|end| self.nodes.get(*end).is_some_and(super::node::Node::runs))
+                && self.network.connects_both(write.source, write.destination)
+                && !matches!(self.rails.fault(&write.path.id), Some(Fault::Stall { from_bytes }) if write.bytes >= from_bytes)
+        };
+        let links = |write: &'a Write| {
+            let (from, to, rail) = (Some(write.source), Some(write.destination), &write.path.id.rail);
+            let [sends, between, receives] = self.rails.capacities_gbps(&write.path);
+            [((from, None, rail), sends), ((from, to, rail), between), ((None, to, rail), receives)]
+        };
+        let mut rates = super::shares::fair(&writes.clone().filter(moves).map(links).collect::<Vec<_>>()).into_iter();
+        writes.map(|write| if moves(&write) { rates.next().unwrap_or(0.0) } else { 0.0 }).collect()
     }
 
     /// The last byte of a write has come, if its rate has not changed meanwhile.

@@ -152,6 +152,19 @@ impl World {
         self.share_rails();
     }
 
+    /// A host's card on the rail of this number carries only a share of its bandwidth, above 0 and up to 1.
+    pub fn narrow_card(&mut self, node: usize, rail: usize, share: f64) {
+        if let Some(path) = self.path_over(node, node, rail) {
+            self.rails.narrow_card(path.source, path.rail, share);
+            self.share_rails();
+        }
+    }
+
+    /// The share of datagrams that is lost on every edge without one of its own, 0 to 1.
+    pub fn lose_everywhere(&mut self, loss: f64) {
+        self.network.link.loss = loss;
+    }
+
     fn kill(&mut self, node: usize) {
         self.trouble(node);
         if let Some(host) = self.nodes.get_mut(node) {
@@ -168,8 +181,12 @@ impl World {
 
     pub(super) fn start_life(&mut self, node: usize, generation: Option<Generation>) {
         self.trouble(node);
-        let now_ns = self.now_ns;
+        let (now_ns, has_agents) = (self.now_ns, self.has_agents());
         let Some(host) = self.nodes.get_mut(node).filter(|host| host.process == Process::Dead) else { return };
+        if !has_agents {
+            host.process = Process::Running;
+            return;
+        }
         host.start(&self.settings, node, now_ns, generation);
         let (decodes, words) = (host.decodes, host.first_words(&self.settings));
         for word in words {

@@ -6,6 +6,7 @@ use super::event::{Heard, Own};
 use super::fault::Drawn;
 use super::network::nanos;
 use super::node::{LedgerQuestion, PolicyQuestion, Transfer};
+use super::outside::Notice;
 use super::rails::Write;
 use super::world::World;
 use crate::core::Mono;
@@ -40,6 +41,7 @@ impl World {
                     cores.transfers.remove(&transfer);
                 }
                 self.audit.transfer_failed(self.now_ns, &transfer, &problem);
+                self.notice(|audit| audit.request_of(&transfer).map(Notice::Failed));
             }
         }
     }
@@ -118,8 +120,10 @@ impl World {
     /// The ledger takes what has landed, or does not.
     pub(super) fn accepted(&mut self, node: usize, id: u64, result: Result<Arrived, OpenRefusal>) {
         let landed = result.is_ok();
-        let Some(lease) = self.rails.writes.get(&id).map(|write| write.lease.clone()) else { return };
+        let Some(write) = self.rails.writes.get(&id) else { return };
         if landed {
+            let (transfer, lease) = (write.transfer.clone(), write.lease.clone());
+            self.notice(|audit| Some(Notice::Landed(audit.request_of(&transfer)?, lease.clone())));
             self.audit.announced(self.now_ns, &lease);
             self.begin_session(node, lease);
         }
@@ -199,7 +203,15 @@ impl World {
         write.flows = false;
         let (transfer, to) = (write.transfer.clone(), write.destination);
         let Some(tried) = self.tried(id, ended) else { return };
-        if ended != Ended::Landed {
+        if ended == Ended::Landed {
+            let beside = self
+                .rails
+                .writes
+                .values_mut()
+                .filter(|its| its.source == node && its.path.id.rail == tried.path.id.rail);
+            beside.for_each(|its| its.landed_beside += tried.measured.bytes);
+        } else {
+            self.notice(|_| Some(Notice::Broke(tried.path.id.clone())));
             self.send(node, to, Heard::WriteClosed { write: id });
         }
         self.forget_write(id);
@@ -237,7 +249,11 @@ impl World {
             ended,
             elapsed_ms: self.now_ns.saturating_sub(write.started_ns) as f64 / 1e6,
             bytes: write.bytes,
-            shared_here: write.shared_before.max(others),
+            shared_here: write.shared_before.max(others).max(if ended == Ended::Landed {
+                write.landed_beside
+            } else {
+                0
+            }),
             shared_there: if ended == Ended::Landed { (came - write.bytes as f64).max(0.0) as u64 } else { 0 },
             late_ms: self.nodes.get(write.source)?.late_ms(write.started_ns, self.now_ns),
             at: Mono(self.now_ns),

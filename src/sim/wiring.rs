@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use super::event::{Event, Heard};
 use super::node::{LedgerQuestion, PolicyQuestion};
+use super::outside::Notice;
 use super::world::World;
 use crate::core::{Core, Mono};
 use crate::host::errands::policy_said;
@@ -60,8 +61,9 @@ impl World {
     pub(super) fn tick(&mut self, node: usize, core: CoreName) {
         let now = self.now_of(node);
         let Some(cores) = self.cores_mut(node) else { return };
-        if let Some(tick) = cores.ticks.get_mut(core as usize) {
-            *tick = None;
+        if cores.ticks.get_mut(core as usize).and_then(|tick| tick.take_if(|at_ns| *at_ns <= now.mono.0)).is_none() {
+            // An earlier one took its place. Were both to set the next, ticks would grow in number for ever.
+            return;
         }
         match cores.deadline(core as usize) {
             Some(deadline) if deadline <= now.mono => self.step(node, core.tick()),
@@ -147,6 +149,9 @@ impl World {
         }
         for output in out {
             match output {
+                policy::Output::Decided(record) if self.outside.is_some() => {
+                    self.notice(|_| Some(Notice::Decided(record)))
+                }
                 policy::Output::Decided(record) => {
                     let chosen = record.chosen.as_ref().and_then(|chosen| chosen.path.as_ref());
                     let fault = chosen.is_some_and(|path| self.is_faulty(path));

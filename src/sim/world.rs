@@ -13,6 +13,7 @@ use super::members::Members;
 use super::mesh::Exchanges;
 use super::network::Network;
 use super::node::{Cores, Node, Process};
+use super::outside::Outside;
 use super::prober::Probes;
 use super::queue::Queue;
 use super::rails::Rails;
@@ -54,6 +55,7 @@ pub struct World {
     pub(super) streams: Streams,
     pub(super) calls: BTreeMap<u64, Call>,
     pub(super) audit: Audit,
+    pub(super) outside: Option<Outside>,
     tapes: Option<(usize, Tapes)>,
     /// When something was last done to a host, or to an edge.
     troubles_ns: BTreeMap<usize, u64>,
@@ -67,6 +69,10 @@ impl World {
     /// # Errors
     /// Names the setting that is out of range, what was found and what is allowed.
     pub fn new(settings: Settings) -> Result<Self, String> {
+        Self::begin(settings, None)
+    }
+
+    pub(super) fn begin(settings: Settings, outside: Option<Outside>) -> Result<Self, String> {
         check(&settings)?;
         let count = settings.prefill + settings.decode;
         let seed = |part: u64| settings.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(part);
@@ -92,6 +98,7 @@ impl World {
             streams: Streams::new(seed(6)),
             calls: BTreeMap::new(),
             audit: Audit::default(),
+            outside,
             tapes: taped.map(|node| (node, Tapes::default())),
             troubles_ns: BTreeMap::new(),
             mended_ns: BTreeMap::new(),
@@ -187,8 +194,14 @@ impl World {
     /// The path from one host to another over the first rail.
     #[must_use]
     pub fn path(&self, from: usize, to: usize) -> Option<PathId> {
+        self.path_over(from, to, 0)
+    }
+
+    /// The same over the rail of this number.
+    #[must_use]
+    pub fn path_over(&self, from: usize, to: usize, rail: usize) -> Option<PathId> {
         let (from, to) = (self.nodes.get(from)?, self.nodes.get(to)?);
-        let rail = from.record.rails.first()?;
+        let rail = from.record.rails.get(rail)?;
         Some(PathId {
             source: from.name.clone(),
             destination: to.name.clone(),
@@ -221,12 +234,20 @@ impl World {
                 }
                 look_ns = self.now_ns + LOOK_NS;
             }
-            let Some((at_ns, event)) = self.queue.pop(end_ns) else { break };
-            self.now_ns = self.now_ns.max(at_ns);
-            self.happens(event);
+            if !self.next_by(end_ns) {
+                break;
+            }
         }
         self.now_ns = end_ns;
         until(self).then(|| self.now_ms() - start_ms)
+    }
+
+    /// Lets the next event happen, if one is due by then.
+    pub(super) fn next_by(&mut self, end_ns: u64) -> bool {
+        let Some((at_ns, event)) = self.queue.pop(end_ns) else { return false };
+        self.now_ns = self.now_ns.max(at_ns);
+        self.happens(event);
+        true
     }
 
     pub(super) fn happens(&mut self, event: Event) {
@@ -270,6 +291,7 @@ impl World {
             Heard::ProbeArrived { probe } => self.probe_arrived(node, probe),
             Heard::ProbeEcho { probe } => self.probe_ended(node, probe, Ended::Landed),
             Heard::WriteAsked { write } => self.write_asked(node, write),
+            Heard::WriteLanded { write } if !self.has_agents() => self.written(write, true),
             Heard::WriteLanded { write } => self.write_landed(node, write),
             Heard::WriteClosed { write } => self.write_closed(node, write),
             Heard::WriteAnswered { write, landed } => self.write_answered(node, write, landed),
@@ -283,6 +305,7 @@ impl World {
             Own::ProbeDeadline { probe } => self.probe_ended(node, probe, Ended::TimedOut),
             Own::LeaseTimeout { ticket } => self.lease_timed_out(ticket),
             Own::LeaseCallAgain { ticket } => self.lease_call_again(ticket),
+            Own::WriteDeadline { write } if !self.has_agents() => self.written(write, false),
             Own::WriteDeadline { write } => self.write_timed_out(node, write),
             Own::WriteGivenUp { write } | Own::WriteQuiet { write } => self.write_quiet(node, write),
             Own::Asked { class, bytes } => _ = self.route(node, &class, bytes, None, Then::Transfer { after_ms: 1 }),

@@ -21,6 +21,7 @@ pub(crate) struct Rail {
     /// What its peers are shown a certificate by; none for a backend that knows no certificates.
     endpoint: Option<Endpoint>,
     in_flight_bytes: AtomicU64,
+    landed_bytes: AtomicU64,
 }
 
 impl Rail {
@@ -30,7 +31,12 @@ impl Rail {
         faults: Option<FaultSwitch>,
         endpoint: Option<Endpoint>,
     ) -> Self {
-        Self { kind, backend, faults, endpoint, in_flight_bytes: AtomicU64::new(0) }
+        Self { kind, backend, faults, endpoint, in_flight_bytes: AtomicU64::new(0), landed_bytes: AtomicU64::new(0) }
+    }
+
+    /// Counts bytes that this host has delivered over it; how many it had before, wrapping.
+    pub(crate) fn landed(&self, bytes: u64) -> u64 {
+        self.landed_bytes.fetch_add(bytes, Ordering::Relaxed)
     }
 
     /// Bytes that this host is sending on it.

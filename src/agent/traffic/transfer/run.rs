@@ -181,7 +181,7 @@ async fn attempt(
         return (tried(Ended::Local, Duration::ZERO, gone.to_string(), 0, 0), None);
     };
     let write = Write { lease: plan.lease.id.clone(), blocks, deadline: Duration::from_millis(plan.deadline_ms) };
-    let shared_before = rail.in_flight_bytes();
+    let (shared_before, landed_before) = (rail.in_flight_bytes(), rail.landed(0));
     let to = peer(&plan.path);
     links.path_used(&plan.path.id);
     let given_up = |ended, detail| {
@@ -208,7 +208,10 @@ async fn attempt(
     if result.is_ok() {
         links.metrics.moved(rail.kind, Direction::Sent, bytes);
     }
-    let shared_here = shared_before.max(rail.in_flight_bytes());
+    // Short transfers begin and end within a long one. While it waited for its source they took nothing from it.
+    let meanwhile = rail.landed(if result.is_ok() { bytes } else { 0 }).wrapping_sub(landed_before);
+    let beside = if result.is_ok() { (meanwhile as f64 * elapsed.div_duration_f64(start.elapsed())) as u64 } else { 0 };
+    let shared_here = shared_before.max(rail.in_flight_bytes()).max(beside);
     let shared_there = result.as_ref().map_or(0, |written| written.shared_bytes);
     let detail = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
     let tried = tried(ended(&result), elapsed, detail, shared_here, shared_there);
