@@ -28,8 +28,8 @@ use crate::core::Mono;
 use crate::model::{PathHealth, PathState};
 
 pub use bandwidth::{
-    BANDWIDTH_HYSTERESIS, BULK_FRESH_MS, BULK_SAMPLES, BandwidthTrack, MIN_BULK_SAMPLES, MIN_BULK_WIRE_MS,
-    PROOF_SAMPLES, bandwidth_state,
+    BANDWIDTH_HYSTERESIS, BULK_FRESH_MS, BULK_SAMPLES, BandwidthTrack, COLLAPSE_MS, LONG_WIRE_MS, MIN_BULK_SAMPLES,
+    MIN_BULK_WIRE_MS, PROOF_SAMPLES, bandwidth_state,
 };
 pub use flaps::{Flaps, MAX_SLOWDOWN};
 pub use latency::LatencyTrack;
@@ -96,7 +96,16 @@ impl MeshTrack {
             (SampleKind::Transfer | SampleKind::Reported | SampleKind::Bulk, SampleOutcome::Ok) if large => {
                 let base_ms = self.stats(&settings.thresholds).base_latency_ms;
                 let moving_ms = (sample.elapsed_ms - base_ms).max(measured.explained_ms);
-                self.bandwidth.add(taken, measured.explained_ms / moving_ms)
+                let share = measured.explained_ms / moving_ms;
+                // An engine need not say what else it moved meanwhile.
+                if sample.kind == SampleKind::Transfer && measured.alone_ms >= LONG_WIRE_MS {
+                    if sample.inflight_bytes == 0 && rail.share(now).is_none() {
+                        rail.note(now, share);
+                    }
+                    self.bandwidth.expect(rail.share(now));
+                    self.bandwidth.collapse(&settings.thresholds, taken, share, moving_ms);
+                }
+                self.bandwidth.add(taken, share)
             }
             (SampleKind::Transfer | SampleKind::Reported | SampleKind::Bulk, SampleOutcome::Ok) => {
                 self.small(settings, taken, measured.point, false)

@@ -4,9 +4,8 @@ use super::{Ledger, Output};
 use crate::core::Now;
 use crate::model::{LoadRecord, Quote};
 
-/// Bytes on their way are told in steps of so many at most. Others work out a time from them, and an engine that does
-/// not say its size counts as one of terabytes.
-const INBOUND_STEP: u64 = 1 << 30;
+/// Bytes on their way are rounded up by less than one part in so many: others work out a time from them.
+const INBOUND_PARTS: u64 = 8;
 
 impl Ledger {
     /// The headroom as an asker is told of it. What is not known counts as used.
@@ -58,7 +57,9 @@ impl Ledger {
             max_sessions: quote.max_sessions,
             soft_fraction: self.settings.soft_fraction,
             kv_bytes_free: quote.kv_bytes_free / quantum * quantum,
-            inbound_bytes: quote.inbound_bytes.next_multiple_of(quantum.min(INBOUND_STEP)),
+            inbound_bytes: quote
+                .inbound_bytes
+                .next_multiple_of((quote.inbound_bytes / INBOUND_PARTS / 2).next_power_of_two()),
             token_time_ms: quote.token_time_ms,
             draining: self.draining,
         };

@@ -376,5 +376,5 @@ fn one_byte_on_its_way_to_a_very_large_host_is_not_told_as_a_terabyte() {
     let mut desk = Desk::new(Settings { kv_bytes: 64 << 40, arena_bytes: None, ..settings() });
     desk.grant(1);
     desk.ledger.tell(Now { mono: Mono(u64::MAX / 2), wall_ms: 0 }, &mut Vec::new());
-    assert_eq!(desk.ledger.told.unwrap().1.inbound_bytes, 1 << 30);
+    assert_eq!(desk.ledger.told.unwrap().1.inbound_bytes, 1);
 }

@@ -3,6 +3,7 @@
 use super::candidate::{Candidate, Load, Verdict};
 use super::demand::Demand;
 pub use super::demand::{JITTER_JUDGED_BELOW, JITTER_SCALE_MS};
+use super::full::may_have_room;
 use super::rules::Rules;
 use crate::model::{PathState, Reason};
 
@@ -27,7 +28,7 @@ pub(super) fn judge(
         return barred;
     }
     let health = &candidate.health;
-    if load.hard_saturated {
+    if load.hard_saturated && !may_have_room(candidate, demand.full_for_ms) {
         let (active, max) = (f64::from(load.active_sessions), f64::from(load.max_capacity));
         return Verdict::compared(Reason::RejectedCapacity, active, max);
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use super::decide::{Candidate, Decision, Verdict};
 use super::record::DecisionRecord;
 use super::requests::{Asking, Bar, Ended, Entry, Offer, OpenAsk, Stage, Waiter};
-use super::select::Skipped;
+use super::select::{Rank, Skipped};
 use super::view::Demand;
 use super::{Output, Policy};
 use crate::core::Now;
@@ -23,10 +23,12 @@ use crate::model::{
 
 /// Once a lease is offered, a second host has this long to offer a better one, in milliseconds.
 const SECOND_OFFER_MS: u64 = 20;
+/// A host that ranks behind for its load is taken if its bytes land so many milliseconds earlier.
+const FULLER_BY_MS: f64 = 20.0;
 
-/// The paths whose hosts are to be asked: the chosen one, and the next of another host if only the
-/// tie tells the two apart. Where engines move the bytes, GFS within one state does not either: a millisecond of
-/// jitter would send a whole burst to one engine, and the quotes weigh both.
+/// The paths whose hosts are to be asked: the chosen one, and the next of another host if only the tie tells the two
+/// apart. For a long transfer load does not either: who else sends there matters more. Nor does GFS within one state
+/// where engines move the bytes: a millisecond of jitter would send a whole burst to one engine.
 pub(super) fn whom_to_ask(
     profile: Profile,
     mover: Mover,
@@ -43,10 +45,12 @@ pub(super) fn whom_to_ask(
         && let (Some(best), Some(first)) = (rank(chosen), asked.first())
     {
         let elsewhere = |index: &usize| path(*index).is_some_and(|path| path.destination != first.destination);
+        let is_long = candidates.get(chosen).and_then(|chosen| chosen.predicted_ms).is_some_and(|ms| ms > FULLER_BY_MS);
+        let counted = |rank: Rank| if is_long { rank.without_load() } else { rank };
         let as_good = (0..candidates.len())
             .filter(|index| *index != chosen && elsewhere(index))
             .filter_map(|index| Some((rank(index)?, index)))
-            .filter(|(rank, _)| rank.ties_with(&best) || rank.compare(&best).is_lt());
+            .filter(|(rank, _)| counted(*rank).ties_with(&counted(best)) || rank.compare(&best).is_lt());
         let second = as_good.min_by(|(left, _), (right, _)| left.compare(right)).and_then(|(_, index)| path(index));
         asked.extend(second);
     }
@@ -176,9 +180,13 @@ impl Policy {
         let kept = match asking.offer.take() {
             None => new,
             Some(old) => {
-                let is_better = (new.cost_ms(&old), new.place) < (old.cost_ms(&new), old.place);
+                let cost = |offer: &Offer, other| {
+                    let extra_ms = if asking.draft.is_fuller(&offer.path) { FULLER_BY_MS } else { 0.0 };
+                    (offer.cost_ms(other) + extra_ms, offer.place)
+                };
+                let is_better = cost(&new, &old) < cost(&old, &new);
                 let (kept, back) = if is_better { (new, old) } else { (old, new) };
-                if kept.token_time_ms.or(back.token_time_ms).is_some() {
+                if kept.token_time_ms.or(back.token_time_ms).is_some() && !asking.draft.is_fuller(&back.path) {
                     let (sessions, its_ms, kept_ms) = (back.sessions, back.cost_ms(&kept), kept.cost_ms(&back));
                     let why = format!(
                         "its quote promised {its_ms:.2} ms ≥ {kept_ms:.2} ms, with a token for each session ({sessions})"

@@ -45,7 +45,7 @@ pub struct Candidate {
     pub backend_order: u16,
     /// The path's state is an operator's word.
     pub overridden: bool,
-    /// Where the path's degradation is placed, if that can be said.
+    /// Where the path's degradation is placed, if that can be said; of a sound path, what it shares with narrow ones.
     pub blame: Option<Blame>,
     /// A reason, known before any score, to refuse it for this request (draining, incompatible,
     /// tried and failed, not enough KV bytes), with the numbers compared.

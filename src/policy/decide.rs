@@ -10,7 +10,7 @@ pub use super::demand::Terms;
 use super::round::round4;
 use super::rules::{GFS_BAND, Rules, banded};
 use super::select::{Rank, SelectionPolicy, lexical};
-use super::{admit, exclude, score, slow};
+use super::{admit, exclude, late, score, slow};
 use crate::model::{Outcome, Reason};
 
 /// The share of a pool that may be excluded, unless configured otherwise.
@@ -50,8 +50,17 @@ impl Decision {
 /// The cost grows with the number of candidates and nothing else.
 #[must_use]
 pub fn decide(terms: &Terms<'_>, candidates: &[Candidate]) -> Decision {
+    decide_for(terms, Demand::of(terms), candidates)
+}
+
+/// The same where the chosen host will be asked for a lease, and so has the last word on its room: one that said
+/// `full_for_ms` ago or more that it has none is not refused for that.
+pub(super) fn decide_to_ask(terms: &Terms<'_>, full_for_ms: Option<u64>, candidates: &[Candidate]) -> Decision {
+    decide_for(terms, Demand { asks: true, full_for_ms, ..Demand::of(terms) }, candidates)
+}
+
+fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> Decision {
     let rules = Rules::of(terms.profile, terms.thresholds);
-    let demand = Demand::of(terms);
     let policy = SelectionPolicy::of(&rules, &demand);
     let ways_out = WaysOut::among(&rules, candidates);
     let dark = ways_out.dark && rules.live.is_some_and(|live| live.bears_blackout(&demand));
@@ -74,9 +83,14 @@ pub fn decide(terms: &Terms<'_>, candidates: &[Candidate]) -> Decision {
         assessments.push(Assessment { prs, fae, verdict, load, alternates, rank });
     }
     if let Some(live) = &rules.live {
+        if late::put_last(live, candidates, &mut assessments) {
+            best = Best::among(&rules, candidates, &assessments);
+        }
         let mut taken = exclude::beyond_the_share(terms.max_excluded_fraction, candidates, &assessments);
         if best.is_empty() && taken.is_empty() && demand.takes_least_bad {
             taken.extend(exclude::least_bad(live, terms.tie, candidates, &assessments, |_, _| true));
+            let first = taken.first().and_then(|index| candidates.get(*index)).filter(|_| demand.asks);
+            taken.extend(first.and_then(|first| exclude::as_bad(live, terms.tie, first, candidates, &assessments)));
         }
         for index in taken {
             if let (Some(candidate), Some(assessment)) = (candidates.get(index), assessments.get_mut(index)) {
@@ -96,12 +110,10 @@ pub fn decide(terms: &Terms<'_>, candidates: &[Candidate]) -> Decision {
                 assessment.verdict.code = Reason::AdmittedLeastBad;
                 assessment.rank = Some(Rank::of(policy, &rules, candidate, &assessment.load, terms.tie));
             }
-            best = Best::default();
-            for (index, (candidate, assessment)) in candidates.iter().zip(&mut assessments).enumerate() {
-                let Some(rank) = &mut assessment.rank else { continue };
-                rank.last_resort |= slow::is_slow(live, candidate);
-                best.consider(index, *rank, assessment.verdict.code, Wellness::of(&rules, candidate, &assessment.load));
+            for (candidate, assessment) in candidates.iter().zip(&mut assessments) {
+                assessment.rank.iter_mut().for_each(|rank| rank.last_resort |= slow::is_slow(live, candidate));
             }
+            best = Best::among(&rules, candidates, &assessments);
         }
     }
     Decision { choice: best.choice(), assessments }
@@ -129,6 +141,15 @@ struct Best {
 }
 
 impl Best {
+    fn among(rules: &Rules<'_>, candidates: &[Candidate], assessments: &[Assessment]) -> Self {
+        let mut best = Self::default();
+        for (index, (candidate, assessment)) in candidates.iter().zip(assessments).enumerate() {
+            let Some(rank) = assessment.rank else { continue };
+            best.consider(index, rank, assessment.verdict.code, Wellness::of(rules, candidate, &assessment.load));
+        }
+        best
+    }
+
     fn is_empty(&self) -> bool {
         self.ranked.is_none()
     }

@@ -43,6 +43,10 @@ pub(super) struct Demand {
     pub(super) transfer_budget_ms: Option<f64>,
     /// Where nothing is admissible the least bad is taken: asked for, or since the word is advice.
     pub(super) takes_least_bad: bool,
+    /// A lease is asked for.
+    pub(super) asks: bool,
+    /// For how long a host's word that it is full holds; none for as long as it says no other.
+    pub(super) full_for_ms: Option<u64>,
 }
 
 impl Demand {
@@ -56,7 +60,13 @@ impl Demand {
             jitter_limit_ms: judged.then_some(JITTER_SCALE_MS * (1.0 - tolerance)),
             is_release_path: workload.is_release_path,
             transfer_budget_ms: terms.transfer_budget_ms,
-            takes_least_bad: workload.on_no_admissible == OnNoAdmissible::LeastBad || workload.mode == Mode::Advise,
+            takes_least_bad: takes_least_bad(workload),
+            asks: false,
+            full_for_ms: None,
         }
     }
+}
+
+pub(super) fn takes_least_bad(workload: &Workload) -> bool {
+    workload.on_no_admissible == OnNoAdmissible::LeastBad || workload.mode == Mode::Advise
 }

@@ -88,6 +88,19 @@ pub(super) fn least_bad(
     least.map(|(index, _)| index)
 }
 
+/// The next after the least bad, on another host and no worse: two are asked then too.
+pub(super) fn as_bad(
+    live: &LiveRules<'_>,
+    tie: u64,
+    first: &Candidate,
+    candidates: &[Candidate],
+    assessments: &[Assessment],
+) -> Option<usize> {
+    let step = |candidate: &Candidate| candidate.health.bandwidth_ratio.and_then(|ratio| live.bandwidth_step(ratio));
+    let is_alike = |next: &Candidate| badness(next) == badness(first) && step(next) == step(first);
+    least_bad(live, tie, candidates, assessments, |next, _| next.target.node != first.target.node && is_alike(next))
+}
+
 fn badness(candidate: &Candidate) -> [f64; 2] {
     [candidate.health.state.severity(), banded(candidate.health.gfs, GFS_BAND)]
 }

@@ -336,8 +336,9 @@ fn evidence(candidate: &CandidateRecord) -> String {
     }
     if let Some(blame) = candidate.blame {
         text.push_str(match blame {
-            Blame::Source => "; blame on the source, most of whose paths are degraded",
-            Blame::Destination => "; blame on the destination, of which most observers complain",
+            Blame::Source => "; blame on the source, several of whose paths are degraded",
+            Blame::Destination => "; blame on the destination, of which several observers complain",
+            Blame::Between if candidate.path_state == PathState::Healthy => "; blame on its rail",
             Blame::Between => "; blame on the path between: others reach both ends well",
         });
     }

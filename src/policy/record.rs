@@ -287,6 +287,12 @@ impl DecisionRecord {
         }
     }
 
+    /// Whether a path ranks behind the chosen one for its host's load.
+    pub(super) fn is_fuller(&self, path: &PathId) -> bool {
+        let its = self.candidates.iter().find(|candidate| candidate.target.path.as_ref() == Some(path));
+        matches!(its.and_then(|its| its.skipped_reason), Some(Skipped::SoftSaturated | Skipped::HigherUtilization))
+    }
+
     fn on(&mut self, path: &PathId) -> Option<&mut CandidateRecord> {
         self.candidates.iter_mut().find(|candidate| candidate.target.path.as_ref() == Some(path))
     }
@@ -330,6 +336,7 @@ impl CandidateRecord {
     #[inline]
     fn new(candidate: &Candidate, assessment: &Assessment, chosen: bool, best: Option<&Rank>) -> Self {
         let health = &candidate.health;
+        let late = assessment.rank.as_ref().and_then(|rank| rank.late).map(super::late::Late::words);
         let skipped = |rank: Rank| best.filter(|_| !chosen).map(|best| rank.behind(best));
         Self {
             target: Arc::clone(&candidate.target),
@@ -363,7 +370,7 @@ impl CandidateRecord {
             selection_policy: assessment.rank.map(|rank| rank.policy),
             selection_vector: assessment.rank.map(|rank| rank.vector).unwrap_or_default(),
             chosen,
-            detail: candidate.engine_silent.then(|| SILENT.into()),
+            detail: candidate.engine_silent.then_some(SILENT).or(late).map(Into::into),
             skipped_reason: assessment.rank.and_then(skipped),
         }
     }

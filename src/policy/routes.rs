@@ -13,11 +13,11 @@ use super::decide::{Candidate, Terms, Verdict, decide};
 use super::record::{Context, DecisionRecord};
 use super::requests::{Asking, Ended, Entry, Requests, Stage, Waiter};
 use super::view::Demand;
-use super::{Output, Policy, RouteProblem, TransferProblem, asking, tie};
+use super::{Output, Policy, RouteProblem, TransferProblem, asking, full, tie};
 use crate::api::RouteRequest;
 use crate::core::{Mono, Now};
 use crate::model::{
-    DecisionId, Generation, Lease, LeaseId, LeaseRefusal, LeaseReply, NodeName, OnNoAdmissible, PathId, Profile,
+    DecisionId, Generation, Lease, LeaseId, LeaseRefusal, LeaseReply, Mode, NodeName, OnNoAdmissible, PathId, Profile,
     Reason, RequestId,
 };
 
@@ -191,17 +191,18 @@ impl Policy {
         }
         let left_ms = entry.budget_until.map(|until| until.ms_since(now.mono));
         let budget_ms = left_ms.or(entry.request.transfer_budget_ms).unwrap_or(self.settings.transfer_budget_ms);
-        let decision = decide(
-            &Terms {
-                profile: self.settings.profile,
-                thresholds: &self.settings.thresholds,
-                workload: &entry.workload,
-                transfer_budget_ms: Some(budget_ms as f64),
-                max_excluded_fraction: self.settings.max_excluded_fraction,
-                tie: tie::of_request(self.generation, &self.own.node, id),
-            },
-            &candidates,
-        );
+        let terms = Terms {
+            profile: self.settings.profile,
+            thresholds: &self.settings.thresholds,
+            workload: &entry.workload,
+            transfer_budget_ms: Some(budget_ms as f64),
+            max_excluded_fraction: self.settings.max_excluded_fraction,
+            tie: tie::of_request(self.generation, &self.own.node, id),
+        };
+        let decision = match entry.request.dry_run || entry.workload.mode == Mode::Observe {
+            true => decide(&terms, &candidates),
+            false => full::decide(&terms, entry.rounds == 0, &mut candidates),
+        };
         let asked = asking::whom_to_ask(self.settings.profile, self.settings.mover, &candidates, &decision);
         let context = Context {
             id: DecisionId { node: self.own.node.clone(), generation: self.generation, input: self.decided },

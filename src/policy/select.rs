@@ -7,6 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::candidate::{Candidate, Load};
 use super::demand::Demand;
+use super::late::Late;
 use super::round::round4;
 use super::rules::{GFS_BAND, HEADROOM_FIRST_UP_TO, Rules, UTILIZATION_BAND, banded};
 use super::tie;
@@ -46,7 +47,7 @@ coded!(
         HigherGfs = "higher_gfs",
         /// Fewer sessions remain.
         FewerRemaining = "fewer_remaining",
-        /// It was refused, or its engine is slow or has fallen silent: it would be taken only for want of better.
+        /// It was refused, its bytes would be late, or its engine is slow or silent: it is taken only for want of better.
         LastResort = "last_resort",
         /// Its tokens take longer than is usual in its pool.
         SlowerTokens = "slower_tokens",
@@ -110,11 +111,13 @@ pub struct Rank {
     pub policy: SelectionPolicy,
     /// By whose rules.
     pub profile: Profile,
-    /// It is taken for want of better, since it was refused, or its engine is slow or has fallen silent: behind
-    /// whatever is not.
+    /// It is taken for want of better, since it was refused, its bytes would be late, or its engine is slow or has
+    /// fallen silent: behind whatever is not.
     pub last_resort: bool,
     /// The numbers.
     pub vector: SelectionVector,
+    /// Why it is a last resort, where that is for its bytes.
+    pub(super) late: Option<Late>,
 }
 
 impl Rank {
@@ -157,7 +160,7 @@ impl Rank {
             }
         };
         let last_resort = rules.live.is_some() && candidate.engine_silent;
-        Self { policy, profile, last_resort, vector: SelectionVector { values, len } }
+        Self { policy, profile, last_resort, vector: SelectionVector { values, len }, late: None }
     }
 
     /// What this rank is worse in than `chosen`.
@@ -180,9 +183,18 @@ impl Rank {
     }
 
     /// The same as if its path's GFS were 0.
-    pub(super) fn without_gfs(mut self) -> Self {
+    pub(super) fn without_gfs(self) -> Self {
+        self.without(&[Skipped::HigherGfs])
+    }
+
+    /// The same as if its host were idle.
+    pub(super) fn without_load(self) -> Self {
+        self.without(&[Skipped::SoftSaturated, Skipped::HigherUtilization])
+    }
+
+    fn without(mut self, keys: &[Skipped]) -> Self {
         let values = self.vector.values.iter_mut().zip(self.policy.keys(self.profile));
-        values.filter(|(_, key)| **key == Skipped::HigherGfs).for_each(|(value, _)| *value = 0.0);
+        values.filter(|(_, key)| keys.contains(key)).for_each(|(value, _)| *value = 0.0);
         self
     }
 

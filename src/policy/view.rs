@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::blame::Complaints;
 use super::decide::{Candidate, Target};
+use super::narrow::{Narrow, is_narrow};
 use crate::core::{Mono, Now};
 use crate::health::PathReport;
 use crate::model::{
@@ -60,6 +61,8 @@ pub struct View {
     /// Who says of which paths that they are degraded.
     #[serde(skip)]
     complaints: Complaints,
+    #[serde(skip)]
+    narrow: Narrow,
     /// The median token time of each pool of which enough hosts say theirs.
     #[serde(skip)]
     token_medians: BTreeMap<PoolName, f64>,
@@ -110,6 +113,7 @@ impl View {
             index: BTreeMap::new(),
             observed: BTreeMap::new(),
             complaints: Complaints::default(),
+            narrow: Narrow::default(),
             token_medians: BTreeMap::new(),
             medians_are_old: false,
             refused_paths: 0,
@@ -233,7 +237,8 @@ impl View {
     /// This node's own health report of one of its paths.
     pub fn report(&mut self, now: Now, report: &PathReport) {
         if let Some(row) = self.index.get(&report.path).and_then(|&at| self.rows.get_mut(at)) {
-            let changed = (row.evidence, row.health.state) != (Evidence::Own, report.health.state);
+            let says = |health: &PathHealth| (health.state, is_narrow(health));
+            let changed = (row.evidence, says(&row.health)) != (Evidence::Own, says(&report.health));
             row.health = report.health;
             row.evidence = Evidence::Own;
             // Its age then, and what has passed since, is its age at a decision.
@@ -391,7 +396,7 @@ impl View {
             token_time_ratio: median.zip(token_time_ms).map(|(median, own)| own / median),
             engine_silent: peer.host.engine_silent,
             backend_order: self.backend_order(&spec.id),
-            blame: degraded(health.state).then(|| self.blame(&spec.id)).flatten(),
+            blame: self.blame(&spec.id, health.state),
             barred: peer.bar(now, &self.own, demand),
             ..Candidate::new(target.clone(), health, peer.capacity())
         }
@@ -405,9 +410,11 @@ impl View {
         u16::try_from(first.unwrap_or_default()).unwrap_or(u16::MAX)
     }
 
-    fn blame(&self, path: &PathId) -> Option<Blame> {
-        let (sources, destinations) = self.witnesses();
-        self.complaints.blame(&path.source, &path.destination, sources, destinations)
+    fn blame(&self, path: &PathId, state: PathState) -> Option<Blame> {
+        self.narrow.blame(path, self.own.rails.len(), || self.witnesses().1).or_else(|| {
+            let (sources, destinations) = degraded(state).then(|| self.witnesses())?;
+            self.complaints.blame(&path.source, &path.destination, sources, destinations)
+        })
     }
 
     /// How many hosts send, and how many receive.
@@ -421,8 +428,9 @@ impl View {
     fn collect_complaints(&mut self) {
         let own = self.rows.iter().filter(|row| row.evidence == Evidence::Own && degraded(row.health.state));
         let others = self.observed.values().flatten().filter(|seen| degraded(seen.health.state));
-        let paths = own.map(|row| &row.spec.id).chain(others.map(|seen| &seen.path));
-        self.complaints = Complaints::of(paths.map(|path| (&path.source, &path.destination)));
+        let paths = own.map(|row| (&row.spec.id, &row.health)).chain(others.map(|seen| (&seen.path, &seen.health)));
+        self.narrow = Narrow::among(paths.clone());
+        self.complaints = Complaints::of(paths.map(|(path, _)| (&path.source, &path.destination)));
     }
 
     /// Takes the median token time of every pool anew, if anything has changed since.

@@ -1,8 +1,8 @@
 //! `docs/scoring-spec.md` says what the code does: its tables are read and compared.
 
 use seam::health::live::{
-    BANDWIDTH_HYSTERESIS, BULK_FRESH_MS, BULK_SAMPLES, MAX_SLOWDOWN, MIN_BULK_SAMPLES, MIN_BULK_WIRE_MS, PROOF_SAMPLES,
-    PROVEN_FOR_MS,
+    BANDWIDTH_HYSTERESIS, BULK_FRESH_MS, BULK_SAMPLES, COLLAPSE_MS, LONG_WIRE_MS, MAX_SLOWDOWN, MIN_BULK_SAMPLES,
+    MIN_BULK_WIRE_MS, PROOF_SAMPLES, PROVEN_FOR_MS,
 };
 use seam::health::score::{LATENCY_DROP_INTERACTION, ThresholdField, Thresholds};
 use seam::health::stall::{CATCH_UP_MS, MIN_STALL_SAMPLES, STALL_SAMPLES, STALL_WINDOW_MS};
@@ -117,6 +117,11 @@ fn every_constant_has_its_value() {
         MIN_STALL_SAMPLES as f64,
         STALL_WINDOW_MS as f64,
         CATCH_UP_MS,
+        LONG_WIRE_MS,
+        COLLAPSE_MS,
+        seam::policy::late::LATE_BY_MS,
+        seam::policy::late::LATE_TIMES,
+        seam::policy::full::FULL_FOR_MS as f64,
     ];
     let found: Vec<f64> = table("constant").iter().map(|row| row[1].parse().unwrap()).collect();
     assert_eq!(found, expected);

@@ -26,12 +26,18 @@ pub const BULK_SAMPLES: usize = 5;
 pub const MIN_BULK_SAMPLES: usize = 2;
 /// Large samples whose median proves what a rail achieves: more than half of those kept.
 pub const PROOF_SAMPLES: usize = 3;
+/// From this time on the wire on, in milliseconds, one transfer can prove a rail first or tell a collapse: where
+/// transfers are few and paths many, no path has three at once.
+pub const LONG_WIRE_MS: f64 = 50.0;
 /// The age from which a large sample counts no longer, in milliseconds. They are rarer than small
 /// ones, so that they must live longer.
 pub const BULK_FRESH_MS: u64 = 60_000;
 /// A ratio must be this many times the step before it counts as back above it: the medians of a
 /// path that just about keeps a step scatter by some percent.
 pub const BANDWIDTH_HYSTERESIS: f64 = 1.1;
+
+/// To tell a collapse it has crawled for so many milliseconds.
+pub const COLLAPSE_MS: f64 = 500.0;
 
 /// The state that achieved over expected bandwidth stands for, without memory.
 #[must_use]
@@ -131,6 +137,27 @@ impl BandwidthTrack {
         true
     }
 
+    /// Forgets what spoke for a healthy path if its newest sample crawled. That leads one stage down and no further: the
+    /// far end may have stood still.
+    pub(super) fn collapse(&mut self, thresholds: &Thresholds, taken: Mono, share: f64, moving_ms: f64) {
+        if self.state == PathState::Healthy
+            && moving_ms >= COLLAPSE_MS
+            && self.newest.back().is_none_or(|newest| newest.taken <= taken)
+            && self.proven.is_some_and(|proven| share < proven * thresholds.bandwidth_restricted)
+        {
+            self.newest.clear();
+            self.escalate(thresholds, taken, PathState::DegradedUsable);
+        }
+    }
+
+    fn escalate(&mut self, thresholds: &Thresholds, now: Mono, to: PathState) {
+        if std::mem::replace(&mut self.state, to) == PathState::Healthy {
+            self.hold_ms = self.flaps.hold_ms(thresholds, thresholds.bandwidth_hold_ms);
+            self.flaps.add();
+        }
+        self.hold_until = now.plus_ms(self.hold_ms);
+    }
+
     /// Drops what never arrived: something of its size has worked since.
     pub(super) fn forgive(&mut self) {
         self.newest.retain(|bulk| bulk.share > 0.0);
@@ -148,16 +175,7 @@ impl BandwidthTrack {
         let judged = ratio.map(|ratio| ratio.max(newest)).filter(|_| self.newest.len() >= MIN_BULK_SAMPLES);
         let asked = judged.map_or(PathState::Healthy, |ratio| bandwidth_state(thresholds, ratio));
         if worse(self.state, asked) != self.state {
-            self.hold_ms = match self.state {
-                PathState::Healthy => self.flaps.hold_ms(thresholds, thresholds.bandwidth_hold_ms),
-                _ => self.hold_ms,
-            };
-            if self.state == PathState::Healthy {
-                self.flaps.add();
-            }
-            self.state = asked;
-            self.hold_until = now.plus_ms(self.hold_ms);
-            return;
+            return self.escalate(thresholds, now, asked);
         }
         // Without large samples nothing speaks against the path any more, and without work it would
         // never get one.

@@ -11,18 +11,18 @@ fn mesh() -> Settings {
 }
 
 /// A mesh of these hosts, every path proven and healthy.
-fn desk(hosts: &[&str]) -> Desk {
+pub(super) fn desk(hosts: &[&str]) -> Desk {
     let mut desk = Desk::with(mesh(), hosts);
     hosts.iter().for_each(|host| desk.healthy(host));
     desk
 }
 
 impl Desk {
-    fn healthy(&mut self, host: &str) {
+    pub(super) fn healthy(&mut self, host: &str) {
         self.report(host, PathState::Healthy, 0.0, 0.1);
     }
 
-    fn answer_ask(&mut self, node: &NodeName, ask: &LeaseAsk, inbound_bytes: u64) -> Vec<Output> {
+    pub(super) fn answer_ask(&mut self, node: &NodeName, ask: &LeaseAsk, inbound_bytes: u64) -> Vec<Output> {
         let lease = Lease {
             id: LeaseId { node: node.clone(), generation: 1, number: ask.ask },
             kv_bytes: ask.kv_bytes,
@@ -33,13 +33,13 @@ impl Desk {
         self.step(Input::LeaseAnswer { ask: ask.ask, reply: LeaseReply::Granted { lease, quote } })
     }
 
-    fn refuse_ask(&mut self, ask: &LeaseAsk, refusal: LeaseRefusal) -> Vec<Output> {
+    pub(super) fn refuse_ask(&mut self, ask: &LeaseAsk, refusal: LeaseRefusal) -> Vec<Output> {
         let quote = (refusal != LeaseRefusal::Unreachable).then(|| quote(9, 8));
         self.step(Input::LeaseAnswer { ask: ask.ask, reply: LeaseReply::Refused { refusal, quote } })
     }
 }
 
-fn asks(out: &[Output]) -> Vec<(NodeName, LeaseAsk)> {
+pub(super) fn asks(out: &[Output]) -> Vec<(NodeName, LeaseAsk)> {
     let ask = |output: &Output| match output {
         Output::Ask { node, ask, .. } => Some((node.clone(), ask.clone())),
         _ => None,

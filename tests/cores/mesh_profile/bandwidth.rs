@@ -97,3 +97,20 @@ fn what_a_bulk_probe_over_quic_takes_on_a_far_faster_wire_is_no_jitter() {
     }
     assert_eq!((bench.states(0), bench.health(&path(0)).bandwidth_ratio), (Vec::new(), Some(1.0)));
 }
+
+#[test]
+fn one_long_transfer_proves_a_rail_and_one_that_crawls_for_half_a_second_tells_a_collapse() {
+    let after = |transfers: [(u64, f64); 2]| {
+        let mut bench = Bench::new(Profile::Mesh, 1, 100.0);
+        // The first is too old to count in a median with the second.
+        for (at_ms, (mib, gbps)) in [10_000, 80_000].into_iter().zip(transfers) {
+            bench.until(at_ms);
+            bench.sample(moved(0, SampleKind::Transfer, mib * MIB, (mib * MIB) as f64 * 8.0 / (gbps * 1e6)));
+        }
+        bench.state(0)
+    };
+    assert_eq!(after([(2_048, 98.0), (2_048, 30.0)]), PathState::DegradedUsable);
+    assert_eq!(after([(2_048, 98.0), (32, 0.4)]), PathState::Healthy, "a short one that met a pause");
+    assert_eq!(after([(2_048, 98.0), (1_024, 30.0)]), PathState::Healthy, "286 ms may be a hiccup");
+    assert_eq!(after([(32, 98.0), (2_048, 30.0)]), PathState::Healthy, "a short one proves nothing");
+}

@@ -324,3 +324,16 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn tolerant_work_seeks_out_a_degraded_path_unless_its_bytes_would_be_late_there() {
+    let chosen = |degraded_ms, healthy_ms, sessions| {
+        let degraded = Candidate { predicted_ms: Some(degraded_ms), ..candidate("a", DegradedUsable, 0.2, 0) };
+        let healthy = Candidate { predicted_ms: Some(healthy_ms), ..candidate("b", Healthy, 0.0, sessions) };
+        in_mesh("batch", &[degraded, healthy]).choice.chosen
+    };
+    assert_eq!(chosen(500.0, 100.0, 0), Some(1));
+    assert_eq!(chosen(50.0, 10.0, 0), Some(0), "five times a moment");
+    assert_eq!(chosen(2_400.0, 2_000.0, 0), Some(0), "little beside the whole");
+    assert_eq!(chosen(500.0, 100.0, 8), Some(0), "late is better than never");
+}
