@@ -81,7 +81,8 @@ def compare(cluster: Cluster, args: argparse.Namespace) -> None:
             rounds[name].append(play(cluster, name, seed, args))
             line = report.row(name, rounds[name][-1:], args.seconds)
             print(f"round {seed + 1} {line}", file=sys.stderr)
-    print(report.table(rounds, args.seconds))
+    print(report.table("Whole answers", rounds, args.seconds))
+    print(report.table("First tokens", report.first_tokens(rounds), args.seconds))
     if args.slow == "path":
         for name, played in rounds.items():
             pairs = Counter(one.way for one in report.after(played, args.seconds))

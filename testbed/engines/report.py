@@ -3,6 +3,7 @@
 import math
 import statistics
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 
@@ -62,9 +63,17 @@ def row(name: str, played: Played, seconds: float) -> str:
     return f"| {LINES[name][0]} | {' | '.join(halves)} | {mean} | {failed} |"
 
 
-def table(rounds: Rounds, seconds: float) -> str:
+def first_tokens(rounds: Rounds) -> Rounds:
+    """As if each answer had ended with its first token."""
+    return {
+        name: [[replace(one, took_s=one.first_s) for one in its] for its in played]
+        for name, played in rounds.items()
+    }
+
+
+def table(what: str, rounds: Rounds, seconds: float) -> str:
     head = [
-        "Whole answers in seconds, p50 / p90 / p99 (requests); 95 % interval of rounds",
+        f"{what} in seconds, p50 / p90 / p99 (requests); 95 % interval of rounds",
         f"| gateway | first half | second, from {STEP_S} s on | mean of all | failed |",
         "| --- | --- | --- | --- | --- |",
     ]

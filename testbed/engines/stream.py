@@ -28,6 +28,8 @@ class Answer:
     """Since the round began."""
     took_s: float = 0
     """The whole timeout where it failed."""
+    first_s: float = 0
+    """Until its first token; likewise."""
     way: str = ""
     """Both engines, where they are stand-ins."""
     error: str | None = None
@@ -78,7 +80,9 @@ async def ask(
     answer, began = Answer(round(after_s, 3)), time.monotonic()
     try:
         async with client.post("/v1/completions", json=body) as reply:
-            text = await reply.text()
+            line = await reply.content.readline()
+            answer.first_s = round(time.monotonic() - began, 3)
+            text = (line + await reply.content.read()).decode(errors="replace")
         if reply.status != 200 or '"length"' not in text:
             answer.error = f"{reply.status}: {text[-200:]}"
         else:
@@ -86,5 +90,7 @@ async def ask(
             answer.way = json.loads(first).get("way", "")
     except (aiohttp.ClientError, TimeoutError) as error:
         answer.error = repr(error)
-    answer.took_s = TIMEOUT_S if answer.error else round(time.monotonic() - began, 3)
+    answer.took_s = round(time.monotonic() - began, 3)
+    if answer.error:
+        answer.took_s = answer.first_s = TIMEOUT_S
     return answer
