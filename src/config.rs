@@ -6,6 +6,7 @@ mod address;
 mod check;
 mod engine;
 mod gateway;
+pub mod plan;
 mod policy_file;
 mod reader;
 mod sections;

@@ -18,4 +18,5 @@ pub mod vllm;
 pub use card::{Card, Load, Priority, Secret, Served, State};
 pub use histogram::Histogram;
 pub use judge::{Health, Judge, Reading, Terms};
+pub use lately::TOKEN_TIME_HOLDS_MS;
 pub use pairing::{Connector, Facts, Pairing};

@@ -55,6 +55,8 @@ pub mod arena;
 #[cfg(feature = "agent")]
 pub mod client;
 #[cfg(feature = "agent")]
+pub mod compare;
+#[cfg(feature = "agent")]
 pub mod config;
 #[cfg(feature = "agent")]
 pub mod demo;

@@ -1,5 +1,6 @@
 //! Ranges, and rules across keys.
 
+pub(super) mod plan;
 mod serving;
 
 use std::collections::BTreeSet;

@@ -14,7 +14,7 @@ const ENOUGH_TOKENS: f64 = 6.0;
 const FEWEST_READINGS: usize = 2;
 /// While no token comes the last time holds for so long, in milliseconds: an engine that is slow gets no requests,
 /// and would look like any other at once.
-const TOKEN_TIME_HOLDS_MS: u64 = 30_000;
+pub const TOKEN_TIME_HOLDS_MS: u64 = 30_000;
 
 /// The newest readings of one process.
 #[derive(Clone, Debug, Default)]

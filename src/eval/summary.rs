@@ -12,7 +12,6 @@ use crate::rivals::Policy;
 pub(super) fn markdown(reports: &[(Profile, Report)], histories: &Histories) -> String {
     let mut page = String::from(HEAD);
     page += &headline(reports);
-    page += &reading(reports);
     page += &replayed(histories);
     page += "\n## The experiments one by one\n";
     for sheet in sheets(reports) {
@@ -31,11 +30,12 @@ pub(super) fn markdown(reports: &[(Profile, Report)], histories: &Histories) -> 
 }
 
 const HEAD: &str = "\
-# What Seam does that simpler policies do not, and what it costs
+# The published prototype's experiments
 
 Made by `seamctl evaluate`, the same bytes on every run; every number is in the files beside this page. The episodes
 are those of the published prototype: drawn numbers, no network. They show that Seam decides as published
-(`reference`) and where its own profile (`mesh`) decides otherwise. They are no benchmark.
+(`reference`) and where its own profile (`mesh`) decides otherwise. They are no benchmark:
+[docs/evaluation.md](../docs/evaluation.md) compares policies on real traces.
 
 ## In one minute
 
@@ -83,64 +83,6 @@ fn headline(reports: &[(Profile, Report)]) -> String {
         }
     }
     table
-}
-
-fn reading(reports: &[(Profile, Report)]) -> String {
-    let of = |profile: Profile, policy: Policy| {
-        let report = reports.iter().find(|(one, _)| *one == profile).map(|(_, report)| report);
-        report.and_then(|report| report.baseline_comparison.of(policy))
-    };
-    let (Some(mesh), Some(reference), Some(fastest), Some(roomiest)) = (
-        of(Profile::Mesh, Policy::Seam),
-        of(Profile::Reference, Policy::Seam),
-        of(Profile::Reference, Policy::LowestLatency),
-        of(Profile::Reference, Policy::CapacityOnly),
-    ) else {
-        return String::new();
-    };
-    let oscillations = |profile: Profile| {
-        let report = reports.iter().find(|(one, _)| *one == profile);
-        report.map_or(0, |(_, report)| report.hysteresis_stability.oscillations_avoided)
-    };
-    format!(
-        "
-- **Going for the fastest path spends it on everyone.** `lowest_latency` gives {:.1} % of the strict requests a healthy
-  path, and the tolerant ones too: {:.1} % of them use the degraded path that would have done, and {:.1} % leave a
-  crowded healthy pool alone.
-- **Going for room puts strict work on gray paths.** `capacity_only` spares the healthy pools, and {:.1} % of the
-  strict requests get a healthy path.
-- **Seam does both.** In the mesh profile {:.1} % of the {} strict requests are on healthy paths and {:.1} % of the {}
-  tolerant ones on degraded but usable paths; of the {} that could leave a crowded healthy pool alone, {:.1} % did. The published
-  profile puts {:.1} % of the strict requests on healthy paths.
-- **It holds still.** Beside the same rules without hysteresis it spares a noisy path {} oscillations ({} in the
-  published profile). The price: that path counts as degraded for nearly all of the time.
-- **It costs the tolerant requests latency.** The paths that Seam gives them have a mean p99 of {:.1} ms,
-  `lowest_latency`'s {:.1} ms. They bear 200 ms; whoever does not should not be in a tolerant class.
-- **Not every rival gets to show its strength.** `rail_monitor` goes by errors, of which these paths have too few, and
-  takes turns like `round_robin`; those that learn had no more to learn from than Seam.
-- **Small numbers.** {} tolerant requests and {} for headroom are few: one request more or less moves them by {:.1} and
-  {:.1} points.
-",
-        fastest.strict_workload_success_rate_pct,
-        fastest.tolerant_degraded_utilization_rate_pct,
-        fastest.healthy_headroom_preservation_rate_pct,
-        roomiest.strict_workload_success_rate_pct,
-        mesh.strict_workload_success_rate_pct,
-        mesh.strict_trials,
-        mesh.tolerant_degraded_utilization_rate_pct,
-        mesh.tolerant_trials,
-        mesh.headroom_trials,
-        mesh.healthy_headroom_preservation_rate_pct,
-        reference.strict_workload_success_rate_pct,
-        oscillations(Profile::Mesh),
-        oscillations(Profile::Reference),
-        mesh.tolerant_mean_p99_ms,
-        fastest.tolerant_mean_p99_ms,
-        mesh.tolerant_trials,
-        mesh.headroom_trials,
-        100.0 / f64::from(mesh.tolerant_trials.max(1)),
-        100.0 / f64::from(mesh.headroom_trials.max(1)),
-    )
 }
 
 fn replayed(histories: &Histories) -> String {

@@ -40,6 +40,8 @@ fn every_file_of_the_evidence_comes_out_byte_for_byte_and_there_is_no_other() {
     let mut expected: BTreeSet<String> = made.iter().map(|artifact| format!("outputs/{}", artifact.path)).collect();
     // Of one real run, which no other gives again: docs/replay.md tells of it.
     expected.insert("outputs/recorded/incident.svg".to_owned());
+    // These need a trace and many minutes: testbed/compare makes them.
+    expected.extend(files(&root().join("outputs/compare")));
     assert_eq!(files(&root().join("outputs")), expected);
 }
 
@@ -50,12 +52,13 @@ fn rows(text: &str) -> Vec<Vec<String>> {
 }
 
 #[test]
-fn every_row_of_the_experiments_document_is_a_row_of_the_summary() {
-    let made: BTreeSet<Vec<String>> = rows(&read("outputs/summary.md")).into_iter().collect();
-    let told = rows(&read("docs/experiments.md"));
-    assert!(told.len() > 40, "{}", told.len());
+fn every_row_of_the_evaluations_results_is_a_row_of_the_committed_tables() {
+    let made = rows(&read("outputs/compare/mooncake/tables.md"));
+    let page = read("docs/evaluation.md");
+    let told = rows(page.split("\n## ").find(|section| section.starts_with("Results")).unwrap());
+    assert!(told.len() > 20, "{}", told.len());
     for row in told {
-        assert!(made.contains(&row), "docs/experiments.md: no row {row:?} in outputs/summary.md");
+        assert!(made.contains(&row), "docs/evaluation.md: no row {row:?} in outputs/compare/mooncake/tables.md");
     }
 }
 

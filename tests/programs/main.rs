@@ -12,6 +12,7 @@
 mod certificates;
 mod cli;
 mod cli_asks;
+mod compare;
 mod config;
 #[path = "../gateway/front.rs"]
 mod front;

@@ -2,6 +2,7 @@
 
 mod ask;
 mod certs;
+mod compare;
 mod decide;
 mod decisions;
 mod demo;
@@ -41,6 +42,8 @@ enum Command {
     Demo(demo::Demo),
     /// What-if: JSON lines that describe pools and their samples in, one decision record a line out.
     Decide(decide::Decide),
+    /// Seam beside other policies on a simulated fleet: a request trace, faults, loads.
+    Compare(compare::Compare),
     /// The five published experiments: tables, and files with --out.
     Experiments(experiments::Experiments),
     /// Every file of the evidence under outputs/, made again byte for byte.
@@ -99,6 +102,7 @@ fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Demo(demo) => on_runtime(demo.run()),
         Command::Decide(decide) => decide.run(),
+        Command::Compare(compare) => compare.run(),
         Command::Experiments(experiments) => experiments.run(),
         Command::Evaluate(evaluate) => evaluate.run(),
         Command::Replay(replay) => replay.run(),
