@@ -90,8 +90,14 @@ impl World {
     }
 
     /// The destination's ledger lets a write in, or does not.
-    pub(super) fn opened(&mut self, node: usize, id: u64, result: Result<Vec<Extent>, OpenRefusal>) {
-        let Some(write) = self.rails.writes.get(&id) else { return };
+    pub(super) fn opened(&mut self, node: usize, id: u64, lease: LeaseId, result: Result<Vec<Extent>, OpenRefusal>) {
+        let Some(write) = self.rails.writes.get(&id) else {
+            // It ended while the ledger was asked.
+            if result.is_ok() {
+                self.tell(node, Told::Ledger(ledger::Input::Quiet { lease }));
+            }
+            return;
+        };
         let came = self.rails.came(write.destination, &write.path.id.rail, self.now_ns);
         let Some(write) = self.rails.writes.get_mut(&id) else { return };
         match result {

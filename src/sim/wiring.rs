@@ -194,9 +194,9 @@ impl World {
                         self.reply_lease(node, ticket, reply);
                     }
                 }
-                ledger::Output::Opened { key, lease: _, result } => {
+                ledger::Output::Opened { key, lease, result } => {
                     if let Some(LedgerQuestion::Open { write }) = self.ledger_question(node, key) {
-                        self.opened(node, write, result);
+                        self.opened(node, write, lease, result);
                     }
                 }
                 ledger::Output::Accepted { key, result } => {

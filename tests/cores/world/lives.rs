@@ -7,7 +7,7 @@ use rand_chacha::ChaCha8Rng;
 use seam::ledger::Stage;
 use seam::mesh::MeshSize;
 use seam::model::{LeaseId, PathState};
-use seam::sim::{Action, World};
+use seam::sim::{Action, Then, World};
 
 use super::common::{MIB, SECOND, cores, held, mixed, settings, sound, warm};
 
@@ -142,4 +142,16 @@ fn prefill_hosts_that_stand_still_or_live_again_keep_nothing_and_blame_no_path()
 #[test]
 fn hosts_of_any_kind_that_stand_still_or_live_again_give_nothing_twice_and_keep_nothing() {
     seeds().for_each(|seed| check(seed, PREFILL + DECODE));
+}
+
+#[test]
+fn a_sender_that_dies_at_any_moment_of_its_first_word_leaves_nothing_held() {
+    for after_us in (0..2_000).step_by(20) {
+        let mut world = warm(settings(1, 1, 1));
+        world.route(0, &"batch".parse().unwrap(), 64 * MIB, None, Then::Transfer { after_ms: 0 }).unwrap();
+        world.notice_by(world.now_ns() + after_us * 1_000);
+        world.act(Action::Kill(0));
+        world.run(GRANTED_MS);
+        assert_eq!(held(&world, 1), 0, "killed after {after_us} µs");
+    }
 }
