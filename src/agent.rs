@@ -72,6 +72,9 @@ pub(crate) use serve::{engine, gateway, http};
 use traffic::transfer::Transfers;
 use traffic::{probe, rails, transfer};
 
+/// The target of the line that a gateway logs for each request.
+pub const REQUEST_LOG: &str = "seam::agent::serve::gateway::account";
+
 /// Messages that may wait for one core, open questions included.
 const MAX_WAITING: usize = 16_384;
 /// How long it may take to hand back leases then.
@@ -192,7 +195,7 @@ impl Agent {
         let (running, current) = watch::channel(config.clone());
         links.metrics.configured(config.policy.profile.as_str(), &config.hash());
         let mut tasks = JoinSet::new();
-        tasks.spawn(supervisor::vital("lateness", links.lateness.clone().watch()));
+        tasks.spawn(supervisor::vital("lateness", links.lateness.clone().watch(!config.rails.is_empty())));
 
         let (events, heard) = mpsc::channel(MAX_EVENTS);
         let kept = prepare_journal(&config, current.clone(), &links, &data_dir)?;

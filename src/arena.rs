@@ -194,29 +194,38 @@ impl Arena {
 
     /// Feeds the next `bytes` bytes of `run` to `hasher`, read from memory now.
     pub(crate) fn hash_run(&self, run: &mut Run, bytes: u64, hasher: &mut blake3::Hasher) -> Result<(), OutOfArena> {
-        let mut buffer = [0_u8; CHUNK];
         let mut left = bytes;
-        while let Some(piece) = run.next(left.min(CHUNK as u64)) {
-            // A piece is at most CHUNK long.
-            let part = buffer.get_mut(..usize::try_from(piece.bytes).unwrap_or(CHUNK)).unwrap_or_default();
-            self.read_into(piece.offset, part)?;
-            hasher.update(part);
-            left -= piece.bytes;
+        loop {
+            // Whole chunks, whatever the extents: BLAKE3 is quick only on many blocks at once.
+            let chunk = self.gather(run, usize::try_from(left).map_or(CHUNK, |left| left.min(CHUNK)))?;
+            if chunk.is_empty() {
+                return Ok(());
+            }
+            hasher.update(&chunk);
+            left -= chunk.len() as u64;
         }
-        Ok(())
     }
 
-    /// Copies the next bytes of `run` into `buffer`, as many as both have; says how many.
-    pub(crate) fn gather(&self, run: &mut Run, buffer: &mut [u8]) -> Result<usize, OutOfArena> {
-        let mut filled = 0;
-        while let Some(rest) = buffer.get_mut(filled..).filter(|rest| !rest.is_empty()) {
-            let Some(piece) = run.next(rest.len() as u64) else { break };
-            // A piece is at most as long as the rest.
-            let length = usize::try_from(piece.bytes).unwrap_or_default();
-            self.read_into(piece.offset, rest.get_mut(..length).unwrap_or_default())?;
-            filled += length;
+    /// A copy of the next bytes of `run`, `most` of them at most.
+    pub(crate) fn gather(&self, run: &mut Run, most: usize) -> Result<Vec<u8>, OutOfArena> {
+        let wanted = usize::try_from(run.left()).map_or(most, |left| left.min(most));
+        let mut bytes = Vec::<u8>::with_capacity(wanted);
+        while let Some(piece) = run.next((wanted - bytes.len()) as u64) {
+            // A piece is at most as long as what is missing.
+            let length = usize::try_from(piece.bytes).unwrap_or_default().min(wanted - bytes.len());
+            let start = self.range(piece.offset, length)?;
+            // SAFETY: as in `read_into`. The vector has room for `wanted` bytes, which `length` more do not exceed,
+            // and counts them once they are written.
+            unsafe {
+                std::ptr::copy_nonoverlapping(
+                    self.map.as_ptr().add(start),
+                    bytes.as_mut_ptr().add(bytes.len()),
+                    length,
+                );
+                bytes.set_len(bytes.len() + length);
+            }
         }
-        Ok(filled)
+        Ok(bytes)
     }
 
     /// Copies `bytes` to the next places of `run`, as many as it has; says how many.
@@ -319,9 +328,7 @@ mod tests {
         let bytes = *b"abcdefgh";
         let mut run = Run::new(&extents, 8, 1_000).unwrap();
         assert_eq!(arena.scatter(&mut run, &bytes).unwrap(), 8);
-        let mut back = [0; 12];
         let mut run = Run::new(&extents, 8, 1_000).unwrap();
-        assert_eq!(arena.gather(&mut run, &mut back).unwrap(), 8);
-        assert_eq!(&back[..8], &bytes);
+        assert_eq!([2, 3, 12, 12].map(|most| arena.gather(&mut run, most).unwrap()), [&b"ab"[..], b"cde", b"fgh", b""]);
     }
 }

@@ -16,6 +16,7 @@ mod fleet;
 mod handovers;
 mod join;
 mod life;
+mod outline;
 mod prefix;
 mod record;
 mod route;
@@ -28,6 +29,8 @@ pub use fleet::{Chosen, Fleet, News};
 pub use handovers::{Handovers, Moving, UnderWay};
 pub use join::{Join, Unjoined};
 pub use life::{Failure, LINE_FULL, Life, NoPlace, Place, Refusal, Rules, Step, Told};
+#[cfg(feature = "agent")]
+pub(crate) use outline::Outline;
 pub use prefix::Blocks;
 pub use record::{RequestRecord, Standing, Try, Way, Why};
 pub use route::Route;

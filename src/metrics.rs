@@ -8,6 +8,7 @@
 
 mod definitions;
 mod family;
+mod gateway;
 mod gauges;
 
 use std::collections::BTreeMap;
@@ -17,7 +18,6 @@ use std::time::Duration;
 use metrics::{Counter, Histogram, Key, Label, Metadata, Recorder};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 
-use crate::gateway::{Way, Why};
 use crate::health::Discard;
 use crate::model::{BackendKind, LeaseRefusal, Outcome, PathId, PathState, PoolName, RailName, Reason, WorkloadName};
 use family::{Durations, Family, Grid};
@@ -66,14 +66,16 @@ pub struct Metrics {
 pub struct WorkloadMetrics {
     decisions: Family<Outcome>,
     rejections: Family<Reason>,
+    requests: gateway::Requests,
 }
 
 impl WorkloadMetrics {
     fn new(registry: &Arc<Registry>, name: &str) -> Arc<Self> {
-        let label = vec![Label::new("workload", name.to_owned())];
+        let label = Label::new("workload", name.to_owned());
         Arc::new(Self {
-            decisions: Family::new(registry, "seam_decisions_total", label.clone(), "outcome"),
-            rejections: Family::new(registry, "seam_candidate_rejections_total", label, "code"),
+            decisions: Family::new(registry, "seam_decisions_total", vec![label.clone()], "outcome"),
+            rejections: Family::new(registry, "seam_candidate_rejections_total", vec![label.clone()], "code"),
+            requests: gateway::Requests::of(label),
         })
     }
 
@@ -210,46 +212,6 @@ impl Metrics {
     pub fn journal_written(&self, bytes: u64, gaps: u64) {
         self.journal_bytes.increment(bytes);
         self.journal_gaps.increment(gaps);
-    }
-
-    /// The gateway began to answer a request.
-    pub fn gateway_answered(&self, workload: &WorkloadName, code: u16, way: Option<Way>, why: Option<Why>) {
-        let labels = vec![
-            self.class(workload),
-            Label::new("code", code.to_string()),
-            Label::new("way", way.map_or("", Way::as_str)),
-            Label::new("why", why.map_or("", Why::as_str)),
-        ];
-        self.registry.counter("seam_gateway_requests_total", labels).increment(1);
-    }
-
-    /// The first byte of an answer went to a client this long after its request came.
-    pub fn gateway_first_token(&self, workload: &WorkloadName, elapsed: Duration) {
-        let label = vec![self.class(workload)];
-        self.registry.histogram("seam_gateway_first_token_seconds", label).record(elapsed.as_secs_f64());
-    }
-
-    /// A request was over this long after it came.
-    pub fn gateway_took(&self, workload: &WorkloadName, elapsed: Duration) {
-        let label = vec![self.class(workload)];
-        self.registry.histogram("seam_gateway_seconds", label).record(elapsed.as_secs_f64());
-    }
-
-    /// An engine failed a request, and another way was looked for.
-    pub fn gateway_retried(&self, reason: &'static str) {
-        self.registry.counter("seam_gateway_retries_total", vec![Label::new("reason", reason)]).increment(1);
-    }
-
-    /// A request was over without a whole answer.
-    pub fn gateway_unfinished(&self, workload: &WorkloadName, reason: &'static str) {
-        let labels = vec![self.class(workload), Label::new("reason", reason)];
-        self.registry.counter("seam_gateway_unfinished_total", labels).increment(1);
-    }
-
-    /// A class as a label, as far as there is room for more of them.
-    fn class(&self, workload: &WorkloadName) -> Label {
-        let known = !Arc::ptr_eq(&self.workload(workload), &self.other);
-        Label::new("workload", if known { workload.as_str().to_owned() } else { "other".to_owned() })
     }
 
     /// What is configured from now on.

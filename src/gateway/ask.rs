@@ -7,19 +7,24 @@ mod parts;
 
 use std::borrow::Cow;
 use std::fmt;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
-use memchr::{memchr, memmem};
-use serde::de::{MapAccess, Visitor};
+use memchr::memmem::{self, Finder};
+use memchr::{memchr, memchr_iter};
+use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+use super::outline::Outline;
 use super::prefix::{Blocks, blocks};
 use super::{BYTES_PER_TOKEN, Route};
 pub use parts::Parts;
 
 /// A picture or a sound is in a message itself, as a `data:` URL or in a field `data` of its own.
-const PART: &[u8] = b"\"data";
+static PART: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"data"));
+/// Or it is somewhere else.
+static URL: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("_url\""));
 /// A field `data` with so many characters holds one.
 const LONG_DATA: usize = 1_024;
 /// Tokens of a picture, about: vision models make some hundreds to some thousands of one.
@@ -108,15 +113,17 @@ impl Ask {
             // Engines skip it too.
             body = body.slice(BYTE_ORDER_MARK.len()..);
         }
-        let Top(found) = serde_json::from_slice(&body).map_err(|error| BadBody::NotJson(error.to_string()))?;
+        let text = std::str::from_utf8(&body).map_err(|error| BadBody::NotJson(format!("it is not UTF-8: {error}")))?;
+        let outline = Outline::of(text);
+        let Top(found) = outline.read().map_err(|error| BadBody::NotJson(error.to_string()))?;
         if found.len() > MAX_FIELDS {
             return Err(BadBody::Many(found.len()));
         }
-        let place = |value: &RawValue| body.slice_ref(value.get().as_bytes());
+        let place = |value: &RawValue| body.slice_ref(outline.whole(value).as_bytes());
         let fields: Vec<Field> =
             found.iter().map(|(name, value)| Field { name: name.as_ref().into(), value: place(value) }).collect();
         // Of a field that is there twice the engine takes the last.
-        let value = |name: &str| found.iter().rev().find(|(found, _)| found == name).map(|(_, value)| value.get());
+        let value = |name: &str| found.iter().rev().find(|(found, _)| found == name).map(|(_, it)| outline.whole(it));
 
         let has_embeds = value("prompt_embeds").is_some_and(|embeds| embeds != "null");
         let (field, before) = route.prompt();
@@ -149,7 +156,7 @@ impl Ask {
         let word = |name: &str| value(name).map_or("null", |text| text.trim_matches('"').trim());
         let is_more = |name: &str| word(name) != "null" && !word(name).parse::<f64>().is_ok_and(|n| n <= 1.0);
         let is_on = |name: &str| {
-            !matches!(word(name).to_ascii_lowercase().as_str(), "null" | "false" | "0" | "no" | "off" | "f" | "n")
+            !["null", "false", "0", "no", "off", "f", "n"].iter().any(|off| word(name).eq_ignore_ascii_case(off))
         };
         let whole = match prompts {
             _ if route.is_whole() => Some("it is of a kind that one engine serves"),
@@ -166,8 +173,7 @@ impl Ask {
             Prompts::One(_) => None,
         };
         let (Prompts::One(tokens) | Prompts::Many(tokens)) = prompts;
-        let fetches = memmem::find(prompt.as_bytes(), b"_url\"").is_some()
-            && memmem::find(prompt.as_bytes(), b"\"http").is_some();
+        let fetches = URL.find(prompt.as_bytes()).is_some() && memmem::find(prompt.as_bytes(), b"\"http").is_some();
         // With another beginning nothing of a cached prompt is the same.
         let before = before.iter().map(|name| value(name).unwrap_or(""));
         let texts: Vec<&str> = std::iter::once(model.as_deref().unwrap_or("")).chain(before).collect();
@@ -196,6 +202,11 @@ impl Ask {
         }
     }
 
+    /// The same without its bytes, for a request that no engine will be sent again.
+    pub(super) fn hollow(&self) -> Self {
+        Self { tokens: self.tokens, whole: self.whole, ..Self::opaque(self.route, Bytes::new()) }
+    }
+
     /// How many of its tokens an engine has that has so many of the prompt's own.
     pub(super) fn cached(&self, prompt_tokens: u64) -> u64 {
         if prompt_tokens == 0 { 0 } else { (prompt_tokens + self.before).min(self.tokens) }
@@ -211,7 +222,7 @@ impl Ask {
 /// looked at, and not by its bytes.
 fn tokens_of(messages: &str) -> u64 {
     let (mut text, mut parts, mut rest) = (messages.len(), 0, messages.as_bytes());
-    while let Some(after) = memmem::find(rest, PART).and_then(|at| rest.get(at + PART.len()..)) {
+    while let Some(after) = PART.find(rest).and_then(|at| rest.get(at + PART.needle().len()..)) {
         let (value, least) = match after.first() {
             Some(b':') => (after, 0),
             Some(b'"') => {
@@ -253,12 +264,14 @@ enum Prompts {
 impl Prompts {
     fn of(prompt: &str) -> Self {
         let by_length = prompt.len() as u64 / BYTES_PER_TOKEN;
-        let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(prompt) else { return Self::One(by_length) };
-        match items.first().map(|first| first.get().starts_with(['"', '['])) {
+        match prompt.strip_prefix('[').and_then(|items| items.trim_start().chars().next()) {
+            None | Some(']') => Self::One(by_length),
+            Some('"' | '[') => match Outline::of(prompt).read::<Vec<IgnoredAny>>() {
+                Ok(items) if items.len() > 1 => Self::Many(by_length),
+                _ => Self::One(by_length),
+            },
             // Numbers of tokens.
-            Some(false) => Self::One(items.len() as u64),
-            Some(true) if items.len() > 1 => Self::Many(by_length),
-            Some(true) | None => Self::One(by_length),
+            Some(_) => Self::One(memchr_iter(b',', prompt.as_bytes()).count() as u64 + 1),
         }
     }
 }

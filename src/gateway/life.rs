@@ -292,6 +292,11 @@ impl Life {
         }
     }
 
+    /// Its answer will take a while, and no other engine is tried: it lets go of what it asked.
+    pub fn forget_prompt(&mut self) {
+        self.ask = Arc::new(self.ask.hollow());
+    }
+
     /// Who gives the answer.
     #[must_use]
     pub fn answers(&self) -> Option<&NodeName> {
@@ -481,7 +486,7 @@ impl Life {
             // The first says how it began, the last how it went on.
             self.tries.remove(1);
         }
-        let name = format!("{}.{}", self.name, self.number);
+        let name = [&self.name, ".", &self.number.to_string()].concat();
         self.tries.push(Try { name, ..Try::default() });
     }
 

@@ -17,7 +17,9 @@ impl Capacity {
     /// `max(1, max_capacity · soft_fraction rounded half to even)`.
     #[must_use]
     pub fn soft_limit(&self) -> u32 {
-        let limit = libm::rint(f64::from(self.max_capacity) * self.soft_fraction);
+        // Doubles from here on have no fraction: adding it rounds, subtracting it leaves what was rounded.
+        const NO_FRACTION: f64 = (1_u64 << 52) as f64;
+        let limit = (f64::from(self.max_capacity) * self.soft_fraction + NO_FRACTION) - NO_FRACTION;
         // The range is checked first, so the conversion is exact.
         if limit >= 1.0 && limit <= f64::from(u32::MAX) { limit as u32 } else { 1 }
     }

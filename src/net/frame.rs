@@ -4,6 +4,9 @@ use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
+/// Bytes that a frame gets room for before they have come.
+const TRUSTED: usize = 2_048;
+
 /// Why no frame came.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
@@ -25,11 +28,17 @@ pub(crate) enum FrameError {
 
 /// Writes `payload` with its length before it.
 pub(crate) async fn write_frame(stream: &mut (impl AsyncWrite + Unpin), payload: &[u8]) -> io::Result<()> {
-    let length = u32::try_from(payload.len()).map_err(|_| io::Error::other("a frame above 4 GiB"))?;
     let mut framed = Vec::with_capacity(payload.len() + 4);
-    framed.extend_from_slice(&length.to_le_bytes());
-    framed.extend_from_slice(payload);
+    put_frame(&mut framed, payload)?;
     stream.write_all(&framed).await
+}
+
+/// The same at the end of `bytes`.
+pub(crate) fn put_frame(bytes: &mut Vec<u8>, payload: &[u8]) -> io::Result<()> {
+    let length = u32::try_from(payload.len()).map_err(|_| io::Error::other("a frame above 4 GiB"))?;
+    bytes.extend_from_slice(&length.to_le_bytes());
+    bytes.extend_from_slice(payload);
+    Ok(())
 }
 
 /// Reads one frame of at most `limit` bytes. Memory grows with what has arrived, not with what
@@ -45,10 +54,12 @@ pub(crate) async fn read_frame(stream: &mut (impl AsyncRead + Unpin), limit: usi
     if found > limit {
         return Err(FrameError::TooLong { found, limit });
     }
-    let mut payload = Vec::new();
-    let read = stream.take(u64::from(length)).read_to_end(&mut payload).await?;
-    if read < found {
-        return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+    let mut payload = Vec::with_capacity(found.min(TRUSTED));
+    let mut rest = stream.take(u64::from(length));
+    while payload.len() < found {
+        if rest.read_buf(&mut payload).await? == 0 {
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+        }
     }
     Ok(payload)
 }

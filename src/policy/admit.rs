@@ -16,6 +16,7 @@ pub const RESTORED_CRITICALITY: f64 = 0.60;
 
 /// Judges `candidate`, whose propagation risk is `prs`; `dark` if this work goes on although nobody
 /// can vouch for any candidate.
+#[inline]
 pub(super) fn judge(
     rules: &Rules<'_>,
     demand: &Demand,

@@ -1,7 +1,9 @@
 //! Where else the work could go: the candidates that others may count on, in all and by what fails
 //! together.
 
-use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, Hasher as _};
+
+use foldhash::fast::FixedState;
 
 use super::candidate::Candidate;
 use super::rules::Rules;
@@ -24,47 +26,89 @@ impl Alternates {
 }
 
 /// The candidates that others may count on, in all and by what fails together.
-pub(super) struct WaysOut<'a> {
-    rules: &'a Rules<'a>,
+pub(super) struct WaysOut {
     others: u32,
     available: u32,
-    by_group: BTreeMap<&'a str, u32>,
+    /// One for each candidate.
+    members: Vec<Member>,
     /// Nobody can vouch for any candidate that this request may use.
     pub(super) dark: bool,
 }
 
-impl<'a> WaysOut<'a> {
-    pub(super) fn among(rules: &'a Rules<'a>, candidates: &'a [Candidate]) -> Self {
+/// A candidate among those that fail together. The first of them counts for all.
+#[derive(Clone, Copy)]
+struct Member {
+    first: u32,
+    available: u32,
+}
+
+/// No candidate.
+const NOBODY: u32 = u32::MAX;
+
+impl WaysOut {
+    pub(super) fn among(rules: &Rules<'_>, candidates: &[Candidate]) -> Self {
         let others = u32::try_from(candidates.len().saturating_sub(1)).unwrap_or(u32::MAX);
         let dark = rules.live.is_some_and(|live| live.blackout(candidates));
-        let mut ways = Self { rules, others, available: 0, by_group: BTreeMap::new(), dark };
-        for candidate in candidates {
-            if ways.is_available(candidate) {
-                ways.available += 1;
-                if rules.live.is_some() {
-                    *ways.by_group.entry(fails_with(candidate)).or_default() += 1;
+        let (mut members, mut available) = (Vec::with_capacity(candidates.len()), 0);
+        let mut firsts = rules.live.map(|_| Firsts::among(candidates));
+        for (index, candidate) in (0..NOBODY).zip(candidates) {
+            let first = firsts.as_mut().map_or(index, |firsts| firsts.like(index, candidate));
+            members.push(Member { first, available: 0 });
+            if is_available(rules, candidate, dark)
+                && let Some(first) = members.get_mut(first as usize)
+            {
+                first.available += 1;
+                available += 1;
+            }
+        }
+        Self { others, available, members, dark }
+    }
+
+    /// What the candidate at `index` could be replaced by. What fails together with it is no way out.
+    pub(super) fn beside(&self, index: usize) -> Alternates {
+        let first = self.members.get(index).and_then(|member| self.members.get(member.first as usize));
+        Alternates { total: self.others, available: self.available - first.map_or(0, |first| first.available) }
+    }
+}
+
+/// Whether other candidates may count on this one. One that is barred for this request is no
+/// way out, nor is one that nobody can vouch for while others are known.
+fn is_available(rules: &Rules<'_>, candidate: &Candidate, dark: bool) -> bool {
+    candidate.health.state.carries()
+        && !candidate.capacity.hard_saturated()
+        && candidate.barred.is_none()
+        && (dark || rules.live.is_none_or(|live| live.unknown(candidate).is_none()))
+}
+
+/// The first candidate of each group, by the hash of its name: a table of indices that is at most a quarter full. A map of
+/// the standard library costs as much as all other rules together.
+struct Firsts<'a> {
+    candidates: &'a [Candidate],
+    places: Vec<u32>,
+}
+
+impl<'a> Firsts<'a> {
+    fn among(candidates: &'a [Candidate]) -> Self {
+        Self { candidates, places: vec![NOBODY; (4 * candidates.len()).next_power_of_two()] }
+    }
+
+    /// The first that fails together with `candidate`, which is at `index` and follows all that were asked of before.
+    fn like(&mut self, index: u32, candidate: &Candidate) -> u32 {
+        let (name, mask) = (fails_with(candidate), self.places.len() - 1);
+        let mut hasher = FixedState::default().build_hasher();
+        hasher.write(name.as_bytes());
+        let mut at = hasher.finish() as usize;
+        while let Some(place) = self.places.get_mut(at & mask) {
+            match self.candidates.get(*place as usize) {
+                Some(first) if fails_with(first) == name => return *place,
+                Some(_) => at = at.wrapping_add(1),
+                None => {
+                    *place = index;
+                    break;
                 }
             }
         }
-        ways
-    }
-
-    /// What `candidate` could be replaced by. What fails together with it is no way out.
-    pub(super) fn beside(&self, candidate: &Candidate) -> Alternates {
-        let same = match self.rules.live {
-            Some(_) => self.by_group.get(fails_with(candidate)).copied().unwrap_or(0),
-            None => u32::from(self.is_available(candidate)),
-        };
-        Alternates { total: self.others, available: self.available.saturating_sub(same) }
-    }
-
-    /// Whether other candidates may count on this one. One that is barred for this request is no
-    /// way out, nor is one that nobody can vouch for while others are known.
-    fn is_available(&self, candidate: &Candidate) -> bool {
-        candidate.health.state.carries()
-            && !candidate.capacity.hard_saturated()
-            && candidate.barred.is_none()
-            && (self.dark || self.rules.live.is_none_or(|live| live.unknown(candidate).is_none()))
+        index
     }
 }
 

@@ -1,7 +1,7 @@
 //! Where a degradation is placed: on the host that sends, on the one that receives, or on the
 //! network between them. One observer cannot tell; several can.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::{Blame, NodeName};
 
@@ -11,7 +11,7 @@ const MOST: (usize, usize) = (1, 2);
 /// Which sources say of which destinations that a path between them is degraded.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Complaints {
-    by_destination: BTreeMap<NodeName, Vec<NodeName>>,
+    by_destination: BTreeMap<NodeName, BTreeSet<NodeName>>,
     by_source: BTreeMap<NodeName, usize>,
 }
 
@@ -21,8 +21,7 @@ impl Complaints {
         let mut complaints = Self::default();
         for (source, destination) in pairs {
             let by = complaints.by_destination.entry(destination.clone()).or_default();
-            if !by.contains(source) {
-                by.push(source.clone());
+            if by.insert(source.clone()) {
                 *complaints.by_source.entry(source.clone()).or_default() += 1;
             }
         }
@@ -40,11 +39,10 @@ impl Complaints {
     ) -> Option<Blame> {
         let other_sources = sources.saturating_sub(1);
         let other_destinations = destinations.saturating_sub(1);
-        let also_from =
-            self.by_destination.get(destination).map_or(0, |by| by.iter().filter(|by| *by != source).count());
-        let from_here = self.by_source.get(source).copied().unwrap_or(0);
-        let here = self.by_destination.get(destination).is_some_and(|by| by.contains(source));
-        let also_to = from_here.saturating_sub(usize::from(here));
+        let by = self.by_destination.get(destination);
+        let here = usize::from(by.is_some_and(|by| by.contains(source)));
+        let also_from = by.map_or(0, BTreeSet::len) - here;
+        let also_to = self.by_source.get(source).copied().unwrap_or(0).saturating_sub(here);
         let most = |part: usize, whole: usize| whole > 0 && part * MOST.1 > whole * MOST.0;
         if most(also_from, other_sources) {
             Some(Blame::Destination)
@@ -59,12 +57,9 @@ impl Complaints {
 
     /// The sources on which the degradation of one of their paths is placed.
     pub(super) fn blamed_sources(&self, sources: usize, destinations: usize) -> Vec<NodeName> {
-        let is_blamed = |source: &&NodeName| {
-            self.by_destination.iter().any(|(destination, by)| {
-                by.contains(source) && self.blame(source, destination, sources, destinations) == Some(Blame::Source)
-            })
-        };
-        self.by_source.keys().filter(is_blamed).cloned().collect()
+        let pairs = self.by_destination.iter().flat_map(|(to, by)| by.iter().map(move |from| (from, to)));
+        let blamed = pairs.filter(|(from, to)| self.blame(from, to, sources, destinations) == Some(Blame::Source));
+        blamed.map(|(from, _)| from).collect::<BTreeSet<_>>().into_iter().cloned().collect()
     }
 }
 

@@ -11,7 +11,7 @@ use super::rules::Rules;
 use super::view::{Own, View};
 use crate::core::{Core, Mono, Now};
 use crate::health::Thresholds;
-use crate::model::{Generation, Lease, Mover, Profile, RequestId, Workload};
+use crate::model::{Generation, Lease, Mover, PathId, Profile, RequestId, Workload};
 
 /// The policy's part of the configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -204,6 +204,17 @@ impl Policy {
     #[must_use]
     pub fn view(&self) -> &View {
         &self.view
+    }
+
+    /// The paths on which this node asks for leases or holds some, and how many.
+    pub fn paths_in_use(&self) -> impl Iterator<Item = (&PathId, u32)> {
+        self.routes.requests.in_use()
+    }
+
+    /// How many leases it holds, or has been offered; without a look at each.
+    #[must_use]
+    pub fn leases_held(&self) -> usize {
+        self.routes.requests.leases()
     }
 
     /// Leases that this node holds and has not used up, with their requests.

@@ -1,7 +1,5 @@
 //! One decision: a slice of candidates and a workload in, an assessment of each and a choice out.
 
-use std::cmp::Ordering;
-
 use super::alternates::WaysOut;
 pub use super::assessment::Assessment;
 pub use super::candidate::{Candidate, Load, Target, Verdict};
@@ -65,29 +63,22 @@ fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> De
     let ways_out = WaysOut::among(&rules, candidates);
     let dark = ways_out.dark && rules.live.is_some_and(|live| live.bears_blackout(&demand));
 
-    let mut assessments = Vec::with_capacity(candidates.len());
-    let mut best = Best::default();
-    for (index, candidate) in candidates.iter().enumerate() {
+    let assess = |(index, candidate): (usize, &Candidate)| {
         let health = &candidate.health;
         let load = Load::of(&candidate.capacity);
-        let alternates = ways_out.beside(candidate);
+        let alternates = ways_out.beside(index);
         let severity = health.state.severity();
         let prs = score::prs(demand.effective_criticality, severity, &load, &alternates);
         let fae = score::fae(&rules, terms.thresholds, &demand, health.gfs, &load, &alternates);
         let verdict = admit::judge(&rules, &demand, candidate, &load, prs, dark);
-        let rank = verdict.admits().then(|| {
-            let rank = Rank::of(policy, &rules, candidate, &load, terms.tie);
-            best.consider(index, rank, verdict.code, Wellness::of(&rules, candidate, &load));
-            rank
-        });
-        assessments.push(Assessment { prs, fae, verdict, load, alternates, rank });
-    }
+        let rank = verdict.admits().then(|| Rank::of(policy, &rules, candidate, &load, terms.tie));
+        Assessment { prs, fae, verdict, load, alternates, rank }
+    };
+    let mut assessments: Vec<Assessment> = candidates.iter().enumerate().map(assess).collect();
     if let Some(live) = &rules.live {
-        if late::put_last(live, candidates, &mut assessments) {
-            best = Best::among(&rules, candidates, &assessments);
-        }
+        late::put_last(live, candidates, &mut assessments);
         let mut taken = exclude::beyond_the_share(terms.max_excluded_fraction, candidates, &assessments);
-        if best.is_empty() && taken.is_empty() && demand.takes_least_bad {
+        if demand.takes_least_bad && taken.is_empty() && assessments.iter().all(|one| one.rank.is_none()) {
             taken.extend(exclude::least_bad(live, terms.tie, candidates, &assessments, |_, _| true));
             let first = taken.first().and_then(|index| candidates.get(*index)).filter(|_| demand.asks);
             taken.extend(first.and_then(|first| exclude::as_bad(live, terms.tie, first, candidates, &assessments)));
@@ -95,97 +86,64 @@ fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> De
         for index in taken {
             if let (Some(candidate), Some(assessment)) = (candidates.get(index), assessments.get_mut(index)) {
                 let rank = Rank::of(policy, &rules, candidate, &assessment.load, terms.tie);
-                let rank = Rank { last_resort: true, ..rank };
                 assessment.verdict.code = Reason::AdmittedLeastBad;
-                assessment.rank = Some(rank);
-                best.consider(index, rank, assessment.verdict.code, Wellness::of(&rules, candidate, &assessment.load));
+                assessment.rank = Some(Rank { last_resort: true, ..rank });
             }
-        }
-        if demand.takes_least_bad
-            && let Some((chosen, ..)) = best.ranked
-            && let Some(index) = slow::way_around(live, terms.tie, chosen, candidates, &assessments)
-            && let (Some(candidate), Some(assessment)) = (candidates.get(index), assessments.get_mut(index))
-        {
-            if assessment.rank.is_none() {
-                assessment.verdict.code = Reason::AdmittedLeastBad;
-                assessment.rank = Some(Rank::of(policy, &rules, candidate, &assessment.load, terms.tie));
-            }
-            for (candidate, assessment) in candidates.iter().zip(&mut assessments) {
-                assessment.rank.iter_mut().for_each(|rank| rank.last_resort |= slow::is_slow(live, candidate));
-            }
-            best = Best::among(&rules, candidates, &assessments);
         }
     }
-    Decision { choice: best.choice(), assessments }
+    let mut choice = Choice::among(&rules, candidates, &assessments);
+    if let Some(live) = &rules.live
+        && let Some(chosen) = choice.chosen.filter(|_| demand.takes_least_bad)
+        && let Some(index) = slow::way_around(live, terms.tie, chosen, candidates, &assessments)
+        && let (Some(candidate), Some(assessment)) = (candidates.get(index), assessments.get_mut(index))
+    {
+        if assessment.rank.is_none() {
+            assessment.verdict.code = Reason::AdmittedLeastBad;
+            assessment.rank = Some(Rank::of(policy, &rules, candidate, &assessment.load, terms.tie));
+        }
+        for (candidate, assessment) in candidates.iter().zip(&mut assessments) {
+            assessment.rank.iter_mut().for_each(|rank| rank.last_resort |= slow::is_slow(live, candidate));
+        }
+        choice = Choice::among(&rules, candidates, &assessments);
+    }
+    Decision { choice, assessments }
+}
+
+impl Choice {
+    /// The best-ranked admissible candidate, the first of equals. It is an alternate if another one is healthier.
+    fn among(rules: &Rules<'_>, candidates: &[Candidate], assessments: &[Assessment]) -> Self {
+        let ranks = assessments.iter().enumerate().filter_map(|(index, one)| Some((index, one.rank.as_ref()?)));
+        let best = ranks.reduce(|best, next| if next.1.compare(best.1).is_lt() { next } else { best });
+        let Some((chosen, best, Some(candidate), Some(assessment))) =
+            best.map(|(index, rank)| (index, rank, candidates.get(index), assessments.get(index)))
+        else {
+            return Self { outcome: Outcome::NoAdmissiblePool, chosen: None };
+        };
+        let own = wellness(rules, candidate, &assessment.load);
+        let is_healthier = |(candidate, one): (&Candidate, &Assessment)| {
+            one.rank.as_ref().is_some_and(|rank| rank.last_resort == best.last_resort)
+                && lexical(&wellness(rules, candidate, &one.load), &own).is_lt()
+        };
+        let outcome = match assessment.verdict.code {
+            Reason::AdmittedLeastBad => Outcome::AdmittedLeastBad,
+            // Nothing is healthier than what is sound and idle.
+            _ if own != [0.0; 3] && candidates.iter().zip(assessments).any(is_healthier) => {
+                Outcome::ReroutedToAlternate
+            }
+            Reason::Admitted => Outcome::Admitted,
+            _ => Outcome::AdmittedDespiteDegradation,
+        };
+        Self { outcome, chosen: Some(chosen) }
+    }
 }
 
 /// Severity, GFS, utilization, as far as a profile tells them apart: the smaller, the healthier.
-#[derive(Clone, Copy)]
-struct Wellness([f64; 3]);
-
-impl Wellness {
-    fn of(rules: &Rules<'_>, candidate: &Candidate, load: &Load) -> Self {
-        let severity = candidate.health.state.severity();
-        Self(match &rules.live {
-            None => [severity, round4(candidate.health.gfs), load.utilization],
-            Some(live) => [severity, banded(candidate.health.gfs, GFS_BAND), live.ranked_load(load)],
-        })
-    }
-}
-
-/// The best-ranked and the healthiest admissible candidate so far.
-#[derive(Default)]
-struct Best {
-    ranked: Option<(usize, Rank, Reason)>,
-    healthiest: Option<(usize, Rank, Wellness)>,
-}
-
-impl Best {
-    fn among(rules: &Rules<'_>, candidates: &[Candidate], assessments: &[Assessment]) -> Self {
-        let mut best = Self::default();
-        for (index, (candidate, assessment)) in candidates.iter().zip(assessments).enumerate() {
-            let Some(rank) = assessment.rank else { continue };
-            best.consider(index, rank, assessment.verdict.code, Wellness::of(rules, candidate, &assessment.load));
-        }
-        best
-    }
-
-    fn is_empty(&self) -> bool {
-        self.ranked.is_none()
-    }
-
-    fn consider(&mut self, index: usize, rank: Rank, code: Reason, wellness: Wellness) {
-        let better = |than: &Rank| rank.compare(than) == Ordering::Less;
-        if self.ranked.as_ref().is_none_or(|(_, leader, _)| better(leader)) {
-            self.ranked = Some((index, rank, code));
-        }
-        let healthier = self.healthiest.as_ref().is_none_or(|(_, leader, its)| {
-            let resort = rank.last_resort.cmp(&leader.last_resort);
-            match resort.then_with(|| lexical(&wellness.0, &its.0)) {
-                Ordering::Less => true,
-                Ordering::Equal => better(leader),
-                Ordering::Greater => false,
-            }
-        });
-        if healthier {
-            self.healthiest = Some((index, rank, wellness));
-        }
-    }
-
-    fn choice(&self) -> Choice {
-        let (Some((chosen, _, code)), Some((healthiest, _, _))) = (&self.ranked, &self.healthiest) else {
-            return Choice { outcome: Outcome::NoAdmissiblePool, chosen: None };
-        };
-        let outcome = if *code == Reason::AdmittedLeastBad {
-            Outcome::AdmittedLeastBad
-        } else if chosen != healthiest {
-            Outcome::ReroutedToAlternate
-        } else if *code == Reason::Admitted {
-            Outcome::Admitted
-        } else {
-            Outcome::AdmittedDespiteDegradation
-        };
-        Choice { outcome, chosen: Some(*chosen) }
+#[inline]
+fn wellness(rules: &Rules<'_>, candidate: &Candidate, load: &Load) -> [f64; 3] {
+    let severity = candidate.health.state.severity();
+    match &rules.live {
+        None => [severity, round4(candidate.health.gfs), load.utilization],
+        Some(live) => [severity, banded(candidate.health.gfs, GFS_BAND), live.ranked_load(load)],
     }
 }
 

@@ -40,8 +40,12 @@ impl Late {
     }
 }
 
-/// Makes those a last resort; whether there were any.
-pub(super) fn put_last(live: &LiveRules<'_>, candidates: &[Candidate], assessments: &mut [Assessment]) -> bool {
+/// Makes those a last resort.
+pub(super) fn put_last(live: &LiveRules<'_>, candidates: &[Candidate], assessments: &mut [Assessment]) {
+    let may_be_late = |one: &Candidate| one.blame.is_some() || one.predicted_ms.is_some_and(|ms| ms > LATE_BY_MS);
+    if !candidates.iter().any(may_be_late) {
+        return;
+    }
     let sound = candidates.iter().zip(assessments.iter()).filter(|(candidate, assessment)| {
         assessment.rank.as_ref().is_some_and(|rank| !rank.last_resort)
             && candidate.health.state == PathState::Healthy
@@ -49,15 +53,14 @@ pub(super) fn put_last(live: &LiveRules<'_>, candidates: &[Candidate], assessmen
             && !is_slow(live, candidate)
     });
     let Some(quickest_ms) = sound.filter_map(|(candidate, _)| candidate.predicted_ms).reduce(f64::min) else {
-        return false;
+        return;
     };
-    let (from_ms, mut any) = ((quickest_ms * LATE_TIMES).max(quickest_ms + LATE_BY_MS), false);
+    let from_ms = (quickest_ms * LATE_TIMES).max(quickest_ms + LATE_BY_MS);
     for (candidate, assessment) in candidates.iter().zip(assessments) {
         if let Some(rank) = &mut assessment.rank
             && let Some(late) = Late::of(candidate, from_ms)
         {
-            (rank.last_resort, rank.late, any) = (true, Some(late), true);
+            (rank.last_resort, rank.late) = (true, Some(late));
         }
     }
-    any
 }

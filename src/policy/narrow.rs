@@ -39,11 +39,10 @@ impl Narrow {
 
     /// What a path shares with two narrow ones, itself included, in a mesh with so many `receivers` and of a host with
     /// so many `rails`.
-    pub(super) fn blame(&self, path: &PathId, rails: usize, receivers: impl FnOnce() -> usize) -> Option<Blame> {
+    pub(super) fn blame(&self, path: &PathId, rails: usize, receivers: usize) -> Option<Blame> {
         let ends = self.0.get(&path.rail)?;
         // Among many hosts a few bad paths say nothing of their rail.
-        if rails > 1 && self.0.len() == 1 && ends.sending.len() >= 2 && ends.receiving.len() >= (receivers() / 4).max(2)
-        {
+        if rails > 1 && self.0.len() == 1 && ends.sending.len() >= 2 && ends.receiving.len() >= (receivers / 4).max(2) {
             return Some(Blame::Between);
         }
         let cards = [
@@ -65,7 +64,7 @@ mod tests {
         let path = |text: &str| format!("{text}/mock").parse::<PathId>().unwrap();
         let blame = |narrow: &[&str], rails, receivers| {
             let paths: Vec<PathId> = narrow.iter().map(|text| path(text)).collect();
-            Narrow::among(paths.iter().map(|path| (path, &health))).blame(&path("p0>d0/a"), rails, || receivers)
+            Narrow::among(paths.iter().map(|path| (path, &health))).blame(&path("p0>d0/a"), rails, receivers)
         };
         assert_eq!(blame(&["p1>d0/a", "p1>d0/a"], 1, 8), None, "one path, told twice");
         assert_eq!(blame(&["p1>d0/a", "p2>d0/a"], 1, 8), Some(Blame::Destination));

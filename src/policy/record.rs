@@ -4,6 +4,7 @@
 //! In memory every number is as computed and every name shared; gfs, prs and fae are rounded to 4
 //! decimals only when a record is written.
 
+mod json;
 mod path_text;
 mod written;
 
@@ -243,11 +244,10 @@ impl DecisionRecord {
     #[must_use]
     pub fn new(context: Context, candidates: &[Candidate], decision: &Decision) -> Self {
         let chosen = decision.choice.chosen;
-        let best = chosen.and_then(|index| decision.assessments.get(index)?.rank);
+        let best = chosen.and_then(|index| decision.assessments.get(index)?.rank.as_ref());
         let pairs = candidates.iter().zip(&decision.assessments).enumerate();
-        let record = |(index, (candidate, assessment))| {
-            CandidateRecord::new(candidate, assessment, chosen == Some(index), best.as_ref())
-        };
+        let record =
+            |(index, (candidate, assessment))| CandidateRecord::new(candidate, assessment, chosen == Some(index), best);
         Self {
             schema: Schema::V1,
             id: context.id,
@@ -336,8 +336,9 @@ impl CandidateRecord {
     #[inline]
     fn new(candidate: &Candidate, assessment: &Assessment, chosen: bool, best: Option<&Rank>) -> Self {
         let health = &candidate.health;
-        let late = assessment.rank.as_ref().and_then(|rank| rank.late).map(super::late::Late::words);
-        let skipped = |rank: Rank| best.filter(|_| !chosen).map(|best| rank.behind(best));
+        let rank = assessment.rank.as_ref();
+        let late = rank.and_then(|rank| rank.late).map(super::late::Late::words);
+        let skipped = |rank: &Rank| best.filter(|_| !chosen).map(|best| rank.behind(best));
         Self {
             target: Arc::clone(&candidate.target),
             path_state: health.state,
@@ -367,11 +368,11 @@ impl CandidateRecord {
                 age_ms: candidate.health_age_ms,
                 evidence: candidate.evidence,
             },
-            selection_policy: assessment.rank.map(|rank| rank.policy),
-            selection_vector: assessment.rank.map(|rank| rank.vector).unwrap_or_default(),
+            selection_policy: rank.map(|rank| rank.policy),
+            selection_vector: rank.map(|rank| rank.vector).unwrap_or_default(),
             chosen,
             detail: candidate.engine_silent.then_some(SILENT).or(late).map(Into::into),
-            skipped_reason: assessment.rank.and_then(skipped),
+            skipped_reason: rank.and_then(skipped),
         }
     }
 }

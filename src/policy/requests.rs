@@ -176,8 +176,8 @@ pub(super) struct Bar {
 /// All requests. What is not skipped stands in journals ([`Policy`](super::Policy)).
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Requests {
-    /// Each with the time at which it is due, or forgotten if it is closed.
-    entries: BTreeMap<RequestId, (Entry, Mono)>,
+    /// Each with the time at which it is due, or forgotten if it is closed. Boxed: a map moves its neighbours.
+    entries: BTreeMap<RequestId, (Box<Entry>, Mono)>,
     /// The request of each ask without an answer.
     #[serde(skip)]
     by_ask: BTreeMap<u64, RequestId>,
@@ -199,7 +199,7 @@ pub(super) struct Requests {
 
 impl Requests {
     pub(super) fn get(&self, id: &RequestId) -> Option<&Entry> {
-        self.entries.get(id).map(|(entry, _)| entry)
+        self.entries.get(id).map(|(entry, _)| &**entry)
     }
 
     /// Changes an entry in place, but neither its stage nor its deadline.
@@ -231,7 +231,7 @@ impl Requests {
             }
             Stage::Leased { .. } | Stage::Moving { .. } => self.open.remove(&(at, id.clone())),
         };
-        Some(entry)
+        Some(*entry)
     }
 
     /// Puts an entry in; at `at` it is due, or forgotten if it is closed.
@@ -240,7 +240,7 @@ impl Requests {
         if let Some(newest) = entry.leases.last() {
             self.by_lease.entry(newest.clone()).or_insert_with(|| id.clone());
         }
-        self.entries.insert(id.clone(), (entry, at));
+        self.entries.insert(id.clone(), (Box::new(entry), at));
     }
 
     /// With all that follows from what a journal has of it.
@@ -274,6 +274,16 @@ impl Requests {
     /// Whether an open request asks for, holds or uses a lease on a path.
     pub(super) fn uses(&self, path: &PathId) -> bool {
         self.by_path.contains_key(path)
+    }
+
+    /// Each such path, and how many do.
+    pub(super) fn in_use(&self) -> impl Iterator<Item = (&PathId, u32)> {
+        self.by_path.iter().map(|(path, uses)| (path, *uses))
+    }
+
+    /// Leases that they hold, or have been offered.
+    pub(super) fn leases(&self) -> usize {
+        self.by_path.values().map(|uses| *uses as usize).sum::<usize>().saturating_sub(self.by_ask.len())
     }
 
     pub(super) fn of_ask(&self, ask: u64) -> Option<RequestId> {
@@ -315,7 +325,10 @@ impl Requests {
 
     /// Every entry that is not closed, and when it is due.
     pub(super) fn open(&self) -> impl Iterator<Item = (&RequestId, &Entry, Mono)> {
-        self.open.iter().filter_map(|(_, id)| self.entries.get_key_value(id)).map(|(id, (entry, at))| (id, entry, *at))
+        self.open
+            .iter()
+            .filter_map(|(_, id)| self.entries.get_key_value(id))
+            .map(|(id, (entry, at))| (id, &**entry, *at))
     }
 }
 

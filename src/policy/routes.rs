@@ -405,6 +405,10 @@ impl Policy {
     pub(super) fn close(&mut self, now: Now, id: &RequestId, mut entry: Entry, how: Ended) {
         entry.stage = Stage::Closed(how);
         entry.bars = Vec::new();
+        if how != Ended::Delivered {
+            // Nobody is given it again, and it is most of what a request takes.
+            entry.answer = None;
+        }
         self.routes.requests.put(id, entry, now.mono.plus_ms(self.settings.request_ttl_ms));
     }
 }

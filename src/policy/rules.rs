@@ -32,6 +32,8 @@ pub(super) struct Rules<'a> {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct LiveRules<'a> {
     thresholds: &'a Thresholds,
+    /// The oldest that a sample may be, in whole milliseconds.
+    fresh_ms: u64,
 }
 
 impl<'a> Rules<'a> {
@@ -41,7 +43,7 @@ impl<'a> Rules<'a> {
             Profile::Mesh => Self {
                 prs_limit: thresholds.prs_reject_threshold,
                 health_first_from: thresholds.health_first_from,
-                live: Some(LiveRules { thresholds }),
+                live: Some(LiveRules { thresholds, fresh_ms: thresholds.stale_after_ms as u64 }),
             },
         }
     }
@@ -54,10 +56,8 @@ impl LiveRules<'_> {
         if candidate.overridden || candidate.evidence == Evidence::Observed {
             return None;
         }
-        if let Some(age_ms) = candidate.health_age_ms.map(|age| age as f64)
-            && age_ms > self.thresholds.stale_after_ms
-        {
-            return Some(Verdict::compared(Reason::RejectedStale, age_ms, self.thresholds.stale_after_ms));
+        if let Some(age_ms) = candidate.health_age_ms.filter(|age_ms| *age_ms > self.fresh_ms) {
+            return Some(Verdict::compared(Reason::RejectedStale, age_ms as f64, self.thresholds.stale_after_ms));
         }
         let samples = candidate.health.sample_count;
         (samples < self.thresholds.min_samples).then(|| {
@@ -113,9 +113,12 @@ impl LiveRules<'_> {
 }
 
 /// `value` cut down to whole bands of `width`, in multiples that four decimals can say.
+#[inline]
 pub(super) fn banded(value: f64, width: f64) -> f64 {
     // Half a millionth lifts what rounding has put just below a whole band.
-    super::round4(libm::floor(value / width + 5e-7) * width)
+    let bands = value / width + 5e-7;
+    // Most paths are sound, and most hosts are not crowded.
+    if (0.0..1.0).contains(&bands) { 0.0 } else { super::round4(libm::floor(bands) * width) }
 }
 
 #[cfg(test)]

@@ -122,6 +122,8 @@ pub struct Rank {
 
 impl Rank {
     /// The rank of an admissible candidate; `tie` breaks ties where the profile breaks them so.
+    // Made where it stays: as a call it is made elsewhere and copied twice.
+    #[inline(always)]
     pub(super) fn of(policy: SelectionPolicy, rules: &Rules<'_>, candidate: &Candidate, load: &Load, tie: u64) -> Self {
         // Severities have two decimals: there is nothing to round.
         let state = candidate.health.state;
@@ -169,12 +171,14 @@ impl Rank {
         if self.last_resort && !chosen.last_resort {
             return Skipped::LastResort;
         }
-        let pairs = self.vector.values.iter().zip(&chosen.vector.values);
-        let differs = pairs.zip(self.policy.keys(self.profile)).find(|((mine, theirs), _)| mine != theirs);
-        differs.map_or(Skipped::LaterInList, |((mine, theirs), key)| match key {
-            Skipped::TieHash if (mine / TIES).floor() > (theirs / TIES).floor() => Skipped::LaterBackend,
-            key => *key,
-        })
+        let mut pairs = self.vector.values.iter().zip(&chosen.vector.values).enumerate();
+        let Some((at, (mine, theirs))) = pairs.find(|(_, (mine, theirs))| mine != theirs) else {
+            return Skipped::LaterInList;
+        };
+        match self.policy.keys(self.profile).get(at) {
+            Some(Skipped::TieHash) if (mine / TIES) as u32 > (theirs / TIES) as u32 => Skipped::LaterBackend,
+            key => key.copied().unwrap_or(Skipped::LaterInList),
+        }
     }
 
     /// Whether only the tie tells this rank from `other`: both are as good, as far as is known.
@@ -199,8 +203,10 @@ impl Rank {
     }
 
     pub(super) fn compare(&self, other: &Self) -> Ordering {
-        let resort = self.last_resort.cmp(&other.last_resort);
-        resort.then_with(|| lexical(&self.vector.values, &other.vector.values))
+        if self.last_resort != other.last_resort {
+            return self.last_resort.cmp(&other.last_resort);
+        }
+        lexical(&self.vector.values, &other.vector.values)
     }
 }
 

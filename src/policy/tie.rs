@@ -38,9 +38,17 @@ pub(crate) fn of_path(seed: u64, path: &PathId) -> u64 {
 }
 
 /// A separator after each name keeps "ab", "c" apart from "a", "bc".
-fn feed(hash: u64, bytes: &[u8]) -> u64 {
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
-    step(bytes.iter().fold(hash, |hash, &byte| step(hash, byte)), 0xff)
+#[inline]
+fn feed(mut hash: u64, mut bytes: &[u8]) -> u64 {
+    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);
+    // Names are short: a loop over single bytes takes as many instructions as their hash.
+    while let Some((four, rest)) = bytes.split_first_chunk::<4>() {
+        (hash, bytes) = (four.iter().fold(hash, step), rest);
+    }
+    if let Some((two, rest)) = bytes.split_first_chunk::<2>() {
+        (hash, bytes) = (two.iter().fold(hash, step), rest);
+    }
+    step(bytes.first().into_iter().fold(hash, step), &0xff)
 }
 
 fn spread(mut hash: u64) -> u64 {

@@ -6,6 +6,7 @@
 //! plus this node's own asks that it has not answered yet.
 
 mod peer;
+mod said;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,11 +24,14 @@ use crate::model::{
 };
 pub(super) use peer::Demand;
 use peer::{Load, Peer};
+use said::Said;
 
 /// Hosts of a pool that must say their token time for its median to mean anything.
 const MEDIAN_HOSTS: usize = 2;
 /// Below this share of its bandwidth a path's prediction says only that it is very slow.
 const MIN_BANDWIDTH_LEFT: f64 = 0.01;
+
+type Observed = BTreeMap<(NodeName, u16), Vec<ObservedPath>>;
 
 /// What this node is to its peers; fixed for one life.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -57,12 +61,13 @@ pub struct View {
     #[serde(skip)]
     index: BTreeMap<PathId, usize>,
     /// What each observer says of paths that are not healthy, by the number of its chunk.
-    observed: BTreeMap<(NodeName, u16), Vec<ObservedPath>>,
+    observed: Observed,
     /// Who says of which paths that they are degraded.
     #[serde(skip)]
-    complaints: Complaints,
+    said: Said,
+    /// How many hosts send, and how many receive.
     #[serde(skip)]
-    narrow: Narrow,
+    witnesses: (usize, usize),
     /// The median token time of each pool of which enough hosts say theirs.
     #[serde(skip)]
     token_medians: BTreeMap<PoolName, f64>,
@@ -106,14 +111,14 @@ impl View {
     #[must_use]
     pub fn new(own: Own, max_paths: usize) -> Self {
         Self {
+            witnesses: (usize::from(!own.rails.is_empty()), 0),
             own,
             max_paths,
             peers: BTreeMap::new(),
             rows: Vec::new(),
             index: BTreeMap::new(),
             observed: BTreeMap::new(),
-            complaints: Complaints::default(),
-            narrow: Narrow::default(),
+            said: Said::default(),
             token_medians: BTreeMap::new(),
             medians_are_old: false,
             refused_paths: 0,
@@ -123,8 +128,7 @@ impl View {
     /// With all that follows from what a journal has of it.
     pub(super) fn restored(mut self) -> Self {
         self.reindex();
-        self.collect_complaints();
-        self.medians_are_old = true;
+        self.peers_changed();
         self
     }
 
@@ -154,7 +158,7 @@ impl View {
             }
         }
         self.pair(record);
-        self.medians_are_old = true;
+        self.peers_changed();
     }
 
     /// A peer is gone, unless it lives again meanwhile. True if it was known.
@@ -166,7 +170,7 @@ impl View {
         self.drop_rows(node);
         self.observed.retain(|(observer, _), _| observer != node);
         self.fill_from_observers();
-        self.medians_are_old = true;
+        self.peers_changed();
         true
     }
 
@@ -195,6 +199,7 @@ impl View {
         if let Some(load) = &mut peer.load
             && load.record.revision <= quote.revision
         {
+            self.medians_are_old |= load.record.token_time_ms != quote.token_time_ms;
             load.heard = now;
             load.record = LoadRecord {
                 revision: quote.revision,
@@ -205,7 +210,6 @@ impl View {
                 token_time_ms: quote.token_time_ms,
                 ..load.record.clone()
             };
-            self.medians_are_old = true;
         }
     }
 
@@ -245,7 +249,7 @@ impl View {
             let taken = Mono(now.mono.0.saturating_sub(report.age_ms.saturating_mul(1_000_000)));
             row.heard = Some(Now { mono: taken, ..now });
             if changed {
-                self.collect_complaints();
+                self.said.forget();
             }
         }
     }
@@ -253,12 +257,14 @@ impl View {
     /// An observer's paths that are not healthy.
     pub fn observed(&mut self, observer: &NodeName, record: &PathsRecord) {
         let key = (observer.clone(), record.chunk);
-        if record.paths.is_empty() {
-            self.observed.remove(&key);
-        } else {
-            self.observed.insert(key, record.paths.clone());
+        let before = match record.paths.is_empty() {
+            true => self.observed.remove(&key),
+            false => self.observed.insert(key, record.paths.clone()),
+        };
+        if before.iter().flatten().chain(&record.paths).any(|seen| seen.path.source == self.own.node) {
+            self.fill_from_observers();
         }
-        self.fill_from_observers();
+        self.said.forget();
     }
 
     /// The generation of a peer that is alive.
@@ -328,8 +334,8 @@ impl View {
     #[must_use]
     pub fn observers_of(&self, node: &NodeName) -> Vec<f64> {
         let says = |observer: &NodeName| {
-            let words =
-                self.observed.iter().filter(|((said_by, _), _)| said_by == observer).flat_map(|(_, paths)| paths);
+            let chunks = self.observed.range((observer.clone(), 0)..=(observer.clone(), u16::MAX));
+            let words = chunks.flat_map(|(_, paths)| paths);
             let worst = words.filter(|seen| seen.path.destination == *node).map(|seen| seen.health.gfs);
             worst.fold(0.0, f64::max)
         };
@@ -339,32 +345,31 @@ impl View {
     /// The hosts on which, as senders, the degradation of a path is placed.
     #[must_use]
     pub fn blamed_sources(&self) -> Vec<NodeName> {
-        let (sources, destinations) = self.witnesses();
-        self.complaints.blamed_sources(sources, destinations)
+        let (sources, destinations) = self.witnesses;
+        self.said().0.blamed_sources(sources, destinations)
     }
 
     /// The candidates of one request from this node, in order of first appearance.
     pub(super) fn candidates(&self, now: Now, demand: Demand<'_>) -> Vec<Candidate> {
-        self.rows
-            .iter()
-            .filter_map(|row| {
-                let peer = self.peers.get(&row.spec.id.destination)?;
-                Some(self.candidate(now, demand, peer, &row.spec, &row.target, row.health, row.evidence, row.heard))
-            })
-            .collect()
+        let mut found = Vec::with_capacity(self.rows.len());
+        found.extend(self.rows.iter().filter_map(|row| {
+            let peer = self.peers.get(&row.spec.id.destination)?;
+            Some(self.candidate(now, &demand, peer, &row.spec, &row.target, row.health, row.evidence, row.heard))
+        }));
+        found
     }
 
     /// The candidates of another source, from what this node knows: observers' words, and health
     /// taken for granted where nobody complains. None if the source is not known.
     pub(super) fn candidates_of(&self, now: Now, source: &NodeName, demand: Demand<'_>) -> Option<Vec<Candidate>> {
         let rails = &self.peers.get(source)?.record.rails;
-        let mut found = Vec::new();
+        let (mut found, observed) = (Vec::new(), worst(&self.observed, source));
         for peer in self.peers.values().filter(|peer| peer.record.has_role(Role::Decode)) {
             for spec in paths_between(source, rails, &peer.record).into_iter().take(self.max_paths - found.len()) {
                 // A source says which of its paths are not healthy: its silence says that one is.
-                let health = self.observation(&spec.id).unwrap_or(PathHealth::UNKNOWN);
+                let health = observed.get(&spec.id).copied().unwrap_or(PathHealth::UNKNOWN);
                 let Some(target) = target(&spec, &peer.record) else { continue };
-                found.push(self.candidate(now, demand, peer, &spec, &target, health, Evidence::Observed, None));
+                found.push(self.candidate(now, &demand, peer, &spec, &target, health, Evidence::Observed, None));
             }
         }
         Some(found)
@@ -374,7 +379,7 @@ impl View {
     fn candidate(
         &self,
         now: Now,
-        demand: Demand<'_>,
+        demand: &Demand<'_>,
         peer: &Peer,
         spec: &PathSpec,
         target: &Arc<Target>,
@@ -411,26 +416,27 @@ impl View {
     }
 
     fn blame(&self, path: &PathId, state: PathState) -> Option<Blame> {
-        self.narrow.blame(path, self.own.rails.len(), || self.witnesses().1).or_else(|| {
-            let (sources, destinations) = degraded(state).then(|| self.witnesses())?;
-            self.complaints.blame(&path.source, &path.destination, sources, destinations)
+        let ((complaints, narrow), (sources, destinations)) = (self.said(), self.witnesses);
+        narrow.blame(path, self.own.rails.len(), destinations).or_else(|| {
+            degraded(state).then(|| complaints.blame(&path.source, &path.destination, sources, destinations))?
         })
     }
 
-    /// How many hosts send, and how many receive.
-    fn witnesses(&self) -> (usize, usize) {
+    fn said(&self) -> &(Complaints, Narrow) {
+        self.said.of(|| {
+            let own = self.rows.iter().filter(|row| row.evidence == Evidence::Own && degraded(row.health.state));
+            let others = self.observed.values().flatten().filter(|seen| degraded(seen.health.state));
+            own.map(|row| (&row.spec.id, &row.health)).chain(others.map(|seen| (&seen.path, &seen.health)))
+        })
+    }
+
+    fn peers_changed(&mut self) {
         let this_sends = !self.own.rails.is_empty() && !self.peers.contains_key(&self.own.node);
         let sources = self.peers.values().filter(|peer| peer.record.sends()).count() + usize::from(this_sends);
         let destinations = self.peers.values().filter(|peer| peer.record.has_role(Role::Decode)).count();
-        (sources, destinations)
-    }
-
-    fn collect_complaints(&mut self) {
-        let own = self.rows.iter().filter(|row| row.evidence == Evidence::Own && degraded(row.health.state));
-        let others = self.observed.values().flatten().filter(|seen| degraded(seen.health.state));
-        let paths = own.map(|row| (&row.spec.id, &row.health)).chain(others.map(|seen| (&seen.path, &seen.health)));
-        self.narrow = Narrow::among(paths.clone());
-        self.complaints = Complaints::of(paths.map(|(path, _)| (&path.source, &path.destination)));
+        self.witnesses = (sources, destinations);
+        self.medians_are_old = true;
+        self.said.forget();
     }
 
     /// Takes the median token time of every pool anew, if anything has changed since.
@@ -509,26 +515,26 @@ impl View {
 
     /// Others' words count where this node has none of its own.
     fn fill_from_observers(&mut self) {
-        let mut rows = std::mem::take(&mut self.rows);
-        for row in rows.iter_mut().filter(|row| row.evidence != Evidence::Own) {
-            match self.observation(&row.spec.id) {
-                Some(health) => (row.health, row.evidence) = (health, Evidence::Observed),
-                None => (row.health, row.evidence) = (PathHealth::UNKNOWN, Evidence::None),
-            }
+        let observed = worst(&self.observed, &self.own.node);
+        for row in self.rows.iter_mut().filter(|row| row.evidence != Evidence::Own) {
+            (row.health, row.evidence) = match observed.get(&row.spec.id) {
+                Some(health) => (*health, Evidence::Observed),
+                None => (PathHealth::UNKNOWN, Evidence::None),
+            };
         }
-        self.rows = rows;
-        self.collect_complaints();
     }
+}
 
-    /// The worst that any observer says of a path.
-    fn observation(&self, path: &PathId) -> Option<PathHealth> {
-        self.observed
-            .values()
-            .flatten()
-            .filter(|observed| observed.path == *path)
-            .map(|observed| observed.health)
-            .max_by(|a, b| a.gfs.total_cmp(&b.gfs))
+/// The worst that any observer says of each path from `source`, of equals the last.
+fn worst<'a>(observed: &'a Observed, source: &NodeName) -> BTreeMap<&'a PathId, PathHealth> {
+    let mut worst = BTreeMap::new();
+    for seen in observed.values().flatten().filter(|seen| seen.path.source == *source) {
+        let known: &mut PathHealth = worst.entry(&seen.path).or_insert(seen.health);
+        if seen.health.gfs.total_cmp(&known.gfs).is_ge() {
+            *known = seen.health;
+        }
     }
+    worst
 }
 
 /// How long `bytes` take on a path, in milliseconds: its latency, and their time on what is left of

@@ -1,6 +1,7 @@
 //! What a route costs over HTTP, beside an empty axum handler that answers with as many bytes: real
 //! agents as child processes, rounds of all modes interleaved, medians. The client shares the
-//! processors with what it measures.
+//! processors with what it measures. A lease is handed back by a second request, which its cost includes; "brief" is
+//! the same without the candidates in the answer.
 //!
 //! `cargo bench --bench route -- [--candidates N] [--connections N] [--rounds N] [--seconds S]`
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
@@ -71,7 +72,8 @@ fn main() {
     let mut modes = [
         mode("empty", empty_address, vec![empty.0.id()], Script::post("/empty", &question(true), false)),
         mode("dry run", prefill.api, agents.clone(), Script::post("/v1/route", &question(true), false)),
-        mode("lease", prefill.api, agents, Script::post("/v1/route", &question(false), true)),
+        mode("lease", prefill.api, agents.clone(), Script::post("/v1/route", &question(false), true)),
+        mode("brief", prefill.api, agents, Script::post("/v1/route?candidates=false", &question(false), true)),
     ];
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for round in 0..=rounds {

@@ -87,6 +87,8 @@ async fn bad_bodies_are_refused_with_the_field_and_the_place() {
     let too_many = json!({"workload": "batch", "kv_bytes": 1, "exclude": vec!["d0"; 1001]}).to_string();
     let (status, _, problem) = exchange(server.address(), "POST", "/v1/route", JSON, &too_many).await;
     assert_eq!((status, &problem["field"]), (400, &json!("exclude")));
+    let (status, _, problem) = exchange(server.address(), "POST", "/v1/route?a=1&candidates=few", JSON, "{}").await;
+    assert_eq!((status, &problem["detail"]), (400, &json!("candidates: found \"few\", allowed true or false")));
     server.shutdown().await;
 }
 
@@ -109,6 +111,7 @@ async fn every_call_answers_problem_details_when_the_agent_is_gone() {
         ("POST", "/v1/leases/d0.1.2/renew", r#"{"ttl_ms": 5}"#),
         ("POST", "/v1/leases/d0.1.2/renew", ""),
         ("DELETE", "/v1/leases/d0.1.2", ""),
+        ("DELETE", "/v1/leases/d0%2E1.2", ""),
         ("DELETE", "/v1/requests/r%2F1", ""),
         ("GET", "/v1/decisions?class=batch&outcome=admitted&since=1&limit=5", ""),
         ("GET", "/v1/decisions/p0.1.2", ""),
@@ -251,6 +254,13 @@ async fn a_token_is_needed_where_one_is_configured() {
     for token in [None, Some("correct-horse-batterz")] {
         let error = Client::new(&url, token).unwrap().get::<Value>("/v1/status").await.unwrap_err();
         assert_eq!(error.status(), Some(401), "{error}");
+    }
+    for (method, path) in route_list().into_iter().filter(|(_, path)| !matches!(*path, "/healthz" | "/readyz")) {
+        let (method, path) = (method.to_uppercase(), path.replace(['{', '}'], ""));
+        let page = "authorization: Bearer correct-horse-battery\r\norigin: http://page.test\r\n";
+        for (headers, status) in [("", 401), (page, 403)] {
+            assert_eq!(exchange(server.address(), &method, &path, headers, "").await.0, status, "{method} {path}");
+        }
     }
     assert_eq!(Client::new(&url, None).unwrap().text("/healthz").await.unwrap(), "ok\n");
     let right = Client::new(&url, Some("correct-horse-battery")).unwrap();

@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use rustix::process::Signal;
 use seam::api::{Arrival, Done};
 use seam::model::LeaseId;
+use seam::policy::record::DecisionRecord;
 use serde_json::json;
 
 use crate::process::{Setup, Site};
@@ -69,6 +70,21 @@ async fn a_lease_is_renewed_on_the_host_that_granted_it_as_on_its_holders() {
     until("d0 has the lease no more", async || d0.leases().await.is_empty()).await;
     let error = d0.client.post::<Done>(&renew, &json!({})).await.unwrap_err().to_string();
     assert!(error.contains("not known here"), "{error}");
+    for host in [p0, d0] {
+        host.agent.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_caller_that_wants_no_candidates_gets_its_lease_and_they_are_kept_all_the_same() {
+    let mut world = World::new().await;
+    let d0 = world.decode("d0", Terms::default()).await;
+    let p0 = world.prefill("p0", Terms::default()).await;
+    p0.settled(1).await;
+    let brief: DecisionRecord = p0.client.post("/v1/route?candidates=False", &request("batch", 1000)).await.unwrap();
+    let kept: DecisionRecord = p0.client.get(&format!("/v1/decisions/{}", brief.id)).await.unwrap();
+    assert_eq!((kept.candidates.len(), kept.without_candidates()), (1, brief.clone()));
+    assert!(p0.release(&brief.lease.unwrap().id).await);
     for host in [p0, d0] {
         host.agent.shutdown().await;
     }

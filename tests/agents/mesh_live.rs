@@ -208,6 +208,23 @@ async fn a_lease_call_reaches_the_other_nodes_ledger_and_names_the_caller() {
     assert_eq!(a.mesh.call_lease(&name("nobody"), release("a"), deadline).await, None);
 }
 
+/// More than one stream takes, and more than there may be streams.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_of_a_thousand_calls_at_once_gets_its_own_answer() {
+    let dir = tempfile::tempdir().unwrap();
+    let [a, _b, _c] = three(dir.path()).await;
+    let call = async |number: usize| {
+        let (is_own, to) = (number.is_multiple_of(3), name("b"));
+        let lease = format!("{}.1.{number}", if is_own { "a" } else { "c" }).parse().unwrap();
+        let reply = a.mesh.call_lease(&to, LeaseCall::Release(lease), PATIENCE).await;
+        assert_eq!(reply, Some(LeaseCallReply::Changed(is_own)), "{number}");
+    };
+    // The first finds no shared stream yet.
+    for _ in 0..2 {
+        futures_util::future::join_all((0..1_000).map(call)).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewed_certificate_proves_new_connections_and_every_record_and_ends_nothing() {
     let dir = tempfile::tempdir().unwrap();

@@ -95,6 +95,21 @@ fn a_record_without_any_null_is_valid_and_reads_back() {
 }
 
 #[test]
+fn a_record_writes_itself_as_serde_does() {
+    let mut odd = full_record();
+    let candidate = &mut odd.candidates[0];
+    (candidate.gfs, candidate.prs, candidate.fae) = (-0.0, f64::NAN, 1e300);
+    (candidate.health.bandwidth_ratio, candidate.capacity.token_time_ratio) = (Some(0.25), Some(f64::INFINITY));
+    candidate.detail = Some("\"é\\\n".into());
+    let brief = odd.without_candidates();
+    assert_valid(&validator(), &brief);
+    assert_eq!(DecisionRecord { candidates: Vec::new(), ..odd.clone() }, brief);
+    for record in conformance_records().into_iter().chain([full_record(), odd, brief]) {
+        assert_eq!(String::from_utf8(record.to_json()).unwrap(), serde_json::to_string(&record).unwrap());
+    }
+}
+
+#[test]
 fn the_fields_come_in_the_order_of_the_schema() {
     let text = serde_json::to_string(&full_record()).unwrap();
     let schema_text = std::fs::read_to_string(root("docs/decision.schema.json")).unwrap();

@@ -8,12 +8,14 @@
 //! ```
 //!
 //! Lease calls never pass through the actor: they go straight to the connection of the peer that
-//! is asked, from whichever runtime asks.
+//! is asked, from whichever runtime asks, and share one stream of it.
 
 mod actor;
+mod calls;
 mod exchange;
 mod frames;
 mod generation;
+mod line;
 mod mailbox;
 mod peers;
 mod questions;
@@ -35,7 +37,7 @@ use ractor::ActorRef;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::actor::{Message, Shared};
-use self::frames::{StreamError, check_reply, read_bytes, write_call};
+use self::frames::{Kind, StreamError, check_reply, lease_call};
 use self::mailbox::{Latest, Mailbox};
 use self::peers::Peers;
 use self::views::View;
@@ -45,7 +47,7 @@ use crate::api::MemberLine;
 use crate::codec::{self, Wire as _};
 use crate::mesh::{Input, MeshCore, MeshEvent, MeshSize, NotEd25519, RecordSigner, first};
 use crate::model::{Generation, HostRecord, LeaseCall, LeaseCallReply, LoadRecord, NodeName, NodeRecord, PathsRecord};
-use crate::net::{Connection, Endpoint, EndpointCounters, InvalidHostPort, NetError, NodeIdentity, RenewError};
+use crate::net::{Endpoint, EndpointCounters, InvalidHostPort, NetError, NodeIdentity, RenewError};
 pub(crate) use questions::Answers;
 pub use stats::{Drops, MeshStats, TrafficKind};
 
@@ -76,7 +78,7 @@ pub struct MeshSettings {
 /// Answers the lease calls of others.
 pub trait LeaseServer: Send + Sync + 'static {
     /// Answers one call; `from` is the name in the caller's certificate, and the holder that an
-    /// ask names. Runs on the mesh's own thread.
+    /// ask names. Runs on the mesh's own thread, or on the runtime that started the mesh.
     fn call<'a>(&'a self, from: &'a NodeName, call: LeaseCall) -> BoxFuture<'a, LeaseCallReply>;
 
     /// Answers a question in JSON, once or for as long as there is something to say; `answers` closes when
@@ -257,7 +259,20 @@ impl MeshHandle {
     /// Asks another node's ledger. Nothing comes back if it could not be asked, or did not answer
     /// in time; it may have done what was asked all the same.
     pub async fn call_lease(&self, node: &NodeName, call: LeaseCall, deadline: Duration) -> Option<LeaseCallReply> {
-        tokio::time::timeout(deadline, self.inner.call(node, &call)).await.ok()?
+        let reply = tokio::time::timeout(deadline, self.inner.call(node, &call)).await.ok()?;
+        reply.inspect_err(|error| tracing::debug!(%node, %error, "lease call failed")).ok()
+    }
+
+    /// As [`ask`](Self::ask), for a question whose one answer is short and comes soon. It waits for as long as it is
+    /// polled.
+    pub(crate) async fn ask_briefly(&self, node: &NodeName, question: &[u8]) -> Option<Vec<u8>> {
+        let Inner { peers, stats, .. } = &*self.inner;
+        let call = frames::question(Kind::Json, question).ok()?;
+        stats.sent(TrafficKind::Question, question.len());
+        let answer = calls::call(peers, node, &call, questions::MAX_ANSWER).await;
+        let answer = answer.inspect_err(|error| tracing::debug!(%node, %error, "no answer")).ok()?;
+        stats.received(TrafficKind::Question, answer.len());
+        Some(answer)
     }
 
     /// Asks another node in JSON; nothing comes back if it cannot be asked.
@@ -359,25 +374,13 @@ impl MeshHandle {
 }
 
 impl Inner {
-    /// Once more, on a new connection, if the one that was there led to an earlier life of the node.
-    async fn call(&self, node: &NodeName, call: &LeaseCall) -> Option<LeaseCallReply> {
-        let connection = self.peers.to_member(node).await?;
-        let mut reply = self.call_over(&connection, call).await;
-        if reply.is_err() && connection.is_of_earlier_life() {
-            reply = self.call_over(&self.peers.to_member(node).await?, call).await;
-        }
-        reply.inspect_err(|error| tracing::debug!(%node, %error, "lease call failed")).ok()
-    }
-
-    async fn call_over(&self, connection: &Connection, call: &LeaseCall) -> Result<LeaseCallReply, StreamError> {
-        let (mut send, mut receive) = connection.quinn().open_bi().await.map_err(StreamError::broken)?;
-        let bytes = write_call(&mut send, call).await?;
-        send.finish().map_err(StreamError::broken)?;
+    async fn call(&self, node: &NodeName, call: &LeaseCall) -> Result<LeaseCallReply, StreamError> {
+        let (question, bytes) = lease_call(call)?;
         self.stats.sent(TrafficKind::Lease, bytes);
-        let bytes = read_bytes(&mut receive, first::CallReply::LIMIT).await?;
-        self.stats.received(TrafficKind::Lease, bytes.len());
-        let reply = codec::decode::<first::CallReply>(&bytes).map_err(StreamError::broken)?.into();
-        check_reply(connection.peer(), call, &reply).map(|()| reply)
+        let answer = calls::call(&self.peers, node, &question, first::CallReply::LIMIT).await?;
+        self.stats.received(TrafficKind::Lease, answer.len());
+        let reply = codec::decode::<first::CallReply>(&answer).map_err(StreamError::broken)?.into();
+        check_reply(node, call, &reply).map(|()| reply)
     }
 }
 

@@ -18,6 +18,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -142,7 +143,7 @@ pub async fn serve(
 
     let shared = Arc::new(Shared::new(service, metrics, limits, access));
     let connections =
-        listen::Connections::new(routes::router(Arc::clone(&shared)), Arc::clone(&shared), "api_connections");
+        listen::Connections::new(routes::service(Arc::clone(&shared)), Arc::clone(&shared), "api_connections");
     let mut listeners = JoinSet::new();
     listeners.spawn(listen::accept_tcp(tcp, connections.clone()));
     if let Some(unix) = unix {
@@ -156,10 +157,10 @@ pub async fn serve(
 ///
 /// # Errors
 /// The address cannot be had; `key` names it.
-pub(crate) async fn serve_router(
+pub(crate) async fn serve_apart(
     (key, queue): (&'static str, &'static str),
     bind: SocketAddr,
-    router: axum::Router,
+    service: impl listen::Answers,
     metrics: Arc<Metrics>,
     limits: Limits,
 ) -> Result<ApiServer, ApiError> {
@@ -168,7 +169,7 @@ pub(crate) async fn serve_router(
     let address = tcp.local_addr().map_err(unbound)?;
     let shared = Arc::new(Shared::new(Service::closed(), metrics, limits, Access::default()));
     let mut listeners = JoinSet::new();
-    listeners.spawn(listen::accept_tcp(tcp, listen::Connections::new(router, Arc::clone(&shared), queue)));
+    listeners.spawn(listen::accept_tcp(tcp, listen::Connections::new(service, Arc::clone(&shared), queue)));
     Ok(ApiServer { address, socket: None, shared, listeners })
 }
 
@@ -181,7 +182,7 @@ pub(crate) async fn serve_metrics(bind: SocketAddr, metrics: Arc<Metrics>) -> Re
     let router =
         axum::Router::new().route("/metrics", axum::routing::get(async move || handlers::metrics_text(shown.render())));
     let limits = Limits { connections: 64, ..Limits::default() };
-    serve_router(("metrics.bind", "metrics_connections"), bind, router, metrics, limits).await
+    serve_apart(("metrics.bind", "metrics_connections"), bind, TowerToHyperService::new(router), metrics, limits).await
 }
 
 impl ApiServer {

@@ -28,13 +28,13 @@ mod serve;
 mod several;
 mod traces;
 
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
-use axum::extract::{self, Request};
+use axum::extract::Request;
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_REQUEST_METHOD, AUTHORIZATION,
     ORIGIN, VARY,
@@ -42,15 +42,17 @@ use axum::http::header::{
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::agent::links::Links;
-use crate::agent::serve::api::{ApiError, ApiServer, Limits, serve_router};
+use crate::agent::serve::api::{ApiError, ApiServer, Limits, serve_apart};
 use crate::agent::serve::http::Engines;
 use crate::agent::settings;
 use crate::config::{Config, GatewayConfig};
 use crate::gateway::{Handovers, RequestRecord, Route, Rules, Span};
-use crate::model::{Generation, NodeName, WorkloadName};
+use crate::model::{Generation, NodeName, Workload, WorkloadName};
 use answer::Fault;
 pub(crate) use hosts::follow;
 pub(crate) use keys::Keys;
@@ -80,8 +82,11 @@ struct NoKey;
 pub(crate) struct Gateway {
     links: Arc<Links>,
     node: NodeName,
-    generation: Generation,
+    /// What the names that it gives begin with.
+    names: String,
     config: watch::Receiver<Arc<Config>>,
+    /// The classes of a configuration, and which.
+    classes: Mutex<(Weak<Config>, Arc<[Workload]>)>,
     engines: Engines,
     fleet: Arc<FleetLink>,
     places: places::Places,
@@ -111,8 +116,9 @@ pub(crate) async fn start(
         handovers: Mutex::default(),
         fleet: links.fleet.clone(),
         links: links.clone(),
+        names: format!("{node}.{generation}.g"),
         node,
-        generation,
+        classes: Mutex::default(),
         config,
         engines: Engines::default(),
         link,
@@ -122,16 +128,18 @@ pub(crate) async fn start(
     });
     tokio::spawn(handovers::tell(Arc::downgrade(&shared)));
     tokio::spawn(traces::send(Arc::downgrade(&shared), unsent));
-    let router = Router::new().fallback(handle).with_state(shared);
+    // Boxed, so that a connection has none of that memory while it streams or is idle.
+    let service =
+        service_fn(move |request: Request<Incoming>| Box::pin(handle(shared.clone(), request.map(Body::new))));
     let limits = Limits { connections: 16_384, head_timeout: IDLE, grace: gateway.drain, ..Limits::default() };
     let names = ("gateway.bind", "gateway_connections");
-    let server = serve_router(names, gateway.bind, router, links.metrics.clone(), limits).await?;
+    let server = serve_apart(names, gateway.bind, service, links.metrics.clone(), limits).await?;
     tracing::info!(address = %server.address(), "the gateway answers");
     Ok(server)
 }
 
 /// Every request, whatever it calls: what is not on the list has an error that names the list.
-async fn handle(extract::State(gateway): extract::State<Arc<Gateway>>, mut request: Request) -> Response {
+async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Result<Response, Infallible> {
     let id = gateway.request_id(request.headers());
     let page = Page::of(&request);
     let has_key = request.headers().contains_key(AUTHORIZATION) || request.headers().contains_key(keys::API_KEY);
@@ -177,7 +185,7 @@ async fn handle(extract::State(gateway): extract::State<Arc<Gateway>>, mut reque
         let _ = tokio::time::timeout(PAGE_WAITS, gateway.open_to(page, response.headers_mut())).await;
     }
     headers::name(response.headers_mut(), &id);
-    response
+    Ok(response)
 }
 
 /// Marks an engine's own answer, which says itself who may read it.
@@ -214,7 +222,7 @@ impl Gateway {
     /// A name that no other request of any gateway has.
     fn own_name(&self) -> String {
         let number = self.requests.fetch_add(1, Ordering::Relaxed);
-        format!("{}.{}.g{number}", self.node, self.generation)
+        [self.names.as_str(), &number.to_string()].concat()
     }
 
     /// Something of what is configured now.
@@ -223,6 +231,15 @@ impl Gateway {
             Some(config) => read(config),
             None => read(&GatewayConfig::default()),
         }
+    }
+
+    /// The classes that there are now.
+    fn classes(&self) -> Arc<[Workload]> {
+        let (config, mut known) = (self.config.borrow(), self.classes.lock().unwrap_or_else(PoisonError::into_inner));
+        if !std::ptr::eq(known.0.as_ptr(), Arc::as_ptr(&config)) {
+            *known = (Arc::downgrade(&config), config.workloads().into());
+        }
+        known.1.clone()
     }
 
     fn rules(&self) -> Rules {
@@ -276,7 +293,7 @@ impl Gateway {
             *asked.headers_mut() = headers::to_engine(client, "any", &self.node, true);
             let answer = self.engines.send(asked, ca.as_ref()).await.map_err(|error| error.how)?;
             let (mut parts, body) = answer.into_parts();
-            parts.headers = headers::to_client(&parts.headers);
+            headers::to_client(&mut parts.headers);
             parts.extensions.insert(OfEngine);
             Ok::<_, String>(Response::from_parts(parts, Body::new(body)))
         };

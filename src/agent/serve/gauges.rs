@@ -95,8 +95,8 @@ async fn paths_and_pools(links: &Links, node: &NodeName, refused_paths: &mut u64
             })
             .collect();
         let mut held: BTreeMap<NodeName, u32> = BTreeMap::new();
-        for (_, lease, _) in core.leases() {
-            *held.entry(lease.id.node.clone()).or_default() += 1;
+        for (path, leases) in core.paths_in_use() {
+            *held.entry(path.destination.clone()).or_default() += leases;
         }
         let limits = (core.view().refused_paths(), core.max_excluded_fraction());
         (lines, loads, held, core.view().observers_of(&own), limits)
@@ -215,7 +215,7 @@ async fn leases(links: &Links) {
         }
     }
     if let Some(policy) = links.policy.get()
-        && let Ok(Some(held)) = policy.read(|core, _| core.leases().count()).await
+        && let Ok(Some(held)) = policy.read(|core, _| core.leases_held()).await
     {
         states.insert("held", u32::try_from(held).unwrap_or(u32::MAX));
     }

@@ -1,27 +1,26 @@
 //! Requests to inference engines: connections that are kept for less than the engines keep them.
 
+mod pool;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
 use hyper::header::AUTHORIZATION;
 use hyper::http::request::Builder;
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_rustls::{ConfigBuilderExt, HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
+use hyper_rustls::{ConfigBuilderExt, HttpsConnectorBuilder};
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::engine::Secret;
+pub(crate) use pool::Answer;
+use pool::Pool;
 
-/// vLLM and SGLang close an idle connection after 5 s: a request on one that is about to go would fail.
-const KEPT_IDLE: Duration = Duration::from_secs(3);
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 
 /// A connection on which nothing comes for so long is looked after.
@@ -30,13 +29,11 @@ const SILENCE: Duration = Duration::from_secs(15);
 /// Authorities for which connections are kept at most.
 const MAX_AUTHORITIES: usize = 256;
 
-type Connections = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
-
 /// A client of engines. An engine is known by the authorities that its own agent names, and by no others: each has
 /// connections of its own.
 pub(crate) struct Engines {
-    open: Connections,
-    known: Mutex<BTreeMap<Option<Secret>, Result<Connections, String>>>,
+    open: Pool,
+    known: Mutex<BTreeMap<Option<Secret>, Result<Pool, String>>>,
 }
 
 /// A request that has no answer.
@@ -61,18 +58,13 @@ impl Engines {
         &self,
         request: Request<Full<Bytes>>,
         ca: Option<&Secret>,
-    ) -> Result<Response<Incoming>, Unanswered> {
-        let is_tls = request.uri().scheme_str() == Some("https");
-        let sent = if is_tls {
-            let known = self.known(ca).map_err(|how| Unanswered { how, is_unreached: true })?;
-            known.request(request).await
-        } else {
-            self.open.request(request).await
-        };
-        sent.map_err(|error| Unanswered { how: crate::causes::with_causes(&error), is_unreached: error.is_connect() })
+    ) -> Result<Response<Answer>, Unanswered> {
+        let known = (request.uri().scheme_str() == Some("https")).then(|| self.known(ca));
+        let known = known.transpose().map_err(|how| Unanswered { how, is_unreached: true })?;
+        known.as_ref().unwrap_or(&self.open).send(request).await
     }
 
-    fn known(&self, ca: Option<&Secret>) -> Result<Connections, String> {
+    fn known(&self, ca: Option<&Secret>) -> Result<Pool, String> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let ca = ca.cloned();
         if known.len() >= MAX_AUTHORITIES && !known.contains_key(&ca) {
@@ -115,7 +107,7 @@ fn trusting(roots: RootCertStore) -> ClientConfig {
     builder().with_root_certificates(roots).with_no_client_auth()
 }
 
-fn connections(tls: ClientConfig) -> Connections {
+fn connections(tls: ClientConfig) -> Pool {
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
     connector.set_nodelay(true);
@@ -127,7 +119,7 @@ fn connections(tls: ClientConfig) -> Connections {
     connector.set_tcp_user_timeout(Some(2 * SILENCE));
     let connector =
         HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().wrap_connector(connector);
-    Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).pool_idle_timeout(KEPT_IDLE).build(connector)
+    Pool::new(connector)
 }
 
 /// What is wrong where a gateway stands in place of an engine.

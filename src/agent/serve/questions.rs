@@ -4,6 +4,7 @@
 
 mod answer;
 
+use std::ops::Not;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -43,27 +44,42 @@ pub(crate) enum Question {
     Requests { names: Vec<String> },
 }
 
+impl Question {
+    /// Whether its one answer is short, so that it holds up no other on a stream that they share.
+    pub(crate) fn is_brief(&self) -> bool {
+        match self {
+            Self::Route(question) => !question.with_record,
+            Self::Renew { .. }
+            | Self::Release { .. }
+            | Self::Cancel { .. }
+            | Self::Begun { .. }
+            | Self::Handovers { .. } => true,
+            Self::Engine | Self::Pulls { .. } | Self::News | Self::Cached { .. } | Self::Requests { .. } => false,
+        }
+    }
+}
+
 /// See [`Question::Route`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RouteQuestion {
     pub(crate) workload: WorkloadName,
     pub(crate) kv_bytes: u64,
     pub(crate) request_id: RequestId,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) model: Option<ModelName>,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) exclude: Vec<NodeName>,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) transfer_budget_ms: Option<u64>,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) dry_run: bool,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) traceparent: Option<Arc<str>>,
     /// Where nothing is admissible the least bad path is taken, whatever the class says.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) in_any_case: bool,
     /// The answer is to have the whole record.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) with_record: bool,
 }
 
@@ -76,7 +92,9 @@ pub(crate) struct Routed {
     pub(crate) node: Option<NodeName>,
     pub(crate) lease: Option<LeaseId>,
     pub(crate) ttl_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) record: Option<Arc<DecisionRecord>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<Refused>,
 }
 

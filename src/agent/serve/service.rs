@@ -33,10 +33,6 @@ pub use error::ServiceError;
 
 pub use crate::agent::serve::store::{DecisionFilter, EventJson};
 
-/// Bytes of a record's JSON, about, without its candidates.
-const RECORD_JSON_BYTES: usize = 1024;
-/// Bytes that each candidate adds, about.
-const CANDIDATE_JSON_BYTES: usize = 896;
 /// How long another agent may take to renew a lease.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -468,13 +464,9 @@ impl From<RouteProblem> for ServiceError {
     }
 }
 
-/// A record's JSON, written into room for all of it.
 fn json(record: &DecisionRecord) -> Result<String, ServiceError> {
-    let mut text = Vec::with_capacity(RECORD_JSON_BYTES + CANDIDATE_JSON_BYTES * record.candidates.len());
-    // A record has string keys only, and JSON is UTF-8: neither can fail.
-    let written = serde_json::to_writer(&mut text, record).map_err(|error| error.to_string());
-    let text = written.and_then(|()| String::from_utf8(text).map_err(|error| error.to_string()));
-    text.map_err(ServiceError::Conflict)
+    // JSON is UTF-8.
+    String::from_utf8(record.to_json()).map_err(|error| ServiceError::Conflict(error.to_string()))
 }
 
 impl Agency {

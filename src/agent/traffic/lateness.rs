@@ -11,6 +11,8 @@ use crate::host::stalls::Stalls;
 
 /// How often the task wakes.
 const BEAT: Duration = Duration::from_millis(5);
+/// And how often on a host that measures no path, where it only feeds a gauge: at rest each beat wakes a thread.
+const IDLE_BEAT: Duration = Duration::from_millis(100);
 /// Oversleeping less than this is the timer's own grain.
 const GRAIN: Duration = Duration::from_millis(2);
 
@@ -39,9 +41,9 @@ impl Default for Lateness {
 
 impl Lateness {
     /// Notes stalls until it is dropped; runs on the runtime whose lateness matters.
-    pub(crate) async fn watch(self) {
+    pub(crate) async fn watch(self, measures_paths: bool) {
         loop {
-            let due = Instant::now() + BEAT;
+            let due = Instant::now() + if measures_paths { BEAT } else { IDLE_BEAT };
             self.seen().due = Some(due);
             tokio::time::sleep_until(due).await;
             let woke = Instant::now();
@@ -88,7 +90,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stall_is_seen_by_what_was_measured_during_it_and_by_nothing_later() {
         let lateness = Lateness::default();
-        let task = tokio::spawn(lateness.clone().watch());
+        let task = tokio::spawn(lateness.clone().watch(true));
         tokio::time::sleep(Duration::from_millis(50)).await;
         let before = Instant::now();
         assert_eq!(lateness.since(before), 0.0);

@@ -1,8 +1,11 @@
-//! Log lines on standard error. That the file behind it is full, or that nobody reads it any more,
-//! is no reason to end: lines that cannot be written are counted.
+//! Log lines on standard error.
 
-use std::io::{self, IsTerminal, Write};
-use std::sync::atomic::{AtomicU64, Ordering};
+mod fields;
+mod lines;
+
+use std::io::{self, IsTerminal, Stderr, Write};
+use std::sync::LazyLock;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -10,8 +13,10 @@ use clap::ValueEnum;
 use seam::metrics::Metrics;
 use tracing_subscriber::EnvFilter;
 
-/// Lines that could not be written and are not counted yet.
-static LOST: AtomicU64 = AtomicU64::new(0);
+use fields::Plain;
+use lines::Lines;
+
+static LINES: LazyLock<Lines<Stderr>> = LazyLock::new(|| Lines::to(io::stderr()));
 
 /// How often lost lines are counted.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
@@ -28,9 +33,10 @@ pub(crate) fn start(format: Format) -> anyhow::Result<()> {
         Ok(text) => EnvFilter::try_new(&text).with_context(|| format!("RUST_LOG: found {text:?}"))?,
         Err(_) => EnvFilter::new("info"),
     };
-    let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| Lines);
+    let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(&*LINES);
     match format {
-        Format::Text => logs.with_ansi(colour()).init(),
+        Format::Text if colour() => logs.with_ansi(true).init(),
+        Format::Text => logs.with_ansi(false).fmt_fields(Plain).with_timer(Plain).init(),
         Format::Json => logs.json().init(),
     }
     Ok(())
@@ -52,25 +58,14 @@ pub(crate) async fn count_lost(metrics: &Metrics) {
     let mut interval = tokio::time::interval(COUNT_EVERY);
     loop {
         interval.tick().await;
-        let lost = LOST.swap(0, Ordering::Relaxed);
+        let lost = LINES.lost.swap(0, Ordering::Relaxed);
         if lost > 0 {
             metrics.dropped_many("log", lost);
         }
     }
 }
 
-/// Standard error, one whole line a call.
-struct Lines;
-
-impl Write for Lines {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if io::stderr().write_all(line).is_err() {
-            LOST.fetch_add(1, Ordering::Relaxed);
-        }
-        Ok(line.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+/// Writes the lines that are still held, before the process ends.
+pub(crate) fn flush() {
+    LINES.flush();
 }

@@ -6,8 +6,10 @@ mod log;
 mod notify;
 
 use std::io::Write;
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::thread::available_parallelism;
 
 use anyhow::Context;
 use clap::Parser;
@@ -15,9 +17,14 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use seam::agent::Agent;
 use seam::causes::with_causes;
 use seam::config::Config;
+use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use notify::ServiceManager;
+
+/// The C library's takes a sixth of a request's time, and gives a transfer's buffers back to the system after each use.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Decides, on this host, which KV-cache transfer path carries which request, and moves the bytes.
 #[derive(Parser)]
@@ -62,11 +69,12 @@ fn main() -> ExitCode {
             1
         }
     };
+    log::flush();
     seam::agent::exit(status)
 }
 
 fn run(config: Config, file: &Path) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
+    let runtime = runtime().context("cannot start threads")?;
     runtime.block_on(async {
         // All are caught before the agent starts, so that a signal during the start is not lost.
         let mut stop = Stop::listen()?;
@@ -92,6 +100,23 @@ fn run(config: Config, file: &Path) -> anyhow::Result<()> {
             () = stop.asked() => Err(anyhow::anyhow!("ended by a second signal before the shutdown was complete")),
         }
     })
+}
+
+/// A thread for each processor but the mesh's, unless `TOKIO_WORKER_THREADS` says how many. One alone hands nothing
+/// over to another, which is a quarter of what a request costs.
+fn runtime() -> std::io::Result<Runtime> {
+    let threads = match std::env::var("TOKIO_WORKER_THREADS") {
+        Ok(said) => said.trim().parse().map_err(|_| {
+            std::io::Error::other(format!("TOKIO_WORKER_THREADS: found {said:?}, allowed a whole number from 1"))
+        })?,
+        Err(_) => {
+            available_parallelism().ok().and_then(|all| NonZero::new(all.get() - 1)).unwrap_or(NonZero::<usize>::MIN)
+        }
+    };
+    match threads.get() {
+        1 => Builder::new_current_thread().enable_all().build(),
+        threads => Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
+    }
 }
 
 /// The signals that end the agent.

@@ -38,7 +38,7 @@ fn what_is_the_gateways_own_never_passes_however_it_is_written() {
     let nested = Ask::read(Route::Completions, nested.into()).unwrap();
     assert_eq!(nested.alone(), r#"{"prompt":"a","vllm_xargs":{"mine":1}}"#);
     let only = Ask::read(Route::Completions, r#"{"prompt":"a"}"#.into()).unwrap();
-    assert_eq!(only.with(|_| false, ""), "{}");
+    assert_eq!(only.with(|_| false, &[]), "{}");
 }
 
 #[test]
@@ -62,6 +62,21 @@ fn what_needs_more_than_one_kv_is_whole() {
     }
     assert_eq!(read(Route::Completions, &json!({"prompt": vec![7; 300]})).tokens, 300);
     assert_eq!(read(Route::Completions, &json!({"prompt": "a".repeat(398)})).tokens, 100);
+}
+
+#[test]
+fn a_long_body_is_read_and_refused_as_a_short_one_is() {
+    let words = "say \"é\"\n".repeat(1_000);
+    let ask = read(Route::Completions, &json!({"prompt": [words, words], "model": "m".repeat(100), "n": 1}));
+    assert_eq!((ask.whole, ask.model.unwrap().len()), (Some("it has a list of prompts"), 100));
+    assert_eq!(read(Route::Completions, &json!({"prompt": vec![100; 3_000]})).tokens, 3_000);
+    let refused = |end: &[u8]| {
+        let body = [br#"{"prompt":""#, &[b'a'; 2_000][..], end].concat();
+        Ask::read(Route::Completions, body.into()).unwrap_err().to_string()
+    };
+    assert!(refused(b"\n\"}").contains("control character"));
+    assert!(refused(b"\" 1}").ends_with("at line 1 column 2014"));
+    assert!(refused(b"\xe9\"}").contains("it is not UTF-8"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Which host computes a prompt, and which one answers where no agent decides that.
 
 use std::collections::BTreeSet;
+use std::fmt::Write as _;
 
 use super::breaker::Who;
 use super::host::Host;
@@ -79,10 +80,9 @@ impl Fleet {
         host.cache.take(&ask.blocks, room);
         self.sent.note(&node, &ask.blocks);
         let blame = if is_blamed { "; all are blamed for their paths" } else { "" };
-        let why = format!(
-            "the least work of {of}: {waiting} tokens wait there, {cached} of {} are cached{blame}",
-            ask.tokens
-        );
+        let (mut why, all) = (String::with_capacity(96), ask.tokens);
+        // Text takes whatever is written.
+        let _ = write!(why, "the least work of {of}: {waiting} tokens wait there, {cached} of {all} are cached{blame}");
         Ok(Chosen {
             node,
             url: host.card.url.clone(),
@@ -100,7 +100,7 @@ impl Fleet {
         self.hosts.values().any(|host| host.computes(ask, 0)) && !self.can_split(ask)
     }
 
-    /// The decode hosts that cannot go on from `prefill`, for whoever decides by paths alone.
+    /// The decode hosts that cannot go on from `prefill`, for whoever decides by paths alone; in order.
     pub(in crate::gateway) fn unfit(
         &self,
         now: Mono,
@@ -142,7 +142,7 @@ impl Fleet {
             host.is(Role::Decode)
                 && node != prefill
                 && !host.card.draining
-                && !unfit.contains(node)
+                && unfit.binary_search(node).is_err()
                 // SGLang turns nothing away, and would hold up its prefill engine too.
                 && (host.card.serves_alone() || host.places() > 0)
                 && (host.has_left || !only_left)
@@ -161,8 +161,8 @@ impl Fleet {
     pub fn fetcher(&self, now: Mono, ask: &Ask, prefill: &NodeName) -> Option<(NodeName, String)> {
         let nobody = BTreeSet::new();
         let unfit = self.unfit(now, ask, prefill, &nobody);
-        let mut able =
-            self.hosts.iter().filter(|(node, host)| host.is(Role::Decode) && *node != prefill && !unfit.contains(node));
+        let fits = |node: &NodeName| node != prefill && unfit.binary_search(node).is_err();
+        let mut able = self.hosts.iter().filter(|(node, host)| host.is(Role::Decode) && fits(node));
         able.next().map(|(node, host)| (node.clone(), host.card.url.clone()))
     }
 

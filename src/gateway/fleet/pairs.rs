@@ -25,17 +25,21 @@ impl Fleet {
     #[must_use]
     pub fn longest_prompt(&self, ask: &Ask) -> u64 {
         // Those that are down count: what they take is not its client's fault.
-        let longest = |is: fn(&Host) -> bool| {
-            self.hosts.values().filter(|host| is(host) && host.serves(ask)).map(Host::longest_prompt).max()
-        };
-        let alone = longest(|host| host.card.serves_alone());
-        let in_pairs = longest(|host| host.is(Role::Prefill)).min(longest(|host| host.is(Role::Decode)));
-        alone.max(in_pairs).unwrap_or(u64::MAX)
+        let (mut alone, mut prefill, mut decode) = (None, None, None);
+        for host in self.hosts.values().filter(|host| host.serves(ask)) {
+            let longest = |is: bool| is.then(|| host.longest_prompt());
+            alone = alone.max(longest(host.card.serves_alone()));
+            prefill = prefill.max(longest(host.is(Role::Prefill)));
+            decode = decode.max(longest(host.is(Role::Decode)));
+        }
+        alone.max(prefill.min(decode)).unwrap_or(u64::MAX)
     }
 
     /// The length that an engine has to take. Tokens are a guess: what seems too long for all is tried on the largest.
     pub(super) fn length(&self, ask: &Ask) -> u64 {
-        ask.tokens.min(self.longest_prompt(ask))
+        // Mostly the first host that is looked at settles it.
+        let is_taken = self.hosts.values().any(|host| host.serves(ask) && host.takes_alone(ask.tokens));
+        if is_taken { ask.tokens } else { ask.tokens.min(self.longest_prompt(ask)) }
     }
 
     /// The decode hosts that could go on from a prefill host with a prompt of this length.

@@ -29,6 +29,17 @@ fn a_name_whose_earlier_answer_holds_nothing_any_more_is_decided_anew_whatever_i
 }
 
 #[test]
+fn a_request_that_is_over_keeps_no_record_and_counts_on_no_path() {
+    let mut desk = Desk::with(settings(), &["d0"]);
+    let counts = |desk: &Desk| (desk.policy.leases_held(), desk.policy.paths_in_use().map(|(_, n)| n).sum::<u32>());
+    let (record, lease) = desk.leased("a");
+    desk.route(2, "asks", request("batch"));
+    assert_eq!((Arc::strong_count(&record), counts(&desk)), (2, (1, 2)));
+    desk.step(Input::Release { key: 3, lease });
+    assert_eq!((Arc::strong_count(&record), counts(&desk)), (1, (0, 1)));
+}
+
+#[test]
 fn a_lease_that_nobody_heard_of_goes_back_at_once() {
     let mut desk = Desk::new();
     let (_, lease) = desk.leased("a");

@@ -1,5 +1,7 @@
 //! A decode host as its peers know it: what it says of itself, its headroom, and whether it answers.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::Own;
@@ -14,16 +16,16 @@ const SILENCE_MS: u64 = 1_000;
 const MAX_SILENCE_MS: u64 = 30_000;
 
 /// What one request demands of a host, whatever its path.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::policy) struct Demand<'a> {
     pub(in crate::policy) kv_bytes: u64,
     pub(in crate::policy) model: Option<&'a ModelName>,
-    pub(in crate::policy) exclude: &'a [NodeName],
+    pub(in crate::policy) exclude: BTreeSet<&'a NodeName>,
 }
 
 impl<'a> Demand<'a> {
     pub(in crate::policy) fn of(request: &'a RouteRequest) -> Self {
-        Self { kv_bytes: request.kv_bytes, model: request.model.as_ref(), exclude: &request.exclude }
+        Self { kv_bytes: request.kv_bytes, model: request.model.as_ref(), exclude: request.exclude.iter().collect() }
     }
 }
 
@@ -85,7 +87,7 @@ impl Peer {
     }
 
     /// Why this host cannot serve a request whatever its path's health.
-    pub(super) fn bar(&self, now: Now, own: &Own, demand: Demand<'_>) -> Option<Verdict> {
+    pub(super) fn bar(&self, now: Now, own: &Own, demand: &Demand<'_>) -> Option<Verdict> {
         let plain = |code| Some(Verdict { code, observed: None, limit: None });
         let record = &self.record;
         if demand.exclude.contains(&record.node) {

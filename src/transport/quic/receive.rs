@@ -202,7 +202,7 @@ async fn land(shared: &Shared, coming: Coming<'_>, extents: &[Extent], bytes: u6
         }
         let unhashed = read_back.left() - landing.left();
         if unhashed >= READ_BACK_BYTES {
-            arena.hash_run(&mut read_back, unhashed, &mut hasher)?;
+            arena.hash_run(&mut read_back, unhashed - unhashed % READ_BACK_BYTES, &mut hasher)?;
             tokio::task::yield_now().await;
         }
     }

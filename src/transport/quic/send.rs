@@ -1,7 +1,6 @@
 //! The sending side: probes and writes.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -147,38 +146,14 @@ impl Stream<'_> {
         if !self.at_once {
             self.out.write_all(&run.left().to_le_bytes()).await.map_err(|error| write_error(self.peer, error))?;
         }
-        let mut buffers = Buffers::default();
         while run.left() > 0 {
-            let mut buffer = buffers.take();
-            // The buffer is fresh or no longer shared.
-            let filled = match Arc::get_mut(&mut buffer) {
-                Some(writable) => {
-                    self.arena.gather(&mut run, writable).map_err(|error| PathError::Local(error.to_string()))?
-                }
-                None => return Err(PathError::Local("a send buffer is still in use".to_owned())),
-            };
-            let piece = Bytes::from_owner(Arc::clone(&buffer)).slice(..filled);
-            buffers.lent.push_back(buffer);
+            let piece = self.arena.gather(&mut run, CHUNK).map_err(|error| PathError::Local(error.to_string()))?;
             self.hasher.update(&piece);
-            self.out.write_chunk(piece).await.map_err(|error| write_error(self.peer, error))?;
+            self.out.write_chunk(piece.into()).await.map_err(|error| write_error(self.peer, error))?;
             // Hashing takes its time: others of this thread want theirs.
             tokio::task::yield_now().await;
         }
         Ok(())
-    }
-}
-
-/// Send buffers, taken again once the connection has let go of them. Their number follows from
-/// the connection's send window.
-#[derive(Default)]
-struct Buffers {
-    lent: VecDeque<Arc<[u8]>>,
-}
-
-impl Buffers {
-    fn take(&mut self) -> Arc<[u8]> {
-        let free = self.lent.front().is_some_and(|oldest| Arc::strong_count(oldest) == 1);
-        free.then(|| self.lent.pop_front()).flatten().unwrap_or_else(|| vec![0; CHUNK].into())
     }
 }
 

@@ -120,5 +120,5 @@ fn body_range(answer: &[u8]) -> Option<(usize, usize)> {
 }
 
 fn find(bytes: &[u8], what: &[u8]) -> Option<usize> {
-    bytes.windows(what.len()).position(|window| window == what)
+    memchr::memmem::find(bytes, what)
 }

@@ -15,6 +15,8 @@ use seam::transport::{Backend, BoxFuture, Landing, Peer, Write};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
+use crate::tcp::{self, Tcp};
+
 /// The word that makes this program the receiver.
 pub(crate) const RECEIVER: &str = "receiver";
 /// The node that receives.
@@ -134,6 +136,9 @@ pub(crate) fn receive(words: &[String]) {
     let kind = Kind::here().into_iter().find(|known| known.name() == kind).unwrap();
     let end = End::start(kind, RECEIVES, Path::new(dir), bytes.parse().unwrap());
     println!("{}", end.backend.address());
+    if kind == Kind::Quic {
+        println!("{}", tcp::receive(bytes.parse().unwrap()));
+    }
     let mut entries = Vec::new();
     for line in std::io::stdin().lines().map_while(Result::ok) {
         let greeting = from_hex(&line);
@@ -158,6 +163,8 @@ fn from_hex(line: &str) -> Vec<u8> {
 /// The sender, and the process that it sends to.
 pub(crate) struct Sender {
     pub(crate) kind: Kind,
+    /// To the same process, where QUIC is measured.
+    pub(crate) tcp: Option<Tcp>,
     end: End,
     peer: Peer,
     /// The library's own link, beside those of the rail.
@@ -181,6 +188,7 @@ impl Sender {
             output.read_line(&mut line).map(|_| line.trim().to_owned())
         };
         let peer = Peer { node: RECEIVES.parse().unwrap(), address: line()? };
+        let tcp = (kind == Kind::Quic).then(|| Tcp::to(&line()?, usize::try_from(bytes).unwrap())).transpose()?;
         let link = match &end.fabric {
             None => None,
             Some(fabric) => {
@@ -190,7 +198,7 @@ impl Sender {
                 Some(end.runtime.block_on(greeting.opening.connect(welcome)).unwrap())
             }
         };
-        Ok(Self { kind, end, peer, link, receiver: Mutex::new((child, Some(input), output)) })
+        Ok(Self { kind, tcp, end, peer, link, receiver: Mutex::new((child, Some(input), output)) })
     }
 
     /// Puts by the library alone, `at_once` of them under way, without a lease or a hash; none where there is

@@ -1,5 +1,4 @@
-//! How fast each backend moves bytes on loopback from one process to another, beside plain TCP, a copy in
-//! memory and what each library does with nothing around it. In every round each takes its turn; printed are
+//! How fast each backend moves bytes on loopback from one process to another, beside plain TCP, a copy, a hash and a cipher alone, and what each library does with nothing around it. In every round each takes its turn; printed are
 //! medians over the rounds, with the least and the most, as a table and as one line of JSON.
 //!
 //! `cargo bench --features nixl,ucx --bench transfer [-- ROUNDS [BYTES...]]`. NIXL is measured where
@@ -9,10 +8,15 @@
 
 mod ends;
 mod plain;
+mod tcp;
 
 use std::collections::BTreeMap;
 
 use ends::{Kind, Sender};
+
+/// The agent's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const MIB: u64 = 1024 * 1024;
 const SIZES: [u64; 4] = [MIB / 16, MIB, 16 * MIB, 64 * MIB];
@@ -42,7 +46,7 @@ fn median(values: &[f64]) -> f64 {
 /// The other way to move as many bytes that a backend is set beside.
 fn beside(name: &str) -> Option<&'static str> {
     Some(match name {
-        "quic write" => plain::TCP,
+        "quic write" | tcp::HASHED => tcp::BARE,
         "nixl put" | "nixl write" => plain::NIXL,
         "ucx put" | "ucx write" => plain::UCX,
         "ucx puts, 8 at once" => plain::UCX_AT_ONCE,
@@ -79,6 +83,10 @@ fn main() {
                     }
                 }
                 round_of.add(&format!("{name} write"), *bytes, sender.write(*bytes));
+            }
+            if let Some(tcp) = senders.iter().find_map(|sender| sender.tcp.as_ref()) {
+                round_of.add(tcp::BARE, *bytes, tcp.write(*bytes, false));
+                round_of.add(tcp::HASHED, *bytes, tcp.write(*bytes, true));
             }
             for (name, gb_per_s) in plain::round(*bytes) {
                 round_of.add(name, *bytes, gb_per_s);

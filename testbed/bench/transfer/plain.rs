@@ -1,14 +1,14 @@
 //! What the backends are set beside.
 
-use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use ring::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+
 use crate::ends::gb_per_s;
 
-pub(crate) const TCP: &str = "TCP, one stream";
 pub(crate) const NIXL: &str = "NIXL alone";
 pub(crate) const UCX: &str = "ucx_perftest put";
 pub(crate) const UCX_AT_ONCE: &str = "ucx_perftest put, 8 at once";
@@ -32,26 +32,25 @@ pub(crate) fn nixl_library() -> Option<PathBuf> {
 pub(crate) fn round(bytes: u64) -> Vec<(&'static str, f64)> {
     let payload = vec![7; usize::try_from(bytes).unwrap()];
     let mut sink = vec![1; payload.len()];
-    let tcp = tcp(&payload, &mut sink);
     let begun = Instant::now();
     sink.copy_from_slice(&payload);
     std::hint::black_box(&mut sink);
     let copy = gb_per_s(bytes, begun.elapsed());
     let begun = Instant::now();
     std::hint::black_box(blake3::hash(&payload));
-    vec![(TCP, tcp), ("memcpy", copy), ("BLAKE3, one thread", gb_per_s(bytes, begun.elapsed()))]
+    let hash = gb_per_s(bytes, begun.elapsed());
+    vec![("memcpy", copy), ("BLAKE3, one thread", hash), ("AES-128-GCM, one thread", cipher(&mut sink))]
 }
 
-fn tcp(payload: &[u8], sink: &mut [u8]) -> f64 {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    let (mut server, _) = listener.accept().unwrap();
+/// In packets of the size that QUIC has on loopback.
+fn cipher(bytes: &mut [u8]) -> f64 {
+    let key = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &[7; 16]).unwrap());
     let begun = Instant::now();
-    std::thread::scope(|scope| {
-        scope.spawn(|| client.write_all(payload).unwrap());
-        server.read_exact(sink).unwrap();
-    });
-    gb_per_s(payload.len() as u64, begun.elapsed())
+    for packet in bytes.chunks_mut(65_000) {
+        let tag = key.seal_in_place_separate_tag(Nonce::assume_unique_for_key([0; 12]), Aad::empty(), packet);
+        std::hint::black_box(&tag.unwrap());
+    }
+    gb_per_s(bytes.len() as u64, begun.elapsed())
 }
 
 /// One turn of each library with nothing around it, for every size.

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use crate::codec::{self, Wire};
 use crate::mesh::{Form, MAX_NAMED_SYNC, MAX_SYNC, first};
 use crate::model::{Generation, LeaseCall, LeaseCallReply, LeaseReply, NodeName};
-use crate::net::frame::{FrameError, read_frame, write_frame};
+use crate::net::frame::{FrameError, put_frame, read_frame, write_frame};
 
 /// How long one message may take to arrive.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
@@ -25,6 +25,8 @@ pub(super) enum Kind {
     Json = 4,
     /// As [`Sync`](Self::Sync), in messages whose fields have names: the first release ends such a stream.
     Named = 5,
+    /// See [`super::line`].
+    Line = 6,
 }
 
 /// The kind of stream for the messages of an exchange.
@@ -37,7 +39,8 @@ pub(super) fn kind_of(message: &[u8]) -> Kind {
 
 impl Kind {
     pub(super) fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Hello, Self::Sync, Self::Lease, Self::Json, Self::Named].into_iter().find(|kind| *kind as u8 == byte)
+        let all = [Self::Hello, Self::Sync, Self::Lease, Self::Json, Self::Named, Self::Line];
+        all.into_iter().find(|kind| *kind as u8 == byte)
     }
 }
 
@@ -80,10 +83,15 @@ pub(super) async fn write_question(
     kind: Kind,
     message: &[u8],
 ) -> Result<(), StreamError> {
+    stream.write_all(&question(kind, message)?).await.map_err(StreamError::broken)
+}
+
+/// A question's kind and first message.
+pub(super) fn question(kind: Kind, message: &[u8]) -> Result<Vec<u8>, StreamError> {
     let mut bytes = Vec::with_capacity(message.len() + 5);
     bytes.push(kind as u8);
-    write_frame(&mut bytes, message).await.map_err(StreamError::broken)?;
-    stream.write_all(&bytes).await.map_err(StreamError::broken)
+    put_frame(&mut bytes, message).map_err(StreamError::broken)?;
+    Ok(bytes)
 }
 
 pub(super) async fn read_kind(stream: &mut (impl AsyncRead + Unpin)) -> Result<Kind, StreamError> {
@@ -118,21 +126,20 @@ pub(super) async fn read_message<T: Wire>(stream: &mut (impl AsyncRead + Unpin))
     codec::decode(&read_bytes(stream, T::LIMIT).await?).map_err(StreamError::broken)
 }
 
-/// Writes a lease call, and says how many bytes it has. The whole name of a request follows it where the call has what
-/// stands for it: agents of the first release read the call alone.
-pub(super) async fn write_call(stream: &mut (impl AsyncWrite + Unpin), call: &LeaseCall) -> Result<usize, StreamError> {
-    let bytes = codec::encode(&first::Call::from(call.clone())).map_err(StreamError::broken)?;
-    write_question(stream, Kind::Lease, &bytes).await?;
+/// A lease call as a question, and how many bytes the call has. The whole name of a request follows it where the call
+/// has what stands for it: agents of the first release read the call alone.
+pub(super) fn lease_call(call: &LeaseCall) -> Result<(Vec<u8>, usize), StreamError> {
+    let message = codec::encode(&first::Call::from(call.clone())).map_err(StreamError::broken)?;
+    let mut bytes = question(Kind::Lease, &message)?;
     if let LeaseCall::Ask(ask) = call
         && ask.request_id.as_str().len() > first::MAX_REQUEST
     {
-        // Whoever leaves it unread may have answered already, and have stopped the stream.
-        let _ = write_frame(stream, ask.request_id.as_str().as_bytes()).await;
+        put_frame(&mut bytes, ask.request_id.as_str().as_bytes()).map_err(StreamError::broken)?;
     }
-    Ok(bytes.len())
+    Ok((bytes, message.len()))
 }
 
-/// Reads what [`write_call`] wrote, after the kind.
+/// Reads a [`lease_call`], after the kind.
 pub(super) async fn read_call(stream: &mut (impl AsyncRead + Unpin)) -> Result<(LeaseCall, usize), StreamError> {
     let bytes = read_bytes(stream, first::Call::LIMIT).await?;
     let mut call = LeaseCall::from(codec::decode::<first::Call>(&bytes).map_err(StreamError::broken)?);
@@ -307,8 +314,7 @@ mod tests {
         };
         for length in [1, 127, 128, 129, 256] {
             let call = ask(&"[".repeat(length));
-            let mut sent = Vec::new();
-            write_call(&mut sent, &call).await.unwrap();
+            let (sent, _) = lease_call(&call).unwrap();
             let mut stream = &sent[..];
             assert_eq!(read_kind(&mut stream).await.unwrap(), Kind::Lease);
 

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::frames::StreamError;
+use super::line::Line;
 use super::stats::{Drops, MeshStats, TrafficKind};
 use crate::model::NodeName;
 use crate::net::{Connection, Endpoint, EndpointCounters};
@@ -44,6 +45,14 @@ struct Peer {
     since: Instant,
     initiator: NodeName,
     backlog: VecDeque<Bytes>,
+    /// That of its connection, from the first call on.
+    line: Option<Arc<Lined>>,
+}
+
+/// A connection and its line.
+pub(super) struct Lined {
+    pub(super) connection: Connection,
+    pub(super) line: Arc<Line>,
 }
 
 #[derive(Clone)]
@@ -72,6 +81,7 @@ impl Peers {
             peer.up = true;
             if moved && peer.open().is_some_and(|connection| connection.remote() != addr) {
                 // That one leads to a life that is over.
+                peer.line = None;
                 peer.connection.send_replace(Dial::No { failed: None });
             }
             self.dial(name, peer);
@@ -114,6 +124,21 @@ impl Peers {
             peer.connection.subscribe()
         };
         opened(opening).await
+    }
+
+    /// The line to a member that takes part, where there is a connection. The runtime that asks first carries it, so
+    /// that the mesh's thread is woken once for all calls of a moment.
+    pub(super) fn line(&self, to: &NodeName) -> Option<Arc<Lined>> {
+        let mut table = self.lock();
+        let peer = table.get_mut(to).filter(|peer| peer.up)?;
+        if peer.line.is_none() {
+            let connection = peer.open()?;
+            let (quinn, to) = (connection.quinn().clone(), to.clone());
+            let (line, carry) = Line::new(async move { Ok(quinn.open_bi().await?) });
+            tokio::spawn(async move { carry.await.inspect_err(|error| tracing::debug!(%to, %error, "no line")) });
+            peer.line = Some(Arc::new(Lined { connection, line }));
+        }
+        peer.line.clone()
     }
 
     /// The connection to whoever listens at an address under this name.
@@ -248,6 +273,7 @@ impl Peer {
         let old = self.open();
         self.since = Instant::now();
         self.initiator = initiator.clone();
+        self.line = None;
         self.connection.send_replace(Dial::Open(connection));
         old
     }
@@ -265,6 +291,7 @@ fn entry<'a>(table: &'a mut BTreeMap<NodeName, Peer>, name: &NodeName) -> Option
         since: Instant::now(),
         initiator: name.clone(),
         backlog: VecDeque::new(),
+        line: None,
     };
     Some(table.entry(name.clone()).or_insert_with(new))
 }

@@ -18,7 +18,7 @@ use crate::model::NodeName;
 /// Bytes of a question: one that names a thousand hosts fits.
 pub(super) const MAX_QUESTION: usize = 256 * 1024;
 /// Bytes of one answer: a decision on a thousand candidates fits.
-const MAX_ANSWER: usize = 4 * 1024 * 1024;
+pub(super) const MAX_ANSWER: usize = 4 * 1024 * 1024;
 /// Answers that wait for a slow asker.
 const MAX_UNSENT: usize = 4;
 
@@ -55,6 +55,16 @@ impl Answers {
         let answer = answer.inspect_err(|error| tracing::debug!(node = %self.from, %error, "no more answers")).ok()?;
         self.stats.received(TrafficKind::Question, answer.len());
         Some(answer)
+    }
+}
+
+/// The first that `server` answers.
+pub(super) async fn first_answer(server: &dyn LeaseServer, peer: &NodeName, question: Vec<u8>) -> Option<Vec<u8>> {
+    let (answers, mut said) = mpsc::channel(1);
+    tokio::select! {
+        biased;
+        () = server.answer(peer, question, answers) => said.recv().await,
+        answer = said.recv() => answer,
     }
 }
 

@@ -5,26 +5,27 @@ use std::time::Instant;
 
 use ractor::ActorRef;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, oneshot};
 
 use super::actor::Message;
 use super::frames::{
     Hello, HelloReply, Kind, PATIENCE, StreamError, most, read_bytes, read_bytes_or_end, read_call, read_kind,
-    read_message, write_message,
+    read_message, within, write_message,
 };
 use super::mailbox::Mailbox;
 use super::peers::Peers;
 use super::stats::{Drops, MeshStats, TrafficKind};
 use super::views::View;
-use super::{LeaseServer, questions};
+use super::{LeaseServer, line, questions};
 use crate::agent::clock::wall_ms;
 use crate::codec::{self, Blob, Wire};
 use crate::mesh::{Input, first};
 use crate::model::{LeaseCall, NodeName};
-use crate::net::{Connection, Endpoint};
+use crate::net::{Connection, Endpoint, RecvStream, SendStream};
 
 /// Lease calls of all peers together that are being answered.
-const MAX_CALLS: usize = 1024;
+const MAX_CALLS: usize = 2048;
 /// Questions of all peers together that are open: each gateway has one at each host for as long as it runs.
 const MAX_OPEN: usize = 4096;
 /// Streams of one connection that are read at once: what a peer holds up is its own.
@@ -41,6 +42,8 @@ pub(super) struct Server {
     pub(super) calls: Arc<Semaphore>,
     pub(super) open: Arc<Semaphore>,
     pub(super) started: Instant,
+    /// Where lines are served: what their calls are for runs there, and is then woken once for many.
+    runtime: Handle,
 }
 
 impl Server {
@@ -49,12 +52,12 @@ impl Server {
         actor: ActorRef<Message>,
         mailbox: Mailbox,
         stats: Arc<MeshStats>,
-        leases: Arc<dyn LeaseServer>,
+        (leases, runtime): (Arc<dyn LeaseServer>, Handle),
         started: Instant,
     ) -> Self {
         let calls = Arc::new(Semaphore::new(MAX_CALLS));
         let open = Arc::new(Semaphore::new(MAX_OPEN));
-        Self { me, actor, mailbox, stats, leases, calls, open, started }
+        Self { me, actor, mailbox, stats, leases, calls, open, started, runtime }
     }
 
     fn age_ms(&self) -> u64 {
@@ -95,37 +98,71 @@ impl Server {
         // Nobody closes the semaphore. Streams that find no place wait unopened, within the
         // connection's own limits.
         while let Ok(place) = Arc::clone(&places).acquire_owned().await {
-            let Ok((mut send, mut receive)) = connection.quinn().accept_bi().await else { return };
+            let Ok((send, receive)) = connection.quinn().accept_bi().await else { return };
             let (server, peer) = (self.clone(), connection.peer().clone());
             tokio::spawn(async move {
-                match server.answer(&peer, &mut send, &mut receive, place).await {
-                    // Nothing was reset, so there is nothing to fail.
-                    Ok(()) => _ = send.finish(),
-                    // Dropped unanswered, both halves of the stream are reset.
-                    Err(error) => tracing::debug!(%peer, %error, "question not answered"),
+                if let Err(error) = server.answer(&peer, send, receive, place).await {
+                    tracing::debug!(%peer, %error, "question not answered");
                 }
             });
         }
     }
 
-    /// Answers one question. It keeps its `place` among those of its connection until it has been
-    /// read to its end.
+    /// Answers one question; its stream ends as it is dropped. It keeps its `place` among those of its connection until
+    /// it has been read to its end.
     async fn answer(
-        &self,
+        self,
         peer: &NodeName,
-        send: &mut (impl AsyncWrite + Unpin),
-        receive: &mut (impl AsyncRead + Unpin),
+        mut send: SendStream,
+        mut receive: RecvStream,
         place: OwnedSemaphorePermit,
     ) -> Result<(), StreamError> {
-        let kind = read_kind(receive).await?;
+        let kind = read_kind(&mut receive).await?;
         match kind {
-            Kind::Hello => self.hello(send, receive).await,
-            Kind::Sync | Kind::Named | Kind::Lease | Kind::Json if *peer == self.me => {
-                Err(StreamError("a peer of this node's own name".to_owned()))
+            Kind::Hello => self.hello(&mut send, &mut receive).await,
+            _ if *peer == self.me => Err(StreamError("a peer of this node's own name".to_owned())),
+            Kind::Sync | Kind::Named => self.sync(peer, most(kind), &mut send, &mut receive).await,
+            Kind::Lease => {
+                let call = read_call(&mut receive).await?;
+                drop(place);
+                write_message(&mut send, &self.lease(peer, call).await?).await
             }
-            Kind::Sync | Kind::Named => self.sync(peer, most(kind), send, receive).await,
-            Kind::Lease => self.lease(peer, send, receive, place).await,
-            Kind::Json => self.json(peer, send, receive, place).await,
+            Kind::Json => {
+                let (question, _open) = self.question(&mut receive).await?;
+                drop(place);
+                questions::answer(&*self.leases, &self.stats, peer, question, &mut send).await
+            }
+            Kind::Line => {
+                let (runtime, asked) = (self.runtime.clone(), Arc::new((self, peer.clone())));
+                runtime.spawn(line::serve(send, receive, move |call| {
+                    let asked = Arc::clone(&asked);
+                    async move {
+                        let (server, peer) = &*asked;
+                        let answer = server.answer_briefly(peer, &call).await;
+                        answer
+                            .inspect_err(|error| tracing::debug!(%peer, %error, "call not answered"))
+                            .unwrap_or_default()
+                    }
+                }));
+                Ok(())
+            }
+        }
+    }
+
+    /// Answers a call on a line.
+    async fn answer_briefly(&self, peer: &NodeName, mut call: &[u8]) -> Result<Vec<u8>, StreamError> {
+        match read_kind(&mut call).await? {
+            Kind::Lease => self.lease(peer, read_call(&mut call).await?).await,
+            Kind::Json => {
+                let (question, _open) = self.question(&mut call).await?;
+                let answer = within(async { Ok(questions::first_answer(&*self.leases, peer, question).await) }).await?;
+                let answer = answer.ok_or_else(|| StreamError("it is not understood".to_owned()))?;
+                self.stats.sent(TrafficKind::Question, answer.len());
+                Ok(answer)
+            }
+            kind @ (Kind::Hello | Kind::Sync | Kind::Named | Kind::Line) => {
+                Err(StreamError(format!("{kind:?} needs a stream of its own")))
+            }
         }
     }
 
@@ -168,20 +205,9 @@ impl Server {
         Ok(())
     }
 
-    async fn lease(
-        &self,
-        peer: &NodeName,
-        send: &mut (impl AsyncWrite + Unpin),
-        receive: &mut (impl AsyncRead + Unpin),
-        place: OwnedSemaphorePermit,
-    ) -> Result<(), StreamError> {
-        let (call, bytes) = read_call(receive).await?;
+    async fn lease(&self, peer: &NodeName, (call, bytes): (LeaseCall, usize)) -> Result<Vec<u8>, StreamError> {
         self.stats.received(TrafficKind::Lease, bytes);
-        let Ok(_slot) = self.calls.try_acquire() else {
-            self.stats.count_drop(Drops::Questions);
-            return Err(StreamError("too many lease calls at once".to_owned()));
-        };
-        drop(place);
+        let _slot = self.slot(&self.calls, "too many lease calls at once")?;
         if let LeaseCall::Ask(ask) = &call
             && ask.holder != *peer
         {
@@ -190,26 +216,25 @@ impl Server {
         }
         let reply = tokio::time::timeout(PATIENCE, self.leases.call(peer, call)).await.map_err(StreamError::broken)?;
         let reply = codec::encode(&first::CallReply::from(reply)).map_err(StreamError::broken)?;
-        write_message(send, &reply).await?;
         self.stats.sent(TrafficKind::Lease, reply.len());
-        Ok(())
+        Ok(reply)
     }
 
-    async fn json(
+    /// A question in JSON, and its place among those that are open.
+    async fn question(
         &self,
-        peer: &NodeName,
-        send: &mut (impl AsyncWrite + Unpin),
         receive: &mut (impl AsyncRead + Unpin),
-        place: OwnedSemaphorePermit,
-    ) -> Result<(), StreamError> {
+    ) -> Result<(Vec<u8>, SemaphorePermit<'_>), StreamError> {
         let question = read_bytes(receive, questions::MAX_QUESTION).await?;
         self.stats.received(TrafficKind::Question, question.len());
-        let Ok(_slot) = self.open.try_acquire() else {
+        Ok((question, self.slot(&self.open, "too many questions are open")?))
+    }
+
+    fn slot<'a>(&self, room: &'a Semaphore, full: &str) -> Result<SemaphorePermit<'a>, StreamError> {
+        room.try_acquire().map_err(|_| {
             self.stats.count_drop(Drops::Questions);
-            return Err(StreamError("too many questions are open".to_owned()));
-        };
-        drop(place);
-        questions::answer(&*self.leases, &self.stats, peer, question, send).await
+            StreamError(full.to_owned())
+        })
     }
 
     async fn write<T: Wire>(&self, send: &mut (impl AsyncWrite + Unpin), message: &T) -> Result<(), StreamError> {

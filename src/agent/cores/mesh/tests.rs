@@ -11,10 +11,10 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::mpsc;
 
 use super::actor::Message;
-use super::frames::Kind;
+use super::frames::{Kind, question, read_kind, write_message};
 use super::peers::Peers;
 use super::seeds::{Own, Starting};
-use super::{EventSink, LeaseServer, MeshHandle, MeshSettings, MeshStats, TrafficKind, exchange};
+use super::{EventSink, LeaseServer, MeshHandle, MeshSettings, MeshStats, TrafficKind, calls, exchange, line};
 use crate::mesh::{Input, MeshSize};
 use crate::model::{LeaseCall, LeaseCallReply, NodeName};
 use crate::net::{Connection, Endpoint, NodeIdentity, Traffic};
@@ -100,6 +100,42 @@ async fn a_node_that_starts_hears_its_seeds_clock() {
     assert_eq!(seen.life, None);
     assert!(seen.wall_ms >= mesh.generation(), "{seen:?} is before the seed's own life");
     mesh.leave().await;
+}
+
+#[tokio::test]
+async fn calls_share_one_stream_where_the_other_end_takes_it_up_and_have_their_own_where_not() {
+    for knows_lines in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let other = endpoint(dir.path(), "b");
+        let (opened, _connections) = mpsc::channel::<Connection>(4);
+        let peers = Peers::new(name("a"), endpoint(dir.path(), "a"), Arc::default(), opened);
+        peers.up(&name("b"), other.local_addr());
+        let connection = other.accept().await.unwrap();
+        let (streams, mut kinds) = mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            while let Ok((mut send, mut receive)) = connection.quinn().accept_bi().await {
+                let kind = read_kind(&mut receive).await.unwrap();
+                streams.send(kind).unwrap();
+                match kind {
+                    Kind::Line if knows_lines => _ = tokio::spawn(line::serve(send, receive, async |_| b"line".into())),
+                    Kind::Line => {}
+                    _ => write_message(&mut send, b"own").await.unwrap(),
+                }
+            }
+        });
+        let asked = question(Kind::Json, b"{}").unwrap();
+        let call = async || calls::call(&peers, &name("b"), &asked, 10).await.unwrap();
+        let (wanted, mut seen) = (if knows_lines { &b"line"[..] } else { b"own" }, Vec::new());
+        while call().await != wanted || !seen.contains(&Kind::Line) {
+            seen.extend(std::iter::from_fn(|| kinds.try_recv().ok()));
+        }
+        while kinds.try_recv().is_ok() {}
+        for _ in 0..10 {
+            assert_eq!(call().await, wanted);
+        }
+        let later: Vec<Kind> = std::iter::from_fn(|| kinds.try_recv().ok()).collect();
+        assert_eq!(later, vec![Kind::Json; if knows_lines { 0 } else { 10 }]);
+    }
 }
 
 /// Passes on what the gossip actor would be told.

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ractor::{Actor, ActorRef};
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::actor::{Gossip, Message, Parts, Shared};
@@ -27,6 +28,9 @@ const MAX_OPENED: usize = 256;
 /// Between two counts of the members.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
 
+/// Who answers calls, and the runtime that started the mesh.
+type Leases = (Arc<dyn LeaseServer>, Handle);
+
 pub(super) async fn start(
     settings: MeshSettings,
     identity: Arc<NodeIdentity>,
@@ -35,6 +39,7 @@ pub(super) async fn start(
     life: Life,
 ) -> Result<MeshHandle, MeshStartError> {
     let (started, start) = oneshot::channel();
+    let leases = (leases, Handle::current());
     let failed = |error: std::io::Error| MeshStartError::Thread(error.to_string());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
     let body = move || {
@@ -50,7 +55,7 @@ async fn run(
     settings: MeshSettings,
     identity: Arc<NodeIdentity>,
     events: EventSink,
-    (leases, life): (Arc<dyn LeaseServer>, Life),
+    (leases, life): (Leases, Life),
     started: oneshot::Sender<Result<MeshHandle, MeshStartError>>,
 ) {
     let (running, mut stop) = oneshot::channel();
@@ -109,7 +114,7 @@ impl Mesh {
         settings: &MeshSettings,
         identity: &NodeIdentity,
         events: EventSink,
-        leases: Arc<dyn LeaseServer>,
+        leases: Leases,
         life: Life,
     ) -> Result<Self, MeshStartError> {
         let started = Instant::now();

@@ -50,9 +50,26 @@ pub(super) async fn openapi() -> impl IntoResponse {
 
 pub(super) async fn route(State(api): Api, request: Request) -> Result<Response, Refusal> {
     let traceparent = traceparent(request.headers());
+    let with_candidates = with_candidates(request.uri())?;
     let RouteBody(request) = json(&api, request).await?;
     at_most("exclude", request.exclude.len(), api.limits.entries)?;
-    Ok(raw_json(api.service.route(request, traceparent).await?))
+    let record = api.service.decide(request, traceparent).await?;
+    Ok(raw_json(if with_candidates { record.to_json() } else { record.without_candidates().to_json() }))
+}
+
+/// Whether the caller of a route wants to read why each candidate was taken or not. Other keys of the query pass unread.
+fn with_candidates(uri: &Uri) -> Result<bool, Refusal> {
+    let mut pairs = uri.query().unwrap_or_default().split('&');
+    match pairs.find_map(|pair| pair.strip_prefix("candidates=")) {
+        None => Ok(true),
+        Some(said) if said.eq_ignore_ascii_case("true") || said == "1" => Ok(true),
+        Some(said) if said.eq_ignore_ascii_case("false") || said == "0" => Ok(false),
+        Some(said) => {
+            let found: String = said.chars().take(40).collect();
+            let detail = format!("candidates: found {found:?}, allowed true or false");
+            Err(Refusal::bad_input(Some("candidates".to_owned()), detail))
+        }
+    }
 }
 
 /// The caller's W3C trace context. One that is malformed is left out, as that specification asks.
@@ -207,6 +224,6 @@ pub(super) async fn decision(State(api): Api, Path(id): Path<String>) -> Result<
 }
 
 /// Text that is JSON already, not copied.
-fn raw_json(text: String) -> Response {
-    ([(CONTENT_TYPE, "application/json")], Body::from(text)).into_response()
+fn raw_json(text: impl Into<Body>) -> Response {
+    ([(CONTENT_TYPE, "application/json")], text.into()).into_response()
 }

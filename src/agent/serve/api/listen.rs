@@ -1,15 +1,18 @@
 //! Sockets to connections, connections to requests.
 
+use std::convert::Infallible;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
+use axum::response::Response;
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::Service;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -24,20 +27,35 @@ const HEAD_BYTES: usize = 64 * 1024;
 /// Bytes that were sent and not acknowledged for so long mean that nobody is there.
 const DEAD_PEER: Duration = Duration::from_secs(60);
 
+/// What answers the requests of connections.
+pub(crate) trait Answers:
+    Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send> + Clone + Send + Sync + 'static
+{
+}
+
+impl<S> Answers for S where
+    S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send>
+        + Clone
+        + Send
+        + Sync
+        + 'static
+{
+}
+
 /// How a connection is served, and how many there may be.
 #[derive(Clone)]
-pub(super) struct Connections {
-    router: Router,
+pub(super) struct Connections<S> {
+    service: S,
     shared: Arc<Shared>,
     room: Arc<Semaphore>,
     /// What counts those that find no room.
     queue: &'static str,
 }
 
-impl Connections {
-    pub(super) fn new(router: Router, shared: Arc<Shared>, queue: &'static str) -> Self {
+impl<S: Answers> Connections<S> {
+    pub(super) fn new(service: S, shared: Arc<Shared>, queue: &'static str) -> Self {
         let room = Arc::new(Semaphore::new(shared.limits.connections));
-        Self { router, shared, room, queue }
+        Self { service, shared, room, queue }
     }
 
     /// A place for one more connection; beyond the limit it is closed at once and counted.
@@ -54,7 +72,7 @@ impl Connections {
             .timer(TokioTimer::new())
             .header_read_timeout(self.shared.limits.head_timeout)
             .max_buf_size(HEAD_BYTES)
-            .serve_connection(TokioIo::new(stream), TowerToHyperService::new(self.router));
+            .serve_connection(TokioIo::new(stream), self.service);
         let mut connection = std::pin::pin!(connection);
         tokio::select! {
             // Broken connections are the client's affair.
@@ -66,7 +84,7 @@ impl Connections {
 }
 
 /// Accepts until the server shuts down, then waits for the connections.
-pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections) {
+pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections<impl Answers>) {
     let mut tasks = JoinSet::new();
     while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
         let stream: TcpStream = stream;
@@ -96,7 +114,7 @@ pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections) 
 }
 
 /// As [`accept_tcp`].
-pub(super) async fn accept_unix(listener: UnixListener, connections: Connections) {
+pub(super) async fn accept_unix(listener: UnixListener, connections: Connections<impl Answers>) {
     let mut tasks = JoinSet::new();
     while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
         let stream: UnixStream = stream;
@@ -109,7 +127,11 @@ pub(super) async fn accept_unix(listener: UnixListener, connections: Connections
 }
 
 /// The next accepted stream; `None` once the server shuts down. Reaps what has ended meanwhile.
-async fn next<S, A, F>(connections: &Connections, tasks: &mut JoinSet<()>, mut accept: impl FnMut() -> F) -> Option<S>
+async fn next<S, A, F>(
+    connections: &Connections<impl Answers>,
+    tasks: &mut JoinSet<()>,
+    mut accept: impl FnMut() -> F,
+) -> Option<S>
 where
     F: Future<Output = io::Result<(S, A)>>,
 {

@@ -1,12 +1,22 @@
 //! Every path and method of the API, in one place.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::body::Body;
+use axum::extract::{Path, Request, State};
+use axum::http::Method;
 use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, delete, get, post, put};
+use futures_util::future::BoxFuture;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use tower::ServiceExt as _;
 
-use super::guard::guard;
+use super::guard::{guard, let_in};
+use super::listen::Answers;
 use super::problem::{no_such_method, no_such_path};
 use super::{Shared, handlers, stream};
 
@@ -18,7 +28,40 @@ pub fn route_list() -> Vec<(&'static str, &'static str)> {
     open().into_iter().chain(guarded()).map(|(method, path, _)| (method, path)).chain(more).collect()
 }
 
-pub(super) fn router(shared: Arc<Shared>) -> Router {
+/// Answers every request. The two calls that come with each request of a client go past the router, which would be a
+/// tenth of their cost.
+pub(super) fn service(shared: Arc<Shared>) -> impl Answers {
+    let router = router(Arc::clone(&shared));
+    service_fn(move |request: Request<Incoming>| -> BoxFuture<'static, Result<Response, Infallible>> {
+        let request = request.map(Body::new);
+        let lease =
+            request.uri().path().strip_prefix("/v1/leases/").filter(|id| !id.is_empty() && !id.contains(['/', '%']));
+        match (request.method(), lease) {
+            (&Method::POST, _) if request.uri().path() == "/v1/route" => past_router(&shared, request, handlers::route),
+            (&Method::DELETE, Some(lease)) => {
+                let lease = Path(lease.to_owned());
+                past_router(&shared, request, |api, _| handlers::release_lease(api, lease))
+            }
+            _ => Box::pin(router.clone().oneshot(request)),
+        }
+    })
+}
+
+fn past_router<F: Future<Output: IntoResponse> + Send>(
+    shared: &Arc<Shared>,
+    request: Request,
+    handler: impl FnOnce(State<Arc<Shared>>, Request) -> F + Send + 'static,
+) -> BoxFuture<'static, Result<Response, Infallible>> {
+    let shared = Arc::clone(shared);
+    Box::pin(async move {
+        Ok(match let_in(&shared, request.headers()) {
+            Ok(_place) => handler(State(Arc::clone(&shared)), request).await.into_response(),
+            Err(refusal) => refusal.into_response(),
+        })
+    })
+}
+
+fn router(shared: Arc<Shared>) -> Router {
     let add = |router: Router<Arc<Shared>>, (_, path, handler): Route| router.route(path, handler);
     let guarded = guarded()
         .into_iter()

@@ -111,6 +111,7 @@ impl Account {
         }
         let last = record.tries.last();
         tracing::info!(
+            target: crate::agent::REQUEST_LOG,
             request_id = %record.request_id,
             route = %record.route,
             status = record.status,

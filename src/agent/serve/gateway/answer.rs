@@ -10,12 +10,13 @@ use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use hyper::body::{Frame, Incoming, SizeHint};
+use hyper::body::{Frame, SizeHint};
 use serde::Serialize;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::opening::{ABORTED, was_aborted};
 use super::serve::Serving;
+use crate::agent::serve::http::Answer;
 use crate::engine::Served;
 use crate::gateway::{BadBody, Refusal};
 
@@ -100,12 +101,12 @@ pub(super) fn models(models: &[Served]) -> Response {
 pub(super) struct Passing {
     /// What was read already, to know that there is an answer.
     first: Option<Frame<Bytes>>,
-    rest: Incoming,
-    serving: Serving,
+    rest: Answer,
+    serving: Box<Serving>,
     /// When something came last.
     heard: Instant,
-    /// When to ask whether more will come.
-    look: Pin<Box<Sleep>>,
+    /// When to ask whether more will come; none until something had to be waited for.
+    look: Option<Pin<Box<Sleep>>>,
 }
 
 /// How a request ends that an engine answered whole.
@@ -125,13 +126,14 @@ pub(super) const LEFT: &str = "the client left";
 const QUIET: Duration = Duration::from_secs(10);
 
 impl Passing {
-    pub(super) fn body(first: Option<Frame<Bytes>>, rest: Incoming, serving: Serving) -> Body {
-        Body::new(Self { first, rest, serving, heard: Instant::now(), look: Box::pin(sleep(QUIET)) })
+    pub(super) fn body(first: Option<Frame<Bytes>>, rest: Answer, serving: Box<Serving>) -> Body {
+        Body::new(Self { first, rest, serving, heard: Instant::now(), look: None })
     }
 
     /// Why nothing more will come, if that is known. Wakes the body up to ask again.
     fn poll_end(&mut self, context: &mut Context<'_>) -> Option<String> {
-        while self.look.as_mut().poll(context).is_ready() {
+        let look = self.look.get_or_insert_with(|| Box::pin(sleep(QUIET)));
+        while look.as_mut().poll(context).is_ready() {
             let now = Instant::now();
             let due = self.heard + QUIET;
             if due <= now
@@ -139,7 +141,7 @@ impl Passing {
             {
                 return Some(how);
             }
-            self.look.as_mut().reset(due.max(now + QUIET / 10));
+            look.as_mut().reset(due.max(now + QUIET / 10));
         }
         None
     }

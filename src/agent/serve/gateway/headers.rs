@@ -11,7 +11,7 @@ use crate::model::NodeName;
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub(super) const RANK: HeaderName = HeaderName::from_static("x-data-parallel-rank");
 /// What concerns one connection, and not the request.
-const HOP_BY_HOP: [HeaderName; 9] = [
+static HOP_BY_HOP: [HeaderName; 9] = [
     CONNECTION,
     HeaderName::from_static("keep-alive"),
     PROXY_AUTHENTICATE,
@@ -23,7 +23,7 @@ const HOP_BY_HOP: [HeaderName; 9] = [
     HeaderName::from_static("proxy-connection"),
 ];
 /// What the gateway says anew, or what steers an engine past it.
-const OURS: [HeaderName; 6] =
+static OURS: [HeaderName; 6] =
     [HOST, CONTENT_LENGTH, EXPECT, REQUEST_ID, RANK, HeaderName::from_static("x-vllm-priority")];
 /// Names the gateways that a request has passed, so that one that comes back is known.
 const PASSED: HeaderName = HeaderName::from_static("x-seam-gateways");
@@ -52,17 +52,14 @@ pub(super) fn name(headers: &mut HeaderMap, id: &str) {
 
 /// The client's headers for an engine that calls the request `name`.
 pub(super) fn to_engine(client: &HeaderMap, name: &str, node: &NodeName, is_read_here: bool) -> HeaderMap {
-    let mut headers = passing(client);
-    for ours in &OURS {
-        headers.remove(ours);
-    }
-    if is_read_here {
-        headers.remove(ACCEPT_ENCODING);
-    }
-    let steers: Vec<HeaderName> =
-        headers.keys().filter(|name| name.as_str().starts_with("x-override-")).cloned().collect();
-    for name in steers {
-        headers.remove(name);
+    let passes = |name: &HeaderName| {
+        let is_ours = OURS.contains(name) || name.as_str().starts_with("x-override-");
+        !(is_ours || is_hop(client, name) || is_read_here && name == ACCEPT_ENCODING)
+    };
+    // With room for what is added here and on the way.
+    let mut headers = HeaderMap::with_capacity(client.len() + 4);
+    for (name, value) in client.iter().filter(|(name, _)| passes(name)) {
+        headers.append(name, value.clone());
     }
     if let Ok(node) = HeaderValue::from_str(node.as_str()) {
         headers.append(PASSED, node);
@@ -71,11 +68,12 @@ pub(super) fn to_engine(client: &HeaderMap, name: &str, node: &NodeName, is_read
     headers
 }
 
-/// An engine's headers for the client.
-pub(super) fn to_client(engine: &HeaderMap) -> HeaderMap {
-    let mut headers = passing(engine);
-    headers.remove(REQUEST_ID);
-    headers
+/// Makes an engine's headers the client's.
+pub(super) fn to_client(headers: &mut HeaderMap) {
+    let stay: Vec<_> = headers.keys().filter(|name| **name == REQUEST_ID || is_hop(headers, name)).cloned().collect();
+    for name in stay {
+        headers.remove(name);
+    }
 }
 
 /// Whether an answer is a stream of events that can be read as it is.
@@ -84,16 +82,10 @@ pub(super) fn is_stream(answer: &HeaderMap) -> bool {
     is_events && !answer.contains_key(CONTENT_ENCODING)
 }
 
-fn passing(headers: &HeaderMap) -> HeaderMap {
-    let mut passing = headers.clone();
-    for name in &HOP_BY_HOP {
-        passing.remove(name);
-    }
-    // A connection may name more that are its own.
-    for named in headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok()).flat_map(|v| v.split(',')) {
-        passing.remove(named.trim());
-    }
-    passing
+/// Whether one of these headers concerns their connection alone, which may name more that are its own.
+fn is_hop(headers: &HeaderMap, name: &HeaderName) -> bool {
+    let named = headers.get_all(CONNECTION).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    HOP_BY_HOP.contains(name) || named.map(<[u8]>::trim_ascii).any(|named| named.eq_ignore_ascii_case(name.as_ref()))
 }
 
 #[cfg(test)]

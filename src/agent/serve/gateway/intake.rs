@@ -61,7 +61,7 @@ pub(super) async fn serve(
         Some(parts) => {
             // The answers are read here.
             caller.headers.remove(ACCEPT_ENCODING);
-            several::serve(gateway, Arc::new(caller), parts, account, room).await
+            Box::pin(several::serve(gateway, Arc::new(caller), parts, account, room)).await
         }
         None => Serving::new(gateway, Arc::new(caller), ask, account, room).run().await,
     }
@@ -99,7 +99,7 @@ fn class(
     client: Option<&str>,
     ask: &Ask,
 ) -> Result<(WorkloadName, Class), Fault> {
-    let all = gateway.config.borrow().workloads();
+    let all = gateway.classes();
     let find = |name: &[u8]| {
         let is_named = |class: &&Workload| name == class.name.as_str().as_bytes();
         let is_like = |class: &&Workload| name.eq_ignore_ascii_case(class.name.as_str().as_bytes());

@@ -36,7 +36,7 @@ impl Kv {
         name: &str,
     ) -> Self {
         let (gateway, prefill, ask) = (gateway.clone(), prefill.clone(), ask.clone());
-        let request = Request { gateway, prefill, ask, caller: caller.clone(), name: format!("{name}.0") };
+        let request = Request { gateway, prefill, ask, caller: caller.clone(), name: [name, ".0"].concat() };
         Self { handed: None, request: Arc::new(request) }
     }
 
@@ -72,8 +72,7 @@ impl Request {
             return;
         }
         let leg = Leg { gateway, host: &host, url: &url, route: ask.route, caller, name, fetches: false, rank: None };
-        let tokens = handed.tokens.as_ref().map(|tokens| tokens.get());
-        let last = leg.drop_answer(ask.last_leg(handed.parameters.get(), tokens));
+        let last = leg.drop_answer(ask.last_leg(&handed.parameters, handed.tokens.as_deref()));
         let _ = tokio::time::timeout(HELD_FOR, last).await;
     }
 }

@@ -1,6 +1,7 @@
 //! What engines are sent, and how their answers are taken: an answer counts once its first bytes are there.
 
 use std::net::IpAddr;
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -9,16 +10,17 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::{Frame, Incoming};
+use hyper::body::Frame;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::timeout;
 
 use super::intake::Caller;
 use super::opening::{ABORTED, Opening, opening, tokens_made, was_aborted};
 use super::{Gateway, OfEngine, headers};
+use crate::agent::serve::http::Answer;
 use crate::engine::Secret;
-use crate::gateway::{Failure, Route};
+use crate::gateway::{Failure, Outline, Route};
 
 /// Bytes of a prefill engine's answer at most: one token, and what its client wants to know of the prompt.
 const MAX_LEG: usize = 64 << 20;
@@ -70,9 +72,9 @@ pub(super) enum Computed {
 
 /// What another engine needs to go on; used once, at once.
 pub(crate) struct Handed {
-    pub(super) parameters: Box<RawValue>,
+    pub(super) parameters: String,
     /// The prompt's tokens, where the engine has said them.
-    pub(super) tokens: Option<Box<RawValue>>,
+    pub(super) tokens: Option<String>,
 }
 
 /// What lets other hosts fetch an engine's KV.
@@ -90,12 +92,19 @@ impl Handed {
             let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
             host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
         };
-        let host = |url: &str| Some(url.parse::<hyper::Uri>().ok()?.host()?.to_owned());
         let (prefill, decode) = (host(prefill)?, host(decode)?);
-        let is_one_host = prefill == decode || (is_here(&prefill) && is_here(&decode));
-        let remote: Remote = serde_json::from_str(self.parameters.get()).ok()?;
-        (!is_one_host && is_here(&remote.remote_host)).then_some(remote.remote_host)
+        if prefill == decode || (is_here(prefill) && is_here(decode)) {
+            return None;
+        }
+        let Remote { remote_host } = Outline::of(&self.parameters).read().ok()?;
+        is_here(&remote_host).then_some(remote_host)
     }
+}
+
+/// The host of an engine's URL.
+fn host(url: &str) -> Option<&str> {
+    let authority = url.split_once(':')?.1.strip_prefix("//")?.split('/').next()?;
+    Some(authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(authority, |(host, _)| host))
 }
 
 /// What came of a leg that was to answer.
@@ -110,7 +119,7 @@ pub(super) enum Answered {
 pub(super) struct Begun {
     pub(super) parts: axum::http::response::Parts,
     pub(super) first: Option<Frame<Bytes>>,
-    pub(super) rest: Incoming,
+    pub(super) rest: Answer,
     /// Tokens that the engine had made by then, where that is known.
     pub(super) tokens: Option<u64>,
 }
@@ -118,7 +127,7 @@ pub(super) struct Begun {
 impl Leg<'_> {
     /// Has a prompt computed for another engine; `names_kv` if the answer is to say where that finds it.
     pub(super) async fn compute(&self, body: Bytes, names_kv: bool) -> Result<Computed, Failed> {
-        let response = self.kept(self.read(body)).await?;
+        let response = self.kept(pin!(self.read(body))).await?;
         if response.status().is_success() {
             return Ok(if names_kv { Computed::Handed(handed(response.body())?) } else { Computed::Done });
         }
@@ -160,7 +169,7 @@ impl Leg<'_> {
             let first = (!beginning.is_empty()).then(|| Frame::data(beginning));
             Ok(Answered::Begun(Begun { parts, first, rest, tokens }))
         };
-        self.kept(begun).await
+        self.kept(pin!(begun)).await
     }
 
     /// As [`answer`](Self::answer), and whatever is no success is a refusal.
@@ -185,7 +194,8 @@ impl Leg<'_> {
 
     async fn rest(&self, Begun { parts, first, rest, .. }: Begun) -> Result<Response<Bytes>, Failed> {
         let first = first.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
-        let answer = self.kept(async { Ok(collect(Response::from_parts(parts, rest), MAX_LEG).await?) }).await?;
+        let rest = pin!(async { Ok(collect(Response::from_parts(parts, rest), MAX_LEG).await?) });
+        let answer = self.kept(rest).await?;
         Ok(answer.map(|rest| [first, rest].concat().into()))
     }
 
@@ -199,27 +209,21 @@ impl Leg<'_> {
     }
 
     /// What comes of `work`, unless the engine has lost the request meanwhile.
-    async fn kept<T>(&self, work: impl Future<Output = Result<T, Failed>>) -> Result<T, Failed> {
+    async fn kept<T>(&self, mut work: impl Future<Output = Result<T, Failed>> + Unpin) -> Result<T, Failed> {
         let clock = self.gateway.links.clock;
         let since = clock.now().mono.plus_ms(if self.fetches { FETCH_MS } else { 0 });
-        let mut look = interval(LOOK);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut work = std::pin::pin!(work);
         loop {
-            tokio::select! {
-                done = &mut work => return done,
-                _ = look.tick() => {
-                    let lost = self.gateway.fleet.lock().has_lost(clock.now().mono, self.host, since);
-                    if let Some(how) = lost {
-                        return Err(Failure::Lost(how).into());
-                    }
-                }
+            if let Ok(done) = timeout(LOOK, &mut work).await {
+                return done;
+            }
+            if let Some(how) = self.gateway.fleet.lock().has_lost(clock.now().mono, self.host, since) {
+                return Err(Failure::Lost(how).into());
             }
         }
     }
 
-    async fn send(&self, body: Bytes, is_read_here: bool) -> Result<Response<Incoming>, Failure> {
-        let mut request = hyper::Request::post(format!("{}{}", self.url, self.route.path()))
+    async fn send(&self, body: Bytes, is_read_here: bool) -> Result<Response<Answer>, Failure> {
+        let mut request = hyper::Request::post([self.url, self.route.path()].concat())
             .body(Full::new(body))
             .map_err(|error| Failure::Broken(error.to_string()))?;
         *request.headers_mut() = headers::to_engine(&self.caller.headers, self.name, &self.gateway.node, is_read_here);
@@ -241,14 +245,14 @@ impl Leg<'_> {
 
     /// What a status says of the engine; nothing where the answer is its client's.
     fn judge(&self, status: StatusCode) -> Option<Failure> {
-        let words = format!("it answered {status}");
+        let words = || format!("it answered {status}");
         match status {
-            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => Some(Failure::Busy(words)),
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => Some(Failure::Busy(words())),
             StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED if self.route.is_whole() => {
-                Some(Failure::Absent(words))
+                Some(Failure::Absent(words()))
             }
             // Engines send nobody elsewhere; what stands before one may.
-            status if status.is_server_error() || status.is_redirection() => Some(Failure::Unable(words)),
+            status if status.is_server_error() || status.is_redirection() => Some(Failure::Unable(words())),
             _ => None,
         }
     }
@@ -272,13 +276,13 @@ impl Leg<'_> {
 /// What a first leg's answer has for the second one.
 pub(crate) fn handed(answer: &Bytes) -> Result<Handed, Failure> {
     #[derive(Deserialize)]
-    struct Answer {
-        #[serde(default)]
-        kv_transfer_params: Option<Box<RawValue>>,
-        #[serde(default)]
-        prompt_token_ids: Option<Box<RawValue>>,
-        #[serde(default)]
-        choices: Vec<Choice>,
+    struct Said<'a> {
+        #[serde(borrow, default)]
+        kv_transfer_params: Option<&'a RawValue>,
+        #[serde(borrow, default)]
+        prompt_token_ids: Option<&'a RawValue>,
+        #[serde(borrow, default)]
+        choices: Vec<Choice<'a>>,
         /// Of `/v1/messages`.
         #[serde(default)]
         stop_reason: Option<String>,
@@ -287,17 +291,18 @@ pub(crate) fn handed(answer: &Bytes) -> Result<Handed, Failure> {
         status: Option<String>,
     }
     #[derive(Deserialize)]
-    struct Choice {
-        #[serde(default)]
-        prompt_token_ids: Option<Box<RawValue>>,
+    struct Choice<'a> {
+        #[serde(borrow, default)]
+        prompt_token_ids: Option<&'a RawValue>,
         #[serde(default)]
         finish_reason: Option<String>,
     }
     if was_aborted(answer) {
         return Err(Failure::Lost(ABORTED.to_owned()));
     }
-    let answer: Answer =
-        serde_json::from_slice(answer).map_err(|error| Failure::Unable(format!("its answer is no JSON: {error}")))?;
+    let no_json = |error: &dyn std::fmt::Display| Failure::Unable(format!("its answer is no JSON: {error}"));
+    let outline = Outline::of(std::str::from_utf8(answer).map_err(|error| no_json(&error))?);
+    let answer: Said<'_> = outline.read().map_err(|error| no_json(&error))?;
     let ended = answer.choices.iter().any(|choice| choice.finish_reason.as_deref() == Some("stop"))
         || matches!(answer.stop_reason.as_deref(), Some("end_turn" | "stop_sequence"))
         || answer.status.as_deref() == Some("completed");
@@ -308,18 +313,19 @@ pub(crate) fn handed(answer: &Bytes) -> Result<Handed, Failure> {
     }
     let of_choice = || answer.choices.into_iter().next().and_then(|choice| choice.prompt_token_ids);
     let tokens = answer.prompt_token_ids.or_else(of_choice).filter(|tokens| tokens.get().starts_with('['));
-    Ok(Handed { parameters: answer.kv_transfer_params.ok_or(Failure::NoKv)?, tokens })
+    let whole = |value| outline.whole(value).to_owned();
+    Ok(Handed { parameters: answer.kv_transfer_params.map(whole).ok_or(Failure::NoKv)?, tokens: tokens.map(whole) })
 }
 
 /// An engine's answer that was read here, for the client.
 pub(super) fn whole(word: Response<Bytes>) -> Response {
     let (mut parts, body) = word.into_parts();
-    parts.headers = headers::to_client(&parts.headers);
+    headers::to_client(&mut parts.headers);
     parts.extensions.insert(OfEngine);
     Response::from_parts(parts, Body::from(body))
 }
 
-async fn collect(response: Response<Incoming>, limit: usize) -> Result<Response<Bytes>, Failure> {
+async fn collect(response: Response<Answer>, limit: usize) -> Result<Response<Bytes>, Failure> {
     let (parts, body) = response.into_parts();
     let body = Limited::new(body, limit).collect().await;
     let body = body.map_err(|error| Failure::Broken(format!("its answer broke off: {error}")))?;
@@ -334,19 +340,19 @@ mod tests {
     fn what_another_engine_needs_is_taken_as_it_came() {
         let answer = br#"{"choices": [{"prompt_token_ids": [1, 2]}], "kv_transfer_params": {"remote_port":  7}}"#;
         let found = handed(&Bytes::from_static(answer)).unwrap();
-        assert_eq!(found.parameters.get(), r#"{"remote_port":  7}"#);
-        assert_eq!(found.tokens.unwrap().get(), "[1, 2]");
+        assert_eq!(found.parameters, r#"{"remote_port":  7}"#);
+        assert_eq!(found.tokens.unwrap(), "[1, 2]");
         let none = |text: &'static str| handed(&Bytes::from_static(text.as_bytes())).err().unwrap().reason();
         assert_eq!(none(r#"{"choices": [], "kv_transfer_params": null}"#), "no_kv");
         assert_eq!(none(r#"{"choices": [{"finish_reason": "stop"}]}"#), "absent", "no fault of its host");
         let chat = br#"{"prompt_token_ids": [3], "choices": [{}], "kv_transfer_params": {}}"#;
-        assert_eq!(handed(&Bytes::from_static(chat)).unwrap().tokens.unwrap().get(), "[3]");
+        assert_eq!(handed(&Bytes::from_static(chat)).unwrap().tokens.unwrap(), "[3]");
     }
 
     #[test]
     fn kv_that_only_its_own_host_can_fetch_is_found_out() {
         let at = |remote: &str, prefill: &str, decode: &str| {
-            let parameters = RawValue::from_string(format!(r#"{{"remote_host": "{remote}"}}"#)).unwrap();
+            let parameters = format!(r#"{{"remote_host": "{remote}"}}"#);
             Handed { parameters, tokens: None }.hidden_at(prefill, decode)
         };
         let (one, other) = ("http://10.0.0.1:8000", "http://10.0.0.2:8000");
@@ -356,6 +362,8 @@ mod tests {
             ("10.0.0.1", one, other),
             ("127.0.0.1", one, "http://10.0.0.1:8001"),
             ("127.0.0.1", "http://127.0.0.1:1", "http://localhost:2"),
+            ("127.0.0.1", "http://[fd00::1]", "https://[fd00::1]:2/a:b"),
+            ("127.0.0.1", "http://[::1]:1", "http://localhost"),
         ] {
             assert_eq!(at(remote, prefill, decode), None, "{remote} {prefill} {decode}");
         }

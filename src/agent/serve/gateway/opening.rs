@@ -1,6 +1,8 @@
 //! How an engine's answer begins: whether another engine could still give it, and whether it comes to anything.
 
-use memchr::memmem;
+use std::sync::LazyLock;
+
+use memchr::memmem::{self, Finder};
 use serde::Deserialize;
 
 /// An engine that is stopped or put to sleep ends its requests so, with status 200 and half a text.
@@ -8,7 +10,8 @@ pub(super) const ABORTED: &str = "the engine aborted the request";
 
 pub(super) fn was_aborted(answer: &[u8]) -> bool {
     // Within a text its quotes would be escaped.
-    memmem::find(answer, b"\"finish_reason\":\"abort\"").is_some()
+    static SAID: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""finish_reason":"abort""#));
+    SAID.find(answer).is_some()
 }
 
 /// How many tokens a whole answer says that it has.

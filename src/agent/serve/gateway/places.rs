@@ -223,14 +223,19 @@ pub(in crate::agent) async fn ask<T: DeserializeOwned>(
     node: &NodeName,
     question: &Question,
 ) -> Option<T> {
-    let question = serde_json::to_vec(question).ok()?;
+    let (is_brief, question) = (question.is_brief(), serde_json::to_vec(question).ok()?);
     let answer = async {
         if node == own {
             let (answers, mut said) = mpsc::channel(1);
             let (answer, ()) = tokio::join!(said.recv(), links.answering.get()?.upgrade()?.answer(question, answers));
             return answer;
         }
-        links.mesh.get()?.ask(node, &question).await?.next().await
+        let mesh = links.mesh.get()?;
+        if is_brief {
+            return mesh.ask_briefly(node, &question).await;
+        }
+        // Boxed, as few questions come here and all would be as large.
+        Box::pin(async { mesh.ask(node, &question).await?.next().await }).await
     };
     let answer = tokio::time::timeout(PATIENCE, answer).await.ok()??;
     serde_json::from_slice(&answer).inspect_err(|error| tracing::debug!(%node, %error, "not understood")).ok()

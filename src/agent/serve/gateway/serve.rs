@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -35,7 +36,7 @@ pub(super) struct Serving {
     life: Life,
     caller: Arc<Caller>,
     /// What its body takes.
-    _room: OwnedSemaphorePermit,
+    room: OwnedSemaphorePermit,
     account: Account,
     standing: Option<Standing>,
     news: watch::Receiver<()>,
@@ -67,14 +68,15 @@ impl Serving {
         ask: Ask,
         account: Account,
         room: OwnedSemaphorePermit,
-    ) -> Self {
+    ) -> Box<Self> {
         let life = Life::new(Arc::new(ask), gateway.rules(), gateway.own_name()).within(caller.class, caller.deadline);
         let news = gateway.fleet.news.subscribe();
-        Self {
+        // It passes through several hands.
+        Box::new(Self {
             gateway,
             life,
             caller,
-            _room: room,
+            room,
             account,
             standing: None,
             news,
@@ -83,10 +85,10 @@ impl Serving {
             there: None,
             last_word: None,
             is_over: false,
-        }
+        })
     }
 
-    pub(super) async fn run(mut self) -> Response {
+    pub(super) async fn run(mut self: Box<Self>) -> Response {
         let limit = self.gateway.fleet.lock().longest_prompt(self.life.ask());
         if let Some(refusal) = self.life.ask().too_long(limit) {
             return self.refused(refusal);
@@ -114,7 +116,7 @@ impl Serving {
                 }
                 Step::Together { prefill, place, url } => {
                     self.stand(Standing::Prefill);
-                    self.together(&prefill, &place.node, &url).await
+                    Box::pin(self.together(&prefill, &place.node, &url)).await
                 }
                 Step::Alone { host } => {
                     self.stand(Standing::Answering);
@@ -247,16 +249,28 @@ impl Serving {
     }
 
     /// Gives the client an engine's answer, as its bytes come.
-    fn pass(mut self, Begun { mut parts, first, rest, .. }: Begun) -> Response {
-        parts.headers = headers::to_client(&parts.headers);
+    fn pass(mut self: Box<Self>, Begun { mut parts, first, rest, .. }: Begun) -> Response {
+        headers::to_client(&mut parts.headers);
         parts.extensions.insert(OfEngine);
         self.life.answered(&mut self.gateway.fleet.lock());
         self.account.went(&self.life);
         self.account.first_byte(parts.status);
+        if !hyper::body::Body::is_end_stream(&rest) {
+            self.let_go();
+        }
         Response::from_parts(parts, Passing::body(first, rest, self))
     }
 
-    fn refused(mut self, refusal: Refusal) -> Response {
+    /// A stream may last for minutes, and needs nothing of what the client sent.
+    fn let_go(&mut self) {
+        self.life.forget_prompt();
+        drop(self.room.split(self.room.num_permits()));
+        if let Some(caller) = Arc::get_mut(&mut self.caller) {
+            caller.headers = HeaderMap::new();
+        }
+    }
+
+    fn refused(&mut self, refusal: Refusal) -> Response {
         // An engine's own word says more than that nobody has served it.
         if let ("engines_failed" | "no_engine", Some(word)) = (refusal.code, self.last_word.take()) {
             return self.finish(whole(*word), REFUSED);

@@ -210,7 +210,7 @@ impl Spoiled {
 }
 
 /// Tells of a part's answer as it comes, and returns its last piece.
-async fn serve_part(serving: Serving, index: usize, tell: &mpsc::Sender<Heard>) -> Heard {
+async fn serve_part(serving: Box<Serving>, index: usize, tell: &mpsc::Sender<Heard>) -> Heard {
     let response = serving.run().await;
     let is_later = matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
     if is_later && response.extensions().get::<OfEngine>().is_none() {

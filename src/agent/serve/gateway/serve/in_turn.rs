@@ -1,7 +1,5 @@
 //! Two legs, one after the other.
 
-use std::time::Duration;
-
 use super::super::handovers::Timed;
 use super::super::kv::Kv;
 use super::super::legs::{Computed, SIDE_CHANNEL};
@@ -9,9 +7,6 @@ use super::super::places::Placed;
 use super::{Next, Serving};
 use crate::gateway::{Chosen, Failure, Told};
 use crate::model::NodeName;
-
-/// Longer than any request lasts.
-const FAR: Duration = Duration::from_secs(86_400);
 
 impl Serving {
     /// Has the prompt computed, and asks for a place meanwhile; holds the place for as long as it takes.
@@ -26,14 +21,13 @@ impl Serving {
             let mut computing = std::pin::pin!(leg.compute(body, names_kv));
             let mut placing = std::pin::pin!(self.place(&prefill.node));
             let computed = loop {
-                let renewal = match &held {
-                    Some(Ok(placed)) if placed.place.lease.is_some() => tokio::time::sleep(placed.ttl / 2),
-                    _ => tokio::time::sleep(FAR),
-                };
+                let leased = held.as_ref().and_then(|held| held.as_ref().ok()).filter(|it| it.place.lease.is_some());
+                let ttl = leased.map(|placed| placed.ttl);
+                let renewal = async { tokio::time::sleep(ttl.unwrap_or_default() / 2).await };
                 tokio::select! {
                     computed = &mut computing => break computed,
                     placed = &mut placing, if held.is_none() && !is_placed => held = Some(placed),
-                    () = renewal => {
+                    () = renewal, if ttl.is_some() => {
                         if let Some(Ok(placed)) = &held {
                             placed.renew();
                         }
@@ -76,7 +70,7 @@ impl Serving {
         }
         let ask = self.ask_of(host);
         let body = match handed {
-            Some(handed) => ask.decode_leg(handed.parameters.get(), handed.tokens.as_ref().map(|tokens| tokens.get())),
+            Some(handed) => ask.decode_leg(&handed.parameters, handed.tokens.as_deref()),
             None => ask.alone(),
         };
         // Told as it sets off: the engine is read twice a second, and the way there is shorter.

@@ -1,0 +1,125 @@
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use proptest::prelude::*;
+use tokio::io::{DuplexStream, duplex, split};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::*;
+
+/// A line, and the other end of its stream after the kind.
+async fn opened() -> (Arc<Line>, DuplexStream, JoinHandle<Result<(), FrameError>>) {
+    let (near, mut far) = duplex(1 << 16);
+    let (receive, send) = split(near);
+    let (line, carry) = Line::new(async { Ok((send, receive)) });
+    let carrying = tokio::spawn(carry);
+    assert_eq!(far.read_u8().await.unwrap(), 6);
+    (line, far, carrying)
+}
+
+/// With paused time a sleep ends once every task has done what it can.
+async fn settle() {
+    sleep(Duration::from_millis(1)).await;
+}
+
+/// A line whose other end says each call back, after as many seconds as its first byte says.
+async fn echoing() -> Arc<Line> {
+    let (line, far, _) = opened().await;
+    let (receive, send) = split(far);
+    tokio::spawn(serve(send, receive, async |call: Vec<u8>| {
+        sleep(Duration::from_secs(call[0].into())).await;
+        call
+    }));
+    settle().await;
+    line
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_calls_of_one_moment_go_in_one_piece_whose_bytes_are_fixed() {
+    let (line, mut far, _) = opened().await;
+    far.write_u8(6).await.unwrap();
+    settle().await;
+    let (first, second) = (line.call(b"ab").unwrap(), line.call(b"c").unwrap());
+    let mut piece = [0; 64];
+    let length = far.read(&mut piece).await.unwrap();
+    assert_eq!(piece[..length], *b"\x01\0\0\0\x02\0\0\0ab\x02\0\0\0\x01\0\0\0c");
+    far.write_all(b"\x02\0\0\0\x01\0\0\0z\x09\0\0\0\x01\0\0\0?\x01\0\0\0\0\0\0\0").await.unwrap();
+    assert_eq!((first.await.unwrap(), second.await.unwrap()), (Vec::new(), b"z".to_vec()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_answer_holds_up_no_other() {
+    let line = echoing().await;
+    let (mut slow, quick) = (line.call(&[9]).unwrap(), line.call(&[1]).unwrap());
+    assert_eq!(quick.await.unwrap(), [1]);
+    assert!(slow.try_recv().is_err());
+    assert_eq!(slow.await.unwrap(), [9]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_were_given_up_count_until_they_are_answered_and_long_ones_are_not_taken() {
+    let line = echoing().await;
+    assert!(line.call(&vec![0; MAX_CALL + 1]).is_none());
+    assert_eq!(line.call(&vec![0; MAX_CALL]).unwrap().await.unwrap().len(), MAX_CALL);
+    assert!((0..MAX_OPEN).all(|_| line.call(&[2]).is_some()));
+    settle().await;
+    assert!(line.call(&[0]).is_none());
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(line.call(&[0]).unwrap().await.unwrap(), [0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_agent_that_knows_no_lines_gets_no_call_on_one() {
+    let (line, far, carrying) = opened().await;
+    assert!(line.call(b"early").is_none());
+    drop(far);
+    assert!(carrying.await.unwrap().is_err());
+    assert!(line.call(b"late").is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn whoever_waits_on_a_line_that_ends_hears_so_at_once() {
+    for is_broken in [true, false] {
+        let (line, mut far, carrying) = opened().await;
+        far.write_u8(6).await.unwrap();
+        settle().await;
+        let waiting = line.call(b"a").unwrap();
+        if is_broken {
+            drop(far)
+        } else {
+            carrying.abort()
+        }
+        assert!(waiting.await.is_err());
+        assert!(line.call(b"b").is_none());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_asker_that_reads_no_answers_has_a_bounded_number_made() {
+    let (mut near, far) = duplex(64);
+    let (receive, send) = split(far);
+    let made = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&made);
+    tokio::spawn(serve(send, receive, move |_| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        async { vec![0; 100] }
+    }));
+    let calls = [0; 8].repeat(10 * MAX_OPEN);
+    assert!(tokio::time::timeout(Duration::from_secs(1), near.write_all(&calls)).await.is_err());
+    assert!((MAX_OPEN..=2 * MAX_OPEN).contains(&made.load(Ordering::Relaxed)));
+}
+
+proptest! {
+    #[test]
+    fn any_bytes_end_a_line_and_no_call_is_longer_than_what_came(bytes in prop::collection::vec(0..3_u8, 0..200)) {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let read = AtomicUsize::new(0);
+        let answer = |call: Vec<u8>| {
+            read.fetch_add(8 + call.len(), Ordering::Relaxed);
+            async { call }
+        };
+        prop_assert!(runtime.block_on(serve(tokio::io::sink(), &bytes[..], answer)).is_err());
+        prop_assert!(read.into_inner() <= bytes.len());
+    }
+}

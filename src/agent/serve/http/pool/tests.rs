@@ -1,0 +1,98 @@
+use http_body_util::BodyExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::super::Engines;
+use super::*;
+
+const WHOLE: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
+
+struct Engine {
+    listener: TcpListener,
+    engines: Engines,
+}
+
+impl Engine {
+    async fn start() -> Self {
+        Self { listener: TcpListener::bind("127.0.0.1:0").await.unwrap(), engines: Engines::default() }
+    }
+
+    async fn send(&self) -> Result<Response<Answer>, Unanswered> {
+        let url = format!("http://{}/v1/models?a=1", self.listener.local_addr().unwrap());
+        self.engines.send(Request::get(url).body(Full::default()).unwrap(), None).await
+    }
+
+    /// A request that comes on a new connection, and is answered so.
+    async fn first(&self, answer: &str) -> (Answer, TcpStream) {
+        let serve = async {
+            let (mut stream, _) = self.listener.accept().await.unwrap();
+            let head = answer_on(&mut stream, answer).await;
+            let host = self.listener.local_addr().unwrap();
+            assert_eq!(head, format!("GET /v1/models?a=1 HTTP/1.1\r\nhost: {host}\r\n\r\n"));
+            stream
+        };
+        let (response, stream) = tokio::join!(self.send(), serve);
+        (response.unwrap().into_body(), stream)
+    }
+}
+
+async fn answer_on(stream: &mut TcpStream, answer: &str) -> String {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(stream.read_u8().await.unwrap());
+    }
+    stream.write_all(answer.as_bytes()).await.unwrap();
+    String::from_utf8(head).unwrap()
+}
+
+async fn is_closed(stream: &mut TcpStream) -> bool {
+    stream.read_u8().await.is_err()
+}
+
+#[tokio::test]
+async fn a_connection_is_used_again_after_its_answer_and_closed_when_it_stays_idle() {
+    let engine = Engine::start().await;
+    let (body, mut stream) = engine.first(WHOLE).await;
+    assert_eq!(body.collect().await.unwrap().to_bytes(), "ok");
+    let (again, _) = tokio::join!(engine.send(), answer_on(&mut stream, WHOLE));
+    assert_eq!(again.unwrap().into_body().collect().await.unwrap().to_bytes(), "ok");
+    tokio::time::pause();
+    assert!(is_closed(&mut stream).await);
+    assert!(lock(&engine.engines.open.origins).is_empty());
+}
+
+#[tokio::test]
+async fn an_answer_that_is_dropped_half_way_closes_its_connection_and_the_next_request_has_another() {
+    let engine = Engine::start().await;
+    let (mut body, mut stream) = engine.first("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf").await;
+    body.frame().await.unwrap().unwrap();
+    drop(body);
+    let (next, _) = engine.first(WHOLE).await;
+    assert_eq!(next.collect().await.unwrap().to_bytes(), "ok");
+    assert!(is_closed(&mut stream).await);
+}
+
+#[tokio::test]
+async fn a_connection_that_the_engine_has_closed_is_not_used() {
+    let engine = Engine::start().await;
+    let (body, mut stream) = engine.first(WHOLE).await;
+    body.collect().await.unwrap();
+    stream.shutdown().await.unwrap();
+    assert!(is_closed(&mut stream).await);
+    assert_eq!(engine.first(WHOLE).await.0.collect().await.unwrap().to_bytes(), "ok");
+}
+
+#[tokio::test]
+async fn only_a_request_that_got_no_connection_counts_as_unseen() {
+    let engine = Engine::start().await;
+    let hang_up = async { answer_on(&mut engine.listener.accept().await.unwrap().0, "").await };
+    let (broken, _) = tokio::join!(engine.send(), hang_up);
+    assert!(!broken.err().unwrap().is_unreached);
+
+    // Bound, so that nobody else gets the port, and not listening.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let request = Request::get(format!("http://{}", closed.local_addr().unwrap())).body(Full::default()).unwrap();
+    let refused = engine.engines.send(request, None).await.err().unwrap();
+    assert!(refused.is_unreached && refused.how.contains("refused"), "{refused}");
+}

@@ -1,0 +1,190 @@
+//! JSON without its bulk. A prompt is a few long strings, and an engine's word on it long lists of numbers: they are
+//! checked here, many bytes at a time, and left out of what a parser has to go through.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+/// Bytes below which a text is parsed as it is: to look at it twice would cost more.
+const WORTH_IT: usize = 1_024;
+/// Bytes below which a string is left in. Words that mean something to the gateway are shorter.
+const LONG: usize = 64;
+/// Bytes that are checked at a time: the compiler makes vector instructions of a loop over so many without a branch.
+const CHUNK: usize = 32;
+
+/// A text whose long strings, other than names, are empty, and whose long lists of whole numbers are short. It is JSON
+/// exactly if the whole text is.
+pub(crate) struct Outline<'a> {
+    whole: &'a str,
+    short: Cow<'a, str>,
+    /// Where in the short text something was left out, and how many bytes up to and with that.
+    cuts: Vec<(usize, usize)>,
+}
+
+impl<'a> Outline<'a> {
+    pub(crate) fn of(whole: &'a str) -> Self {
+        let (mut short, mut cuts, mut kept) = (String::new(), Vec::new(), 0);
+        if whole.len() >= WORTH_IT {
+            short.reserve(WORTH_IT / 2);
+            for cut in bulk(whole.as_bytes()) {
+                short.push_str(whole.get(kept..cut.start).unwrap_or_default());
+                cuts.push((short.len(), cut.end - short.len()));
+                kept = cut.end;
+            }
+        }
+        let rest = whole.get(kept..).unwrap_or_default();
+        Self { whole, short: if cuts.is_empty() { rest.into() } else { (short + rest).into() }, cuts }
+    }
+
+    /// Parses it. Whatever may be long is to be read as a `&RawValue`, and had from [`whole`](Self::whole).
+    ///
+    /// # Errors
+    /// What the parser says of the whole text.
+    pub(crate) fn read<'b, T: Deserialize<'b>>(&'b self) -> serde_json::Result<T> {
+        serde_json::from_str(&self.short).map_err(|error| serde_json::from_str::<T>(self.whole).err().unwrap_or(error))
+    }
+
+    /// A value that was [`read`](Self::read), as it stands in the whole text.
+    pub(crate) fn whole(&self, value: &RawValue) -> &'a str {
+        let start = value.get().as_ptr().addr().wrapping_sub(self.short.as_ptr().addr());
+        let moved = |at: usize| {
+            let before = self.cuts.partition_point(|(cut, _)| *cut < at).checked_sub(1);
+            at + before.and_then(|before| self.cuts.get(before)).map_or(0, |(_, bytes)| *bytes)
+        };
+        self.whole.get(moved(start)..moved(start + value.get().len())).unwrap_or_default()
+    }
+}
+
+/// What can be left out, in order, as far as the text is well.
+fn bulk(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        loop {
+            at += text.get(at..)?.iter().position(|byte| matches!(byte, b'"' | b'['))? + 1;
+            let start = at;
+            if text.get(start - 1) == Some(&b'"') {
+                let end = string_end(text, start)?;
+                at = end + 1;
+                if end - start >= LONG && text.get(at..)?.trim_ascii_start().first() != Some(&b':') {
+                    return Some(start..end);
+                }
+            } else if let Some(numbers) = numbers(text, start) {
+                at = numbers.end;
+                return Some(numbers);
+            }
+        }
+    })
+}
+
+/// Where the quote is that ends a string whose content begins at `at`; none if that is no JSON.
+fn string_end(text: &[u8], mut at: usize) -> Option<usize> {
+    loop {
+        while let Some(chunk) = text.get(at..).and_then(<[u8]>::first_chunk).filter(|chunk| is_content(chunk)) {
+            at += CHUNK + usize::from(chunk[CHUNK - 1] == b'\\');
+        }
+        let until = at + CHUNK;
+        while at <= until {
+            at += match text.get(at..)? {
+                [b'#'..=b'[' | b']'.., ..] => 1,
+                [b'"', ..] => return Some(at),
+                [b'\\', b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
+                [b'\\', b'u', rest @ ..] if rest.get(..4)?.iter().all(u8::is_ascii_hexdigit) => 6,
+                [] | [b'\\' | ..0x20, ..] => return None,
+                [_, ..] => 1,
+            };
+        }
+    }
+}
+
+/// Whether all of these bytes are surely within a string, where the first follows no backslash that escapes it.
+fn is_content(chunk: &[u8; CHUNK + 1]) -> bool {
+    let [first, next @ ..] = chunk;
+    let is_odd = |(&before, &byte): (&u8, &u8)| {
+        let (is_escaped, is_quote) = (before == b'\\', byte == b'"');
+        let is_usual = is_quote | (byte == b'n') | (byte == b't') | (byte == b'r');
+        (byte < 0x20) | (is_escaped & !is_usual) | (!is_escaped & is_quote)
+    };
+    *first != b'"' && *first >= 0x20 && !chunk.iter().zip(next).fold(false, |any, pair| any | is_odd(pair))
+}
+
+/// Whole numbers, each after its comma, of a list whose first number begins at `start`; a comma follows them.
+fn numbers(text: &[u8], start: usize) -> Option<Range<usize>> {
+    let first = start + text.get(start..)?.iter().position(|byte| !byte.is_ascii_digit())?;
+    if first == start || text.get(first) != Some(&b',') {
+        return None;
+    }
+    let mut end = first;
+    while text.get(end..).and_then(<[u8]>::first_chunk).is_some_and(are_numbers) {
+        end += CHUNK;
+    }
+    let last = memchr::memrchr(b',', text.get(first..end)?)?;
+    (last >= LONG).then_some(first..first + last)
+}
+
+/// Whether these are digits and commas alone, and a number follows each comma but for those among the last two bytes.
+fn are_numbers(chunk: &[u8; CHUNK + 2]) -> bool {
+    let ([_, second @ ..], [_, _, third @ ..]) = (chunk, chunk);
+    let is_odd = |((&one, &two), &three): ((&u8, &u8), &u8)| {
+        let is_no_number = (two == b',') | ((two == b'0') & three.is_ascii_digit());
+        !(one.is_ascii_digit() | (one == b',')) | ((one == b',') & is_no_number)
+    };
+    !chunk.iter().zip(second).zip(third).fold(false, |any, bytes| any | is_odd(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+
+    type Fields<'a> = BTreeMap<String, &'a RawValue>;
+
+    #[test]
+    fn long_strings_and_lists_of_numbers_are_left_out_and_names_are_not() {
+        let (name, words, ids) = ("n".repeat(100), r#"say \"é\"\n\u00e9\\"#.repeat(100), "10,0,7,".repeat(100));
+        let text = format!(r#"{{"{name}" : ["{words}", "short"], "ids":[[{ids}9]], "t": 1.5}}"#);
+        let outline = Outline::of(&text);
+        assert!(outline.short.starts_with(&format!(r#"{{"{name}" : ["", "short"], "ids":[[10,"#)), "{}", outline.short);
+        assert!(outline.short.len() < 200, "{}", outline.short);
+        let fields: Fields<'_> = outline.read().unwrap();
+        let whole = |name: &str| outline.whole(fields[name]);
+        assert_eq!((whole(&name), whole("t")), (format!(r#"["{words}", "short"]"#).as_str(), "1.5"));
+        assert_eq!(whole("ids"), format!("[[{ids}9]]"));
+    }
+
+    /// Mostly what is well, in runs of any length, and now and then what is not.
+    fn pieces(well: &'static [&'static str], ill: &'static [&'static str]) -> impl Strategy<Value = String> {
+        let piece = prop_oneof![
+            40 => (select(well), 1..24_usize).prop_map(|(piece, times)| piece.repeat(times)),
+            1 => select(ill).prop_map(str::to_owned),
+        ];
+        prop::collection::vec(piece, 0..12).prop_map(|pieces| pieces.concat())
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(4096))]
+
+        #[test]
+        fn an_outline_is_read_as_the_whole_text_is(
+            words in pieces(
+                &["a", "né", "\\\"", "\\n", "\\\\", "\\/", "\\u00e9", "[1,2", ":"],
+                &["\"", "\\", "\n", "\\x", "\\u12", "\",\"k\":\"", "\":\""],
+            ),
+            ids in pieces(&["1,", "0,", "23456,", "100,"], &[",", "01,", "-1,", "1.5,", " ", "]", "[", "\"", "2]"]),
+        ) {
+            let pad = " ".repeat(WORTH_IT);
+            let text = format!(r#"{{"a":"{words}","b":[{ids}1],"c":{{"{words}":["{words}",[{ids}0]]}}}}{pad}"#);
+            let outline = Outline::of(&text);
+            let found = outline.read::<Fields<'_>>().map_err(|error| error.to_string());
+            let found = found.map(|fields| Vec::from_iter(fields.into_iter().map(|(name, it)| (name, outline.whole(it)))));
+            let right = serde_json::from_str::<Fields<'_>>(&text).map_err(|error| error.to_string());
+            let right = right.map(|fields| Vec::from_iter(fields.into_iter().map(|(name, it)| (name, it.get()))));
+            prop_assert_eq!(found, right);
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! What a gateway counts of each request.
+
+use std::collections::BTreeMap;
+use std::sync::{OnceLock, PoisonError, RwLock};
+use std::time::Duration;
+
+use metrics::{Counter, Histogram, Label};
+
+use super::Metrics;
+use crate::gateway::{Way, Why};
+use crate::model::WorkloadName;
+
+/// A status, and how the request was answered.
+type Answered = (u16, Option<Way>, Option<Why>);
+
+/// The series of one class, each from its first use on.
+pub(super) struct Requests {
+    class: Label,
+    answered: RwLock<BTreeMap<Answered, Counter>>,
+    first_token: OnceLock<Histogram>,
+    took: OnceLock<Histogram>,
+}
+
+impl Requests {
+    pub(super) fn of(class: Label) -> Self {
+        Self { class, answered: RwLock::default(), first_token: OnceLock::new(), took: OnceLock::new() }
+    }
+}
+
+impl Metrics {
+    /// The gateway began to answer a request.
+    pub fn gateway_answered(&self, workload: &WorkloadName, code: u16, way: Option<Way>, why: Option<Why>) {
+        let Requests { class, answered, .. } = &self.workload(workload).requests;
+        if let Some(counter) = answered.read().unwrap_or_else(PoisonError::into_inner).get(&(code, way, why)) {
+            return counter.increment(1);
+        }
+        let labels = vec![
+            class.clone(),
+            Label::new("code", code.to_string()),
+            Label::new("way", way.map_or("", Way::as_str)),
+            Label::new("why", why.map_or("", Why::as_str)),
+        ];
+        let counter = self.registry.counter("seam_gateway_requests_total", labels);
+        counter.increment(1);
+        answered.write().unwrap_or_else(PoisonError::into_inner).insert((code, way, why), counter);
+    }
+
+    /// The first byte of an answer went to a client this long after its request came.
+    pub fn gateway_first_token(&self, workload: &WorkloadName, elapsed: Duration) {
+        let Requests { class, first_token, .. } = &self.workload(workload).requests;
+        let make = || self.registry.histogram("seam_gateway_first_token_seconds", vec![class.clone()]);
+        first_token.get_or_init(make).record(elapsed.as_secs_f64());
+    }
+
+    /// A request was over this long after it came.
+    pub fn gateway_took(&self, workload: &WorkloadName, elapsed: Duration) {
+        let Requests { class, took, .. } = &self.workload(workload).requests;
+        let make = || self.registry.histogram("seam_gateway_seconds", vec![class.clone()]);
+        took.get_or_init(make).record(elapsed.as_secs_f64());
+    }
+
+    /// An engine failed a request, and another way was looked for.
+    pub fn gateway_retried(&self, reason: &'static str) {
+        self.registry.counter("seam_gateway_retries_total", vec![Label::new("reason", reason)]).increment(1);
+    }
+
+    /// A request was over without a whole answer.
+    pub fn gateway_unfinished(&self, workload: &WorkloadName, reason: &'static str) {
+        let labels = vec![self.workload(workload).requests.class.clone(), Label::new("reason", reason)];
+        self.registry.counter("seam_gateway_unfinished_total", labels).increment(1);
+    }
+}

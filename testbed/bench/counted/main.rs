@@ -1,0 +1,65 @@
+//! Work of the cores, for `testbed/bench/instructions` to count. Arguments: a subject and its size. Prints how often
+//! the work was done within [`counted`], and the KiB that the subject's state takes.
+#![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::panic, reason = "a program, not a library")]
+
+#[path = "../fabric.rs"]
+mod fabric;
+mod gateway;
+mod routes;
+
+use std::hint::black_box;
+
+use seam::health::Thresholds;
+use seam::model::Profile;
+use seam::policy::decide::{Terms, decide};
+use seam::policy::record::DecisionRecord;
+
+const ROUNDS: usize = 100;
+
+/// One piece of work; it is told its number.
+type Work = Box<dyn FnMut(usize)>;
+
+fn main() {
+    let mut words = std::env::args().skip(1).filter(|word| word != "--bench");
+    let subject = words.next().unwrap_or_else(|| "decision".to_owned());
+    let size = words.next().map_or(8, |size| size.parse().unwrap());
+    let before_kib = anonymous_kib();
+    let mut work = match subject.as_str() {
+        "decision" => decisions(Profile::Mesh, size),
+        "reference" => decisions(Profile::Reference, size),
+        "route-members" => routes::among(size, 0),
+        "route-leases" => routes::among(16, size),
+        "complaint-members" => routes::complaints(size),
+        "gateway-engines" => gateway::requests(gateway::Sizes { engines: size, ..gateway::USUAL }),
+        "gateway-requests" => gateway::requests(gateway::Sizes { under_way: size, ..gateway::USUAL }),
+        "gateway-prompt" => gateway::requests(gateway::Sizes { prompt_bytes: size, ..gateway::USUAL }),
+        "gateway-prefixes" => gateway::requests(gateway::Sizes { blocks: size, ..gateway::USUAL }),
+        other => panic!("found the subject {other:?}, allowed those of testbed/bench/instructions"),
+    };
+    let kib = anonymous_kib().saturating_sub(before_kib);
+    // What is done once in a life is done by then.
+    (0..ROUNDS / 10).for_each(&mut work);
+    counted(&mut work);
+    println!("{ROUNDS} {kib}");
+}
+
+#[inline(never)]
+fn counted(work: &mut Work) {
+    (ROUNDS..2 * ROUNDS).for_each(work);
+}
+
+/// A decision among so many candidates, with its record.
+fn decisions(profile: Profile, count: usize) -> Work {
+    let (thresholds, workload) = (Thresholds::of(profile), fabric::interactive());
+    let (context, candidates) = (fabric::context(&workload), fabric::candidates(count));
+    Box::new(move |_| {
+        let decision = decide(&Terms::new(profile, &thresholds, &workload), black_box(&candidates));
+        black_box(DecisionRecord::new(context.clone(), &candidates, &decision));
+    })
+}
+
+fn anonymous_kib() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+    line.trim().trim_end_matches(" kB").parse().unwrap()
+}
