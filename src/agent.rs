@@ -41,6 +41,7 @@ use tokio::time::Instant;
 
 use crate::arena::{Arena, ArenaError};
 use crate::config::{ArenaConfig, Config, Credentials};
+use crate::console::Kind;
 use crate::core::Core as _;
 use crate::health::HealthCore;
 use crate::host::directory::Directory;
@@ -65,9 +66,9 @@ pub use exit::exit;
 use folder::{Folder, FolderError, HeldFile};
 use links::{Answering, Links};
 use serve::api::{ApiError, ApiServer, Limits};
-use serve::gauges;
 use serve::service::{Agency, Holders, Service};
 pub use serve::{api, service};
+use serve::{console, gauges};
 pub(crate) use serve::{engine, gateway, http};
 use traffic::transfer::Transfers;
 use traffic::{probe, rails, transfer};
@@ -226,7 +227,7 @@ impl Agent {
         let follow = addresses::follow(config.clone(), told, addresses::System, moved);
         tasks.spawn(supervisor::vital("addresses", follow));
         if let Some(mesh) = links.mesh.get() {
-            mesh.publish_node(own_record);
+            mesh.publish_node(own_record.clone());
             if links.ledger.get().is_none() {
                 // A ledger's first word says it, and whether the host recovers.
                 mesh.publish_host(host_record(&links));
@@ -238,6 +239,7 @@ impl Agent {
             links: links.clone(),
             arena_bytes: config.arena.as_ref().map(|_| arena.size()),
             node: node.clone(),
+            record: own_record,
             generation,
             started: Instant::now(),
             closing: AtomicBool::new(false),
@@ -249,6 +251,8 @@ impl Agent {
         // Weak: what the use cases work with has the links in it.
         let answering: Weak<dyn Answering> = Arc::downgrade(&agency) as Weak<dyn Answering>;
         let _ = links.answering.set(answering);
+        links.console.memory.note(&node, Kind::Start, format!("{node} started"));
+        tasks.spawn(supervisor::vital("console", console::keep(agency.clone())));
         let service = Service::of(agency);
         if links.engine.get().is_some() {
             tasks.spawn(supervisor::vital("engine", engine::keep(links.clone(), current.clone())));
@@ -506,7 +510,7 @@ fn host_record(links: &Links) -> HostRecord {
         let card = engine.card().borrow().clone();
         HostEngine { kind: card.kind.clone(), url: card.url.clone() }
     });
-    HostRecord { build: crate::BUILD.to_owned(), recovering: false, engine_silent: false, engine }
+    HostRecord { build: crate::BUILD.to_owned(), engine, ..HostRecord::default() }
 }
 
 async fn start_cores(

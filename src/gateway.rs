@@ -25,6 +25,7 @@ mod span;
 pub use ask::{Ask, BadBody, Parts};
 pub use class::Class;
 pub use explain::explain;
+pub(crate) use explain::in_short;
 pub use fleet::{Chosen, Fleet, News};
 pub use handovers::{Handovers, Moving, UnderWay};
 pub use join::{Join, Unjoined};

@@ -29,6 +29,7 @@
 pub mod api;
 pub mod causes;
 pub mod codec;
+pub mod console;
 pub mod core;
 pub mod engine;
 pub mod fault;

@@ -10,6 +10,7 @@ mod definitions;
 mod family;
 mod gateway;
 mod gauges;
+mod totals;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -22,6 +23,7 @@ use crate::health::Discard;
 use crate::model::{BackendKind, LeaseRefusal, Outcome, PathId, PathState, PoolName, RailName, Reason, WorkloadName};
 use family::{Durations, Family, Grid};
 use gauges::Gauges;
+use totals::Totals;
 
 pub use definitions::{DEFINITIONS, Definition, Kind};
 pub use family::{Direction, MoveResult, ProbeResult};
@@ -40,6 +42,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub struct Metrics {
     registry: Arc<Registry>,
     gauges: Gauges,
+    totals: Totals,
     workloads: RwLock<BTreeMap<WorkloadName, Arc<WorkloadMetrics>>>,
     other: Arc<WorkloadMetrics>,
     transitions: Grid<PathState, PathState>,
@@ -99,6 +102,7 @@ impl Metrics {
         let histogram = |name| registry.histogram(name, Vec::new());
         Self {
             gauges: Gauges::new(profile, max_paths),
+            totals: Totals::default(),
             workloads: RwLock::default(),
             other: WorkloadMetrics::new(&registry, "other"),
             transitions: Grid::new(&registry, "seam_state_transitions_total", "from", "to"),
@@ -148,6 +152,7 @@ impl Metrics {
 
     /// A route took this long, its lease included.
     pub fn route_took(&self, elapsed: Duration) {
+        self.totals.routed(elapsed);
         self.route_seconds.record(elapsed.as_secs_f64());
     }
 
@@ -198,6 +203,7 @@ impl Metrics {
 
     /// A bounded queue or buffer refused `count` things.
     pub fn dropped_many(&self, queue: &'static str, count: u64) {
+        self.totals.dropped(count);
         let labels = || vec![Label::new("queue", queue)];
         self.worded(&self.dropped, queue, "seam_queue_dropped_total", labels).increment(count);
     }

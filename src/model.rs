@@ -4,6 +4,7 @@
 mod capacity;
 mod ids;
 mod lease;
+mod order;
 mod path;
 mod profile;
 mod reason;
@@ -19,6 +20,7 @@ pub use ids::{
 pub use lease::{
     Extent, Lease, LeaseAsk, LeaseCall, LeaseCallReply, LeaseRefusal, LeaseReply, Mover, PAGE_BYTES, Quote,
 };
+pub use order::{Action, Order};
 pub use path::{Blame, Evidence, PathHealth, PathSpec, PathState, paths_between};
 pub use profile::{InvalidProfile, Profile};
 pub(crate) use reason::coded;

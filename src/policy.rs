@@ -39,6 +39,7 @@ mod transfers;
 pub mod view;
 
 pub use self::core::{Policy, Settings};
+pub(crate) use exclude::is_of_health;
 pub use messages::{Input, Output, Plan, RouteProblem, TransferProblem};
 pub use round::round4;
 

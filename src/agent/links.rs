@@ -17,6 +17,7 @@ use crate::agent::cores::mesh::MeshHandle;
 use crate::agent::cores::owner::{Owned, Owner};
 use crate::agent::cores::policy::Answer as PolicyAnswer;
 use crate::agent::serve::arrivals::Arrivals;
+use crate::agent::serve::console::Console;
 use crate::agent::serve::engine::EngineLink;
 use crate::agent::serve::gateway::{FleetLink, GatewayLink, Log};
 use crate::agent::serve::store::Store;
@@ -55,6 +56,7 @@ pub(crate) struct Links {
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) store: Store,
+    pub(crate) console: Console,
     pub(crate) lateness: Lateness,
     /// What the prober should know.
     pub(crate) hints: Mutex<Hints>,
@@ -91,6 +93,7 @@ impl Links {
             clock: Clock::start(),
             metrics,
             store: Store::default(),
+            console: Console::default(),
             lateness: Lateness::default(),
             hints: Mutex::default(),
             closed_ports: ClosedPorts::default(),

@@ -7,6 +7,7 @@ use std::path::Path;
 use super::{Agent, engine, gateway, identity, settings};
 use crate::agent::serve::api::{Access, ApiError};
 use crate::config::{Config, ConfigError, GatewayConfig, TransferConfig};
+use crate::console::{Kind, names};
 use crate::net::{RenewError, TlsError};
 use crate::{health, ledger, policy};
 
@@ -53,10 +54,17 @@ impl Agent {
                 let config = self.config.borrow().hash();
                 tracing::info!(changed = ?reloaded.changed, %config, "the configuration was read anew, and so were the files that it names");
                 self.links.metrics.reloaded("ok");
+                let changed = if reloaded.changed.is_empty() { "no key".to_owned() } else { names(&reloaded.changed) };
+                self.links.console.memory.note(
+                    &self.node,
+                    Kind::Reload,
+                    format!("{} reloaded: {changed} changed", self.node),
+                );
             }
             Err(error) => {
                 tracing::error!(%error, "the configuration was read anew and is not taken: the old one holds");
                 self.links.metrics.reloaded("refused");
+                self.links.console.memory.note(&self.node, Kind::Reload, format!("{} refused a reload", self.node));
             }
         }
         result
@@ -64,15 +72,22 @@ impl Agent {
 
     async fn take(&self, file: &Path) -> Result<Reloaded, ReloadError> {
         let old = self.config.borrow().clone();
-        let new = Config::load(file)?;
-        let config = running(&old, &new);
-        config.validate()?;
-        let access = Access::load(&config.api)?;
-        let keys = config.gateway.as_ref().map_or(Ok(None), gateway::Keys::of)?;
-        let reach = engine::Reach::load(&config)?;
-        // A throw-away identity is made at the start and kept.
-        if !config.tls.dev {
-            let identity = identity(&config)?;
+        let (was, file) = (old.clone(), file.to_owned());
+        // A disk that hangs must not stop the runtime, which may have one thread.
+        let read = tokio::task::spawn_blocking(move || {
+            let new = Config::load(&file)?;
+            let config = running(&was, &new);
+            config.validate()?;
+            let access = Access::load(&config.api)?;
+            let keys = config.gateway.as_ref().map_or(Ok(None), gateway::Keys::of)?;
+            let reach = engine::Reach::load(&config)?;
+            // A throw-away identity is made at the start and kept.
+            let identity = (!config.tls.dev).then(|| identity(&config)).transpose()?;
+            Ok::<_, ReloadError>((new, config, access, keys, reach, identity))
+        });
+        let read = read.await.unwrap_or_else(|ended| std::panic::resume_unwind(ended.into_panic()));
+        let (new, config, access, keys, reach, identity) = read?;
+        if let Some(identity) = identity {
             if let Some(mesh) = self.links.mesh.get() {
                 mesh.set_identity(&identity)?;
             }
@@ -88,7 +103,7 @@ impl Agent {
             engine.reach_by(reach);
         }
         self.links.tell_health(health::Input::Configure(settings::health(&config)));
-        self.links.tell_policy(policy::Input::Configure(Box::new(settings::policy(&config))));
+        self.links.tell_policy(policy::Input::Configure(Box::new(self.links.policy_settings(&config))));
         if let Some(terms) = settings::ledger(&config, self.links.engine.get().and_then(|engine| engine.kv_bytes())) {
             self.links.tell_ledger(ledger::Input::Configure(Box::new(terms)));
         }

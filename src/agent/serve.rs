@@ -3,6 +3,7 @@
 
 pub mod api;
 pub(crate) mod arrivals;
+pub(in crate::agent) mod console;
 pub(crate) mod engine;
 pub(crate) mod gateway;
 pub(in crate::agent) mod gauges;

@@ -29,6 +29,16 @@ pub fn explain(request: &RequestRecord) -> String {
     page.text()
 }
 
+/// How a request was served and on whom, in one line; why on that decode host only where no decision says so.
+pub(crate) fn in_short(request: &RequestRecord) -> String {
+    let Some(last) = request.tries.last() else { return headline(request) };
+    let failed = request.tries.iter().filter_map(|this| Some(format!("a try failed: {}", this.failed.as_ref()?)));
+    let prefill = last.prefill.iter().map(|node| format!("prefill on {node}"));
+    let decode = last.decode.iter().filter(|_| last.decision.is_none());
+    let decode = decode.map(|node| format!("decode on {node}: {}", last.decode_why));
+    [headline(request)].into_iter().chain(failed.take(1)).chain(prefill).chain(decode).collect::<Vec<_>>().join("; ")
+}
+
 fn headline(request: &RequestRecord) -> String {
     let way = match (request.way, request.why) {
         (Some(way), Some(why)) => format!("{way}, {why}"),

@@ -74,6 +74,16 @@ impl HealthCore {
         self.paths.iter().map(|(path, known)| (path, known.track.health(&self.settings.thresholds)))
     }
 
+    /// The small samples of a path, the oldest first.
+    #[must_use]
+    pub fn samples(&self, path: &PathId) -> Vec<super::window::Point> {
+        match self.paths.get(path).map(|known| &known.track) {
+            Some(ProfileTrack::Mesh(track)) => track.points().collect(),
+            Some(ProfileTrack::Reference(track)) => track.points(),
+            None => Vec::new(),
+        }
+    }
+
     /// Whether this host itself is late most of the time, so that no state changes.
     #[must_use]
     pub fn frozen(&self) -> bool {

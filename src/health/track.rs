@@ -20,6 +20,11 @@ impl Track {
         Self { window: points.into(), state }
     }
 
+    /// Its samples, the oldest first.
+    pub(super) fn points(&self) -> Vec<Point> {
+        self.window.clone().into()
+    }
+
     /// Takes one valid sample and returns the health that follows.
     pub fn feed(&mut self, thresholds: &Thresholds, point: Point) -> PathHealth {
         self.window.push(point);

@@ -26,6 +26,13 @@ impl Ledger {
         }
     }
 
+    /// The share of its KV bytes that is not free, in [0, 1]; none where it has none.
+    #[must_use]
+    pub fn kv_used(&self) -> Option<f64> {
+        let all = self.settings.kv_bytes;
+        (all > 0).then(|| all.saturating_sub(self.kv_bytes_free()) as f64 / all as f64)
+    }
+
     pub(super) fn used_sessions(&self) -> u32 {
         self.engine.active_sessions.saturating_add(self.unabsorbed_sessions)
     }

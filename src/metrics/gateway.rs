@@ -30,6 +30,7 @@ impl Requests {
 impl Metrics {
     /// The gateway began to answer a request.
     pub fn gateway_answered(&self, workload: &WorkloadName, code: u16, way: Option<Way>, why: Option<Why>) {
+        self.totals.answered(code);
         let Requests { class, answered, .. } = &self.workload(workload).requests;
         if let Some(counter) = answered.read().unwrap_or_else(PoisonError::into_inner).get(&(code, way, why)) {
             return counter.increment(1);
@@ -61,6 +62,7 @@ impl Metrics {
 
     /// An engine failed a request, and another way was looked for.
     pub fn gateway_retried(&self, reason: &'static str) {
+        self.totals.retried();
         self.registry.counter("seam_gateway_retries_total", vec![Label::new("reason", reason)]).increment(1);
     }
 

@@ -38,6 +38,12 @@ impl PathState {
         }
     }
 
+    /// Whether a path in this state is complained of: RESTORED is on its way back.
+    #[must_use]
+    pub fn is_degraded(self) -> bool {
+        self.severity() >= Self::DegradedUsable.severity()
+    }
+
     /// Whether a path in this state carries any work at all.
     #[must_use]
     pub fn carries(self) -> bool {

@@ -105,6 +105,9 @@ pub struct HostRecord {
     pub engine_silent: bool,
     /// The inference engine beside it, where there is one.
     pub engine: Option<HostEngine>,
+    /// The orders that were given to it, and hold.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub orders: Vec<super::Order>,
 }
 
 impl HostRecord {

@@ -177,8 +177,21 @@ impl Policy {
     /// Whether the tokens of this host's own engine take so long that others of its pool are taken before it.
     #[must_use]
     pub fn own_engine_is_slow(&self) -> bool {
-        let rules = Rules::of(self.settings.profile, &self.settings.thresholds);
-        rules.live.is_some_and(|live| live.slowness(self.view.own_token_time_ratio()) > 0.0)
+        self.own_slowness().is_some()
+    }
+
+    /// How many times its pool's time they take then.
+    #[must_use]
+    pub fn own_slowness(&self) -> Option<f64> {
+        let live = Rules::of(self.settings.profile, &self.settings.thresholds).live?;
+        self.view.own_token_time_ratio().filter(|ratio| live.slowness(Some(*ratio)) > 0.0)
+    }
+
+    /// Why nobody can vouch for a path, if so: it is unproven or stale.
+    #[must_use]
+    pub fn doubt(&self, path: &super::view::ViewedPath) -> Option<crate::model::Reason> {
+        let live = Rules::of(self.settings.profile, &self.settings.thresholds).live?;
+        live.doubt(path.evidence, path.age_ms, path.health.sample_count).map(|verdict| verdict.code)
     }
 
     /// The settings that hold.

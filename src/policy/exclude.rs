@@ -47,6 +47,22 @@ pub(super) fn beyond_the_share(share: f64, candidates: &[Candidate], assessments
     beyond
 }
 
+/// Whether it is its path's health that a candidate is refused for.
+pub(crate) fn is_of_health(code: Reason) -> bool {
+    matches!(
+        code,
+        Reason::RejectedPoolState
+            | Reason::RejectedPrsTooHigh
+            | Reason::RejectedLatencySlaViolation
+            | Reason::RejectedJitterIntolerance
+            | Reason::RejectedCriticalityTooHighForState
+            | Reason::RejectedUnproven
+            | Reason::RejectedStale
+            | Reason::RejectedTransferBudget
+            | Reason::RejectedBandwidth
+    )
+}
+
 /// The least bad of candidates that are all refused, if it was its health that spoke against
 /// it: what is full, draining, incompatible or excluded by name stays refused.
 pub(super) fn least_bad(
@@ -56,20 +72,6 @@ pub(super) fn least_bad(
     assessments: &[Assessment],
     among: impl Fn(&Candidate, Reason) -> bool,
 ) -> Option<usize> {
-    let by_health = |code: Reason| {
-        matches!(
-            code,
-            Reason::RejectedPoolState
-                | Reason::RejectedPrsTooHigh
-                | Reason::RejectedLatencySlaViolation
-                | Reason::RejectedJitterIntolerance
-                | Reason::RejectedCriticalityTooHighForState
-                | Reason::RejectedUnproven
-                | Reason::RejectedStale
-                | Reason::RejectedTransferBudget
-                | Reason::RejectedBandwidth
-        )
-    };
     let order = |candidate: &Candidate, assessment: &Assessment| {
         let [severity, gfs] = badness(candidate);
         // Jitter costs a request milliseconds, a fifth of the bandwidth five times its transfer.
@@ -79,7 +81,7 @@ pub(super) fn least_bad(
     };
     let eligible = candidates.iter().zip(assessments.iter()).enumerate().filter(|(_, (candidate, assessment))| {
         candidate.barred.is_none()
-            && by_health(assessment.verdict.code)
+            && is_of_health(assessment.verdict.code)
             && candidate.health.failed_bytes == 0
             && among(candidate, assessment.verdict.code)
     });

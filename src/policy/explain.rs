@@ -61,7 +61,8 @@ fn headline(record: &DecisionRecord) -> String {
     )
 }
 
-fn conclusion(record: &DecisionRecord) -> String {
+/// What was chosen and why, in one line.
+pub(crate) fn conclusion(record: &DecisionRecord) -> String {
     let Some(chosen) = record.candidates.iter().find(|candidate| candidate.chosen) else {
         return match record.candidates.len() {
             0 => "nothing was chosen: there was nothing to choose from".to_owned(),

@@ -94,14 +94,25 @@ impl Overrides {
         self.held.remove(target).is_some()
     }
 
-    /// What holds for a path: the word on it, or else the one on its destination.
+    /// What holds for a path, with the milliseconds that it has left.
+    #[must_use]
+    pub fn on(&self, path: &PathId, now: Mono) -> Option<(Override, u64)> {
+        let (target, (state, reason, until)) = self.find(path)?;
+        Some((Override { target: target.clone(), state: *state, reason: reason.clone() }, until.ms_since(now)))
+    }
+
+    /// The state that decisions read for a path.
     pub(super) fn of(&self, path: &PathId) -> Option<PathState> {
+        self.find(path).map(|(_, (state, ..))| *state)
+    }
+
+    /// The word on a path, or else the one on its destination.
+    fn find(&self, path: &PathId) -> Option<(&OverrideTarget, &(PathState, String, Mono))> {
         if self.held.is_empty() {
             return None;
         }
-        let on_path = self.held.get(&OverrideTarget::Path(path.clone()));
-        let found = on_path.or_else(|| self.held.get(&OverrideTarget::Node(path.destination.clone())));
-        found.map(|(state, _, _)| *state)
+        let on_path = self.held.get_key_value(&OverrideTarget::Path(path.clone()));
+        on_path.or_else(|| self.held.get_key_value(&OverrideTarget::Node(path.destination.clone())))
     }
 
     pub(super) fn deadline(&self) -> Option<Mono> {

@@ -53,13 +53,20 @@ impl LiveRules<'_> {
     /// Why nobody can vouch for a candidate, if so. An operator's word needs no samples; another
     /// observer's is as fresh as its record.
     pub(super) fn unknown(&self, candidate: &Candidate) -> Option<Verdict> {
-        if candidate.overridden || candidate.evidence == Evidence::Observed {
+        if candidate.overridden {
             return None;
         }
-        if let Some(age_ms) = candidate.health_age_ms.filter(|age_ms| *age_ms > self.fresh_ms) {
+        self.doubt(candidate.evidence, candidate.health_age_ms, candidate.health.sample_count)
+    }
+
+    /// The same of a path with so many samples, whose newest is so many milliseconds old.
+    pub(super) fn doubt(&self, evidence: Evidence, age_ms: Option<u64>, samples: u32) -> Option<Verdict> {
+        if evidence == Evidence::Observed {
+            return None;
+        }
+        if let Some(age_ms) = age_ms.filter(|age_ms| *age_ms > self.fresh_ms) {
             return Some(Verdict::compared(Reason::RejectedStale, age_ms as f64, self.thresholds.stale_after_ms));
         }
-        let samples = candidate.health.sample_count;
         (samples < self.thresholds.min_samples).then(|| {
             Verdict::compared(Reason::RejectedUnproven, f64::from(samples), f64::from(self.thresholds.min_samples))
         })

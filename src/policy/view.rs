@@ -415,17 +415,19 @@ impl View {
         u16::try_from(first.unwrap_or_default()).unwrap_or(u16::MAX)
     }
 
-    fn blame(&self, path: &PathId, state: PathState) -> Option<Blame> {
+    /// Whose fault it is that a path is in this state, where that can be said.
+    #[must_use]
+    pub fn blame(&self, path: &PathId, state: PathState) -> Option<Blame> {
         let ((complaints, narrow), (sources, destinations)) = (self.said(), self.witnesses);
         narrow.blame(path, self.own.rails.len(), destinations).or_else(|| {
-            degraded(state).then(|| complaints.blame(&path.source, &path.destination, sources, destinations))?
+            state.is_degraded().then(|| complaints.blame(&path.source, &path.destination, sources, destinations))?
         })
     }
 
     fn said(&self) -> &(Complaints, Narrow) {
         self.said.of(|| {
-            let own = self.rows.iter().filter(|row| row.evidence == Evidence::Own && degraded(row.health.state));
-            let others = self.observed.values().flatten().filter(|seen| degraded(seen.health.state));
+            let own = self.rows.iter().filter(|row| row.evidence == Evidence::Own && row.health.state.is_degraded());
+            let others = self.observed.values().flatten().filter(|seen| seen.health.state.is_degraded());
             own.map(|row| (&row.spec.id, &row.health)).chain(others.map(|seen| (&seen.path, &seen.health)))
         })
     }
@@ -542,11 +544,6 @@ fn worst<'a>(observed: &'a Observed, source: &NodeName) -> BTreeMap<&'a PathId, 
 fn predicted_ms(spec: &PathSpec, health: &PathHealth, bytes: u64) -> f64 {
     let left = health.bandwidth_ratio.unwrap_or(1.0).clamp(MIN_BANDWIDTH_LEFT, 1.0);
     health.p99_latency_ms + bytes as f64 * 8.0 / (spec.bandwidth_gbps * left * 1e6)
-}
-
-/// Whether a path in this state is complained of: RESTORED is on its way back.
-fn degraded(state: PathState) -> bool {
-    state.severity() >= PathState::DegradedUsable.severity()
 }
 
 /// Where a path leads, if its host decodes for a pool at all.

@@ -6,6 +6,7 @@
 
 mod agents;
 #[path = "route/client.rs"]
+#[allow(dead_code, reason = "shared with the benchmark of routes")]
 mod client;
 
 use std::fs::File;

@@ -23,7 +23,7 @@ ROWS = [
         ("stat", "Members that every agent sees", [('min(seam_members{state="alive"})', "")], {}),
         ("stat", "Healthy paths", [('sum(seam_paths{state="healthy"}) / sum(seam_paths)', "")], {"unit": "percentunit"}),
         ("stat", "Alerts that fire", [('count(ALERTS{alertstate="firing"}) or vector(0)', "")], {"red": 1}),
-        ("timeseries", "GFS of every node", [("max by (node, perspective) (seam_node_gfs)", "{{node}} as {{perspective}}")],
+        ("timeseries", "Hosts that are slow to or for everybody: GFS", [("max by (node, perspective) (seam_node_gfs)", "{{node}} as {{perspective}}")],
          {"max": 1}),
         ("timeseries", "Members by state", [("sum by (state) (seam_members)", "{{state}}")], {}),
         ("table", "Alerts", [('ALERTS{alertstate="firing"}', "")], {"none": "none fires"}),
@@ -48,10 +48,10 @@ ROWS = [
          [(news("reason", "seam_gateway_unfinished_total"), "{{reason}}")], {"none": "0"}),
         ("timeseries", "Engines that the gateways know", [("max by (state) (seam_gateway_engines)", "{{state}}")],
          {"none": NO_GATEWAY}),
-        ("timeseries", "Engines that take requests", [("max by (node, kind) (seam_engine_up)", "{{node}} {{kind}}")],
+        ("timeseries", "Engines that are up, and not dead, asleep or stuck", [("max by (node, kind) (seam_engine_up)", "{{node}} {{kind}}")],
          {"max": 1, "none": "no agent reads an engine"}),
     ]),
-    ("Which paths are not, since when, whose fault?", [
+    ("Which path is bad, and whose fault is it?", [
         ("heatline", "Severity of every path", [("seam:path_severity:max", "{{node}} to {{peer}} {{rail}}")], {}),
         ("table", "Gray for how many seconds",
          [('time() - ALERTS_FOR_STATE{alertname=~"SeamPathGray|SeamPathQuarantined"}', "")], {"none": "none is gray"}),

@@ -147,7 +147,7 @@ spec:
           for: 30s
           labels: {severity: warning}
           annotations:
-            summary: "{{ $labels.node }} as {{ $labels.perspective }}: GFS {{ $value }}"
+            summary: "{{ $labels.node }} is slow {{ if eq $labels.perspective `source` }}to{{ else }}for{{ end }} everybody (GFS {{ $value }})"
             runbook: docs/operations.md#seamnodegfshigh
         - alert: SeamHeadroomNearlyGone
           # A pool without hosts has no series.
@@ -236,21 +236,21 @@ spec:
           for: 2m
           labels: {severity: warning}
           annotations:
-            summary: "{{ $labels.node }} grants nothing until its engine reports"
+            summary: "{{ $labels.node }} is recovering: it grants nothing until its engine reports"
             runbook: docs/operations.md#seamrecovering
         - alert: SeamEngineDown
           expr: min by (cluster, namespace, node, kind) (seam_engine_up) == 0
           for: 2m
           labels: {severity: warning}
           annotations:
-            summary: "{{ $labels.node }}: its {{ $labels.kind }} engine takes no requests"
+            summary: "{{ $labels.node }}: {{ $labels.kind }} engine dead, asleep or stuck"
             runbook: docs/operations.md#seamenginedown
         - alert: SeamEngineSilent
           expr: max by (cluster, namespace, node) (seam_engine_silent_seconds) > 0
           for: 1m
           labels: {severity: warning}
           annotations:
-            summary: "{{ $labels.node }}: its engine has stopped reporting"
+            summary: "{{ $labels.node }}: engine silent"
             runbook: docs/operations.md#seamenginesilent
         - alert: SeamGatewayNoEngine
           expr: max by (cluster, namespace, node) (seam_gateway_engines{state="up"}) == 0

@@ -201,7 +201,7 @@ tests:
         alertname: SeamNodeGfsHigh
         exp_alerts:
           - exp_labels: {severity: warning, node: d1, perspective: destination}
-            exp_annotations: {summary: "d1 as destination: GFS 0.45", runbook: docs/operations.md#seamnodegfshigh}
+            exp_annotations: {summary: "d1 is slow for everybody (GFS 0.45)", runbook: docs/operations.md#seamnodegfshigh}
 
   - name: SeamHeadroomNearlyGone, by the best informed agent
     interval: 5s
@@ -425,7 +425,7 @@ tests:
         alertname: SeamRecovering
         exp_alerts:
           - exp_labels: {severity: warning, node: d1}
-            exp_annotations: {summary: "d1 grants nothing until its engine reports", runbook: docs/operations.md#seamrecovering}
+            exp_annotations: {summary: "d1 is recovering: it grants nothing until its engine reports", runbook: docs/operations.md#seamrecovering}
 
   - name: SeamEngineSilent
     interval: 15s
@@ -438,7 +438,7 @@ tests:
         alertname: SeamEngineSilent
         exp_alerts:
           - exp_labels: {severity: warning, node: d1}
-            exp_annotations: {summary: "d1: its engine has stopped reporting", runbook: docs/operations.md#seamenginesilent}
+            exp_annotations: {summary: "d1: engine silent", runbook: docs/operations.md#seamenginesilent}
 
   - name: SeamEngineDown
     interval: 15s
@@ -450,7 +450,7 @@ tests:
         alertname: SeamEngineDown
         exp_alerts:
           - exp_labels: {severity: warning, node: d1, kind: vllm}
-            exp_annotations: {summary: "d1: its vllm engine takes no requests", runbook: docs/operations.md#seamenginedown}
+            exp_annotations: {summary: "d1: vllm engine dead, asleep or stuck", runbook: docs/operations.md#seamenginedown}
 
   - name: SeamGatewayFailures
     interval: 15s

@@ -16,8 +16,10 @@ from pathlib import Path
 from typing import Any, Self
 
 PATIENCE_S = 60
+MAX_SEEDS = 8
 # Below those that systems give to outgoing connections, so that a port is still free after a restart.
 PORTS = range(12_000, 32_768)
+unused = random.sample(PORTS, len(PORTS))
 
 # Nothing here lies behind a proxy, whatever the environment says.
 open_url = urllib.request.build_opener(urllib.request.ProxyHandler({})).open
@@ -25,7 +27,8 @@ open_url = urllib.request.build_opener(urllib.request.ProxyHandler({})).open
 
 def free_port(kind: socket.SocketKind) -> int:
     while True:
-        port = random.choice(PORTS)
+        # None is given twice: whoever has it may not be listening yet.
+        port = unused.pop()
         with socket.socket(socket.AF_INET, kind) as taken:
             try:
                 taken.bind(("127.0.0.1", port))
@@ -72,7 +75,8 @@ class Mesh:
     log if something has failed.
     """
 
-    def __init__(self, names: Iterable[str]) -> None:
+    def __init__(self, names: Iterable[str], size: str = "local") -> None:
+        self.size = size
         self.folder = tempfile.TemporaryDirectory()
         self.state = Path(self.folder.name)
         self.seeds = {name: free_port(socket.SOCK_DGRAM) for name in names}
@@ -103,8 +107,8 @@ class Mesh:
             data_dir = "{self.state}/{name}"
             [mesh]
             bind = "127.0.0.1:{self.seeds[name]}"
-            seeds = {[f"127.0.0.1:{port}" for port in self.seeds.values()]}
-            size = "local"
+            seeds = {[f"127.0.0.1:{port}" for port in self.seeds.values()][:MAX_SEEDS]}
+            size = "{self.size}"
             [tls]
             dev = true
             dev_dir = "{self.state}/ca"

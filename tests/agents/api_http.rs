@@ -255,7 +255,7 @@ async fn a_token_is_needed_where_one_is_configured() {
         let error = Client::new(&url, token).unwrap().get::<Value>("/v1/status").await.unwrap_err();
         assert_eq!(error.status(), Some(401), "{error}");
     }
-    for (method, path) in route_list().into_iter().filter(|(_, path)| !matches!(*path, "/healthz" | "/readyz")) {
+    for (method, path) in route_list().into_iter().filter(|(_, path)| !matches!(*path, "/" | "/healthz" | "/readyz")) {
         let (method, path) = (method.to_uppercase(), path.replace(['{', '}'], ""));
         let page = "authorization: Bearer correct-horse-battery\r\norigin: http://page.test\r\n";
         for (headers, status) in [("", 401), (page, 403)] {
@@ -364,6 +364,7 @@ async fn the_bodies_in_the_document_have_the_fields_of_the_server() {
         ("post", "/v1/route"),
         ("post", "/v1/transfers"),
         ("post", "/v1/samples"),
+        ("post", "/v1/orders"),
         ("put", "/v1/capacity"),
         ("post", "/v1/leases/{id}/renew"),
     ] {

@@ -13,6 +13,7 @@ mod clients;
 #[path = "../agents/common.rs"]
 #[allow(dead_code, reason = "each test file uses its own part")]
 mod common;
+mod console;
 mod engine_cases;
 mod faults;
 mod front;

@@ -76,9 +76,13 @@ impl Effects for HealthEffects {
             Output::Transition { path, from, to } => {
                 self.links.metrics.transition(*from, *to);
                 self.links.store.tell(&Event::transition(now.wall_ms, path, *from, *to));
+                self.links.console.memory.transition(now.wall_ms, path, *from, *to);
                 tracing::info!(%path, %from, %to, "path state");
             }
-            Output::Gone(path) => self.links.metrics.path_gone(path),
+            Output::Gone(path) => {
+                self.links.metrics.path_gone(path);
+                self.links.console.memory.path_gone(path);
+            }
             Output::Discarded { reason, .. } => self.links.metrics.discarded(*reason),
             Output::Frozen(frozen) => {
                 self.links.metrics.set("seam_node_frozen", &[], f64::from(u8::from(*frozen)));

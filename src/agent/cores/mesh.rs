@@ -46,7 +46,9 @@ use crate::agent::cores::journal::TapeOf;
 use crate::api::MemberLine;
 use crate::codec::{self, Wire as _};
 use crate::mesh::{Input, MeshCore, MeshEvent, MeshSize, NotEd25519, RecordSigner, first};
-use crate::model::{Generation, HostRecord, LeaseCall, LeaseCallReply, LoadRecord, NodeName, NodeRecord, PathsRecord};
+use crate::model::{
+    Generation, HostRecord, LeaseCall, LeaseCallReply, LoadRecord, NodeName, NodeRecord, Order, PathsRecord,
+};
 use crate::net::{Endpoint, EndpointCounters, InvalidHostPort, NetError, NodeIdentity, RenewError};
 pub(crate) use questions::Answers;
 pub use stats::{Drops, MeshStats, TrafficKind};
@@ -306,6 +308,14 @@ impl MeshHandle {
     /// What this node says of itself beyond all that, from now on.
     pub fn publish_host(&self, record: HostRecord) {
         self.publish(Input::PublishHost(record));
+    }
+
+    /// The orders that it has given and that hold, from now on; they stand in that record.
+    pub(crate) fn publish_orders(&self, orders: Vec<Order>) {
+        if self.inner.latest.put_orders(orders) {
+            // An actor that is gone publishes nothing.
+            let _ = self.inner.actor.cast(Message::Publish);
+        }
     }
 
     /// Everyone known, this node included.

@@ -29,6 +29,7 @@ impl PolicyEffects {
         self.links.metrics.decision_took(self.turn_took);
         let workload = self.links.metrics.workload(&record.workload.name);
         workload.decided(record.outcome);
+        self.links.metrics.decided(record.outcome);
         for candidate in record.candidates.iter().filter(|candidate| !candidate.admissible) {
             workload.rejected(candidate.code);
         }

@@ -8,6 +8,7 @@ use crate::agent::clock::wall_ms;
 use crate::agent::cores::lease_calls;
 use crate::agent::links::Links;
 use crate::agent::serve::store::Event;
+use crate::console::Kind;
 use crate::host::directory::Directory;
 use crate::host::{Step, Told};
 use crate::mesh::MeshEvent;
@@ -20,6 +21,9 @@ pub(crate) async fn follow(links: Arc<Links>, directory: Directory, mut events: 
     let known = links.directory.get_or_init(|| directory.into());
     let mut steps = Vec::new();
     while let Some(event) = events.recv().await {
+        if let MeshEvent::Host { node, record, .. } = &event {
+            links.read_orders(node, &record.orders);
+        }
         known.write().unwrap_or_else(PoisonError::into_inner).mesh_said(event, &mut steps);
         links.carry_out(steps.drain(..));
     }
@@ -47,6 +51,9 @@ impl Links {
                 Step::Member { node, generation, alive } => {
                     let state = if alive { "alive" } else { "down" };
                     self.store.tell(&Event::Member { ts: wall_ms(), node: &node, generation, state });
+                    if !alive {
+                        self.console.memory.saw(&node, Kind::Gone, format!("{node} went"));
+                    }
                     if let Some(rails) = self.rails.get() {
                         rails.forget(&node);
                     }

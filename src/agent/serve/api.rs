@@ -4,6 +4,7 @@
 mod access;
 mod body;
 mod caller;
+mod console;
 mod error;
 mod guard;
 mod handlers;
@@ -40,7 +41,7 @@ pub struct Limits {
     pub connections: usize,
     /// Requests at once; further ones are answered 503.
     pub requests: usize,
-    /// Event streams at once, both kinds together.
+    /// Event streams at once, all kinds together.
     pub streams: usize,
     /// Large bodies (samples, transfers) that are read at once.
     pub large_bodies: usize,

@@ -22,6 +22,7 @@ use tokio::time::MissedTickBehavior;
 use crate::agent::links::Links;
 use crate::agent::settings;
 use crate::config::{Config, LocalEngineConfig};
+use crate::console::Kind;
 use crate::engine::{Card, Health, Judge, Reading, State, Terms};
 use crate::ledger::{EngineWord, Input};
 use crate::model::LeaseId;
@@ -63,6 +64,11 @@ async fn keep_reading(links: &Links, config: &watch::Receiver<Arc<Config>>) {
         reader.describe(&now_configured, engine, &mut card);
         if card.state != word {
             say(&card);
+        }
+        // That it is found up at the start is no change.
+        if card.state != word && (word, card.state) != (State::Unknown, State::Up) {
+            let node = &now_configured.node.name;
+            links.console.memory.note(node, Kind::Engine, format!("{node}: engine {}", card.state.as_str()));
         }
         links.metrics.set("seam_engine_up", &[engine.kind.as_str()], f64::from(u8::from(card.state == State::Up)));
         match &reading {

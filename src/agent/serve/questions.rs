@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::agent::serve::store::DecisionFilter;
 use crate::api::SampleReport;
 use crate::health::Handover;
-use crate::model::{DecisionId, LeaseId, ModelName, NodeName, Outcome, RequestId, WorkloadName};
+use crate::model::{DecisionId, LeaseId, ModelName, NodeName, Order, Outcome, RequestId, WorkloadName};
 use crate::policy::record::DecisionRecord;
 pub(crate) use answer::{HEARTBEAT, say};
 
@@ -42,6 +43,16 @@ pub(crate) enum Question {
     Cached { node: NodeName },
     /// What is known of requests, by any of their names: [`Found`](crate::api::Found).
     Requests { names: Vec<String> },
+    /// How this host is: a [`Report`](crate::console::Report).
+    Report,
+    /// This host's paths, or those to one host: a [`PathDetail`](crate::console::PathDetail) for each.
+    Paths { to: Option<NodeName> },
+    /// Its newest decisions: a [`Decided`](crate::console::Decided) for each.
+    Decisions(DecisionFilter),
+    /// The asking agent was given an order: [`Heard`], once it is obeyed.
+    Order { order: Order, left_ms: u64 },
+    /// The orders that hold, each with the milliseconds that it has left.
+    Orders,
 }
 
 impl Question {
@@ -54,7 +65,16 @@ impl Question {
             | Self::Cancel { .. }
             | Self::Begun { .. }
             | Self::Handovers { .. } => true,
-            Self::Engine | Self::Pulls { .. } | Self::News | Self::Cached { .. } | Self::Requests { .. } => false,
+            Self::Engine
+            | Self::Pulls { .. }
+            | Self::News
+            | Self::Cached { .. }
+            | Self::Requests { .. }
+            | Self::Report
+            | Self::Paths { .. }
+            | Self::Decisions(_)
+            | Self::Order { .. }
+            | Self::Orders => false,
         }
     }
 }

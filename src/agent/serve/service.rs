@@ -3,7 +3,10 @@
 mod elsewhere;
 mod error;
 mod knowledge;
+mod mesh;
+mod orders;
 mod overrides;
+mod report;
 mod requests;
 mod samples;
 
@@ -23,14 +26,16 @@ use crate::agent::traffic::transfer::check_blocks;
 use crate::api::{Arrival, CapacityReport, Chunk, Done, RouteRequest, TransferAnswer, TransferReport, TransferRequest};
 use crate::codec::whole_numbers;
 use crate::config::{Config, EngineKind};
+use crate::console::{Kind, OrderRequest};
 use crate::ledger::{self, EngineWord};
-use crate::model::{Generation, LeaseCall, LeaseCallReply, LeaseId, NodeName, RailName, RequestId};
+use crate::model::{Action, Generation, LeaseCall, LeaseCallReply, LeaseId, NodeName, NodeRecord, RailName, RequestId};
 use crate::policy::record::DecisionRecord;
 use crate::policy::{self, RouteProblem};
 use crate::transport::mock::Faults;
 pub(crate) use elsewhere::Holders;
 pub use error::ServiceError;
 
+pub use crate::agent::serve::console::Seen;
 pub use crate::agent::serve::store::{DecisionFilter, EventJson};
 
 /// How long another agent may take to renew a lease.
@@ -48,6 +53,8 @@ pub(crate) struct Agency {
     /// How often that was read anew in this life.
     pub(crate) reloads: Arc<AtomicU64>,
     pub(crate) node: NodeName,
+    /// What it said that it is at its start.
+    pub(crate) record: NodeRecord,
     pub(crate) generation: Generation,
     pub(crate) arena_bytes: Option<u64>,
     pub(crate) started: Instant,
@@ -335,12 +342,20 @@ impl Service {
     /// # Errors
     /// This node is none of them.
     pub async fn drain(&self, on: bool) -> Result<Done, ServiceError> {
-        let links = &self.agency()?.links;
+        let Agency { links, node, generation, .. } = self.agency()?;
         let is_decode = links.ledger.get().is_some();
         if !is_decode && links.engine.get().is_none() && links.gateway.get().is_none() {
             return Err(not_decode());
         }
-        let changed = links.doors.operator(on, |word| links.tell_own_ledger(word));
+        let mut changed = links.doors.operator(on, |word| links.tell_own_ledger(word));
+        if changed {
+            let text = if on { format!("{node} is drained") } else { format!("{node} takes work again") };
+            links.console.memory.note(node, Kind::Order, text);
+        }
+        if !on && links.console.orders.book().drains(links.clock.now().mono, node, *generation) {
+            self.order(OrderRequest { host: Some(node.clone()), ..OrderRequest::of(Action::Undrain) }).await?;
+            changed = true;
+        }
         let detail = match (is_decode, on) {
             (true, true) => "no new leases are granted",
             (true, false) => "leases are granted again",

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast;
 
 use crate::api::TransferReport;
@@ -20,7 +20,8 @@ const MAX_CANDIDATES: usize = 65_536;
 const MAX_BEHIND: usize = 4_096;
 
 /// Which decisions to list.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct DecisionFilter {
     /// Only this class.
     pub class: Option<WorkloadName>,
@@ -118,6 +119,8 @@ struct Records {
     newest_last: VecDeque<Arc<DecisionRecord>>,
     candidates: usize,
     total: u64,
+    /// The newest that found no place, and how many there were with it.
+    refusal: Option<(Arc<DecisionRecord>, u64)>,
 }
 
 impl Default for Store {
@@ -132,6 +135,9 @@ impl Store {
         self.tell(&Event::Decision { record: &record });
         let mut records = self.records();
         records.total += 1;
+        if record.outcome == Outcome::NoAdmissiblePool {
+            records.refusal = Some((record.clone(), records.total));
+        }
         records.candidates += record.candidates.len();
         records.newest_last.push_back(record);
         let mut forgotten = Vec::new();
@@ -185,6 +191,12 @@ impl Store {
         let mut found: Vec<_> = records.newest_last.iter().rev().filter(meant).take(100).cloned().collect();
         found.reverse();
         found
+    }
+
+    /// The newest decision that found no place, and whether it is the newest of all.
+    pub(crate) fn last_refusal(&self) -> Option<(Arc<DecisionRecord>, bool)> {
+        let records = self.records();
+        records.refusal.as_ref().map(|(record, total)| (record.clone(), *total == records.total))
     }
 
     /// Decisions made in this life, forgotten ones included.

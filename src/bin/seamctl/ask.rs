@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use seam::api::{Done, LeaseLine, MemberLine, PathLine, Status};
 use seam::client::{Client, segment};
-use seam::config::parse_duration;
 use seam::model::LeaseId;
 use serde_json::Value;
 
@@ -59,7 +57,7 @@ pub(crate) struct Plain {
     pub(crate) agent: Agent,
     /// Print the agent's answer as JSON.
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 pub(crate) async fn status(plain: Plain) -> Result<(), Failure> {
@@ -180,66 +178,6 @@ pub(crate) async fn paths(plain: Plain) -> Result<(), Failure> {
     let text = table(["path", "state", "gfs", "p99", "jitter", "drop %", "samples", "age"], rows);
     let found = count(paths.len(), "path");
     print(&format!("{text}\n{found}; p99 and jitter in milliseconds. Next: seamctl decisions, seamctl explain ID\n"))
-}
-
-/// How to take a host out of service.
-#[derive(Args)]
-pub(crate) struct Drain {
-    #[command(flatten)]
-    plain: Plain,
-    /// Return once nobody needs the host any more: no lease, no request, no KV that another engine may fetch.
-    #[arg(long)]
-    wait: bool,
-    /// Wait at most so long, then fail and say what is left.
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration, requires = "wait")]
-    within: Duration,
-}
-
-/// How often a drained host is looked at.
-const LOOK: Duration = Duration::from_millis(500);
-/// An agent reads its engine twice a second: what began before the drain is in its status by then.
-const FIRST_LOOK: Duration = Duration::from_millis(1_500);
-
-impl Drain {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
-        let client = self.plain.agent.client()?;
-        let done: Done = client.post_empty("/v1/drain").await?;
-        if self.wait {
-            let ends = Instant::now() + self.within;
-            tokio::time::sleep(FIRST_LOOK).await;
-            loop {
-                let status: Status = client.get("/v1/status").await?;
-                let busy = busy(&status);
-                if busy.is_empty() {
-                    break;
-                }
-                if Instant::now() >= ends {
-                    let within = humantime::format_duration(self.within);
-                    let left = busy.join(", ");
-                    return Err(Failure::failed(anyhow::anyhow!(
-                        "not idle within {within}: {left}; it stays drained until `seamctl undrain`"
-                    )));
-                }
-                tokio::time::sleep(LOOK).await;
-            }
-        }
-        let next = if self.wait { "nobody needs it any more: stop it" } else { "Next: seamctl status" };
-        if self.plain.json { print_json(&done) } else { print(&format!("{}\n{next}\n", done.detail)) }
-    }
-}
-
-/// What others still need of a host, in words. An agent of the first release says only how many leases it has
-/// granted.
-fn busy(status: &Status) -> Vec<String> {
-    match (&status.busy[..], status.leases_granted) {
-        ([], leases @ 1..) => vec![format!("leases granted: {leases}")],
-        (busy, _) => busy.to_vec(),
-    }
-}
-
-pub(crate) async fn undrain(plain: Plain) -> Result<(), Failure> {
-    let done: Done = plain.agent.client()?.delete("/v1/drain").await?;
-    if plain.json { print_json(&done) } else { print(&format!("{}\nNext: seamctl status\n", done.detail)) }
 }
 
 /// What to do with leases.

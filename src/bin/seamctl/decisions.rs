@@ -4,6 +4,7 @@ use clap::Args;
 use seam::api::{Found, RouteRequest};
 use seam::client::{Client, segment};
 use seam::config::parse_size;
+use seam::console::Why;
 use seam::model::{DecisionId, ModelName, NodeName, Outcome, RequestId, WorkloadName};
 use seam::policy::explain::explain;
 use seam::policy::record::DecisionRecord;
@@ -22,6 +23,9 @@ pub(crate) struct Decisions {
     /// Print new decisions as they are made, until interrupted.
     #[arg(long)]
     follow: bool,
+    /// Those of all hosts: the agent asks all others.
+    #[arg(long, conflicts_with = "follow")]
+    all: bool,
     /// Only this class.
     #[arg(long)]
     class: Option<WorkloadName>,
@@ -94,13 +98,17 @@ impl Decisions {
         if self.follow {
             return self.follow(&client).await;
         }
-        let mut path = format!("/v1/decisions?limit={}", self.limit);
+        let mut query = format!("limit={}", self.limit);
         if let Some(class) = &self.class {
-            path.push_str(&format!("&class={}", segment(class.as_str())));
+            query.push_str(&format!("&class={}", segment(class.as_str())));
         }
         if let Some(outcome) = self.outcome {
-            path.push_str(&format!("&outcome={outcome}"));
+            query.push_str(&format!("&outcome={outcome}"));
         }
+        if self.all {
+            return crate::mesh::decisions(&client, &query, self.json).await;
+        }
+        let path = format!("/v1/decisions?{query}");
         if self.json {
             return print_json(&client.get::<Value>(&path).await?);
         }
@@ -159,6 +167,10 @@ impl Decisions {
 }
 
 impl Explain {
+    pub(crate) async fn in_a_line(self) -> Result<(), Failure> {
+        crate::mesh::why(&self.agent.client()?, &self.id, self.json).await
+    }
+
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let client = self.agent.client()?;
         let mut unknown_here = None;
@@ -175,30 +187,11 @@ impl Explain {
             // An agent of the first release knows its own decisions alone.
             Err(error) => return Err(unknown_here.unwrap_or(error).into()),
         };
-        if found.requests.is_empty() && found.decisions.is_empty() {
-            let not_asked = match found.not_asked.len() {
-                0 => String::new(),
-                _ => {
-                    let names: Vec<&str> = found.not_asked.iter().map(|node| node.as_str()).collect();
-                    format!("; not asked, since they do not answer or are older: {}", names.join(", "))
-                }
-            };
-            return Err(Failure::failed(anyhow::anyhow!(
-                "no agent knows a decision or a request {}: each remembers its newest 10,000{not_asked}",
-                self.id
-            )));
-        }
+        let why = Why::of(&self.id, &found).map_err(|unknown| Failure::failed(anyhow::anyhow!(unknown)))?;
         if self.json {
             return print_json(&found);
         }
-        let mut text = String::new();
-        for request in &found.requests {
-            text.push_str(&format!("{}\n", seam::gateway::explain(request)));
-        }
-        for decision in &found.decisions {
-            text.push_str(&format!("{}\n", explain(decision)));
-        }
-        print(&format!("{text}Next: seamctl paths, seamctl members\n"))
+        print(&format!("{}Next: seamctl paths, seamctl members\n", why.text))
     }
 
     fn show(&self, record: Value) -> Result<(), Failure> {
@@ -248,7 +241,7 @@ fn target(chosen: &seam::policy::record::Chosen) -> String {
 }
 
 /// The time of day of a Unix time in milliseconds.
-fn clock(ts: u64) -> String {
+pub(crate) fn clock(ts: u64) -> String {
     let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(ts);
     let text = humantime::format_rfc3339_millis(time).to_string();
     text.split_once('T').map_or(text.clone(), |(_, time)| time.trim_end_matches('Z').to_owned())

@@ -11,7 +11,9 @@ mod exit;
 mod experiments;
 mod journal;
 mod load;
+mod mesh;
 mod number;
+mod orders;
 mod output;
 mod paint;
 mod replay;
@@ -57,14 +59,18 @@ enum Command {
     Simulate(simulate::Simulate),
     /// The picture of an incident from journals: paths, decisions, members and processes over time.
     Timeline(timeline::Timeline),
-    /// What an agent is and does.
-    Status(ask::Plain),
+    /// What an agent is and does; with --all what is wrong in the mesh, whose fault it is, and what to do.
+    Status(mesh::Scope),
+    /// The same as `status --all`, kept up to date until interrupted.
+    Top(ask::Agent),
     /// The members of its mesh.
     Members(ask::Plain),
     /// The paths that it knows, and how well they do.
-    Paths(ask::Plain),
+    Paths(mesh::Scope),
     /// What it decided, the newest first.
     Decisions(decisions::Decisions),
+    /// Why a request went where it did, in one line; every host is asked.
+    Why(decisions::Explain),
     /// One decision in words: why this path, and why not the others.
     Explain(decisions::Explain),
     /// Ask for a path, as a gateway would.
@@ -75,9 +81,15 @@ enum Command {
     /// Send requests to running agents, as gateways and engines would, and count what comes of them.
     Load(load::Load),
     /// Take no new work.
-    Drain(ask::Drain),
+    Drain(orders::Drain),
     /// Take new work again.
-    Undrain(ask::Plain),
+    Undrain(orders::Undrain),
+    /// Only advise, only observe or enforce for a while, on one host or on all.
+    Mode(orders::Mode),
+    /// Use a path for nothing for a while.
+    TakeOut(orders::TakeOut),
+    /// Go by what is measured of a path again.
+    PutBack(orders::PutBack),
     /// What this host can do, and what a configuration asks of it that it cannot.
     Doctor(doctor::Doctor),
     /// A certificate authority and the certificates of agents.
@@ -109,16 +121,23 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Journal(journal) => journal.run(),
         Command::Simulate(simulate) => simulate.run(),
         Command::Timeline(timeline) => timeline.run(),
-        Command::Status(plain) => on_runtime(ask::status(plain)),
+        Command::Status(mesh::Scope { plain, all: false }) => on_runtime(ask::status(plain)),
+        Command::Status(mesh::Scope { plain, all: true }) => on_runtime(mesh::status(plain)),
+        Command::Top(agent) => on_runtime(mesh::top(agent)),
         Command::Members(plain) => on_runtime(ask::members(plain)),
-        Command::Paths(plain) => on_runtime(ask::paths(plain)),
+        Command::Paths(mesh::Scope { plain, all: false }) => on_runtime(ask::paths(plain)),
+        Command::Paths(mesh::Scope { plain, all: true }) => on_runtime(mesh::paths(plain)),
+        Command::Why(which) => on_runtime(which.in_a_line()),
         Command::Decisions(decisions) => on_runtime(decisions.run()),
         Command::Explain(explain) => on_runtime(explain.run()),
         Command::Route(route) => on_runtime(route.run()),
         Command::Lease(lease) => on_runtime(lease.run()),
         Command::Load(load) => on_runtime(load.run()),
         Command::Drain(drain) => on_runtime(drain.run()),
-        Command::Undrain(plain) => on_runtime(ask::undrain(plain)),
+        Command::Undrain(undrain) => on_runtime(undrain.run()),
+        Command::Mode(mode) => on_runtime(mode.run()),
+        Command::TakeOut(path) => on_runtime(path.run()),
+        Command::PutBack(path) => on_runtime(path.run()),
         Command::Doctor(doctor) => on_runtime(doctor.run()),
         Command::Certs(certs) => certs.run(),
         Command::Completions { shell } => {

@@ -8,12 +8,17 @@ use seam::model::PathState;
 /// Whether standard output is a terminal that knows colours, and whose user has not asked for none.
 pub(crate) fn colour() -> bool {
     let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    std::io::stdout().is_terminal() && !no_colour && obeys(std::env::var_os("TERM").as_deref())
+    std::io::stdout().is_terminal() && !no_colour && obeys_here()
+}
+
+/// Whether this terminal does what control sequences say.
+pub(crate) fn obeys_here() -> bool {
+    obeys(std::env::var_os("TERM").as_deref())
 }
 
 /// Whether standard error is a terminal on which a line can be written again in its place.
 pub(crate) fn rewrites() -> bool {
-    std::io::stderr().is_terminal() && obeys(std::env::var_os("TERM").as_deref())
+    std::io::stderr().is_terminal() && obeys_here()
 }
 
 /// Whether a terminal of this kind does what control sequences say, rather than show them.

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use super::super::wire::{Envelope, Form, MAX_RECORD, MAX_RUMOUR, RecordKind, first};
 use super::super::{MAX_CHUNKS, Refusal};
 use crate::codec::{self, CodecError, Wire};
-use crate::model::{HostRecord, LoadRecord, NodeRecord, ObservedPath, PathHealth, PathId, PathsRecord, RailRecord};
+use crate::model::{
+    HostRecord, LoadRecord, NodeRecord, ObservedPath, Order, PathHealth, PathId, PathsRecord, RailRecord,
+};
 
 /// A record's content.
 #[derive(Clone, Debug, PartialEq)]
@@ -66,7 +68,9 @@ impl Body {
                 let engine = record.engine.iter().flat_map(|engine| [&engine.kind, &engine.url]);
                 let is_plain =
                     |text: &String| text.len() <= MAX_WORD && text.bytes().all(|byte| byte.is_ascii_graphic());
-                let fine = engine.chain([&record.build]).all(is_plain);
+                let is_a_line =
+                    |order: &Order| order.reason.len() <= MAX_WORD && !order.reason.contains(char::is_control);
+                let fine = engine.chain([&record.build]).all(is_plain) && record.orders.iter().all(is_a_line);
                 if fine { Ok(Self::Host(record)) } else { Err(Refusal::Malformed) }
             }
         }

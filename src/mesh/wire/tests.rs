@@ -139,7 +139,7 @@ fn a_host_record_may_gain_fields_in_any_later_version() {
     struct LaterLoad {
         batch_sessions: u32,
     }
-    let today = HostRecord { build: "0.2.0+a".to_owned(), recovering: true, engine_silent: false, engine: None };
+    let today = HostRecord { build: "0.2.0+a".to_owned(), recovering: true, ..HostRecord::default() };
     let bytes = Form::Named.encode(&today).unwrap();
     let later: Later = decode_named("record", &bytes).unwrap();
     assert_eq!(later, Later { build: "0.2.0+a".to_owned(), load: None, zone: String::new() });
@@ -180,6 +180,7 @@ fn the_names_of_every_message_are_fixed() {
         recovering: true,
         engine_silent: true,
         engine: Some(HostEngine { kind: "vllm".to_owned(), url: "http://h:1".to_owned() }),
+        orders: Vec::new(),
     };
     let engine = json!({"kind": "vllm", "url": "http://h:1"});
     let expected = json!({"build": "0.2.0+a", "recovering": true, "engine_silent": true, "engine": engine});

@@ -96,6 +96,7 @@ fn second() -> Vec<Entry> {
         recovering: true,
         engine_silent: false,
         engine: Some(HostEngine { kind: "vllm".to_owned(), url: "http://10.0.0.1:8000".to_owned() }),
+        orders: Vec::new(),
     };
     let word = EngineWord { active_sessions: 3, ..EngineWord::default() };
     let added = [

@@ -43,7 +43,8 @@ fn node_bytes(record: &NodeRecord) -> usize {
 }
 
 fn host_bytes(record: &HostRecord) -> usize {
-    record.build.len() + record.engine.as_ref().map_or(0, |engine| engine.kind.len() + engine.url.len())
+    let orders: usize = record.orders.iter().map(|order| size_of_val(order) + order.reason.len()).sum();
+    orders + record.build.len() + record.engine.as_ref().map_or(0, |engine| engine.kind.len() + engine.url.len())
 }
 
 fn paths_bytes(record: &PathsRecord) -> usize {

@@ -8,7 +8,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::actor::Message;
 use super::stats::{Drops, MeshStats};
 use crate::mesh::Input;
-use crate::model::{HostRecord, LoadRecord, NodeRecord, PathsRecord};
+use crate::model::{HostRecord, LoadRecord, NodeRecord, Order, PathsRecord};
 
 /// Packets that wait for the actor.
 const MAX_PACKETS: usize = 1024;
@@ -53,30 +53,52 @@ struct Waiting {
     load: Option<LoadRecord>,
     paths: Option<Vec<PathsRecord>>,
     host: Option<HostRecord>,
+    /// That as it was last: its orders and all else of it are told apart.
+    said: HostRecord,
+}
+
+impl Waiting {
+    fn is_empty(&self) -> bool {
+        self.node.is_none() && self.load.is_none() && self.paths.is_none() && self.host.is_none()
+    }
 }
 
 impl Latest {
     /// Leaves what is to be published for the actor; whether it must be woken for it.
     pub(super) fn put(&self, input: Input) -> bool {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let empty = [waiting.node.is_none(), waiting.load.is_none(), waiting.paths.is_none(), waiting.host.is_none()];
+        let was_empty = waiting.is_empty();
         match input {
             Input::PublishNode(record) => waiting.node = Some(record),
             Input::PublishLoad(record) => waiting.load = Some(record),
             Input::PublishPaths(chunks) => waiting.paths = Some(chunks),
-            Input::PublishHost(record) => waiting.host = Some(record),
+            Input::PublishHost(record) => {
+                waiting.said = HostRecord { orders: std::mem::take(&mut waiting.said.orders), ..record };
+                waiting.host = Some(waiting.said.clone());
+            }
             // All others come from the network, and have a way in of their own.
             _ => return false,
         }
-        empty == [true; 4]
+        was_empty
+    }
+
+    /// The same for the orders in the host's record.
+    pub(super) fn put_orders(&self, orders: Vec<Order>) -> bool {
+        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if waiting.said.orders == orders {
+            return false;
+        }
+        let was_empty = waiting.is_empty();
+        waiting.said.orders = orders;
+        waiting.host = Some(waiting.said.clone());
+        was_empty
     }
 
     pub(super) fn take(&self) -> Vec<Input> {
-        let Waiting { node, load, paths, host } =
-            std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        let node = node.map(Input::PublishNode);
-        let load = load.map(Input::PublishLoad);
-        let paths = paths.map(Input::PublishPaths);
-        node.into_iter().chain(load).chain(paths).chain(host.map(Input::PublishHost)).collect()
+        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let node = waiting.node.take().map(Input::PublishNode);
+        let load = waiting.load.take().map(Input::PublishLoad);
+        let paths = waiting.paths.take().map(Input::PublishPaths);
+        node.into_iter().chain(load).chain(paths).chain(waiting.host.take().map(Input::PublishHost)).collect()
     }
 }

@@ -131,7 +131,7 @@ impl Peers {
     pub(super) fn line(&self, to: &NodeName) -> Option<Arc<Lined>> {
         let mut table = self.lock();
         let peer = table.get_mut(to).filter(|peer| peer.up)?;
-        if peer.line.is_none() {
+        if peer.line.as_ref().is_none_or(|shared| !shared.connection.is_open()) {
             let connection = peer.open()?;
             let (quinn, to) = (connection.quinn().clone(), to.clone());
             let (line, carry) = Line::new(async move { Ok(quinn.open_bi().await?) });

@@ -1,10 +1,11 @@
-//! What a request must pass before its handler: a token, room, and not coming from a web page.
+//! What a request must pass before its handler: a token, room, and not coming from a foreign web page.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::http::HeaderMap;
-use axum::http::header::ORIGIN;
+use axum::http::header::{ACCEPT_LANGUAGE, HOST, ORIGIN};
 use axum::middleware::Next;
 use axum::response::Response;
 use tokio::sync::SemaphorePermit;
@@ -12,7 +13,7 @@ use tokio::sync::SemaphorePermit;
 use super::Shared;
 use super::problem::Refusal;
 
-/// Runs around every handler but those of `/healthz` and `/readyz`.
+/// Runs around every handler but those of `/`, `/healthz` and `/readyz`.
 pub(super) async fn guard(
     State(shared): State<Arc<Shared>>,
     request: Request,
@@ -24,16 +25,80 @@ pub(super) async fn guard(
 
 /// A request's place among those under way.
 pub(super) fn let_in<'a>(shared: &'a Shared, headers: &HeaderMap) -> Result<SemaphorePermit<'a>, Refusal> {
-    // Only browsers send it. The API is not for web pages, and a page that somebody happens to
-    // have open must not drain a host.
-    if headers.contains_key(ORIGIN) {
-        return Err(Refusal::forbidden("requests of web pages (with an Origin header) are refused"));
-    }
-    if shared.access().token.as_ref().is_some_and(|token| !token.is_in(headers)) {
+    let access = shared.access();
+    own_page(headers, access.token.is_some()).map_err(Refusal::forbidden)?;
+    if access.token.as_ref().is_some_and(|token| !token.is_in(headers)) {
         return Err(Refusal::unauthorized());
     }
     shared.requests.try_acquire().map_err(|_| {
         shared.metrics.dropped("api_requests");
         Refusal::overloaded("requests", shared.limits.requests)
     })
+}
+
+/// Of browsers only the console's own page is let in: one that somebody happens to have open must neither read the mesh
+/// nor drain a host.
+fn own_page(headers: &HeaderMap, has_token: bool) -> Result<(), &'static str> {
+    let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    let (origin, site) = (text(ORIGIN.as_str()), text("sec-fetch-site"));
+    // To a name over plain HTTP browsers say no more than their language. Node says one too, and a mode, which they
+    // leave out there and no page can add.
+    let is_browser = headers.contains_key(ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode");
+    if origin.or(site).is_none() && !is_browser {
+        return Ok(());
+    }
+    let host = text(HOST.as_str()).unwrap_or_default();
+    let is_own = match site {
+        Some(site) => matches!(site, "same-origin" | "none"),
+        None => {
+            origin.is_none_or(|origin| origin.split_once("://").is_some_and(|(_, at)| at.eq_ignore_ascii_case(host)))
+        }
+    };
+    match is_own {
+        false => Err("requests of foreign web pages are refused"),
+        // Whoever owns a name can make it mean this machine for a moment.
+        true if !has_token && !is_loopback(host) => {
+            Err("without api.token_file a browser must call this agent by localhost, 127.0.0.1 or [::1]")
+        }
+        true => Ok(()),
+    }
+}
+
+fn is_loopback(host: &str) -> bool {
+    let name = host.rsplit_once(':').filter(|(_, port)| !port.contains(']')).map_or(host, |(name, _)| name);
+    name.eq_ignore_ascii_case("localhost")
+        || name.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_let_in(headers: &str, has_token: bool) -> bool {
+        let pairs = headers.split(", ").map(|pair| pair.split_once(' ').unwrap());
+        own_page(&pairs.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect(), has_token)
+            .is_ok()
+    }
+
+    #[test]
+    fn programs_and_the_own_page_are_let_in_and_no_foreign_page() {
+        for (headers, without_token, with_token) in [
+            ("host p0.example:7980", true, true),
+            ("host p0.example:7980, accept-language *, sec-fetch-mode cors", true, true),
+            ("host 127.0.0.1:7980, origin http://127.0.0.1:7980, sec-fetch-site same-origin", true, true),
+            ("host [::1]:7980, origin http://[::1]:7980", true, true),
+            ("host [::1], accept-language en", true, true),
+            ("host LOCALHOST:9, sec-fetch-site none", true, true),
+            ("host p0.example:7980, origin http://p0.example:7980", false, true),
+            ("host p0.example:7980, accept-language en", false, true),
+            ("host localhost.example, accept-language en", false, true),
+            ("host p0:7980, origin https://proxy.example, sec-fetch-site same-origin", false, true),
+            ("host 127.0.0.1:7980, origin http://other.example", false, false),
+            ("host 127.0.0.1:7980, origin null", false, false),
+            ("host 127.0.0.1:7980, origin http://127.0.0.1:8000, sec-fetch-site same-site", false, false),
+            ("host 127.0.0.1:7980, sec-fetch-site cross-site", false, false),
+        ] {
+            assert_eq!([false, true].map(|token| is_let_in(headers, token)), [without_token, with_token], "{headers}");
+        }
+    }
 }

@@ -196,8 +196,8 @@ struct DecisionQuery {
     limit: Option<usize>,
 }
 
-pub(super) async fn decisions(State(api): Api, uri: Uri) -> Result<Response, Refusal> {
-    let DecisionQuery { class, outcome, since, limit } = query(&uri)?;
+pub(super) fn decision_filter(uri: &Uri) -> Result<DecisionFilter, Refusal> {
+    let DecisionQuery { class, outcome, since, limit } = query(uri)?;
     let limit = limit.unwrap_or(DECISIONS);
     if !(1..=MAX_DECISIONS).contains(&limit) {
         return Err(Refusal::bad_input(
@@ -205,7 +205,11 @@ pub(super) async fn decisions(State(api): Api, uri: Uri) -> Result<Response, Ref
             format!("limit: found {limit}, allowed 1 to {MAX_DECISIONS}"),
         ));
     }
-    let found = api.service.decisions(DecisionFilter { class, outcome, since, limit }).await?;
+    Ok(DecisionFilter { class, outcome, since, limit })
+}
+
+pub(super) async fn decisions(State(api): Api, uri: Uri) -> Result<Response, Refusal> {
+    let found = api.service.decisions(decision_filter(&uri)?).await?;
     let mut text = String::with_capacity(found.iter().map(|record| record.len() + 1).sum::<usize>() + 2);
     text.push('[');
     for (index, record) in found.iter().enumerate() {

@@ -18,7 +18,7 @@ use tower::ServiceExt as _;
 use super::guard::{guard, let_in};
 use super::listen::Answers;
 use super::problem::{no_such_method, no_such_path};
-use super::{Shared, handlers, stream};
+use super::{Shared, console, handlers, stream};
 
 /// Methods and paths, as they stand in the OpenAPI document.
 #[must_use]
@@ -76,7 +76,11 @@ type Route = (&'static str, &'static str, MethodRouter<Arc<Shared>>);
 
 /// What needs no token.
 fn open() -> Vec<Route> {
-    vec![("get", "/healthz", get(handlers::healthz)), ("get", "/readyz", get(handlers::readyz))]
+    vec![
+        ("get", "/", get(console::page)),
+        ("get", "/healthz", get(handlers::healthz)),
+        ("get", "/readyz", get(handlers::readyz)),
+    ]
 }
 
 fn guarded() -> Vec<Route> {
@@ -106,5 +110,12 @@ fn guarded() -> Vec<Route> {
         ("get", "/v1/records", get(handlers::records)),
         ("get", "/v1/decisions", get(handlers::decisions)),
         ("get", "/v1/decisions/{id}", get(handlers::decision)),
+        ("get", "/v1/mesh", get(console::overview)),
+        ("get", "/v1/mesh/stream", get(stream::overviews)),
+        ("get", "/v1/mesh/paths", get(console::paths)),
+        ("get", "/v1/mesh/decisions", get(console::decisions)),
+        ("get", "/v1/mesh/why", get(console::why)),
+        ("post", "/v1/orders", post(console::order)),
+        ("get", "/v1/runbook/{alert}", get(console::runbook)),
     ]
 }

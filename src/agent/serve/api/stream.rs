@@ -27,6 +27,11 @@ pub(super) async fn events(State(api): State<Arc<Shared>>) -> Result<Response, R
     Ok(stream(&api, place, BroadcastStream::new(api.service.events()), |event| event.to_string()))
 }
 
+pub(super) async fn overviews(State(api): State<Arc<Shared>>) -> Result<Response, Refusal> {
+    let place = place(&api)?;
+    Ok(stream(&api, place, api.service.overviews().map(Ok), |seen| seen.json.to_string()))
+}
+
 /// Begins with what has landed and waits for the engine, so that nothing is lost on a reader that was not there.
 pub(super) async fn arrivals(State(api): State<Arc<Shared>>) -> Result<Response, Refusal> {
     let place = place(&api)?;

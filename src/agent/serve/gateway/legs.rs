@@ -300,9 +300,11 @@ pub(crate) fn handed(answer: &Bytes) -> Result<Handed, Failure> {
     if was_aborted(answer) {
         return Err(Failure::Lost(ABORTED.to_owned()));
     }
-    let no_json = |error: &dyn std::fmt::Display| Failure::Unable(format!("its answer is no JSON: {error}"));
-    let outline = Outline::of(std::str::from_utf8(answer).map_err(|error| no_json(&error))?);
-    let answer: Said<'_> = outline.read().map_err(|error| no_json(&error))?;
+    // Its one token may be half a character.
+    let answer = std::str::from_utf8(answer).map_or_else(|_| String::from_utf8_lossy(answer), Into::into);
+    let outline = Outline::of(&answer);
+    let answer: Said<'_> =
+        outline.read().map_err(|error| Failure::Unable(format!("its answer is no JSON: {error}")))?;
     let ended = answer.choices.iter().any(|choice| choice.finish_reason.as_deref() == Some("stop"))
         || matches!(answer.stop_reason.as_deref(), Some("end_turn" | "stop_sequence"))
         || answer.status.as_deref() == Some("completed");
@@ -345,6 +347,8 @@ mod tests {
         let none = |text: &'static str| handed(&Bytes::from_static(text.as_bytes())).err().unwrap().reason();
         assert_eq!(none(r#"{"choices": [], "kv_transfer_params": null}"#), "no_kv");
         assert_eq!(none(r#"{"choices": [{"finish_reason": "stop"}]}"#), "absent", "no fault of its host");
+        let half = b"{\"choices\": [{\"text\": \"\xe2\x82\"}], \"kv_transfer_params\": {}}";
+        assert_eq!(handed(&Bytes::from_static(half)).unwrap().parameters, "{}", "half a character");
         let chat = br#"{"prompt_token_ids": [3], "choices": [{}], "kv_transfer_params": {}}"#;
         assert_eq!(handed(&Bytes::from_static(chat)).unwrap().tokens.unwrap(), "[3]");
     }

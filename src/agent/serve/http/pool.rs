@@ -62,7 +62,13 @@ impl Pool {
                 None => (Box::pin(self.connect(uri.clone())).await?, false),
             };
             let mut error = match sender.try_send_request(request).await {
-                Ok(response) => return Ok(response.map(|body| Answer { body, lent: Some((sender, origin)) })),
+                Ok(response) => {
+                    return Ok(response.map(|body| Answer {
+                        body,
+                        awaited: Instant::now(),
+                        lent: Some((sender, origin)),
+                    }));
+                }
                 Err(error) => error,
             };
             match error.take_message() {
@@ -130,6 +136,9 @@ async fn sweep(origins: Weak<Origins>) {
 /// An engine's body. Dropped at its end it frees its connection; before that it closes it, which ends the request.
 pub(crate) struct Answer {
     body: Incoming,
+    /// When more of it was last waited for: the engine has counted its connection as idle no longer than since then,
+    /// however slowly it was read.
+    awaited: Instant,
     lent: Option<(Sender, Arc<Origin>)>,
 }
 
@@ -138,7 +147,11 @@ impl Body for Answer {
     type Error = hyper::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        Pin::new(&mut self.body).poll_frame(context)
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        if frame.is_pending() {
+            self.awaited = Instant::now();
+        }
+        frame
     }
 
     fn is_end_stream(&self) -> bool {
@@ -154,7 +167,7 @@ impl Drop for Answer {
     fn drop(&mut self) {
         // hyper knows whether the body was over: a connection that it closes is never ready again.
         if let Some((sender, origin)) = self.lent.take() {
-            lock(&origin.idle).push_back((Instant::now(), sender));
+            lock(&origin.idle).push_back((self.awaited, sender));
         }
     }
 }

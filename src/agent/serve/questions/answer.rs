@@ -13,6 +13,7 @@ use crate::agent::links::{Answering, Links};
 use crate::agent::serve::gateway;
 use crate::agent::serve::service::{Agency, Service, ServiceError};
 use crate::api::RouteRequest;
+use crate::console::Decided;
 use crate::health::{self, Handover};
 use crate::ledger;
 use crate::model::{LeaseId, NodeName};
@@ -33,8 +34,7 @@ impl Answering for Agency {
 async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<u8>>) {
     let Ok(question) = serde_json::from_slice::<Question>(question) else { return };
     let has_gateway = agency.config.borrow().gateway.is_some();
-    let (links, service) = (agency.links.clone(), Service::of(agency));
-    let links = &links;
+    let (links, service) = (&agency.links, Service::of(agency.clone()));
     match question {
         Question::Engine => tell_of_engine(links, answers).await,
         Question::Route(question) => _ = say(&answers, &route(&service, question).await).await,
@@ -77,6 +77,27 @@ async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<
             let _ = say(&answers, &cached).await;
         }
         Question::Requests { names } => _ = say(&answers, &links.find_requests(&names)).await,
+        // Boxed, as few questions come here and all would be as large.
+        Question::Report => {
+            if let Ok(report) = Box::pin(service.report()).await {
+                let _ = say(&answers, &report).await;
+            }
+        }
+        Question::Paths { to } => {
+            if let Ok(paths) = Box::pin(service.path_details(to)).await {
+                let _ = say(&answers, &paths).await;
+            }
+        }
+        Question::Decisions(filter) => {
+            let found: Vec<_> = links.store.find(&filter).iter().map(|record| Decided::from(&**record)).collect();
+            let _ = say(&answers, &found).await;
+        }
+        Question::Order { order, left_ms } => {
+            let changed = usize::from(links.hear_order(&order, left_ms));
+            agency.obey().await;
+            let _ = say(&answers, &Heard { changed }).await;
+        }
+        Question::Orders => _ = say(&answers, &links.orders()).await,
     }
 }
 

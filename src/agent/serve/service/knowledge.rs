@@ -220,6 +220,19 @@ impl Agency {
         twice.map(note).collect()
     }
 
+    /// What is amiss with how hosts are set up, in words.
+    pub(super) fn setup_notes(&self) -> Vec<String> {
+        let mut notes = self.named_twice();
+        notes.extend(self.links.fleet.lock().misfits());
+        notes.extend(self.links.closed_ports.lately().into_iter().map(|(node, at)| {
+            format!(
+                "no probe reaches {node} at {at}, though the mesh does: that port seems closed, and its paths are \
+                 measured by the mesh's connection alone. Let UDP through (`rails.bind` there)"
+            )
+        }));
+        notes
+    }
+
     /// What is amiss with this host's engine and its paths, in words.
     async fn notes(&self) -> Result<Vec<String>, ServiceError> {
         let mut notes = Vec::new();
@@ -238,14 +251,7 @@ impl Agency {
                 silent_ms / 1_000
             ));
         }
-        notes.extend(self.named_twice());
-        notes.extend(self.links.fleet.lock().misfits());
-        notes.extend(self.links.closed_ports.lately().into_iter().map(|(node, at)| {
-            format!(
-                "no probe reaches {node} at {at}, though the mesh does: that port seems closed, and its paths are \
-                 measured by the mesh's connection alone. Let UDP through (`rails.bind` there)"
-            )
-        }));
+        notes.extend(self.setup_notes());
         let Some(policy) = self.links.policy.get() else { return Ok(notes) };
         let unreached = policy.read(|core, now| {
             let mut hosts: BTreeMap<NodeName, (bool, String)> = BTreeMap::new();
@@ -266,7 +272,7 @@ impl Agency {
     }
 
     /// What others still need of this host, in words.
-    fn busy(&self, leases: &[LeaseLine]) -> Vec<String> {
+    pub(super) fn busy(&self, leases: &[LeaseLine]) -> Vec<String> {
         let mut busy = Vec::new();
         let mut note = |count: u64, what: &str| {
             if count > 0 {

@@ -5,6 +5,7 @@ use crate::agent::clock::wall_ms;
 use crate::agent::serve::store::Event;
 use crate::api::{Done, OverrideLine, OverrideRequest};
 use crate::config::parse_duration;
+use crate::console::Kind;
 use crate::policy::overrides::{MAX_OVERRIDE_TTL_MS, MAX_OVERRIDES, Override, OverrideTarget};
 use crate::policy::{self};
 
@@ -40,6 +41,13 @@ impl Service {
         }
         let (ts, state) = (wall_ms(), Some(request.state));
         agency.links.store.tell(&Event::Override { ts, target: &target, state, reason: Some(&reason) });
+        let text = format!(
+            "{target} counts as {} on {}: {}",
+            request.state,
+            agency.node,
+            reason.replace(char::is_control, " ")
+        );
+        agency.links.console.memory.note(&agency.node, Kind::Order, text);
         tracing::warn!(%target, state = %request.state, ttl_ms, %reason, "override");
         let meets = match &target {
             OverrideTarget::Path(path) => self.paths().await?.iter().any(|line| line.path == *path),
@@ -61,6 +69,8 @@ impl Service {
         if changed {
             let event = Event::Override { ts: wall_ms(), target: &target, state: None, reason: None };
             agency.links.store.tell(&event);
+            let text = format!("{target} is measured again on {}", agency.node);
+            agency.links.console.memory.note(&agency.node, Kind::Order, text);
             tracing::warn!(%target, "override withdrawn");
         }
         Ok(done(changed, format!("{target} is measured again"), format!("{target} was not overridden")))
@@ -72,14 +82,16 @@ impl Service {
     /// The agent is full or shutting down.
     pub async fn overrides(&self) -> Result<Vec<OverrideLine>, ServiceError> {
         let policy = self.agency()?.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
-        let line = |(said, expires_in_ms): (Override, u64)| OverrideLine {
-            target: said.target.to_string(),
-            state: said.state,
-            reason: said.reason,
-            expires_in_ms,
-        };
-        let read = policy.read(move |core, now| core.overrides().list(now.mono).map(line).collect()).await;
+        let read =
+            policy.read(move |core, now| core.overrides().list(now.mono).map(OverrideLine::from).collect()).await;
         read.map_err(|full| overloaded("policy", full))?.ok_or(ServiceError::ShuttingDown)
+    }
+}
+
+/// Of an override that has so many milliseconds left.
+impl From<(Override, u64)> for OverrideLine {
+    fn from((said, expires_in_ms): (Override, u64)) -> Self {
+        Self { target: said.target.to_string(), state: said.state, reason: said.reason, expires_in_ms }
     }
 }
 

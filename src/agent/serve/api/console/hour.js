@@ -1,0 +1,37 @@
+// The last hour: a lane for each host and each path to which something has happened, and the same in lines.
+
+const HOUR_MS = 3_600_000;
+const MAX_LANES = 14;
+const MAX_LINES = 200;
+
+function showHour({ history, now_ms }) {
+  show($("history"), history.slice(0, MAX_LINES), (newest) => {
+    const line = (one) => make("li", null, make("time", null, clock(one.ts, true)), " ", one.text);
+    return newest.length ? newest.map(line) : make("li", null, "Nothing has happened.");
+  });
+  // It begins shortly before the first thing, so that the events of a young mesh do not lie on one another.
+  const end = Math.ceil(now_ms / 10_000) * 10_000;
+  const start = Math.max(end - HOUR_MS, Math.floor((history.at(-1)?.ts ?? end) / 60_000 - 0.1) * 60_000);
+  show($("lanes"), [history.length, history[0], end], () => {
+    const at = (ts) => (100 * (Math.max(ts, start) - start)) / (end - start);
+    const lanes = Map.groupBy(history, (one) => one.path?.[0] ?? one.node);
+    const span = (from, to, className, title) => make("i", { className, title, style: { left: `${at(from)}%`, width: `${at(to) - at(from)}%` } });
+    // What was measured of a path says nothing once its destination has gone or begun anew.
+    const lives = history.filter((one) => one.kind === "gone" || one.kind === "start");
+    const forgotten = ({ ts, path }) => lives.findLast((one) => one.ts > ts && path[0].includes(`>${one.node}/`))?.ts ?? end;
+    const marks = (events) => events.map((one, newer) => {
+      if (one.path) return span(one.ts, Math.min(events[newer - 1]?.ts ?? end, forgotten(one)), one.path[2], one.text);
+      const className = { start: "well", gone: "critical", engine: one.text.endsWith(" up") ? "well" : "critical" }[one.kind];
+      return span(one.ts, one.ts, className ?? "", one.text);
+    });
+    const lane = ([name, events]) => {
+      const first = events.at(-1);
+      const before = first.path && span(start, first.ts, first.path[1], first.path[1]);
+      return [make("span", { title: name }, name), make("div", { className: "lane" }, before, marks(events).reverse())];
+    };
+    const more = lanes.size > MAX_LANES ? `and ${lanes.size - MAX_LANES} more` : "";
+    const axis = make("div", { className: "axis" }, [start, (start + end) / 2, end].map((ts) => make("span", null, clock(ts, end - start < HOUR_MS / 6))));
+    const newest = [...lanes].slice(0, MAX_LANES).sort(([one], [other]) => one.localeCompare(other));
+    return lanes.size ? [...newest.map(lane), make("span", null, more), axis] : [];
+  });
+}

@@ -1,0 +1,135 @@
+// Follows the mesh, and says how old what it shows is.
+
+/** So much later than it was announced an overview may come, in milliseconds. */
+const GRACE_MS = 3_000;
+const AGAIN_MS = 1_000;
+
+/** The newest overview, when it came by this browser's clock, and why no newer one does. */
+let newest = null;
+let came = 0;
+let trouble = "";
+
+function draw(mesh) {
+  const first = mesh.findings.find((finding) => finding.text === mesh.headline);
+  const steps = ({ next, alert }, className) => [
+    next ? orderButton(next, className) : [],
+    " ",
+    alert ? button("What to do", `What to do at ${alert}`, () => runbook(alert)) : [],
+  ];
+  members = mesh.hosts.filter((host) => host.condition !== "down").map((host) => host.node);
+  $("mesh").hidden = false;
+  $("verdict").className = first?.level ?? "well";
+  show($("headline"), mesh.headline, (text) => text);
+  show($("next"), first ?? {}, (finding) => steps(finding, "main"));
+  document.title = `Seam: ${mesh.headline}`;
+  const others = mesh.findings.filter((finding) => finding !== first);
+  $("wrong").hidden = !others.length;
+  show($("findings"), others, () => others.map((finding) =>
+    make("li", null, make("span", { className: `tag ${finding.level}` }, finding.level), " ", finding.text, " ", steps(finding))));
+  show($("answers"), mesh.answers, (answers) => answers.map(({ question, answer }) => [make("dt", null, question), make("dd", null, answer)]));
+  show($("orders"), mesh.orders.map(({ text, by, end }) => ({ text, by, end })), (orders) => {
+    const line = ({ text, by, end }) => make("li", null, text, make("small", null, ` (given at ${by}) `), orderButton(end, "link", "End it now"));
+    return orders.length ? orders.map(line) : make("li", null, "None holds.");
+  });
+  showHosts(mesh.hosts);
+  showMatrix(mesh);
+  showHour(mesh);
+}
+
+function showHosts(hosts) {
+  const rank = (host) => 2 * (host.condition === "ready") + !host.roles.includes("decode");
+  const row = ({ node, roles, pool, condition, words, engine, sessions, waiting, kv_used, token_time_ms }) => {
+    const isDrained = ["draining", "empty"].includes(condition);
+    const takesWork = condition !== "down" && (engine || roles.some((role) => role !== "prefill"));
+    const order = isDrained ? { action: "undrain", host: node } : { action: "drain", host: node, ttl: "1h" };
+    return [
+      node,
+      make("span", { className: `tag ${condition}` }, words),
+      roles.join(", ") + (pool ? ` (${pool})` : ""),
+      engine && [engine.state, ...engine.models.slice(0, 1)].join(", "),
+      sessions?.join(" of "),
+      waiting?.toString(),
+      kv_used == null ? null : percent(kv_used),
+      token_time_ms == null ? null : `${token_time_ms.toFixed(1)} ms`,
+      takesWork ? orderButton(order, "link", isDrained ? "Undrain" : "Drain") : "",
+    ];
+  };
+  const heads = ["host", "state", "role", "engine", "sessions", "waiting", "KV memory", "token time", "order"];
+  show($("hosts"), hosts, () => table(heads, hosts.toSorted((one, other) => rank(one) - rank(other)).map(row)));
+}
+
+function runbook(alert) {
+  detail(alert, async () => make("p", { className: "prose" }, await (await call(`runbook/${encodeURIComponent(alert)}`)).text()));
+}
+
+const isLate = () => performance.now() - came > (newest?.next_in_ms ?? 0) + GRACE_MS;
+
+function showAge() {
+  const isOld = newest != null && (trouble !== "" || isLate());
+  const seconds = Math.round((performance.now() - came) / 1000);
+  document.body.classList.toggle("stale", isOld);
+  $("age").textContent = newest ? `as ${newest.by} saw the mesh at ${clock(newest.now_ms, true)} UTC, ${isOld ? `${seconds} s ago` : "live"}` : "";
+  $("stale").hidden = !isOld && !trouble;
+  const old = newest && `Not live: this is of ${clock(newest.now_ms, true)} UTC, and ${trouble || "the agent has sent nothing since"}. Every agent has this page.`;
+  show($("stale"), old ?? trouble, (text) => text);
+  if (isOld) document.title = "Seam: not live";
+}
+
+/** Reads the stream until it breaks, stands still, or nobody looks. `EventSource` could not send the token. */
+async function read() {
+  const stop = new AbortController();
+  let heard = performance.now();
+  const watch = setInterval(() => {
+    if (document.hidden || performance.now() - heard > (newest?.next_in_ms ?? 0) + 3 * GRACE_MS) stop.abort();
+  }, AGAIN_MS);
+  try {
+    const reader = (await call("mesh/stream", { signal: stop.signal })).body.pipeThrough(new TextDecoderStream()).getReader();
+    for (let text = "", part; !(part = await reader.read()).done; ) {
+      const events = (text + part.value).split("\n\n");
+      text = events.pop();
+      const last = events.findLast((event) => event.startsWith("data: "));
+      if (!last) continue;
+      [newest, came, heard, trouble] = [JSON.parse(last.slice("data: ".length)), performance.now(), performance.now(), ""];
+      draw(newest);
+      showAge();
+    }
+  } finally {
+    clearInterval(watch);
+    stop.abort();
+  }
+}
+
+function askForToken() {
+  $("headline").textContent = sessionStorage.getItem("token") ? "That is not this agent's token." : "This agent wants its token (api.token_file).";
+  $("headline").shown = null;
+  $("next").hidden = $("mesh").hidden = true;
+  $("entry").hidden = false;
+  $("token").focus();
+  return new Promise((entered) => onSubmit("entry", () => {
+    // A header takes nothing else, and no token has anything else.
+    sessionStorage.setItem("token", $("token").value.trim().replace(/[^!-~]/g, "?"));
+    $("token").value = "";
+    $("entry").hidden = true;
+    $("next").hidden = false;
+    entered();
+  }));
+}
+
+async function follow() {
+  for (;;) {
+    if (document.hidden) await new Promise((seen) => document.addEventListener("visibilitychange", seen, { once: true }));
+    const error = await read().catch((error) => error);
+    if (error?.status === 401) {
+      [newest, trouble] = [null, ""];
+      await askForToken();
+    } else if (!document.hidden) {
+      trouble = error?.status ? `the agent refuses: ${error.message}` : "the agent does not answer";
+      showAge();
+      await new Promise((over) => setTimeout(over, AGAIN_MS));
+    }
+  }
+}
+
+$("only-bad").onchange = () => showMatrix(newest);
+setInterval(showAge, AGAIN_MS);
+follow();

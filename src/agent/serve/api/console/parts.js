@@ -1,0 +1,65 @@
+// What all parts of the page use. Whatever comes from the mesh enters the page as text, through `make`.
+
+const $ = (id) => document.getElementById(id);
+
+/** An element with these properties and children; a string becomes text. */
+function make(tag, properties, ...children) {
+  const { style, ...others } = properties ?? {};
+  const element = Object.assign(document.createElement(tag), others);
+  Object.assign(element.style, style);
+  element.append(...children.flat(2).filter((child) => child != null && child !== false));
+  return element;
+}
+
+/** `key` finds it again once its part is drawn anew, and tells it from its like to who cannot see its row. */
+function button(text, key, onclick, className = "link") {
+  const element = make("button", { type: "button", className, onclick }, text);
+  element.dataset.key = key;
+  if (typeof text === "string") element.ariaLabel = key;
+  return element;
+}
+
+/** Draws a part anew only where `data` has changed, and leaves the keyboard where it was. */
+function show(element, data, draw) {
+  const json = JSON.stringify(data);
+  if (element.shown === json) return;
+  element.shown = json;
+  const key = element.contains(document.activeElement) && document.activeElement.dataset.key;
+  element.replaceChildren(...[draw(data)].flat(2));
+  if (key) [...element.querySelectorAll("[data-key]")].find((one) => one.dataset.key === key)?.focus();
+}
+
+function table(heads, rows) {
+  const row = ([first, ...others]) =>
+    make("tr", null, make("th", { scope: "row" }, first), others.map((cell) => make("td", null, cell ?? "–")));
+  const head = make("tr", null, heads.map((text) => make("th", { scope: "col" }, text)));
+  return [make("thead", null, head), make("tbody", null, rows.map(row))];
+}
+
+/** In UTC, as the agent's sentences and logs have it. */
+const clock = (ms, seconds = false) => new Date(ms).toISOString().slice(11, seconds ? 19 : 16);
+const percent = (share) => `${Math.round(share * 100)} %`;
+
+/** A call of the API that was not refused; its path is relative, so that the page works behind a proxy's prefix. */
+async function call(path, { body, signal } = {}) {
+  const token = sessionStorage.getItem("token");
+  const headers = { ...(token && { authorization: `Bearer ${token}` }), ...(body && { "content-type": "application/json" }) };
+  const method = body ? "POST" : "GET";
+  signal ??= AbortSignal.timeout(10_000);
+  const answer = await fetch(`v1/${path}`, { method, headers, body: body && JSON.stringify(body), signal });
+  if (answer.ok) return answer;
+  const problem = await answer.json().catch(() => ({}));
+  throw Object.assign(new Error(problem.detail ?? `status ${answer.status}`), { status: answer.status });
+}
+
+const ask = async (path, options) => (await call(path, options)).json();
+const query = (pairs) => new URLSearchParams(Object.entries(pairs).filter(([, value]) => value));
+
+/** Opens the dialog at once, and fills it with what `load` gives. */
+async function detail(title, load) {
+  $("detail-title").textContent = title;
+  $("detail-body").replaceChildren("asking…");
+  $("detail").showModal();
+  const parts = await load().catch((error) => error.message);
+  if ($("detail-title").textContent === title) $("detail-body").replaceChildren(make("div", null, parts));
+}

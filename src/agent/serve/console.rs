@@ -1,0 +1,40 @@
+//! What an agent keeps and does for [consoles](crate::console): it remembers its last hour, obeys orders, and asks
+//! all members for whoever looks.
+
+mod gather;
+mod memory;
+mod obey;
+mod orders;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, Notify};
+use tokio::time::Instant;
+
+pub(crate) use gather::{Said, ask_all};
+pub(crate) use memory::Memory;
+pub(crate) use obey::keep;
+pub(crate) use orders::Orders;
+
+/// The consoles' part of an agent.
+#[derive(Default)]
+pub(crate) struct Console {
+    pub(crate) memory: Memory,
+    pub(crate) orders: Orders,
+    /// The newest overview: all who look share it.
+    pub(crate) seen: Mutex<Option<Seen>>,
+    /// An order was given here: who looks is shown the mesh anew.
+    pub(crate) changed: Notify,
+}
+
+/// An [`Overview`](crate::console::Overview) that was made.
+#[derive(Clone, Debug)]
+pub struct Seen {
+    /// It, as JSON.
+    pub json: Arc<str>,
+    /// When it was done.
+    pub at: Instant,
+    /// How long after that the next is worth its cost, which grows with the mesh.
+    pub pace: Duration,
+}

@@ -1,0 +1,76 @@
+//! The orders that this agent knows, and the ways in which it hears of them: from the agent that gives one, in that
+//! agent's signed record, and at its start from other members.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::Notify;
+
+use crate::agent::links::Links;
+use crate::agent::settings;
+use crate::config::Config;
+use crate::console::{Book, Kind, OrderLine, Taken};
+use crate::model::{NodeName, Order};
+use crate::policy;
+
+#[derive(Default)]
+pub(crate) struct Orders {
+    book: Mutex<Book>,
+    /// One is new.
+    pub(super) heard: Notify,
+    /// Held by whoever carries them out, with what has been done.
+    pub(super) done: tokio::sync::Mutex<super::obey::Done>,
+}
+
+impl Orders {
+    pub(crate) fn book(&self) -> MutexGuard<'_, Book> {
+        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Links {
+    /// Takes an order that has so many milliseconds left; false if there is no room for it.
+    pub(crate) fn hear_order(&self, order: &Order, left_ms: u64) -> bool {
+        let now = self.clock.now();
+        let taken = self.console.orders.book().take(now.mono, order, left_ms);
+        match taken {
+            Taken::New => {
+                let text = OrderLine::of(order, now.wall_ms, left_ms.min(order.for_ms)).text;
+                tracing::warn!(by = %order.by, %text, "order");
+                self.console.memory.saw(order.host.as_ref().unwrap_or(&order.by), Kind::Order, text);
+                self.console.orders.heard.notify_one();
+            }
+            Taken::Known => {}
+            Taken::Full => self.metrics.dropped("orders"),
+        }
+        taken != Taken::Full
+    }
+
+    /// Takes the orders in a member's record. Only here does an order's end depend on clocks being alike.
+    pub(crate) fn read_orders(&self, origin: &NodeName, orders: &[Order]) {
+        let now_ms = self.clock.now().wall_ms;
+        for order in orders.iter().filter(|order| order.by == *origin) {
+            let left_ms = order.given_ms.saturating_add(order.for_ms).saturating_sub(now_ms);
+            if left_ms > 0 {
+                self.hear_order(order, left_ms);
+            }
+        }
+    }
+
+    /// The orders that hold, each with the milliseconds that it has left.
+    pub(crate) fn orders(&self) -> Vec<(Order, u64)> {
+        let now = self.clock.now().mono;
+        self.console.orders.book().holding(now).map(|(order, ends)| (order.clone(), ends.ms_since(now))).collect()
+    }
+
+    /// The policy's settings: what is configured, with the modes that are ordered.
+    pub(crate) fn policy_settings(&self, config: &Config) -> policy::Settings {
+        let (mut settings, now) = (settings::policy(config), self.clock.now().mono);
+        let book = self.console.orders.book();
+        for class in &mut settings.workloads {
+            if let Some(mode) = book.mode(now, &config.node.name, &class.name) {
+                std::sync::Arc::make_mut(class).mode = mode;
+            }
+        }
+        settings
+    }
+}

@@ -1,0 +1,117 @@
+//! The whole mesh, from any one member: it asks the others.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::Stream;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::{Agency, DecisionFilter, Service, ServiceError};
+use crate::agent::serve::console::{Said, Seen, ask_all};
+use crate::agent::serve::questions::Question;
+use crate::console::{Decided, Decisions, Heard, OrderLine, Overview, PathDetail, Paths, Report};
+use crate::model::{NodeName, NodeRecord};
+
+/// An overview is as good as a new one for so long.
+const FRESH: Duration = Duration::from_millis(200);
+/// The time between two overviews of a stream: so much for each member and each cell, which is some hundred times
+/// what they cost, and at least a second.
+const PACE: (Duration, Duration, Duration) =
+    (Duration::from_millis(15), Duration::from_micros(200), Duration::from_secs(1));
+
+impl Service {
+    /// The mesh now. No member delays it by more than a second.
+    ///
+    /// # Errors
+    /// The agent is shutting down.
+    pub async fn overview(&self) -> Result<Seen, ServiceError> {
+        self.seen(|_| FRESH).await
+    }
+
+    /// The mesh at once, and again and again until the agent ends.
+    pub fn overviews(&self) -> impl Stream<Item = Seen> + Send + use<> {
+        futures_util::stream::unfold((self.clone(), None), async |(service, due): (Self, Option<Instant>)| {
+            if let Some(due) = due {
+                let _ = tokio::time::timeout_at(due, service.agency().ok()?.links.console.changed.notified()).await;
+            }
+            let seen = service.seen(|seen| seen.pace).await.ok()?;
+            let due = seen.at + seen.pace;
+            Some((seen, (service, Some(due))))
+        })
+    }
+
+    async fn seen(&self, max_age: fn(&Seen) -> Duration) -> Result<Seen, ServiceError> {
+        let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
+        let mut newest = links.console.seen.lock().await;
+        if let Some(seen) = newest.as_ref().filter(|seen| seen.at.elapsed() < max_age(seen)) {
+            return Ok(seen.clone());
+        }
+        let members = self.members().await?;
+        let alive: Vec<_> = members.iter().filter(|it| it.state != "down").map(|it| it.node.clone()).collect();
+        let mut said = BTreeMap::from_iter(ask_all::<Box<Report>>(links, &agency.node, alive, &Question::Report).await);
+        let members = members.into_iter().map(|member| {
+            let heard = match said.remove(&member.node) {
+                Some(Said::Answer(report)) => Heard::Report(report),
+                Some(Said::Declined) if member.version.as_deref() != Some(crate::BUILD) => Heard::Older,
+                _ => Heard::Nothing,
+            };
+            (member, heard)
+        });
+        let now_ms = links.clock.now().wall_ms;
+        let orders = links.orders().into_iter().filter(|(order, _)| !order.action.is_end());
+        let orders = orders.map(|(order, left_ms)| OrderLine::of(&order, now_ms, left_ms)).collect();
+        let mut mesh =
+            Overview::of((agency.node.clone(), now_ms), members.collect(), orders, links.console.memory.shared());
+        let times = |each: Duration, count: usize| each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX));
+        let cells = mesh.rows.iter().map(|row| row.cells.len()).sum();
+        let pace = (times(PACE.0, mesh.hosts.len()) + times(PACE.1, cells)).max(PACE.2);
+        mesh.next_in_ms = super::millis(pace);
+        let json = serde_json::to_string(&mesh).map_err(|error| ServiceError::Conflict(error.to_string()))?;
+        Ok(newest.insert(Seen { json: json.into(), at: Instant::now(), pace }).clone())
+    }
+
+    /// The paths of every host that sends, or only those `from` one or `to` one; the latter with samples and rules.
+    ///
+    /// # Errors
+    /// The agent is shutting down.
+    pub async fn all_paths(&self, from: Option<NodeName>, to: Option<NodeName>) -> Result<Paths, ServiceError> {
+        let is_meant = |node: &NodeRecord| node.sends() && from.as_ref().is_none_or(|from| *from == node.node);
+        let (mut paths, not_asked) = self.agency()?.collect::<PathDetail>(is_meant, &Question::Paths { to }).await;
+        paths.sort_by(|one, other| one.path.cmp(&other.path));
+        Ok(Paths { paths, not_asked })
+    }
+
+    /// The newest decisions of all hosts.
+    ///
+    /// # Errors
+    /// The agent is shutting down.
+    pub async fn all_decisions(&self, filter: DecisionFilter) -> Result<Decisions, ServiceError> {
+        let limit = filter.limit;
+        let (mut decisions, not_asked) =
+            self.agency()?.collect::<Decided>(|_| true, &Question::Decisions(filter)).await;
+        decisions.sort_by_key(|decided| std::cmp::Reverse(decided.ts));
+        decisions.truncate(limit);
+        Ok(Decisions { decisions, not_asked })
+    }
+}
+
+impl Agency {
+    /// The lists of the members that are like this, this one among them, as one; and who gave none.
+    async fn collect<T: DeserializeOwned>(
+        &self,
+        like: impl Fn(&NodeRecord) -> bool,
+        question: &Question,
+    ) -> (Vec<T>, Vec<NodeName>) {
+        let own = like(&self.record).then(|| self.node.clone());
+        let hosts: Vec<_> = self.links.hosts(like).into_keys().chain(own).collect();
+        let (mut all, mut not_asked) = (Vec::new(), Vec::new());
+        for (host, said) in ask_all::<Vec<T>>(&self.links, &self.node, hosts, question).await {
+            match said {
+                Said::Answer(list) => all.extend(list),
+                Said::Declined | Said::Nothing => not_asked.push(host),
+            }
+        }
+        (all, not_asked)
+    }
+}

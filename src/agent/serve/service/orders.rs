@@ -1,0 +1,100 @@
+//! An operator's order to the mesh.
+
+use super::{Agency, Service, ServiceError, millis};
+use crate::agent::serve::console::{Said, ask_all};
+use crate::agent::serve::questions::{Heard, Question};
+use crate::api::MemberLine;
+use crate::config::parse_duration;
+use crate::console::{MAX_ORDERS, OrderLine, OrderRequest, Ordered, names};
+use crate::model::{Action, NodeName, Order, Role};
+
+/// Bytes of JSON that the orders of one agent may have together: they stand in one record of the mesh.
+const MAX_GIVEN_BYTES: usize = 12 * 1024;
+/// Orders that end others may have this many more, so that what was given can be taken back.
+const ENDS_BYTES: usize = 1_024;
+
+impl Service {
+    /// Gives an order, and waits for less than a second to hear that it is obeyed.
+    ///
+    /// # Errors
+    /// Bad input, a name that is nobody's, or as many orders as may hold at a time.
+    pub async fn order(&self, request: OrderRequest) -> Result<Ordered, ServiceError> {
+        let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
+        let ttl = request.ttl.as_deref().map(parse_duration).transpose();
+        let ttl = ttl.map_err(|detail| ServiceError::BadInput { field: "ttl", detail: detail.to_string() })?;
+        let members = self.members().await?;
+        let now = links.clock.now();
+        let order = request.order(&agency.node, now, ttl.map(millis), &links.console.orders.book());
+        let mut order = order.map_err(|bad| ServiceError::BadInput { field: bad.field, detail: bad.detail })?;
+        if !order.action.is_end() || !links.orders().iter().any(|(known, _)| order.covers(known)) {
+            agency.check_names(&mut order, &members)?;
+        }
+        let kept = links.orders().into_iter().map(|(known, _)| known);
+        let given: Vec<Order> = kept.filter(|known| known.by == agency.node && !order.covers(known)).collect();
+        let bytes = serde_json::to_vec(&(&given, &order)).map_or(usize::MAX, |json| json.len());
+        if bytes > MAX_GIVEN_BYTES + if order.action.is_end() { ENDS_BYTES } else { 0 } {
+            links.metrics.dropped("orders");
+            let why = format!(
+                "{} has given {} orders, as many as it can: give this one to another agent",
+                agency.node,
+                given.len()
+            );
+            return Err(ServiceError::Conflict(why));
+        }
+        if !links.hear_order(&order, order.for_ms) {
+            return Err(ServiceError::Overloaded { what: "the table of orders", limit: MAX_ORDERS });
+        }
+        agency.obey().await;
+        let question = Question::Order { order: order.clone(), left_ms: order.for_ms };
+        let answers = ask_all::<Heard>(links, &agency.node, links.hosts(|_| true).into_keys(), &question).await;
+        let unconfirmed = answers.into_iter().filter(|(host, said)| {
+            order.host.as_ref().is_none_or(|meant| meant == host)
+                && !matches!(said, Said::Answer(Heard { changed: 1.. }))
+        });
+        let unconfirmed = unconfirmed.map(|(host, _)| host).collect();
+        *links.console.seen.lock().await = None;
+        links.console.changed.notify_waiters();
+        Ok(Ordered { order: OrderLine::of(&order, now.wall_ms, order.for_ms), unconfirmed })
+    }
+}
+
+impl Agency {
+    /// An order about nobody would look as if it held. A drain gets the life that it is for.
+    fn check_names(&self, order: &mut Order, members: &[MemberLine]) -> Result<(), ServiceError> {
+        let alive = || members.iter().filter(|member| member.state != "down");
+        let find = |field, node: &NodeName, what: &str, is: &dyn Fn(&MemberLine) -> bool| {
+            alive().find(|member| member.node == *node && is(member)).ok_or_else(|| {
+                let allowed = names(alive().filter(|member| is(member)).map(|member| &member.node));
+                ServiceError::BadInput { field, detail: format!("found {node}, allowed {what}: {allowed}") }
+            })
+        };
+        match (&order.host, &order.to) {
+            (Some(source), Some(to)) => {
+                find("path", source, "a prefill host before the >", &|it| it.roles.contains(&Role::Prefill))?;
+                find("path", to, "a decode host after the >", &|it| it.roles.contains(&Role::Decode))?;
+                let rails = self.links.known(|known| Some(known.peers().get(source)?.record.rails.clone()));
+                let own = || self.config.borrow().rails.iter().map(|rail| rail.name.clone()).collect();
+                let rails: Vec<_> = rails.map_or_else(own, |rails| rails.into_iter().map(|rail| rail.name).collect());
+                if let Some(rail) = order.rail.as_ref().filter(|rail| !rails.is_empty() && !rails.contains(rail)) {
+                    let detail = format!("found the rail {rail}, allowed one of {source}: {}", names(&rails));
+                    return Err(ServiceError::BadInput { field: "path", detail });
+                }
+            }
+            (Some(host), None) if order.action == Action::Drain => {
+                let takes_work = |it: &MemberLine| it.roles != [Role::Prefill] || it.engine_url.is_some();
+                order.life =
+                    Some(find("host", host, "a decode host, a gateway or one with an engine", &takes_work)?.generation);
+            }
+            (Some(host), None) => _ = find("host", host, "a member", &|_| true)?,
+            (None, _) => {}
+        }
+        let classes: Vec<_> = self.config.borrow().workloads().into_iter().map(|class| class.name).collect();
+        match order.class.as_ref().filter(|class| !classes.contains(class)) {
+            Some(class) => {
+                let detail = format!("found {class}, allowed a class that {} knows: {}", self.node, names(&classes));
+                Err(ServiceError::BadInput { field: "class", detail })
+            }
+            None => Ok(()),
+        }
+    }
+}

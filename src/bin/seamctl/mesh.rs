@@ -1,0 +1,189 @@
+//! The whole mesh through any one member, in the words of the console's page.
+
+use std::io::IsTerminal as _;
+
+use clap::Args;
+use seam::client::{Client, ClientError, segment};
+use seam::console::{Condition, Decisions, Host, Level, Overview, Paths, Why, clock, names};
+use seam::model::{Blame, NodeName};
+use serde_json::Value;
+
+use crate::ask::{Agent, Plain};
+use crate::exit::{Failure, print, print_json};
+use crate::table::{count, or_dash, paragraph, span, table};
+use crate::{paint, signals};
+
+/// Hosts that are listed at most, those that are not ready first; `--json` has all.
+const MAX_HOSTS: usize = 40;
+
+/// Of one agent, or of all.
+#[derive(Args)]
+pub(crate) struct Scope {
+    #[command(flatten)]
+    pub(crate) plain: Plain,
+    /// Of the whole mesh: the agent asks all others.
+    #[arg(long)]
+    pub(crate) all: bool,
+}
+
+/// An agent of a release without a console knows none of these paths.
+pub(crate) fn of_console(error: ClientError) -> Failure {
+    match &error {
+        ClientError::Refused { problem, .. } if problem.status == 404 && problem.detail.contains("/v1/") => {
+            Failure::failed(
+                anyhow::Error::from(error)
+                    .context("this agent is of an earlier release: name a newer one with --agent"),
+            )
+        }
+        _ => error.into(),
+    }
+}
+
+/// The answer; none if it is wanted as JSON, and printed.
+async fn get<T: serde::de::DeserializeOwned>(client: &Client, path: &str, json: bool) -> Result<Option<T>, Failure> {
+    if json {
+        return print_json(&client.get::<Value>(path).await.map_err(of_console)?).map(|()| None);
+    }
+    client.get(path).await.map(Some).map_err(of_console)
+}
+
+pub(crate) async fn status(plain: Plain) -> Result<(), Failure> {
+    let Some(mesh) = get(&plain.agent.client()?, "/v1/mesh", plain.json).await? else { return Ok(()) };
+    print(&overview(&mesh))
+}
+
+/// Sentences are not broken into lines: each can be found by `grep`, and a terminal breaks them itself.
+fn overview(mesh: &Overview) -> String {
+    let first = mesh.findings.iter().find(|finding| finding.text == mesh.headline);
+    let mut text = format!("{}\n", mesh.headline);
+    text.extend(first.and_then(|first| first.next.as_ref()).map(|next| format!("Next: {}\n", next.command())));
+    text.push('\n');
+    text.extend(mesh.answers.iter().map(|one| format!("{} {}\n", one.question, one.answer)));
+    let others = mesh.findings.iter().filter(|finding| Some(*finding) != first).map(|finding| {
+        let next = finding.next.as_ref().filter(|_| finding.level != Level::Notice);
+        format!(
+            "{}: {}{}\n",
+            finding.level,
+            finding.text,
+            next.map(|next| format!(" ({})", next.command())).unwrap_or_default()
+        )
+    });
+    let orders = mesh.orders.iter().map(|line| format!("order: {}\n", line.text));
+    let more: String = others.chain(orders).collect();
+    if !more.is_empty() {
+        text = format!("{text}\n{more}");
+    }
+    let mut hosts: Vec<&Host> = mesh.hosts.iter().collect();
+    hosts.sort_by_key(|host| host.condition == Condition::Ready);
+    let rows = hosts.iter().take(MAX_HOSTS).map(|host| {
+        let roles: Vec<_> = host.roles.iter().map(|role| format!("{role:?}").to_lowercase()).collect();
+        [
+            host.node.to_string(),
+            host.words.clone(),
+            roles.join(", "),
+            or_dash(host.sessions.map(|(used, most)| format!("{used}/{most}"))),
+            or_dash(host.waiting),
+            or_dash(host.kv_used.map(|share| format!("{:.0} %", share * 100.0))),
+            or_dash(host.token_time_ms.map(|ms| format!("{ms:.1} ms"))),
+        ]
+    });
+    let hosts = table(["host", "state", "roles", "sessions", "waiting", "kv used", "token"], rows);
+    let shown = if mesh.hosts.len() > MAX_HOSTS { format!("{MAX_HOSTS} of ") } else { String::new() };
+    let all = count(mesh.hosts.len(), "host");
+    format!("{text}\n{hosts}\n{shown}{all}, as {} saw them at {} UTC.\n", mesh.by, clock(mesh.now_ms))
+}
+
+/// Shows the mesh anew whenever the agent tells it.
+pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
+    let (client, stop) = (agent.client()?, signals::stop_on_signals()?);
+    let mut events = client.events("/v1/mesh/stream").await.map_err(of_console)?;
+    let mut patience = std::time::Duration::from_secs(5);
+    loop {
+        let Some(event) = stop.run_until_cancelled(tokio::time::timeout(patience, events.next())).await else {
+            return Ok(());
+        };
+        let Ok(Some(event)) = event.unwrap_or(Ok(None)) else {
+            return Err(Failure::failed(anyhow::anyhow!(
+                "the agent tells no more, and the above is old: name another with --agent"
+            )));
+        };
+        let mesh: Overview = event.json().map_err(Failure::failed)?;
+        patience = std::time::Duration::from_millis(mesh.next_in_ms.saturating_add(5_000));
+        print(&screen(&overview(&mesh)))?;
+    }
+}
+
+/// In the place of what was there and cut to the window, so that the first line stays in sight; else one below the other.
+fn screen(text: &str) -> String {
+    let out = std::io::stdout();
+    let window = rustix::termios::tcgetwinsize(&out).ok().filter(|size| size.ws_row > 1 && size.ws_col > 0);
+    let Some(window) = window.filter(|_| out.is_terminal() && paint::obeys_here()) else { return format!("{text}\n") };
+    let mut room = usize::from(window.ws_row) - 1;
+    let fitting = text.lines().map_while(|line| {
+        room = room.checked_sub(line.chars().count().div_ceil(usize::from(window.ws_col)).max(1))?;
+        Some(format!("{line}\n"))
+    });
+    format!("\u{1b}[H\u{1b}[J{}", fitting.collect::<String>())
+}
+
+pub(crate) async fn paths(plain: Plain) -> Result<(), Failure> {
+    let Some(Paths { mut paths, not_asked }) = get(&plain.agent.client()?, "/v1/mesh/paths", plain.json).await? else {
+        return Ok(());
+    };
+    paths.sort_by_key(|path| std::cmp::Reverse((path.health.state, path.overridden.is_some())));
+    let rows = paths.iter().map(|detail| {
+        let (path, state) = (&detail.path, detail.health.state);
+        let doubt = detail.doubt.map(|doubt| format!(", {doubt}")).unwrap_or_default();
+        let reached =
+            detail.health.bandwidth_ratio.map(|ratio| format!("{:.0} % of ", ratio * 100.0)).unwrap_or_default();
+        let fault = detail.blame.map(|blame| match blame {
+            Blame::Source => path.source.as_str(),
+            Blame::Destination => path.destination.as_str(),
+            Blame::Between => "the network",
+        });
+        let word = detail.overridden.as_ref();
+        [
+            path.to_string(),
+            format!("{state}{doubt}"),
+            or_dash(detail.since_ms.map(clock)),
+            or_dash(fault),
+            format!("{reached}{} Gb/s", detail.gbps),
+            or_dash(word.map(|word| format!("{} for {}: {}", word.state, span(word.expires_in_ms), word.reason))),
+        ]
+    });
+    let text = table(["path", "state", "since", "fault of", "bandwidth", "counts as"], rows);
+    let found = count(paths.len(), "path");
+    print(&format!(
+        "{text}\n{}{found}, the worst first; times in UTC. Next: seamctl status --all\n",
+        silent(&not_asked)
+    ))
+}
+
+/// `query` is that of `/v1/decisions`.
+pub(crate) async fn decisions(client: &Client, query: &str, json: bool) -> Result<(), Failure> {
+    let Some(Decisions { decisions, not_asked }) = get(client, &format!("/v1/mesh/decisions?{query}"), json).await?
+    else {
+        return Ok(());
+    };
+    let rows = decisions.iter().map(|one| {
+        let time = or_dash(one.ts.map(crate::decisions::clock));
+        [one.id.to_string(), time, one.class.to_string(), one.outcome.to_string(), or_dash(one.chosen.as_ref())]
+    });
+    let text = table(["decision", "time (UTC)", "class", "outcome", "chosen"], rows);
+    let example = decisions.first().map_or_else(|| "ID".to_owned(), |one| one.id.to_string());
+    print(&format!(
+        "{text}\n{}{}. Next: seamctl why {example}\n",
+        silent(&not_asked),
+        count(decisions.len(), "decision")
+    ))
+}
+
+pub(crate) async fn why(client: &Client, id: &str, json: bool) -> Result<(), Failure> {
+    let path = format!("/v1/mesh/why?id={}", segment(id));
+    let Some(Why { line, .. }) = get(client, &path, json).await? else { return Ok(()) };
+    print(&format!("{line}\nNext: seamctl explain with the same id, for every try and candidate\n"))
+}
+
+fn silent(hosts: &[NodeName]) -> String {
+    if hosts.is_empty() { String::new() } else { paragraph(&format!("No answer from {}.", names(hosts)), 0) }
+}

@@ -1,0 +1,240 @@
+//! What is wrong, each thing in one sentence with its next step; the most pressing first.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::refusals::{causes, grouped, is_seams_own};
+use super::words::{counted, names, since};
+use super::{Cell, Condition, Host, OrderRequest, Overview, Report};
+use crate::model::{Action, Blame, NodeName, Role, coded};
+
+/// Findings that are told at most.
+const MAX_FINDINGS: usize = 50;
+/// The time that is proposed for advice, and for all else.
+const ADVISE_FOR: &str = "30m";
+const OTHERS_FOR: &str = "1h";
+
+coded!(
+    /// How pressing something is.
+    Level {
+        /// Requests fail.
+        Critical = "critical",
+        /// Seam copes.
+        Warning = "warning",
+        /// Somebody wanted it so, or it passes.
+        Notice = "notice",
+    }
+);
+
+/// What a finding is about. Within a level this is their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum About {
+    /// Requests that Seam's judgement of paths keeps from hosts with room.
+    Judgement,
+    Admission,
+    Paths,
+    Host,
+    /// An agent itself.
+    Agent,
+    Other,
+}
+
+/// One thing that is wrong.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// How pressing.
+    pub level: Level,
+    /// What, since when, and what to do.
+    pub text: String,
+    /// The order that does that, without its reason.
+    pub next: Option<OrderRequest>,
+    /// The alert that tells of the same; docs/operations.md has what to do under its name.
+    pub alert: Option<String>,
+}
+
+/// The findings of one overview while they are collected.
+pub(super) struct Findings<'a> {
+    mesh: &'a Overview,
+    all: Vec<(About, Finding)>,
+}
+
+impl<'a> Findings<'a> {
+    pub(super) fn of(mesh: &'a Overview, reports: &BTreeMap<&NodeName, &Report>) -> Vec<(About, Finding)> {
+        let mut found = Self { mesh, all: Vec::new() };
+        found.admission(reports);
+        found.paths();
+        mesh.hosts.iter().for_each(|host| found.host(host));
+        found.agents(reports);
+        found.all.sort_by_key(|(about, finding)| (finding.level, *about));
+        found.all.truncate(MAX_FINDINGS);
+        found.all
+    }
+
+    fn add(&mut self, level: Level, about: About, alert: &str, (text, next): (String, Option<OrderRequest>)) {
+        self.all.push((about, Finding { level, text, next, alert: (!alert.is_empty()).then(|| alert.to_owned()) }));
+    }
+
+    fn admission(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
+        let Overview { hosts, traffic, .. } = self.mesh;
+        let decodes = || hosts.iter().filter(|host| host.is(Role::Decode));
+        let refusing = reports.iter().filter_map(|(node, it)| Some((node, it.traffic, it.refusal.as_ref()?)));
+        let most = refusing.filter(|(.., refusal)| refusal.goes_on).max_by_key(|(_, traffic, _)| traffic.refused);
+        if let Some((node, its, refusal)) = most {
+            let (all, class, causes) = (counted(its.decisions, "request"), &refusal.class, causes(refusal, hosts));
+            let text =
+                format!("{node} found no place for {} of {all} in the last minute, {class}: {causes}", its.refused);
+            if is_seams_own(refusal, hosts) {
+                let advise = OrderRequest { ttl: Some(ADVISE_FOR.to_owned()), ..OrderRequest::of(Action::Advise) };
+                let text = format!("{text}: let Seam only advise, and it takes the least bad path");
+                self.add(Level::Critical, About::Judgement, "SeamNoPool", (text, Some(advise)));
+            } else {
+                self.add(Level::Critical, About::Admission, "SeamNoPool", (text, None));
+            }
+        } else if decodes().next().is_none() {
+            let text = "no decode host is a member: start one whose mesh.seeds name a host of this mesh".to_owned();
+            self.add(Level::Critical, About::Admission, "SeamNoPool", (text, None));
+        } else if !decodes().any(Host::takes_work) {
+            let causes = grouped(decodes().map(|host| (&host.node, host.words.as_str())));
+            let text = format!("no decode host takes work: {causes}");
+            self.add(Level::Critical, About::Admission, "SeamHeadroomNearlyGone", (text, None));
+        }
+        // As the alert has it: one of few is no trend.
+        if traffic.failed >= 3 && traffic.failed.saturating_mul(50) > traffic.requests {
+            let (failed, all) = (traffic.failed, traffic.requests);
+            let text = format!("{failed} of {all} requests got a 5xx in the last minute: look up the id of one");
+            self.add(Level::Critical, About::Admission, "SeamGatewayFailures", (text, None));
+        }
+    }
+
+    /// A host that is blamed once for all its paths, and every other bad path by itself.
+    fn paths(&mut self) {
+        let mesh = self.mesh;
+        let is_there = |node: &NodeName| {
+            mesh.host(node).is_some_and(|host| !matches!(host.condition, Condition::Down | Condition::Unanswered))
+        };
+        let cells = mesh.rows.iter().flat_map(|row| row.cells.iter().map(move |cell| (&row.source, cell)));
+        let bad: Vec<_> = cells.filter(|(_, cell)| cell.is_bad() && is_there(&cell.to)).collect();
+        let mut blamed: BTreeMap<(&NodeName, Blame), Vec<&Cell>> = BTreeMap::new();
+        for &(source, cell) in &bad {
+            match cell.blame {
+                Some(Blame::Destination) => blamed.entry((&cell.to, Blame::Destination)).or_default().push(cell),
+                Some(Blame::Source) => blamed.entry((source, Blame::Source)).or_default().push(cell),
+                Some(Blame::Between) | None => {}
+            }
+        }
+        for (&(node, blame), cells) in &blamed {
+            let how = match (blame, cells.iter().all(|cell| cell.lossy)) {
+                (Blame::Source, true) => "loses what it sends to anybody",
+                (Blame::Source, false) => "is slow to everybody",
+                (_, true) => "loses what anybody sends it",
+                (_, false) => "is slow for everybody",
+            };
+            let rails: BTreeSet<_> = cells.iter().map(|cell| cell.only_rail.as_ref()).collect();
+            let rail = rails.first().copied().flatten().filter(|_| rails.len() == 1);
+            let since = since(cells.iter().filter_map(|cell| cell.since_ms).min(), mesh.now_ms);
+            let (level, said) = match rail {
+                Some(rail) => (Level::Warning, (format!("{node} {how} on {rail}{since}: look at that card"), None)),
+                None => self.drain(node, format!("{node} {how}{since}")),
+            };
+            self.add(level, About::Paths, "SeamNodeGfsHigh", said);
+        }
+        let is_told =
+            |source, to| [(source, Blame::Source), (to, Blame::Destination)].iter().any(|it| blamed.contains_key(it));
+        let mut alone: Vec<_> = bad.iter().filter(|(source, cell)| !is_told(*source, &cell.to)).collect();
+        alone.sort_by_key(|(_, cell)| std::cmp::Reverse(cell.state));
+        alone.into_iter().take(MAX_FINDINGS).for_each(|(source, cell)| self.path(source, cell));
+    }
+
+    fn path(&mut self, source: &NodeName, cell: &Cell) {
+        let rail = cell.only_rail.as_ref().map(|rail| format!("/{rail}")).unwrap_or_default();
+        let (path, since) = (format!("{source}>{}{rail}", cell.to), since(cell.since_ms, self.mesh.now_ms));
+        let fault = match cell.blame {
+            Some(_) => "by the fault of the network between them",
+            None => "and too few other hosts can say by whose fault",
+        };
+        if cell.state.carries() {
+            let ttl = Some(OTHERS_FOR.to_owned());
+            let next = OrderRequest { path: Some(path.clone()), ttl, ..OrderRequest::of(Action::TakeOut) };
+            let text = format!("{path} is gray{since}, {fault}: strict work avoids it; take it out if all should");
+            self.add(Level::Warning, About::Paths, "SeamPathGray", (text, Some(next)));
+        } else {
+            let text = format!("{path} carries nothing{since}, {fault}: look at its links; it comes back by itself");
+            self.add(Level::Warning, About::Paths, "SeamPathQuarantined", (text, None));
+        }
+    }
+
+    /// That a host should be drained for `why`, unless it is already, or nobody could take its work.
+    fn drain(&self, node: &NodeName, why: String) -> (Level, (String, Option<OrderRequest>)) {
+        let Some(host) = self.mesh.host(node) else { return (Level::Warning, (why, None)) };
+        if matches!(host.condition, Condition::Draining | Condition::Empty) {
+            return (Level::Notice, (format!("{why}, and is drained"), None));
+        }
+        let is_like = |other: &&Host| other.node != *node && other.roles == host.roles && other.pool == host.pool;
+        if !self.mesh.hosts.iter().filter(is_like).any(Host::takes_work) {
+            return (
+                Level::Warning,
+                (format!("{why}, and no other host could take its work: mend it, or add one"), None),
+            );
+        }
+        if !host.is(Role::Decode) && host.engine.is_none() {
+            return (Level::Warning, (format!("{why}: have its callers use another host"), None));
+        }
+        let ttl = Some(OTHERS_FOR.to_owned());
+        let next = OrderRequest { host: Some(node.clone()), ttl, ..OrderRequest::of(Action::Drain) };
+        (Level::Warning, (format!("{why}: drain it"), Some(next)))
+    }
+
+    fn host(&mut self, host: &Host) {
+        let Host { node, words, .. } = host;
+        let detail = host.engine.as_ref().map(|engine| engine.detail.as_str()).filter(|detail| !detail.is_empty());
+        let (level, alert, text) = match host.condition {
+            Condition::Ready | Condition::Full => return,
+            Condition::EngineSlow => {
+                let (level, said) = self.drain(node, format!("{node}: {words}"));
+                return self.add(level, About::Host, "", said);
+            }
+            Condition::EngineDown => {
+                let detail = detail.map(|detail| format!(" ({detail})")).unwrap_or_default();
+                (Level::Warning, "SeamEngineDown", format!("{node}: {words}{detail}: look at the engine's log"))
+            }
+            Condition::EngineSilent => (Level::Warning, "SeamEngineSilent", format!("{node}: {words}: is it alive?")),
+            Condition::Unanswered => {
+                (Level::Warning, "SeamAgentDown", format!("{node} {words}: look whether its agent stands still"))
+            }
+            Condition::Down => (Level::Notice, "SeamMembersLost", format!("{node} is {words}: others do without it")),
+            Condition::Recovering => {
+                let text = format!("{node} is {words}: it grants nothing until its engine reports, or old leases end");
+                (Level::Notice, "SeamRecovering", text)
+            }
+            Condition::Draining | Condition::Empty => (Level::Notice, "", format!("{node} is {words}")),
+        };
+        self.add(level, About::Host, alert, (text, None));
+    }
+
+    fn agents(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
+        let which = |is: fn(&Report) -> bool| names(reports.iter().filter(|(_, it)| is(it)).map(|(node, _)| node));
+        let (frozen, dropping) = (which(|it| it.frozen), which(|it| it.traffic.dropped > 0));
+        if !frozen.is_empty() {
+            let text = format!("{frozen}: too late itself to judge any path: give the agent more processor time");
+            self.add(Level::Warning, About::Agent, "SeamNodeFrozen", (text, None));
+        }
+        if !dropping.is_empty() {
+            let text =
+                format!("{dropping}: a queue turned work away in the last minute: seam_queue_dropped_total has which");
+            self.add(Level::Warning, About::Agent, "SeamQueueDropped", (text, None));
+        }
+        let mut notes: BTreeMap<&str, Vec<&NodeName>> = BTreeMap::new();
+        for (node, report) in reports {
+            report.notes.iter().for_each(|note| notes.entry(note).or_default().push(node));
+        }
+        for (note, nodes) in notes.into_iter().take(MAX_FINDINGS) {
+            self.add(Level::Warning, About::Other, "", (format!("{}: {note}", names(nodes)), None));
+        }
+        if !self.mesh.older.is_empty() {
+            let text =
+                format!("{}: of an earlier release, which tells no paths and takes no orders", names(&self.mesh.older));
+            self.add(Level::Notice, About::Other, "", (text, None));
+        }
+    }
+}

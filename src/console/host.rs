@@ -1,0 +1,126 @@
+//! One member, and the one thing that is to be said of it. To its peers a host that recovers is full, and one whose
+//! engine is dead is draining: here each has its own word.
+
+use serde::{Deserialize, Serialize};
+
+use super::words::since;
+use super::{Heard, Report};
+use crate::api::{EngineLine, MemberLine};
+use crate::model::{NodeName, PoolName, Role, coded};
+
+/// An agent reads its engine twice a second: what began before a drain is in its report so much later, in milliseconds.
+const COUNTED_AFTER_MS: u64 = 1_500;
+
+coded!(
+    /// How a member is; of several things the first that holds.
+    Condition {
+        /// It is no member any more.
+        Down = "down",
+        /// It is a member, and did not answer in time.
+        Unanswered = "unanswered",
+        /// It is drained, and nobody needs it any more.
+        Empty = "empty",
+        /// It takes no new work, and has some.
+        Draining = "draining",
+        /// Its engine is dead, asleep or stuck.
+        EngineDown = "engine_down",
+        /// It was restarted, and grants nothing yet.
+        Recovering = "recovering",
+        /// Its engine has stopped reporting.
+        EngineSilent = "engine_silent",
+        /// Its engine's tokens take far longer than those of its pool.
+        EngineSlow = "engine_slow",
+        /// All of its sessions are in use.
+        Full = "full",
+        /// It takes work.
+        Ready = "ready",
+    }
+);
+
+/// One member. Numbers are its own word, or what gossip has where it said none.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Host {
+    /// Which.
+    pub node: NodeName,
+    /// What it does.
+    pub roles: Vec<Role>,
+    /// The pool that it decodes for.
+    pub pool: Option<PoolName>,
+    /// How it is.
+    pub condition: Condition,
+    /// The same in words, with since when.
+    pub words: String,
+    /// Its engine, where it reads one.
+    pub engine: Option<EngineLine>,
+    /// Sessions in use and sessions that fit; none while that is not known.
+    pub sessions: Option<(u32, u32)>,
+    /// Requests that wait in its engine.
+    pub waiting: Option<u32>,
+    /// The share of its KV memory that is in use, in [0, 1].
+    pub kv_used: Option<f64>,
+    /// Its engine's time for a token, in milliseconds.
+    pub token_time_ms: Option<f64>,
+}
+
+impl Host {
+    /// `gone_ms` is when it went, if it has.
+    pub(super) fn of(member: &MemberLine, heard: &Heard, gone_ms: Option<u64>, now_ms: u64) -> Self {
+        let gossip = Report { sessions: member.sessions, recovering: member.recovering, ..Report::default() };
+        let report = heard.report().unwrap_or(&gossip);
+        let (condition, words) = match heard {
+            _ if member.state == "down" => (Condition::Down, format!("down{}", since(gone_ms, now_ms))),
+            Heard::Nothing => (Condition::Unanswered, "does not answer".to_owned()),
+            Heard::Older if member.draining => (Condition::Draining, "draining, or its engine is dead".to_owned()),
+            Heard::Older | Heard::Report(_) => condition(report, now_ms),
+        };
+        let is_known = !report.recovering && !matches!(condition, Condition::Down | Condition::EngineDown);
+        Self {
+            node: member.node.clone(),
+            roles: member.roles.clone(),
+            pool: member.pool.clone(),
+            condition,
+            words,
+            engine: report.engine.clone(),
+            sessions: report.sessions.filter(|_| is_known),
+            waiting: report.waiting.filter(|_| is_known),
+            kv_used: report.kv_used.filter(|_| is_known),
+            token_time_ms: report.token_time_ms.filter(|_| is_known),
+        }
+    }
+
+    /// Whether new work may go there now.
+    #[must_use]
+    pub fn takes_work(&self) -> bool {
+        matches!(self.condition, Condition::Ready | Condition::EngineSlow | Condition::EngineSilent)
+    }
+
+    /// Whether it has this role.
+    #[must_use]
+    pub fn is(&self, role: Role) -> bool {
+        self.roles.contains(&role)
+    }
+}
+
+fn condition(report: &Report, now_ms: u64) -> (Condition, String) {
+    let since = |ms| since(ms, now_ms);
+    if let Some(ms) = report.draining_since_ms {
+        return match &report.busy[..] {
+            [] if now_ms.saturating_sub(ms) >= COUNTED_AFTER_MS => {
+                (Condition::Empty, "draining: empty now, you can stop it".to_owned())
+            }
+            [] => (Condition::Draining, format!("draining{}", since(Some(ms)))),
+            busy => (Condition::Draining, format!("draining{} ({})", since(Some(ms)), busy.join("; "))),
+        };
+    }
+    if let Some(engine) = report.engine.as_ref().filter(|engine| engine.state != "up") {
+        let state = if engine.state == "unknown" { "not heard of" } else { &engine.state };
+        return (Condition::EngineDown, format!("engine {state}{}", since(report.engine_since_ms)));
+    }
+    match (report.silent_since_ms, report.slow_times, report.sessions) {
+        _ if report.recovering => (Condition::Recovering, "recovering".to_owned()),
+        (Some(ms), ..) => (Condition::EngineSilent, format!("engine silent{}", since(Some(ms)))),
+        (_, Some(times), _) => (Condition::EngineSlow, format!("engine slow, {times:.1} times its pool's token time")),
+        (.., Some((used, most))) if used >= most => (Condition::Full, "full".to_owned()),
+        _ => (Condition::Ready, "ready".to_owned()),
+    }
+}

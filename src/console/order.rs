@@ -1,0 +1,192 @@
+//! An order as an operator gives it, and as all are shown it.
+
+use serde::{Deserialize, Serialize};
+
+use super::Book;
+use super::words::when;
+use crate::core::Now;
+use crate::model::{Action, InvalidName, NodeName, Order, RailName, WorkloadName};
+use crate::policy::overrides::MAX_OVERRIDE_TTL_MS;
+
+/// Characters of a reason at most.
+pub const MAX_REASON: usize = 200;
+/// An order that ends others is passed on for at least so long, in milliseconds.
+const END_MS: u64 = 60_000;
+const ACTIONS: &str = "observe, advise, enforce, normal, drain, undrain, take_out or put_back";
+
+/// `POST /v1/orders`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct OrderRequest {
+    /// What.
+    pub action: Action,
+    /// The host that is to obey. A mode without one is for every host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<NodeName>,
+    /// Of a mode: only this class.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<WorkloadName>,
+    /// What to take out or put back: `source>destination`, or a path of theirs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+    /// For how long, such as "30m"; at most a week. What ends another order needs none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<String>,
+    /// Why, for all to see; what ends another order needs none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+}
+
+/// An order that cannot be given.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{field}: {detail}")]
+pub struct BadOrder {
+    /// The field at fault.
+    pub field: &'static str,
+    /// What was found, and what is allowed.
+    pub detail: String,
+}
+
+impl OrderRequest {
+    /// One about nothing in particular, without a time or a reason.
+    #[must_use]
+    pub fn of(action: Action) -> Self {
+        Self { action, host: None, class: None, path: None, ttl: None, reason: String::new() }
+    }
+
+    /// The order that the agent `by` makes of it, whose `ttl` is so many milliseconds. Whether its names are anybody's
+    /// is not looked at.
+    ///
+    /// # Errors
+    /// A field is missing, out of range, or of another action.
+    pub fn order(&self, by: &NodeName, now: Now, ttl_ms: Option<u64>, book: &Book) -> Result<Order, BadOrder> {
+        let bad = |field, detail: String| Err(BadOrder { field, detail });
+        let (end, reason) = (self.action.end(), self.reason.trim());
+        let (host, to, rail) = match (end, &self.host, &self.path) {
+            (Action::Unknown, ..) => return bad("action", format!("found another, allowed {ACTIONS}")),
+            (Action::PutBack, None, Some(path)) => {
+                ends_of(path).map(|(from, to, rail)| (Some(from), Some(to), rail))?
+            }
+            (Action::PutBack, _, None) => return bad("path", "found none, allowed source>destination".to_owned()),
+            (Action::PutBack, Some(host), _) => return bad("host", format!("found {host}, allowed only `path`")),
+            (_, _, Some(_)) => return bad("path", "found one, allowed only to take_out or put_back".to_owned()),
+            (Action::Undrain, None, _) => return bad("host", "found none, allowed the name of a member".to_owned()),
+            (_, host, None) => (host.clone(), None, None),
+        };
+        if let Some(class) = self.class.as_ref().filter(|_| end != Action::Normal) {
+            return bad("class", format!("found {class}, allowed only for a mode"));
+        }
+        let (length, least) = (reason.chars().count(), usize::from(!self.action.is_end()));
+        if !(least..=MAX_REASON).contains(&length) {
+            return bad("reason", format!("found {length} characters, allowed {least} to {MAX_REASON}"));
+        }
+        if let Some(control) = reason.chars().find(|letter| letter.is_control()) {
+            return bad("reason", format!("found {control:?}, allowed one line of text"));
+        }
+        let mut order = Order {
+            action: self.action,
+            host,
+            life: None,
+            class: self.class.clone(),
+            to,
+            rail,
+            reason: reason.to_owned(),
+            by: by.clone(),
+            given_ms: book.next_given_ms(now.wall_ms),
+            for_ms: 0,
+        };
+        order.for_ms = match ttl_ms {
+            Some(ms @ 1_000..=MAX_OVERRIDE_TTL_MS) => ms,
+            None if self.action.is_end() => {
+                let ended =
+                    book.holding(now.mono).filter(|(known, _)| known.action.end() == end && known.to == order.to);
+                ended.map(|(_, ends)| ends.ms_since(now.mono) + 1).fold(END_MS, u64::max)
+            }
+            _ => {
+                let found = self.ttl.as_ref().map_or_else(|| "none".to_owned(), |ttl| format!("{ttl:?}"));
+                return bad("ttl", format!("found {found}, allowed \"1s\" to \"7days\""));
+            }
+        };
+        Ok(order)
+    }
+
+    /// The command that gives it.
+    #[must_use]
+    pub fn command(&self) -> String {
+        let host = self.host.as_ref().map_or("", NodeName::as_str);
+        let path = self.path.as_deref().unwrap_or_default();
+        let mode = |mode: &str| {
+            let whom = if host.is_empty() { "--all".to_owned() } else { format!("--host {host}") };
+            format!("mode {mode} {whom}{}", self.class.as_ref().map(|it| format!(" --class {it}")).unwrap_or_default())
+        };
+        let what = match self.action {
+            Action::Observe => mode("observe"),
+            Action::Advise => mode("advise"),
+            Action::Enforce => mode("enforce"),
+            Action::Normal | Action::Unknown => mode("normal"),
+            Action::Drain => format!("drain {host}"),
+            Action::Undrain => format!("undrain {host}"),
+            Action::TakeOut => format!("take-out '{path}'"),
+            Action::PutBack => format!("put-back '{path}'"),
+        };
+        format!("seamctl {what}{}", self.ttl.as_ref().map(|ttl| format!(" --for {ttl}")).unwrap_or_default())
+    }
+}
+
+/// Of `source>destination`, perhaps with `/rail` and `/backend`: a rail has one backend.
+fn ends_of(path: &str) -> Result<(NodeName, NodeName, Option<RailName>), BadOrder> {
+    let ends = |(source, rest): (&str, &str)| {
+        let mut parts = rest.splitn(3, '/').map(str::trim);
+        let to = parts.next().unwrap_or_default().parse()?;
+        Ok::<_, InvalidName>((source.trim().parse()?, to, parts.next().map(str::parse).transpose()?))
+    };
+    path.split_once('>').and_then(|parts| ends(parts).ok()).ok_or_else(|| {
+        let found: String = path.chars().take(120).collect();
+        let allowed = "allowed source>destination, or a path as `seamctl paths` writes it; a shell needs it in quotes";
+        BadOrder { field: "path", detail: format!("found {found:?}, {allowed}") }
+    })
+}
+
+/// An order that holds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderLine {
+    /// The order.
+    #[serde(flatten)]
+    pub order: Order,
+    /// When it ends, in milliseconds since the Unix epoch.
+    pub until_ms: u64,
+    /// All of that in words.
+    pub text: String,
+    /// What ends it now; none where it only ends another.
+    pub end: Option<OrderRequest>,
+}
+
+impl OrderLine {
+    /// That of an order which has so many milliseconds left.
+    #[must_use]
+    pub fn of(order: &Order, now_ms: u64, left_ms: u64) -> Self {
+        let (until_ms, path) = (now_ms.saturating_add(left_ms), order.path());
+        let text = match order.action.is_end() {
+            true => order.to_string(),
+            false => format!("{order} until {}", when(until_ms, now_ms)),
+        };
+        let end = OrderRequest {
+            host: order.host.clone().filter(|_| path.is_none()),
+            class: order.class.clone(),
+            path,
+            ..OrderRequest::of(order.action.end())
+        };
+        let text = if order.reason.is_empty() { text } else { format!("{text}: {}", order.reason) };
+        Self { order: order.clone(), until_ms, text, end: (!order.action.is_end()).then_some(end) }
+    }
+}
+
+/// The answer of `POST /v1/orders`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ordered {
+    /// What holds now.
+    pub order: OrderLine,
+    /// Hosts that are to obey and have not said that they do. One that stands still obeys once it goes on; one of a
+    /// release without orders never does.
+    pub unconfirmed: Vec<NodeName>,
+}

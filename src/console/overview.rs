@@ -1,0 +1,235 @@
+//! All reports as one: hosts, the matrix and the last hour, and what follows from them.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::findings::{About, Findings};
+use super::words::{clock, counted};
+use super::{Cell, Condition, Finding, HISTORY_MS, Happening, Host, Kind, Level, OrderLine, Report, Traffic};
+use crate::api::MemberLine;
+use crate::model::{Action, NodeName, Role};
+
+/// Things of the last hour that are shown at most: so many changes of paths, and as many others.
+const MAX_SHOWN: usize = 1_000;
+/// Those that the line on what has changed names.
+const NEWEST: usize = 4;
+/// For so long a member that has gone is shown, in milliseconds: most were meant to go.
+const GONE_FOR_MS: u64 = 600_000;
+
+/// What came of asking a member.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Heard {
+    /// Its word.
+    Report(Box<Report>),
+    /// It does not know the question.
+    Older,
+    /// Nothing, in time.
+    Nothing,
+}
+
+impl Heard {
+    pub(super) fn report(&self) -> Option<&Report> {
+        match self {
+            Self::Report(report) => Some(report),
+            Self::Older | Self::Nothing => None,
+        }
+    }
+}
+
+/// `GET /v1/mesh`. Times are milliseconds since the Unix epoch by the clock of the agent that was asked, and in words UTC.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Overview {
+    /// The agent that was asked.
+    pub by: NodeName,
+    /// When it asked the others.
+    pub now_ms: u64,
+    /// When a stream tells the next, in milliseconds from then.
+    pub next_in_ms: u64,
+    /// The one sentence: the first finding, or that all is well.
+    pub headline: String,
+    /// What is wrong, the most pressing first.
+    pub findings: Vec<Finding>,
+    /// The questions of a bad night, each with a line.
+    pub answers: Vec<Answer>,
+    /// The last minute, of all hosts together.
+    pub traffic: Traffic,
+    /// The members, in the order of their names.
+    pub hosts: Vec<Host>,
+    /// The matrix: a row for each host that sends.
+    pub rows: Vec<Row>,
+    /// The orders that hold.
+    pub orders: Vec<OrderLine>,
+    /// The last hour, the newest first.
+    pub history: Vec<Happening>,
+    /// Members of a release without a console: gossip's word stands for theirs.
+    pub older: Vec<NodeName>,
+}
+
+/// The paths from one host.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Row {
+    /// Which.
+    pub source: NodeName,
+    /// In the order of their destinations.
+    pub cells: Vec<Cell>,
+}
+
+/// A question and its answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answer {
+    /// What is asked.
+    pub question: String,
+    /// One line.
+    pub answer: String,
+}
+
+impl Overview {
+    /// What the agent `by` makes of its `members` and their words, the `orders` that hold, and its own `history`.
+    #[must_use]
+    pub fn of(
+        (by, now_ms): (NodeName, u64),
+        mut members: Vec<(MemberLine, Heard)>,
+        mut orders: Vec<OrderLine>,
+        mut history: Vec<Happening>,
+    ) -> Self {
+        members.sort_by(|one, other| one.0.node.cmp(&other.0.node));
+        let (mut rows, mut traffic) = (Vec::new(), Traffic::default());
+        for (member, heard) in &mut members {
+            let Heard::Report(report) = heard else { continue };
+            **report = std::mem::take(&mut **report).by_clock(now_ms);
+            history.append(&mut report.history);
+            traffic = traffic.with(report.traffic, u64::saturating_add);
+            // A decode host may measure its paths to others, and sends nothing on them.
+            if member.roles != [Role::Decode] && !report.cells.is_empty() {
+                rows.push(Row { source: member.node.clone(), cells: std::mem::take(&mut report.cells) });
+            }
+        }
+        let history = last_hour(history, now_ms);
+        let host = |(member, heard): &(MemberLine, Heard)| {
+            let gone =
+                || history.iter().find(|one| one.kind == Kind::Gone && one.node == member.node).map(|one| one.ts);
+            let gone_ms = (member.state == "down").then(gone).flatten();
+            let host = Host::of(member, heard, gone_ms, now_ms);
+            let is_news = gone_ms.is_some_and(|ms| now_ms.saturating_sub(ms) < GONE_FOR_MS);
+            (host.condition != Condition::Down || is_news).then_some(host)
+        };
+        let life = |node: &NodeName| members.iter().find(|(it, _)| it.node == *node).map(|(it, _)| it.generation);
+        orders.retain(|line| line.order.life.is_none() || line.order.life >= line.order.host.as_ref().and_then(life));
+        let older = members.iter().filter(|(_, heard)| *heard == Heard::Older).map(|(member, _)| member.node.clone());
+        let mut mesh = Self {
+            by,
+            now_ms,
+            next_in_ms: 0,
+            headline: String::new(),
+            findings: Vec::new(),
+            answers: Vec::new(),
+            traffic,
+            hosts: members.iter().filter_map(host).collect(),
+            rows,
+            orders,
+            older: older.collect(),
+            history,
+        };
+        let reports = members.iter().filter_map(|(member, heard)| Some((&member.node, heard.report()?)));
+        let findings = Findings::of(&mesh, &reports.collect::<BTreeMap<_, _>>());
+        mesh.answers = mesh.answers(&findings);
+        mesh.findings = findings.into_iter().map(|(_, finding)| finding).collect();
+        mesh.headline = mesh.headline();
+        mesh
+    }
+
+    /// A member by its name.
+    #[must_use]
+    pub fn host(&self, node: &NodeName) -> Option<&Host> {
+        self.hosts.get(self.hosts.binary_search_by(|host| host.node.cmp(node)).ok()?)
+    }
+
+    fn headline(&self) -> String {
+        let Traffic { requests, retried, decisions, refused, .. } = self.traffic;
+        // Who waits for a host to empty is told so before other notices.
+        let first = self.findings.iter().find(|finding| finding.level != Level::Notice);
+        let empty = self.hosts.iter().find(|host| host.condition == Condition::Empty);
+        match (first, empty) {
+            (Some(finding), _) => finding.text.clone(),
+            (None, Some(host)) => format!("{} is {}", host.node, host.words),
+            _ if requests == 0 && decisions > 0 => {
+                format!("all well: {} a minute, {refused} refused", counted(decisions, "decision"))
+            }
+            _ => format!("all well: {} a minute, {retried} retried", counted(requests, "request")),
+        }
+    }
+
+    fn answers(&self, findings: &[(About, Finding)]) -> Vec<Answer> {
+        let first = |is: &dyn Fn(About, &Finding) -> bool| {
+            let mut found = findings.iter().filter(|(about, finding)| is(*about, finding));
+            let text = &found.next()?.1.text;
+            Some(match found.count() {
+                0 => text.clone(),
+                more => format!("{text} (and {more} more)"),
+            })
+        };
+        let Traffic { decisions, refused, routes, route_us, .. } = self.traffic;
+        let decided = format!("{refused} of {} in the last minute found no place", counted(decisions, "decision"));
+        let seam = first(&|about, _| about == About::Judgement).map(|text| format!("yes: {text}"));
+        let seam = seam.or_else(|| first(&|about, _| about == About::Agent).map(|text| format!("it may be: {text}")));
+        let seam = seam.unwrap_or_else(|| {
+            let took = route_us.checked_div(routes).map(|us| format!(", and a route takes {:.1} ms", us as f64 / 1e3));
+            format!("no: its judgement of paths keeps no request from a host with room{}", took.unwrap_or_default())
+        });
+        let decodes = || self.hosts.iter().filter(|host| host.is(Role::Decode));
+        let (taking, all) = (decodes().filter(|host| host.takes_work()).count(), decodes().count());
+        let admitted = first(&|about, _| about <= About::Admission).unwrap_or_else(|| {
+            format!("requests are admitted: {taking} of {all} decode hosts take work, and {decided}")
+        });
+        let drain = first(&|_, finding| finding.next.as_ref().is_some_and(|next| next.action == Action::Drain));
+        [
+            (
+                "Which path is bad, and whose fault is it?",
+                first(&|about, _| about == About::Paths).unwrap_or_else(|| self.sound()),
+            ),
+            ("Is Seam the problem?", seam),
+            ("Why is nothing admitted?", admitted),
+            ("Which host do I drain?", drain.unwrap_or_else(|| "none: no drain would help".to_owned())),
+            ("What changed?", self.changes()),
+        ]
+        .map(|(question, answer)| Answer { question: question.to_owned(), answer })
+        .into()
+    }
+
+    fn sound(&self) -> String {
+        let cells = || self.rows.iter().flat_map(|row| &row.cells);
+        let some = |is: fn(&Cell) -> bool, how: &str| match cells().filter(|cell| is(cell)).count() {
+            0 => String::new(),
+            number => format!(", {number} {how}"),
+        };
+        let out = some(|cell| cell.taken_out, "taken out");
+        let doubted = some(|cell| !cell.taken_out && cell.doubt.is_some(), "unproven or stale");
+        let away = some(Cell::is_bad, "to hosts that do not answer");
+        format!("none of {} of hosts{out}{doubted}{away}", counted(cells().count() as u64, "pair"))
+    }
+
+    fn changes(&self) -> String {
+        let (paths, others): (Vec<_>, Vec<_>) = self.history.iter().partition(|one| one.kind == Kind::Path);
+        let newest = others.iter().take(NEWEST).map(|one| format!("{} {}", clock(one.ts), one.text));
+        let more = others.len().checked_sub(NEWEST).filter(|more| *more > 0).map(|more| format!("{more} more"));
+        let paths = paths
+            .first()
+            .map(|last| format!("{} of paths, the last at {}", counted(paths.len() as u64, "change"), clock(last.ts)));
+        let said: Vec<String> = newest.chain(more).chain(paths).collect();
+        if said.is_empty() { "nothing in the last hour".to_owned() } else { said.join("; ") }
+    }
+}
+
+/// Each thing once, the newest first.
+fn last_hour(mut history: Vec<Happening>, now_ms: u64) -> Vec<Happening> {
+    history.sort_by(|one, other| other.cmp(one));
+    history.dedup();
+    let (mut paths, mut others) = (0, 0);
+    history.retain(|one| {
+        let shown = if one.kind == Kind::Path { &mut paths } else { &mut others };
+        *shown += 1;
+        *shown <= MAX_SHOWN && now_ms.saturating_sub(one.ts) <= HISTORY_MS
+    });
+    history
+}

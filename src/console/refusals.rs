@@ -1,0 +1,72 @@
+//! Why requests find no place, in words.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::words::names;
+use super::{Host, Refusal};
+use crate::model::{NodeName, Reason};
+use crate::policy::is_of_health;
+use crate::policy::record::DecisionRecord;
+
+/// Why each decode host was not taken, those with the same cause together.
+pub(super) fn causes(refusal: &Refusal, hosts: &[Host]) -> String {
+    if refusal.hosts.is_empty() {
+        return "no path leads to any decode host".to_owned();
+    }
+    let cause = |(node, reason): &(NodeName, Reason)| {
+        // A decision knows only that a host takes no work; the host itself says why.
+        let host = hosts.binary_search_by(|host| host.node.cmp(node)).ok().and_then(|at| hosts.get(at));
+        host.filter(|host| !host.takes_work() && !is_of_health(*reason)).map_or(words(*reason), |host| &host.words)
+    };
+    grouped(refusal.hosts.iter().map(|refused| (&refused.0, cause(refused))))
+}
+
+/// The decode hosts that a decision refused, with the cause of each.
+pub(super) fn passed_over(record: &DecisionRecord) -> String {
+    let may = record.candidates.iter().filter(|one| one.admissible || one.chosen);
+    let may: BTreeSet<_> = may.filter_map(|one| one.target.node.as_ref()).collect();
+    let Refusal { hosts, .. } = Refusal::of(record, false);
+    grouped(hosts.iter().filter(|(node, _)| !may.contains(node)).map(|(node, reason)| (node, words(*reason))))
+}
+
+/// `d0, d1 (full); d2 (recovering)`, the most frequent first.
+pub(super) fn grouped<'a>(hosts: impl Iterator<Item = (&'a NodeName, &'a str)>) -> String {
+    let mut causes: BTreeMap<&str, Vec<&NodeName>> = BTreeMap::new();
+    hosts.for_each(|(node, cause)| causes.entry(cause).or_default().push(node));
+    let mut causes = Vec::from_iter(causes);
+    causes.sort_by_key(|(_, nodes)| std::cmp::Reverse(nodes.len()));
+    let rest: usize = causes.iter().skip(4).map(|(_, nodes)| nodes.len()).sum();
+    let named = causes.iter().take(4).map(|(cause, nodes)| format!("{} ({cause})", names(nodes)));
+    named.chain((rest > 0).then(|| format!("{rest} more"))).collect::<Vec<_>>().join("; ")
+}
+
+/// Whether a host was refused for Seam's judgement of its path alone, so that advice would have taken it.
+pub(super) fn is_seams_own(refusal: &Refusal, hosts: &[Host]) -> bool {
+    let has_room = |node: &NodeName| hosts.iter().any(|host| host.node == *node && host.takes_work());
+    refusal.hosts.iter().any(|(node, reason)| is_of_health(*reason) && has_room(node))
+}
+
+fn words(reason: Reason) -> &'static str {
+    match reason {
+        Reason::RejectedPoolState => "its path carries nothing",
+        Reason::RejectedPrsTooHigh => "its path is degraded, and too much depends on it",
+        Reason::RejectedLatencySlaViolation => "its path is too slow for the class",
+        Reason::RejectedJitterIntolerance => "its path is too unsteady for the class",
+        Reason::RejectedCriticalityTooHighForState => "its path is too degraded for the class",
+        Reason::RejectedBandwidth => "its path has lost its bandwidth",
+        Reason::RejectedTransferBudget => "the bytes would take too long",
+        Reason::RejectedUnproven => "its path is unproven",
+        Reason::RejectedStale => "its path is stale",
+        Reason::RejectedCapacity => "no room for the request",
+        Reason::RejectedDraining => "draining",
+        Reason::RejectedRecovering => "recovering",
+        Reason::RejectedIncompatible => "another model or compat",
+        Reason::RejectedLeaseRefused => "it refused the lease, or did not answer",
+        Reason::RejectedOverride => "taken out, or excluded by the caller",
+        Reason::Admitted
+        | Reason::AdmittedDespiteDegradation
+        | Reason::AdmittedLeastBad
+        | Reason::ReroutedToAlternate
+        | Reason::NoAdmissiblePool => reason.as_str(),
+    }
+}

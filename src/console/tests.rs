@@ -1,0 +1,218 @@
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::api::MemberLine;
+use crate::core::{Mono, Now};
+use crate::model::{Action, Mode, NodeName, Order, PathId};
+
+/// 18:10:00 of some day.
+const NOW_MS: u64 = 20_000 * 86_400_000 + 18 * 3_600_000 + 600_000;
+const A_MINUTE_AGO: u64 = NOW_MS - 60_000;
+
+fn node(name: &str) -> NodeName {
+    name.parse().unwrap()
+}
+
+fn at(seconds: u64) -> Now {
+    Now { mono: Mono(seconds * 1_000_000_000), wall_ms: NOW_MS + seconds * 1_000 }
+}
+
+/// Its role is by its first letter.
+fn member(name: &str, mut report: Value) -> (MemberLine, Heard) {
+    let role = if name.starts_with('p') { "prefill" } else { "decode" };
+    let line =
+        json!({"node": name, "generation": 1, "state": "alive", "mesh_addr": "", "roles": [role], "draining": false});
+    let heard = match report.as_object_mut() {
+        Some(fields) => {
+            fields.entry("now_ms").or_insert(NOW_MS.into());
+            Heard::Report(serde_json::from_value(report).unwrap())
+        }
+        None => Heard::Nothing,
+    };
+    (serde_json::from_value(line).unwrap(), heard)
+}
+
+fn mesh(members: impl IntoIterator<Item = (&'static str, Value)>) -> Overview {
+    let members = members.into_iter().map(|(name, report)| member(name, report)).collect();
+    Overview::of((node("p0"), NOW_MS), members, Vec::new(), Vec::new())
+}
+
+fn gray(to: &str, blame: &str) -> Value {
+    json!({"cells": [{"to": to, "state": "degraded_usable", "since_ms": A_MINUTE_AGO, "blame": blame, "gbps": 100.0}]})
+}
+
+fn answer<'a>(mesh: &'a Overview, question: &str) -> &'a str {
+    &mesh.answers.iter().find(|one| one.question.starts_with(question)).unwrap().answer
+}
+
+fn refusing(hosts: &Value) -> Value {
+    let refusal = json!({"id": "p0.1.1", "class": "interactive", "goes_on": true, "hosts": hosts});
+    json!({"traffic": {"decisions": 9, "refused": 9}, "refusal": refusal})
+}
+
+#[test]
+fn a_sound_mesh_says_how_much_it_does() {
+    let mesh = mesh([("p0", json!({"traffic": {"requests": 400}})), ("d0", json!({"traffic": {"requests": 12}}))]);
+    assert_eq!((mesh.headline.as_str(), &mesh.findings[..]), ("all well: 412 requests a minute, 0 retried", &[][..]));
+    assert!(answer(&mesh, "Is Seam").starts_with("no: ") && answer(&mesh, "Which host").starts_with("none"));
+}
+
+#[test]
+fn a_host_that_is_slow_for_everybody_is_named_once_and_drained_only_where_another_takes_its_work() {
+    let senders = [("p0", gray("d1", "destination")), ("p1", gray("d1", "destination"))];
+    let with = |more: &[(&'static str, Value)]| mesh(senders.iter().chain(more).cloned());
+    let two = with(&[("d0", json!({})), ("d1", json!({}))]);
+    assert_eq!((two.headline.as_str(), two.findings.len()), ("d1 is slow for everybody since 18:09: drain it", 1));
+    assert_eq!(two.findings[0].next.as_ref().unwrap().command(), "seamctl drain d1 --for 1h");
+    assert_eq!([answer(&two, "Which path"), answer(&two, "Which host")], [&two.headline; 2]);
+
+    let last = with(&[("d0", json!({"recovering": true})), ("d1", json!({}))]);
+    assert!(last.headline.ends_with("no other host could take its work: mend it, or add one"), "{}", last.headline);
+    assert!(answer(&last, "Which host").starts_with("none"));
+
+    let drained = with(&[("d0", json!({})), ("d1", json!({"draining_since_ms": A_MINUTE_AGO}))]);
+    assert_eq!(drained.headline, "d1 is draining: empty now, you can stop it");
+}
+
+#[test]
+fn one_bad_path_blames_no_host() {
+    let mesh = mesh([("p0", gray("d1", "between")), ("d0", json!({})), ("d1", json!({}))]);
+    assert!(mesh.headline.starts_with("p0>d1 is gray since 18:09, by the fault of the network"), "{}", mesh.headline);
+    assert_eq!(mesh.findings[0].next.as_ref().unwrap().command(), "seamctl take-out 'p0>d1' --for 1h");
+    assert!(answer(&mesh, "Which host").starts_with("none"));
+}
+
+#[test]
+fn no_host_is_called_full_that_takes_nothing_for_another_reason() {
+    let engine = json!({"state": "dead", "url": "", "detail": "", "models": [], "requests": 0});
+    let full = |name| json!([name, "rejected_capacity"]);
+    let mesh = mesh([
+        ("p0", refusing(&json!([full("d0"), ["d1", "rejected_draining"], full("d2"), full("d4")]))),
+        ("d0", json!({"sessions": [8, 8], "recovering": true})),
+        ("d1", json!({"sessions": [8, 8], "engine": engine, "engine_since_ms": A_MINUTE_AGO})),
+        ("d2", json!({"sessions": [8, 8]})),
+        ("d3", json!({"sessions": [8, 8], "draining_since_ms": A_MINUTE_AGO, "busy": ["leases granted: 8"]})),
+        ("d4", Value::Null),
+    ]);
+    let words: Vec<&str> = mesh.hosts.iter().map(|host| host.words.as_str()).collect();
+    let draining = "draining since 18:09 (leases granted: 8)";
+    assert_eq!(words, ["recovering", "engine dead since 18:09", "full", draining, "does not answer", "ready"]);
+    let causes = "d4 (does not answer); d1 (engine dead since 18:09); d2 (full); d0 (recovering)";
+    assert_eq!(
+        mesh.headline,
+        format!("p0 found no place for 9 of 9 requests in the last minute, interactive: {causes}")
+    );
+    assert!(answer(&mesh, "Is Seam").starts_with("no: "));
+}
+
+#[test]
+fn seam_owns_up_where_its_judgement_keeps_requests_from_a_host_with_room() {
+    let with = |d0| mesh([("p0", refusing(&json!([["d0", "rejected_jitter_intolerance"]]))), ("d0", d0)]);
+    let room = with(json!({"sessions": [1, 8]}));
+    assert!(answer(&room, "Is Seam").starts_with("yes: p0 found no place"));
+    assert_eq!(room.findings[0].next.as_ref().unwrap().command(), "seamctl mode advise --all --for 30m");
+    assert!(answer(&with(json!({"sessions": [8, 8]})), "Is Seam").starts_with("no: "));
+}
+
+#[test]
+fn times_of_a_host_whose_clock_is_wrong_are_set_right() {
+    let ahead = NOW_MS + 3_600_000;
+    let history = json!([{"ts": ahead - 120_000, "node": "d0", "kind": "start", "text": "d0 started"},
+        {"ts": ahead - 3_700_000, "node": "d0", "kind": "of_tomorrow", "text": "too long ago"}]);
+    let mesh = mesh([("d0", json!({"now_ms": ahead, "silent_since_ms": ahead - 60_000, "history": history}))]);
+    assert_eq!(
+        (mesh.hosts[0].words.as_str(), answer(&mesh, "What changed")),
+        ("engine silent since 18:09", "18:08 d0 started")
+    );
+}
+
+fn give(book: &mut Book, seconds: u64, request: Value, ttl_s: Option<u64>) -> Result<Order, BadOrder> {
+    let request: OrderRequest = serde_json::from_value(request).unwrap();
+    let order = request.order(&node("g0"), at(seconds), ttl_s.map(|s| s * 1_000), book)?;
+    assert_eq!(book.take(at(seconds).mono, &order, order.for_ms), Taken::New);
+    Ok(order)
+}
+
+#[test]
+fn the_latest_order_holds_until_its_end_and_what_it_ended_does_not_come_back() {
+    let mut book = Book::default();
+    let mode = |book: &Book, seconds, host| book.mode(at(seconds).mono, &node(host), &"batch".parse().unwrap());
+    let all = give(&mut book, 0, json!({"action": "advise", "reason": "r"}), Some(1_800)).unwrap();
+    give(&mut book, 1, json!({"action": "normal", "host": "p1"}), None).unwrap();
+    for (seconds, modes) in
+        [(2, [Some(Mode::Advise), None]), (1_799, [Some(Mode::Advise), None]), (1_800, [None, None])]
+    {
+        assert_eq!([mode(&book, seconds, "p0"), mode(&book, seconds, "p1")], modes, "{seconds}");
+    }
+    give(&mut book, 3, json!({"action": "observe", "reason": "r"}), Some(1)).unwrap();
+    assert_eq!(book.take(at(10).mono, &all, all.for_ms), Taken::Known);
+    assert_eq!(mode(&book, 10, "p0"), None);
+}
+
+#[test]
+fn a_drain_is_for_one_life_and_a_path_is_put_back_by_rail() {
+    let mut book = Book::default();
+    let drain =
+        give(&mut Book::default(), 0, json!({"action": "drain", "host": "d0", "reason": "r"}), Some(60)).unwrap();
+    book.take(at(0).mono, &Order { life: Some(7), ..drain }, 60_000);
+    assert_eq!([7, 8].map(|life| book.drains(at(1).mono, &node("d0"), life)), [true, false]);
+
+    give(&mut book, 1, json!({"action": "take_out", "path": "p0 > d0", "reason": "r"}), Some(60)).unwrap();
+    give(&mut book, 2, json!({"action": "put_back", "path": "p0>d0/r1/quic"}), None).unwrap();
+    let is_out = |path: &str| book.takes_out(at(3).mono, &path.parse::<PathId>().unwrap()).is_some();
+    assert_eq!(["p0>d0/r0/quic", "p0>d0/r1/quic", "p1>d0/r0/quic"].map(is_out), [true, false, false]);
+}
+
+#[test]
+fn a_bad_order_names_its_field() {
+    for (request, ttl_s, field) in [
+        (json!({"action": "explode"}), Some(1), "action"),
+        (json!({"action": "advise", "reason": "r"}), None, "ttl"),
+        (json!({"action": "advise", "reason": "r"}), Some(8 * 86_400), "ttl"),
+        (json!({"action": "advise", "reason": " "}), Some(1), "reason"),
+        (json!({"action": "advise", "reason": "a\u{1b}[2J"}), Some(1), "reason"),
+        (json!({"action": "drain", "reason": "r"}), Some(1), "host"),
+        (json!({"action": "drain", "host": "d0", "class": "batch", "reason": "r"}), Some(1), "class"),
+        (json!({"action": "take_out", "path": "p0", "reason": "r"}), Some(1), "path"),
+    ] {
+        assert_eq!(give(&mut Book::default(), 0, request.clone(), ttl_s).unwrap_err().field, field, "{request}");
+    }
+}
+
+#[test]
+fn a_full_book_takes_an_order_once_another_is_over() {
+    let mut book = Book::default();
+    let drain = |host: usize| json!({"action": "drain", "host": format!("d{host}"), "reason": "r"});
+    (0..MAX_ORDERS).for_each(|host| _ = give(&mut book, 0, drain(host), Some(60)).unwrap());
+    let more = give(&mut Book::default(), 1, drain(MAX_ORDERS), Some(600)).unwrap();
+    assert_eq!([1, 60].map(|seconds| book.take(at(seconds).mono, &more, 1_000)), [Taken::Full, Taken::New]);
+}
+
+fn orders() -> impl Strategy<Value = Vec<Order>> {
+    let action = prop::sample::select(vec![Action::Observe, Action::Advise, Action::Normal]);
+    let host = prop::option::of(prop::sample::select(vec![node("p0"), node("p1")]));
+    let class = prop::option::of(Just("batch".parse().unwrap()));
+    prop::collection::vec((action, host, class, 1..10_u64), 1..7).prop_map(|all| {
+        let order = |((action, host, class, seconds), given_ms)| {
+            let (reason, by, for_ms) = (String::new(), node("g0"), seconds * 1_000_u64);
+            Order { action, host, life: None, class, to: None, rail: None, reason, by, given_ms, for_ms }
+        };
+        all.into_iter().zip(0..).map(order).collect()
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(21), ..ProptestConfig::default() })]
+
+    #[test]
+    fn hosts_obey_alike_in_whatever_order_they_hear((given, heard) in orders().prop_flat_map(|all| (Just(all.clone()), Just(all).prop_shuffle()))) {
+        let modes = |orders: &[Order]| {
+            let mut book = Book::default();
+            orders.iter().chain(orders).for_each(|order| _ = book.take(at(0).mono, order, order.for_ms));
+            let of = |seconds, class: &str| book.mode(at(seconds).mono, &node("p0"), &class.parse().unwrap());
+            (0..11).map(|seconds| [of(seconds, "batch"), of(seconds, "release")]).collect::<Vec<_>>()
+        };
+        prop_assert_eq!(modes(&given), modes(&heard));
+    }
+}

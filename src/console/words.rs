@@ -1,0 +1,39 @@
+//! Times and lists, as all sentences have them.
+
+/// Things of a list that are named at most.
+const NAMED: usize = 3;
+const DAY_MS: u64 = 86_400_000;
+
+/// The time of day in UTC, as logs have it, of milliseconds since the Unix epoch: `18:09`.
+#[must_use]
+pub fn clock(ms: u64) -> String {
+    format!("{:02}:{:02}", ms % DAY_MS / 3_600_000, ms % 3_600_000 / 60_000)
+}
+
+/// That time as seen from `now_ms`, with the days between where there are any.
+pub(super) fn when(ms: u64, now_ms: u64) -> String {
+    match ms.abs_diff(now_ms) / DAY_MS {
+        0 => clock(ms),
+        days if ms < now_ms => format!("{}, {} ago", clock(ms), counted(days, "day")),
+        days => format!("{}, in {}", clock(ms), counted(days, "day")),
+    }
+}
+
+/// ` since 18:09`, or nothing where that is not known.
+pub(super) fn since(ms: Option<u64>, now_ms: u64) -> String {
+    ms.map(|ms| format!(" since {}", when(ms, now_ms))).unwrap_or_default()
+}
+
+/// The first few, and how many more there are.
+pub fn names<T: ToString>(all: impl IntoIterator<Item = T>) -> String {
+    let mut all = all.into_iter();
+    let first: Vec<String> = all.by_ref().take(NAMED).map(|one| one.to_string()).collect();
+    match all.count() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}
+
+pub(super) fn counted(number: u64, what: &str) -> String {
+    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
+}

@@ -1,0 +1,80 @@
+"""What an open page costs in a large mesh on this one machine: a fifth of the hosts are prefill hosts."""
+
+import shutil
+import sys
+import time
+from pathlib import Path
+
+from playwright.sync_api import expect, sync_playwright
+
+from agents import Mesh, reached, this_release
+
+SECONDS = 30
+# All hosts share this machine's processors, so that they probe seldom.
+RAIL = """
+    [transfer]
+    mover = "engine"
+    [probe]
+    budget_per_s = 1
+    [[rails]]
+    name = "r0"
+    bind = "127.0.0.1:0"
+    """
+
+
+def share(pids: list[int]) -> list[float]:
+    """What each process takes of a core over the next seconds, in percent."""
+
+    def used(pid: int) -> int:
+        threads = Path(f"/proc/{pid}/task").glob("*/schedstat")
+        return sum(int(thread.read_text().split()[0]) for thread in threads)
+
+    before = [used(pid) for pid in pids]
+    time.sleep(SECONDS)
+    return [(used(pid) - was) / SECONDS / 1e7 for pid, was in zip(pids, before)]
+
+
+def main() -> None:
+    said = sys.argv[1] if len(sys.argv) > 1 else "200"
+    if not said.isdecimal() or not 8 <= int(said) <= 400:
+        sys.exit(f"agents: found {said!r}, allowed 8 to 400")
+    count = int(said)
+    roles = {f"decode-{number}": "decode" for number in range(count - count // 5)}
+    roles |= {f"prefill-{number}": "prefill" for number in range(count // 5)}
+    with Mesh(roles, size="wan") as mesh, sync_playwright() as playwright:
+        room = '[decode]\npool = "default"\nmax_sessions = 8\nkv_bytes = "1GiB"'
+        for name, role in roles.items():
+            mesh.configure(name, role, RAIL + room * (role == "decode"))
+            mesh.start(this_release(), name)
+            time.sleep(0.1)
+        asked = "prefill-0"
+        if not reached(
+            lambda: mesh.ask(asked, "GET", "status")["members_alive"] == count, 300
+        ):
+            sys.exit("FAILED: the agents do not find each other")
+        pids = [mesh.agents[asked].pid]
+        pids += [agent.pid for name, agent in mesh.agents.items() if name != asked]
+        time.sleep(SECONDS)
+        without = share(pids)
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
+        page = browser.new_page()
+        for view in ("first", "second", "third"):
+            page.goto("about:blank")
+            time.sleep(6)
+            began = time.monotonic()
+            page.goto(mesh.api[asked])
+            page.wait_for_function("() => document.querySelector('#hosts tr')")
+            took = time.monotonic() - began
+            ready = page.locator("#hosts .ready").count()
+            print(f"{view} view after {took:.2f} s, {ready} of {count} hosts ready")
+        watched = share(pids)
+        expect(page.locator("#age")).to_contain_text("live")
+        more = [now - was for now, was in zip(watched, without)]
+        print(
+            f"its agent takes {watched[0]:.2f} % of a core, {without[0]:.2f} % without"
+        )
+        print(f"each other one {sum(more[1:]) / len(more[1:]):.3f} % more")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,107 @@
+"""A mesh with a gateway, and what goes wrong in it on a bad night."""
+
+import json
+import signal
+import socket
+import sys
+import time
+import urllib.request
+from typing import Any
+
+from idle_engine import engine
+
+from agents import Mesh, free_port, open_url, this_release, until
+
+PREFILL = ["prefill-0", "prefill-1", "prefill-2"]
+DECODE = ["decode-0", "decode-1", "decode-2", "decode-3", "decode-4"]
+SLOW, DEAD, RECOVERING, DRAINED = DECODE[1:]
+TOKEN = "a-token-for-one-night"
+RAIL = """
+    [probe]
+    interval = "200ms"
+    [[rails]]
+    name = "r0"
+    backend = "mock"
+    bind = "127.0.0.1:0"
+    """
+
+
+class Night(Mesh):
+    """`guarded` wants a token; no other agent does."""
+
+    def __init__(self) -> None:
+        super().__init__([*PREFILL, *DECODE, "gateway", "guarded"])
+        self.gateway = f"127.0.0.1:{free_port(socket.SOCK_STREAM)}"
+
+    def begin(self) -> None:
+        """Starts all agents; nothing is wrong yet."""
+        for name in PREFILL + DECODE:
+            self.beside(name, engine())
+        # Without an engine that reports, it recovers for as long as its leases could last.
+        alone = '[transfer]\nmover = "engine"\nlease_ttl = "10m"'
+        room = '[decode]\npool = "default"\nmax_sessions = 8\nkv_bytes = "1GiB"'
+        self.configure(RECOVERING, "decode", f"{alone}\n{room}{RAIL}")
+        self.configure("gateway", "router", f'[gateway]\nbind = "{self.gateway}"')
+        (self.state / "token").write_text(TOKEN)
+        self.configure("guarded", "router", f'token_file = "{self.state}/token"')
+        for name in self.api:
+            self.start(this_release(), name)
+        until("all are ready", lambda: self.conditions() == ["ready"] * len(self.api))
+
+    def beside(self, name: str, url: str) -> None:
+        self.configure(name, name.split("-")[0], f'[engine]\nurl = "{url}"{RAIL}')
+
+    def overview(self) -> Any:
+        return self.ask("gateway", "GET", "mesh")
+
+    def conditions(self) -> list[str]:
+        return [host["condition"] for host in self.overview()["hosts"]]
+
+    def request(self, name: str) -> None:
+        body = {"model": "tiny", "prompt": f"{name} " + "a long prompt " * 200}
+        headers = {"content-type": "application/json", "x-request-id": name}
+        url = f"http://{self.gateway}/v1/completions"
+        request = urllib.request.Request(url, json.dumps(body).encode(), headers)
+        with open_url(request, timeout=30) as answer:
+            answer.read()
+
+    def go_wrong(self) -> None:
+        """A host that all reach badly, a dead engine, a killed agent, a drained host."""
+        others = [name for name in DECODE if name != RECOVERING]
+        route = {"workload": "batch", "kv_bytes": 4096, "exclude": others}
+        until(
+            f"{RECOVERING} grants a lease",
+            lambda: self.ask(PREFILL[0], "POST", "route", route)["lease"],
+        )
+        self.end(RECOVERING, signal.SIGKILL)
+        self.start(this_release(), RECOVERING)
+        self.end(DEAD)
+        self.beside(DEAD, f"http://127.0.0.1:{free_port(socket.SOCK_STREAM)}")
+        self.start(this_release(), DEAD)
+        faults = {"rail": "r0", "mode": "clean", "base_ms": 25, "peers": [SLOW]}
+        for name in PREFILL:
+            self.ask(name, "PUT", "faults", faults)
+        drain = {"action": "drain", "host": DRAINED, "ttl": "1h", "reason": "new fans"}
+        self.ask("gateway", "POST", "orders", drain)
+        wanted = ["ready", "ready", "engine_down", "recovering", "empty"]
+        until("the night is bad", lambda: self.conditions()[:5] == wanted)
+
+
+def main() -> None:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    with Night() as night:
+        night.begin()
+        night.go_wrong()
+        print(*(f"{name}: {url}" for name, url in night.api.items()), sep="\n")
+        print(f"guarded wants the token {TOKEN}; requests are night-1, night-2, …")
+        sys.stdout.flush()
+        try:
+            for number in range(1, 3_600):
+                night.request(f"night-{number}")
+                time.sleep(1)
+        except KeyboardInterrupt:
+            pass
+
+
+if __name__ == "__main__":
+    main()

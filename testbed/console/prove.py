@@ -1,0 +1,230 @@
+"""Chromium and seamctl over a mesh that has a bad night, as an operator would use them."""
+
+import json
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+from idle_engine import engine
+from night import DEAD, DRAINED, PREFILL, RECOVERING, SLOW, TOKEN, Night
+from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
+
+from agents import this_release, until
+
+SHOTS = Path("target/console")
+MARKUP = "<img src=x onerror=alert(1)><b>&amp;"
+VERDICT = re.compile(rf"{SLOW} is slow for everybody since \d\d:\d\d: drain it")
+# What a page has done that it must not.
+faults: list[str] = []
+
+
+def opened(browser: Browser, url: str) -> Page:
+    page = browser.new_page(viewport={"width": 1280, "height": 900})
+    page.on("pageerror", lambda error: faults.append(str(error)))
+    page.on("dialog", lambda dialog: faults.append(f"a script said {dialog.message}"))
+    page.on(
+        "request",
+        lambda asked: None if asked.url.startswith(url) else faults.append(asked.url),
+    )
+    page.goto(url)
+    return page
+
+
+def row(page: Page, host: str) -> Locator:
+    return page.locator("#hosts tr", has=page.get_by_role("rowheader", name=host))
+
+
+def finds_what_is_wrong(page: Page) -> None:
+    expect(page.get_by_role("heading", level=1)).to_have_text(VERDICT)
+    expect(row(page, DEAD)).to_contain_text(re.compile(r"engine dead since \d\d:\d\d"))
+    expect(row(page, RECOVERING)).to_contain_text("recovering")
+    expect(row(page, DRAINED)).to_contain_text("empty now, you can stop it")
+    expect(page.locator("#hosts")).not_to_contain_text("full")
+    expect(page.locator("#history")).to_contain_text(f"{RECOVERING} started")
+    cell = page.locator(f'[data-key="{PREFILL[0]}>{SLOW}"]')
+    expect(cell).to_contain_text(re.compile(rf"gray.*since .*{SLOW}'s fault.*Gb/s"))
+    cell.press("Enter")
+    expect(page.get_by_role("dialog")).to_contain_text("gray failure score")
+    expect(page.locator(".samples i").first).to_be_visible()
+    page.keyboard.press("Escape")
+    page.get_by_role("button", name="What to do at SeamEngineDown").click()
+    expect(page.get_by_role("dialog")).to_contain_text("dead, asleep or stuck")
+    page.keyboard.press("Escape")
+
+
+def follows_a_request(night: Night, page: Page) -> None:
+    night.request(MARKUP)
+    page.get_by_label("Request or decision id").fill(MARKUP)
+    page.keyboard.press("Enter")
+    expect(page.locator("#why")).to_contain_text(f"request {MARKUP} at gateway gateway")
+    expect(page.locator("#explained")).to_contain_text("candidates:")
+    page.get_by_text("Recent decisions").click()
+    page.locator("#decisions button").first.click()
+    expect(page.locator("#explained")).to_contain_text("decision prefill-")
+    page.reload()
+
+
+def presses_the_switch(night: Night, page: Page) -> None:
+    def modes() -> set[str]:
+        question = {"workload": "release", "kv_bytes": 1, "dry_run": True}
+        return {night.ask(name, "POST", "route", question)["mode"] for name in PREFILL}
+
+    def advise(ttl: str) -> None:
+        page.get_by_label("For", exact=True).fill(ttl)
+        page.get_by_label("Reason").fill(MARKUP)
+        page.keyboard.press("Enter")
+
+    page.locator("#advise").press("Enter")
+    advise("soon")
+    expect(page.locator("#act-error")).to_contain_text("ttl")
+    advise("30m")
+    expect(page.locator("#orders")).to_contain_text(MARKUP)
+    until("all hosts advise", lambda: modes() == {"advise"})
+    page.locator("#advise").click()
+    advise("2s")
+    expect(page.locator("#history")).to_contain_text("over: every host only advises")
+    expect(page.locator("#orders")).not_to_contain_text("advises")
+    until("all hosts enforce again", lambda: modes() == {"enforce"})
+    expect(page.locator("main img")).to_have_count(0)
+
+    page.locator("#next").get_by_role("button", name=f"Drain {SLOW}").click()
+    page.get_by_label("Reason").fill("slow")
+    page.keyboard.press("Enter")
+    expect(row(page, SLOW)).to_contain_text("empty now, you can stop it")
+    page.locator("#orders").get_by_role("button", name=f"Undrain {SLOW}").click()
+    expect(page.get_by_role("heading", level=1)).to_have_text(VERDICT)
+
+
+def fits_three_screens(page: Page) -> None:
+    for name, width, dark in (("desk", 1280, 0), ("tablet", 820, 1), ("phone", 375, 0)):
+        page.set_viewport_size({"width": width, "height": 900})
+        page.emulate_media(color_scheme="dark" if dark else "light")
+        expect(page.get_by_role("heading", level=1)).to_have_text(VERDICT)
+        if page.evaluate("document.documentElement.scrollWidth") > width:
+            faults.append(f"the page is wider than a {name}")
+        page.screenshot(path=SHOTS / f"{name}.png", full_page=True)
+    page.set_viewport_size({"width": 1280, "height": 880})
+    page.screenshot(path=SHOTS / "console.png")
+
+
+def stays_readable_when_large(night: Night, page: Page) -> None:
+    """The page alone is tried here: it is given the overview of 64 by 256 hosts."""
+    mesh = night.overview()
+
+    def cell(source: int, to: int) -> dict[str, object]:
+        state = "degraded_usable" if to == 77 or (source, to) == (9, 200) else "healthy"
+        return {"to": f"decode-{to}", "state": state, "gbps": 400}
+
+    mesh["rows"] = [
+        {"source": f"prefill-{source}", "cells": [cell(source, n) for n in range(256)]}
+        for source in range(64)
+    ]
+    event = f"data: {json.dumps(mesh)}\n\n"
+    page.route("**/stream", lambda route: route.fulfill(body=event))
+    page.reload()
+    expect(page.locator("#pointed")).to_contain_text("prefill-0 > decode-77: gray")
+    page.get_by_role("application").press("ArrowRight")
+    expect(page.locator("#pointed")).to_contain_text("prefill-0 > decode-78: healthy")
+    page.locator("section", has=page.locator("#matrix")).screenshot(
+        path=SHOTS / "large.png"
+    )
+    page.get_by_label("Only hosts with a bad path").check()
+    expect(page.get_by_role("application", name="64 by 2 hosts")).to_be_visible()
+    page.unroute("**/stream")
+    page.reload()
+
+
+def lets_in_whom_it_should(night: Night, browser: Browser) -> None:
+    page = opened(browser, night.api["guarded"])
+    for token, said in (("another", "not this agent's token"), (TOKEN, VERDICT)):
+        page.get_by_label("token").fill(token)
+        page.keyboard.press("Enter")
+        expect(page.get_by_role("heading", level=1)).to_contain_text(said)
+    page.close()
+
+    # The stand-in for an engine is as foreign a site as any.
+    page = browser.new_page()
+    page.goto(engine())
+    api = night.api["decode-0"]
+    read = "url => fetch(url).then(() => true, () => false)"
+    act = (
+        "url => fetch(url, {method: 'POST', mode: 'no-cors'}).then(() => {}, () => {})"
+    )
+    page.evaluate(act, f"{api}/v1/drain")
+    if page.evaluate(read, f"{api}/v1/mesh"):
+        faults.append("a foreign page has read the mesh")
+    if night.ask("decode-0", "GET", "status")["draining"]:
+        faults.append("a foreign page has drained a host")
+    page.goto(api.replace("127.0.0.1", "foreign.test"))
+    expect(page.locator("#stale")).to_contain_text("by localhost")
+    page.close()
+
+
+def shell_says_the_same(night: Night) -> None:
+    def said(*words: str) -> str:
+        """Nothing where it fails, as an order does that a busy host confirms late."""
+        command = [str(this_release() / "seamctl"), *words, "--agent", night.api[DEAD]]
+        done = subprocess.run(command, stdout=subprocess.PIPE, check=False, text=True)
+        return "" if done.returncode else done.stdout
+
+    def says(pattern: str, *words: str) -> None:
+        until(f"seamctl {' '.join(words)}", lambda: re.search(pattern, said(*words)))
+
+    says(rf"^{VERDICT.pattern}\nNext: seamctl drain {SLOW}", "status", "--all")
+    says(rf">{SLOW}/r0/mock +degraded\w+ +\d\d:\d\d +{SLOW}", "paths", "--all")
+    says(r"^request .* prefill on prefill-\d; .* was chosen", "why", MARKUP)
+    says(r"interactive", "decisions", "--all")
+    says(r"every host only advises until", "mode", "advise", "--all", "--for", "30m")
+    says(r"every host decides as configured", "mode", "normal", "--all")
+    says(r"is taken out until", "take-out", f"{PREFILL[0]}>{SLOW}", "--reason", "why")
+    says(r"quarantined for", "paths", "--all")
+    says(r"is put back", "put-back", f"{PREFILL[0]}>{SLOW}")
+    says(r"is empty now, you can stop it", "drain", SLOW, "--wait")
+    says(r"takes work again", "undrain", SLOW)
+
+    night.agents[PREFILL[2]].send_signal(signal.SIGSTOP)
+    says(rf"{PREFILL[2]} (does not answer|is down)", "status", "--all")
+    night.agents[PREFILL[2]].send_signal(signal.SIGCONT)
+
+
+def is_honest_about_its_age(night: Night, page: Page) -> None:
+    night.agents["gateway"].send_signal(signal.SIGSTOP)
+    expect(page.locator("#stale")).to_contain_text("Not live")
+    night.agents["gateway"].send_signal(signal.SIGCONT)
+    expect(page.locator("#stale")).to_be_hidden()
+    night.end("gateway", signal.SIGKILL)
+    expect(page.locator("#stale")).to_contain_text("the agent does not answer")
+
+
+def main() -> None:
+    expect.set_options(timeout=60_000)
+    with Night() as night, sync_playwright() as playwright:
+        browser = playwright.chromium.launch(
+            executable_path=shutil.which("chromium"),
+            args=["--no-proxy-server", "--host-resolver-rules=MAP * 127.0.0.1"],
+        )
+        night.begin()
+        page = opened(browser, night.api["gateway"])
+        expect(page.get_by_role("heading", level=1)).to_contain_text("all well")
+        night.go_wrong()
+        expect(page.get_by_role("heading", level=1)).to_have_text(VERDICT)
+        for number in range(40):
+            night.request(f"night-{number}")
+        fits_three_screens(page)
+        finds_what_is_wrong(page)
+        follows_a_request(night, page)
+        presses_the_switch(night, page)
+        stays_readable_when_large(night, page)
+        lets_in_whom_it_should(night, browser)
+        shell_says_the_same(night)
+        is_honest_about_its_age(night, page)
+        if faults:
+            sys.exit("FAILED: " + "; ".join(faults))
+    print(f"passed; screenshots are in {SHOTS}")
+
+
+if __name__ == "__main__":
+    main()
