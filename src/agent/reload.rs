@@ -87,6 +87,8 @@ impl Agent {
         });
         let read = read.await.unwrap_or_else(|ended| std::panic::resume_unwind(ended.into_panic()));
         let (new, config, access, keys, reach, identity) = read?;
+        // An order that is carried out meanwhile would tell the policy the old configuration.
+        let _paused = self.links.console.orders.paused().await;
         if let Some(identity) = identity {
             if let Some(mesh) = self.links.mesh.get() {
                 mesh.set_identity(&identity)?;

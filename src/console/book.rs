@@ -1,6 +1,6 @@
 //! The orders that an agent has heard of. Of several about the same the latest holds, in whatever order they came.
 
-use crate::core::Mono;
+use crate::core::{Mono, Now};
 use crate::model::{Action, Generation, Mode, NodeName, Order, PathId, WorkloadName};
 
 /// Orders that hold at a time at most.
@@ -40,6 +40,12 @@ impl Book {
     /// Those that hold, each with its end.
     pub fn holding(&self, now: Mono) -> impl Iterator<Item = (&Order, Mono)> + Clone {
         self.0.iter().filter(move |(_, ends)| *ends > now).map(|(order, ends)| (order, *ends))
+    }
+
+    /// Those that others are to know, each with the milliseconds that it has left: see [`Order::replaces_until_ms`].
+    pub fn current(&self, now: Now) -> impl Iterator<Item = (&Order, u64)> {
+        let all = self.0.iter().map(move |(order, ends)| (order, ends.ms_since(now.mono)));
+        all.filter(move |(order, left_ms)| *left_ms > 0 || order.replaces_until_ms > now.wall_ms)
     }
 
     /// When an order that is given at `wall_ms` counts as given: after all that are known, whatever clocks say.

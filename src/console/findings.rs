@@ -63,7 +63,7 @@ impl<'a> Findings<'a> {
     pub(super) fn of(mesh: &'a Overview, reports: &BTreeMap<&NodeName, &Report>) -> Vec<(About, Finding)> {
         let mut found = Self { mesh, all: Vec::new() };
         found.admission(reports);
-        found.paths();
+        found.paths(reports);
         mesh.hosts.iter().for_each(|host| found.host(host));
         found.agents(reports);
         found.all.sort_by_key(|(about, finding)| (finding.level, *about));
@@ -80,7 +80,17 @@ impl<'a> Findings<'a> {
         let decodes = || hosts.iter().filter(|host| host.is(Role::Decode));
         let refusing = reports.iter().filter_map(|(node, it)| Some((node, it.traffic, it.refusal.as_ref()?)));
         let most = refusing.filter(|(.., refusal)| refusal.goes_on).max_by_key(|(_, traffic, _)| traffic.refused);
-        if let Some((node, its, refusal)) = most {
+        if decodes().next().is_none() {
+            let text = "no decode host is a member: start one whose mesh.seeds name a host of this mesh".to_owned();
+            self.add(Level::Critical, About::Admission, "SeamNoPool", (text, None));
+        } else if !decodes().any(Host::takes_work) {
+            let causes = grouped(decodes().map(|host| (&host.node, host.words.as_str())));
+            let drained = decodes().find(|host| matches!(host.condition, Condition::Draining | Condition::Empty));
+            let next =
+                drained.map(|host| OrderRequest { host: Some(host.node.clone()), ..OrderRequest::of(Action::Undrain) });
+            let text = format!("no decode host takes work: {causes}");
+            self.add(Level::Critical, About::Admission, "SeamHeadroomNearlyGone", (text, next));
+        } else if let Some((node, its, refusal)) = most {
             let (all, class, causes) = (counted(its.decisions, "request"), &refusal.class, causes(refusal, hosts));
             let text =
                 format!("{node} found no place for {} of {all} in the last minute, {class}: {causes}", its.refused);
@@ -91,13 +101,6 @@ impl<'a> Findings<'a> {
             } else {
                 self.add(Level::Critical, About::Admission, "SeamNoPool", (text, None));
             }
-        } else if decodes().next().is_none() {
-            let text = "no decode host is a member: start one whose mesh.seeds name a host of this mesh".to_owned();
-            self.add(Level::Critical, About::Admission, "SeamNoPool", (text, None));
-        } else if !decodes().any(Host::takes_work) {
-            let causes = grouped(decodes().map(|host| (&host.node, host.words.as_str())));
-            let text = format!("no decode host takes work: {causes}");
-            self.add(Level::Critical, About::Admission, "SeamHeadroomNearlyGone", (text, None));
         }
         // As the alert has it: one of few is no trend.
         if traffic.failed >= 3 && traffic.failed.saturating_mul(50) > traffic.requests {
@@ -107,13 +110,15 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// A host that is blamed once for all its paths, and every other bad path by itself.
-    fn paths(&mut self) {
+    /// A host that is blamed once for all its paths, and every other bad path by itself. One that is too late to judge
+    /// blames nobody.
+    fn paths(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
         let mesh = self.mesh;
         let is_there = |node: &NodeName| {
             mesh.host(node).is_some_and(|host| !matches!(host.condition, Condition::Down | Condition::Unanswered))
         };
-        let cells = mesh.rows.iter().flat_map(|row| row.cells.iter().map(move |cell| (&row.source, cell)));
+        let rows = mesh.rows.iter().filter(|row| reports.get(&row.source).is_none_or(|report| !report.frozen));
+        let cells = rows.flat_map(|row| row.cells.iter().map(move |cell| (&row.source, cell)));
         let bad: Vec<_> = cells.filter(|(_, cell)| cell.is_bad() && is_there(&cell.to)).collect();
         let mut blamed: BTreeMap<(&NodeName, Blame), Vec<&Cell>> = BTreeMap::new();
         for &(source, cell) in &bad {
@@ -200,7 +205,8 @@ impl<'a> Findings<'a> {
             }
             Condition::EngineSilent => (Level::Warning, "SeamEngineSilent", format!("{node}: {words}: is it alive?")),
             Condition::Unanswered => {
-                (Level::Warning, "SeamAgentDown", format!("{node} {words}: look whether its agent stands still"))
+                let text = format!("{node} {words}: look whether its agent stands still");
+                return self.add(Level::Warning, About::Agent, "SeamAgentDown", (text, None));
             }
             Condition::Down => (Level::Notice, "SeamMembersLost", format!("{node} is {words}: others do without it")),
             Condition::Recovering => {

@@ -10,7 +10,7 @@ use crate::policy::overrides::MAX_OVERRIDE_TTL_MS;
 
 /// Characters of a reason at most.
 pub const MAX_REASON: usize = 200;
-/// An order that ends others is passed on for at least so long, in milliseconds.
+/// An order that ends others holds for at least so long, in milliseconds.
 const END_MS: u64 = 60_000;
 const ACTIONS: &str = "observe, advise, enforce, normal, drain, undrain, take_out or put_back";
 
@@ -94,13 +94,21 @@ impl OrderRequest {
             by: by.clone(),
             given_ms: book.next_given_ms(now.wall_ms),
             for_ms: 0,
+            replaces_until_ms: 0,
         };
+        let replaced = book.current(now).filter(|(known, _)| order.covers(known));
+        let until_ms = |(known, left_ms): (&Order, u64)| match known.action.is_end() {
+            true => known.replaces_until_ms,
+            false => known.replaces_until_ms.max(now.wall_ms.saturating_add(left_ms)),
+        };
+        order.replaces_until_ms = replaced.map(until_ms).max().unwrap_or_default();
         order.for_ms = match ttl_ms {
             Some(ms @ 1_000..=MAX_OVERRIDE_TTL_MS) => ms,
             None if self.action.is_end() => {
-                let ended =
-                    book.holding(now.mono).filter(|(known, _)| known.action.end() == end && known.to == order.to);
-                ended.map(|(_, ends)| ends.ms_since(now.mono) + 1).fold(END_MS, u64::max)
+                // It is an exception to those that it does not replace, for as long as they hold.
+                let is_wider = |known: &Order| known.overlaps(&order) && !order.covers(known) && !known.action.is_end();
+                let wider = book.holding(now.mono).filter(|(known, _)| is_wider(known));
+                wider.map(|(_, ends)| ends.ms_since(now.mono) + 1).fold(END_MS, u64::max)
             }
             _ => {
                 let found = self.ttl.as_ref().map_or_else(|| "none".to_owned(), |ttl| format!("{ttl:?}"));
@@ -162,6 +170,14 @@ pub struct OrderLine {
 }
 
 impl OrderLine {
+    /// Those of `orders`, each with the milliseconds that it has left, that hold; an end only as an exception to one.
+    #[must_use]
+    pub fn all(orders: &[(Order, u64)], now_ms: u64) -> Vec<Self> {
+        let holding = || orders.iter().filter(|(_, left_ms)| *left_ms > 0);
+        let counts = |order: &Order| holding().any(|(other, _)| !other.action.is_end() && other.overlaps(order));
+        holding().filter(|(order, _)| counts(order)).map(|(order, left_ms)| Self::of(order, now_ms, *left_ms)).collect()
+    }
+
     /// That of an order which has so many milliseconds left.
     #[must_use]
     pub fn of(order: &Order, now_ms: u64, left_ms: u64) -> Self {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::findings::{About, Findings};
-use super::words::{clock, counted};
+use super::words::{clock, counted, names};
 use super::{Cell, Condition, Finding, HISTORY_MS, Happening, Host, Kind, Level, OrderLine, Report, Traffic};
 use crate::api::MemberLine;
 use crate::model::{Action, NodeName, Role};
@@ -154,10 +154,17 @@ impl Overview {
             (Some(finding), _) => finding.text.clone(),
             (None, Some(host)) => format!("{} is {}", host.node, host.words),
             _ if requests == 0 && decisions > 0 => {
-                format!("all well: {} a minute, {refused} refused", counted(decisions, "decision"))
+                format!("all well: {} a minute, {refused} refused{}", counted(decisions, "decision"), self.unheard())
             }
-            _ => format!("all well: {} a minute, {retried} retried", counted(requests, "request")),
+            _ => format!("all well: {} a minute, {retried} retried{}", counted(requests, "request"), self.unheard()),
         }
+    }
+
+    /// What follows every all-clear: of whom it says nothing.
+    fn unheard(&self) -> String {
+        let silent = self.hosts.iter().filter(|host| host.condition == Condition::Unanswered).map(|host| &host.node);
+        let hosts = names(silent.chain(&self.older));
+        if hosts.is_empty() { hosts } else { format!("; not heard: {hosts}") }
     }
 
     fn answers(&self, findings: &[(About, Finding)]) -> Vec<Answer> {
@@ -170,27 +177,31 @@ impl Overview {
             })
         };
         let Traffic { decisions, refused, routes, route_us, .. } = self.traffic;
+        let unheard = self.unheard();
         let decided = format!("{refused} of {} in the last minute found no place", counted(decisions, "decision"));
         let seam = first(&|about, _| about == About::Judgement).map(|text| format!("yes: {text}"));
         let seam = seam.or_else(|| first(&|about, _| about == About::Agent).map(|text| format!("it may be: {text}")));
         let seam = seam.unwrap_or_else(|| {
             let took = route_us.checked_div(routes).map(|us| format!(", and a route takes {:.1} ms", us as f64 / 1e3));
-            format!("no: its judgement of paths keeps no request from a host with room{}", took.unwrap_or_default())
+            format!(
+                "no: its judgement of paths keeps no request from a host with room{}{unheard}",
+                took.unwrap_or_default()
+            )
         });
         let decodes = || self.hosts.iter().filter(|host| host.is(Role::Decode));
         let (taking, all) = (decodes().filter(|host| host.takes_work()).count(), decodes().count());
         let admitted = first(&|about, _| about <= About::Admission).unwrap_or_else(|| {
-            format!("requests are admitted: {taking} of {all} decode hosts take work, and {decided}")
+            format!("requests are admitted: {taking} of {all} decode hosts take work, and {decided}{unheard}")
         });
         let drain = first(&|_, finding| finding.next.as_ref().is_some_and(|next| next.action == Action::Drain));
         [
             (
                 "Which path is bad, and whose fault is it?",
-                first(&|about, _| about == About::Paths).unwrap_or_else(|| self.sound()),
+                first(&|about, _| about == About::Paths).unwrap_or_else(|| self.sound() + &unheard),
             ),
             ("Is Seam the problem?", seam),
             ("Why is nothing admitted?", admitted),
-            ("Which host do I drain?", drain.unwrap_or_else(|| "none: no drain would help".to_owned())),
+            ("Which host do I drain?", drain.unwrap_or_else(|| format!("none: no drain would help{unheard}"))),
             ("What changed?", self.changes()),
         ]
         .map(|(question, answer)| Answer { question: question.to_owned(), answer })
@@ -205,7 +216,7 @@ impl Overview {
         };
         let out = some(|cell| cell.taken_out, "taken out");
         let doubted = some(|cell| !cell.taken_out && cell.doubt.is_some(), "unproven or stale");
-        let away = some(Cell::is_bad, "to hosts that do not answer");
+        let away = some(Cell::is_bad, "of hosts that do not answer or are too late to judge");
         format!("none of {} of hosts{out}{doubted}{away}", counted(cells().count() as u64, "pair"))
     }
 

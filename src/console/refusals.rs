@@ -21,12 +21,12 @@ pub(super) fn causes(refusal: &Refusal, hosts: &[Host]) -> String {
     grouped(refusal.hosts.iter().map(|refused| (&refused.0, cause(refused))))
 }
 
-/// The decode hosts that a decision refused, with the cause of each.
+/// The decode hosts that a decision refused or passed over for their paths, with the cause of each.
 pub(super) fn passed_over(record: &DecisionRecord) -> String {
-    let may = record.candidates.iter().filter(|one| one.admissible || one.chosen);
-    let may: BTreeSet<_> = may.filter_map(|one| one.target.node.as_ref()).collect();
+    let sound = record.candidates.iter().filter(|one| one.chosen || (one.admissible && !one.path_state.is_degraded()));
+    let sound: BTreeSet<_> = sound.filter_map(|one| one.target.node.as_ref()).collect();
     let Refusal { hosts, .. } = Refusal::of(record, false);
-    grouped(hosts.iter().filter(|(node, _)| !may.contains(node)).map(|(node, reason)| (node, words(*reason))))
+    grouped(hosts.iter().filter(|(node, _)| !sound.contains(node)).map(|(node, reason)| (node, words(*reason))))
 }
 
 /// `d0, d1 (full); d2 (recovering)`, the most frequent first.
@@ -58,15 +58,16 @@ fn words(reason: Reason) -> &'static str {
         Reason::RejectedUnproven => "its path is unproven",
         Reason::RejectedStale => "its path is stale",
         Reason::RejectedCapacity => "no room for the request",
-        Reason::RejectedDraining => "draining",
+        Reason::RejectedDraining => "draining, or its engine is down",
         Reason::RejectedRecovering => "recovering",
         Reason::RejectedIncompatible => "another model or compat",
         Reason::RejectedLeaseRefused => "it refused the lease, or did not answer",
-        Reason::RejectedOverride => "taken out, or excluded by the caller",
-        Reason::Admitted
-        | Reason::AdmittedDespiteDegradation
-        | Reason::AdmittedLeastBad
-        | Reason::ReroutedToAlternate
-        | Reason::NoAdmissiblePool => reason.as_str(),
+        Reason::RejectedOverride => {
+            "taken out, or left out by whoever asked, as a gateway does hosts without room or engine"
+        }
+        Reason::AdmittedDespiteDegradation => "its path is gray",
+        Reason::Admitted | Reason::AdmittedLeastBad | Reason::ReroutedToAlternate | Reason::NoAdmissiblePool => {
+            reason.as_str()
+        }
     }
 }

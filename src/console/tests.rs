@@ -94,16 +94,32 @@ fn no_host_is_called_full_that_takes_nothing_for_another_reason() {
         ("d2", json!({"sessions": [8, 8]})),
         ("d3", json!({"sessions": [8, 8], "draining_since_ms": A_MINUTE_AGO, "busy": ["leases granted: 8"]})),
         ("d4", Value::Null),
+        ("d5", json!({})),
     ]);
     let words: Vec<&str> = mesh.hosts.iter().map(|host| host.words.as_str()).collect();
     let draining = "draining since 18:09 (leases granted: 8)";
-    assert_eq!(words, ["recovering", "engine dead since 18:09", "full", draining, "does not answer", "ready"]);
+    assert_eq!(words, ["recovering", "engine dead since 18:09", "full", draining, "does not answer", "ready", "ready"]);
     let causes = "d4 (does not answer); d1 (engine dead since 18:09); d2 (full); d0 (recovering)";
     assert_eq!(
         mesh.headline,
         format!("p0 found no place for 9 of 9 requests in the last minute, interactive: {causes}")
     );
-    assert!(answer(&mesh, "Is Seam").starts_with("no: "));
+}
+
+#[test]
+fn where_no_host_takes_work_that_comes_first_with_a_way_out() {
+    let p0 = refusing(&json!([["d0", "rejected_draining"]]));
+    let mesh = mesh([("p0", p0), ("d0", json!({"draining_since_ms": NOW_MS}))]);
+    assert_eq!(mesh.headline, "no decode host takes work: d0 (draining since 18:10)");
+    assert_eq!(mesh.findings[0].next.as_ref().unwrap().command(), "seamctl undrain d0");
+}
+
+#[test]
+fn a_host_that_is_too_late_to_judge_blames_nobody() {
+    let mut late = gray("d0", "source");
+    late["frozen"] = true.into();
+    let mesh = mesh([("p0", late), ("p1", json!({})), ("d0", json!({}))]);
+    assert!(mesh.headline.starts_with("p0: too late itself") && mesh.findings.len() == 1, "{:?}", mesh.findings);
 }
 
 #[test]
@@ -151,6 +167,33 @@ fn the_latest_order_holds_until_its_end_and_what_it_ended_does_not_come_back() {
 }
 
 #[test]
+fn a_host_that_was_cut_off_hears_that_an_order_was_replaced_by_one_that_is_over() {
+    let (mut mesh, mut cut_off) = (Book::default(), Book::default());
+    let week = give(&mut mesh, 0, json!({"action": "advise", "reason": "r"}), Some(604_800)).unwrap();
+    cut_off.take(at(0).mono, &week, week.for_ms);
+    give(&mut mesh, 1, json!({"action": "enforce", "reason": "r"}), Some(600)).unwrap();
+    give(&mut mesh, 2, json!({"action": "observe", "reason": "r"}), Some(1)).unwrap();
+    mesh.current(at(9_000)).for_each(|(order, left_ms)| _ = cut_off.take(at(9_000).mono, order, left_ms));
+    assert_eq!(cut_off.mode(at(9_000).mono, &node("p0"), &"batch".parse().unwrap()), None);
+    assert_eq!(mesh.current(at(604_801)).count(), 0);
+}
+
+#[test]
+fn an_end_is_passed_on_no_longer_for_an_order_about_another_host() {
+    let mut book = Book::default();
+    give(&mut book, 0, json!({"action": "drain", "host": "d9", "reason": "r"}), Some(604_800)).unwrap();
+    give(&mut book, 0, json!({"action": "undrain", "host": "d1"}), None).unwrap();
+    assert_eq!(book.current(at(61)).count(), 1);
+}
+
+#[test]
+fn no_all_clear_is_given_for_hosts_that_said_nothing() {
+    let mesh = mesh([("p0", Value::Null), ("d0", json!({}))]);
+    assert!(answer(&mesh, "Is Seam").starts_with("it may be: p0 does not answer"));
+    assert!(["Which path", "Why is", "Which host"].iter().all(|it| answer(&mesh, it).ends_with("; not heard: p0")));
+}
+
+#[test]
 fn a_drain_is_for_one_life_and_a_path_is_put_back_by_rail() {
     let mut book = Book::default();
     let drain =
@@ -162,6 +205,9 @@ fn a_drain_is_for_one_life_and_a_path_is_put_back_by_rail() {
     give(&mut book, 2, json!({"action": "put_back", "path": "p0>d0/r1/quic"}), None).unwrap();
     let is_out = |path: &str| book.takes_out(at(3).mono, &path.parse::<PathId>().unwrap()).is_some();
     assert_eq!(["p0>d0/r0/quic", "p0>d0/r1/quic", "p1>d0/r0/quic"].map(is_out), [true, false, false]);
+    let orders: Vec<_> = book.current(at(3)).map(|(order, left_ms)| (order.clone(), left_ms)).collect();
+    let lines: Vec<String> = OrderLine::all(&orders, NOW_MS).into_iter().skip(1).map(|line| line.text).collect();
+    assert_eq!(lines, ["p0>d0 is taken out until 18:10: r", "p0>d0/r1 is put back"]);
 }
 
 #[test]
@@ -196,7 +242,19 @@ fn orders() -> impl Strategy<Value = Vec<Order>> {
     prop::collection::vec((action, host, class, 1..10_u64), 1..7).prop_map(|all| {
         let order = |((action, host, class, seconds), given_ms)| {
             let (reason, by, for_ms) = (String::new(), node("g0"), seconds * 1_000_u64);
-            Order { action, host, life: None, class, to: None, rail: None, reason, by, given_ms, for_ms }
+            Order {
+                action,
+                host,
+                life: None,
+                class,
+                to: None,
+                rail: None,
+                reason,
+                by,
+                given_ms,
+                for_ms,
+                replaces_until_ms: 0,
+            }
         };
         all.into_iter().zip(0..).map(order).collect()
     })

@@ -89,6 +89,10 @@ pub struct Order {
     pub given_ms: u64,
     /// For how long it holds, in milliseconds.
     pub for_ms: u64,
+    /// Until when one that it has replaced would have held, in milliseconds since the Unix epoch; 0 if there was none.
+    /// It is passed on for so long, also when it is over, so that a host that was cut off does not bring that one back.
+    #[serde(default)]
+    pub replaces_until_ms: u64,
 }
 
 impl Order {
@@ -102,6 +106,18 @@ impl Order {
             && within(&self.host, &other.host)
             && within(&self.class, &other.class)
             && within(&self.rail, &other.rail)
+    }
+
+    /// Whether it is about something that `other` is about.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        fn meet<T: PartialEq>(one: &Option<T>, other: &Option<T>) -> bool {
+            one.is_none() || other.is_none() || one == other
+        }
+        (self.action.end(), &self.to) == (other.action.end(), &other.to)
+            && meet(&self.host, &other.host)
+            && meet(&self.class, &other.class)
+            && meet(&self.rail, &other.rail)
     }
 
     /// Whether it is about this path.
@@ -131,7 +147,7 @@ impl fmt::Display for Order {
             Action::Enforce => write!(f, "{host} enforces{class}"),
             Action::Normal => write!(f, "{host} decides as configured{class}"),
             Action::Drain => write!(f, "{host} is drained"),
-            Action::Undrain => write!(f, "{host} takes work again"),
+            Action::Undrain => write!(f, "{host} is not drained"),
             Action::TakeOut => write!(f, "{path} is taken out"),
             Action::PutBack => write!(f, "{path} is put back"),
             Action::Unknown => write!(f, "an order of a later version to {host}"),

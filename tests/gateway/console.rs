@@ -168,13 +168,20 @@ async fn a_path_that_is_taken_out_carries_nothing_until_it_is_put_back() {
     let mut mesh = Mesh::new();
     let [p0, d0, d1, g0] = four(&mut mesh).await;
     let overrides = async || p0.client.get::<Vec<OverrideLine>>("/v1/overrides").await.unwrap();
+    let Paths { paths, .. } = p0.client.get("/v1/mesh/paths?to=d1").await.unwrap();
+    let by_hand = json!({"target": paths[0].path.to_string(), "state": "restored", "ttl": "1h", "reason": "by hand"});
+    p0.client.put::<Value>("/v1/overrides", &by_hand).await.unwrap();
     d0.order(json!({"action": "take_out", "path": "p0>d1", "ttl": "1h", "reason": "new optics"})).await;
     until("it is out", async || overrides().await.iter().any(|word| word.reason == "new optics")).await;
     let record = p0.decides("batch").await;
     let out = record.candidates.iter().filter(|one| one.code == Reason::RejectedOverride);
     assert_eq!(out.map(|one| one.target.node.as_ref().unwrap().as_str()).collect::<Vec<_>>(), ["d1"]);
+    assert_eq!(p0.client.put::<Value>("/v1/overrides", &by_hand).await.unwrap_err().status(), Some(409));
+    g0.order(json!({"action": "take_out", "path": "p0>d0", "ttl": "1h", "reason": "r"})).await;
+    until("both are out", async || overrides().await.len() == 2).await;
+    g0.order(json!({"action": "put_back", "path": "p0>d0"})).await;
     g0.order(json!({"action": "put_back", "path": "p0>d1"})).await;
-    until("it is back", async || overrides().await.is_empty()).await;
+    until("all is as it was", async || matches!(&overrides().await[..], [word] if word.reason == "by hand")).await;
 
     for (order, said) in [
         (json!({"action": "drain", "host": "d7"}), "host: found d7, allowed a decode host"),

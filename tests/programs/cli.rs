@@ -58,9 +58,11 @@ fn every_command_explains_itself() {
         &["timeline"],
         &["doctor"],
         &["status"],
+        &["top"],
         &["members"],
         &["paths"],
         &["decisions"],
+        &["why"],
         &["explain"],
         &["route"],
         &["lease", "list"],
@@ -68,6 +70,9 @@ fn every_command_explains_itself() {
         &["load"],
         &["drain"],
         &["undrain"],
+        &["mode"],
+        &["take-out"],
+        &["put-back"],
         &["certs"],
         &["certs", "init"],
         &["certs", "issue"],
@@ -86,7 +91,7 @@ fn every_command_explains_itself() {
 #[test]
 fn bad_usage_is_status_two_and_says_what_is_allowed() {
     let mut text = String::new();
-    let cases: [&[&str]; 26] = [
+    let cases: [&[&str]; 29] = [
         &["statsu"],
         &["status", "--agent", "127.0.0.1:7980"],
         &["status", "--agent", "ftp://127.0.0.1:7980"],
@@ -94,6 +99,9 @@ fn bad_usage_is_status_two_and_says_what_is_allowed() {
         &["decisions", "--outcome", "good"],
         &["decisions", "--limit", "0"],
         &["explain", ""],
+        &["mode", "advise", "--all", "--for", "30"],
+        &["mode", "advise", "--all", "--host", "p0"],
+        &["drain", "--for", "1h"],
         &["route", "a b"],
         &["route", "batch", "--bytes", "lots"],
         &["route", "batch", "--source", "p1"],

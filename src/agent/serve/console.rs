@@ -9,7 +9,7 @@ mod orders;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
 pub(crate) use gather::{Said, ask_all};
@@ -24,8 +24,8 @@ pub(crate) struct Console {
     pub(crate) orders: Orders,
     /// The newest overview: all who look share it.
     pub(crate) seen: Mutex<Option<Seen>>,
-    /// An order was given here: who looks is shown the mesh anew.
-    pub(crate) changed: Notify,
+    /// When an order was last given here: who looks is shown the mesh anew then.
+    pub(crate) given: watch::Sender<Option<Instant>>,
 }
 
 /// An [`Overview`](crate::console::Overview) that was made.
@@ -33,6 +33,8 @@ pub(crate) struct Console {
 pub struct Seen {
     /// It, as JSON.
     pub json: Arc<str>,
+    /// When it was begun.
+    pub begun: Instant,
     /// When it was done.
     pub at: Instant,
     /// How long after that the next is worth its cost, which grows with the mesh.

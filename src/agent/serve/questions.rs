@@ -51,7 +51,7 @@ pub(crate) enum Question {
     Decisions(DecisionFilter),
     /// The asking agent was given an order: [`Heard`], once it is obeyed.
     Order { order: Order, left_ms: u64 },
-    /// The orders that hold, each with the milliseconds that it has left.
+    /// The orders that others are to know, each with the milliseconds that it has left.
     Orders,
 }
 

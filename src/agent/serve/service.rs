@@ -349,7 +349,7 @@ impl Service {
         }
         let mut changed = links.doors.operator(on, |word| links.tell_own_ledger(word));
         if changed {
-            let text = if on { format!("{node} is drained") } else { format!("{node} takes work again") };
+            let text = if on { format!("{node} is drained") } else { format!("{node} is not drained") };
             links.console.memory.note(node, Kind::Order, text);
         }
         if !on && links.console.orders.book().drains(links.clock.now().mono, node, *generation) {

@@ -1,6 +1,7 @@
 //! The whole mesh through any one member, in the words of the console's page.
 
 use std::io::IsTerminal as _;
+use std::time::Duration;
 
 use clap::Args;
 use seam::client::{Client, ClientError, segment};
@@ -13,6 +14,7 @@ use crate::exit::{Failure, print, print_json};
 use crate::table::{count, or_dash, paragraph, span, table};
 use crate::{paint, signals};
 
+const PATIENCE: Duration = Duration::from_secs(5);
 /// Hosts that are listed at most, those that are not ready first; `--json` has all.
 const MAX_HOSTS: usize = 40;
 
@@ -26,30 +28,29 @@ pub(crate) struct Scope {
     pub(crate) all: bool,
 }
 
-/// An agent of a release without a console knows none of these paths.
-pub(crate) fn of_console(error: ClientError) -> Failure {
-    match &error {
-        ClientError::Refused { problem, .. } if problem.status == 404 && problem.detail.contains("/v1/") => {
-            Failure::failed(
-                anyhow::Error::from(error)
-                    .context("this agent is of an earlier release: name a newer one with --agent"),
-            )
+/// An answer of the agent that was named. It waits a second for others; one that stands still itself is given up.
+pub(crate) async fn answered<T>(answer: impl Future<Output = Result<T, ClientError>>) -> Result<T, Failure> {
+    let another = |why: &str| Failure::failed(anyhow::anyhow!("{why}: name another member with --agent"));
+    match tokio::time::timeout(PATIENCE, answer).await {
+        Ok(Err(ClientError::Refused { problem, .. })) if problem.detail.ends_with("openapi.json lists the paths") => {
+            Err(another("this agent is of a release without a console"))
         }
-        _ => error.into(),
+        Ok(answer) => Ok(answer?),
+        Err(_) => Err(another(&format!("the agent has not answered in {} s", PATIENCE.as_secs()))),
     }
 }
 
 /// The answer; none if it is wanted as JSON, and printed.
 async fn get<T: serde::de::DeserializeOwned>(client: &Client, path: &str, json: bool) -> Result<Option<T>, Failure> {
     if json {
-        return print_json(&client.get::<Value>(path).await.map_err(of_console)?).map(|()| None);
+        return print_json(&answered(client.get::<Value>(path)).await?).map(|()| None);
     }
-    client.get(path).await.map(Some).map_err(of_console)
+    answered(client.get(path)).await.map(Some)
 }
 
 pub(crate) async fn status(plain: Plain) -> Result<(), Failure> {
     let Some(mesh) = get(&plain.agent.client()?, "/v1/mesh", plain.json).await? else { return Ok(()) };
-    print(&overview(&mesh))
+    print(&printable(&overview(&mesh)))
 }
 
 /// Sentences are not broken into lines: each can be found by `grep`, and a terminal breaks them itself.
@@ -96,8 +97,8 @@ fn overview(mesh: &Overview) -> String {
 /// Shows the mesh anew whenever the agent tells it.
 pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
     let (client, stop) = (agent.client()?, signals::stop_on_signals()?);
-    let mut events = client.events("/v1/mesh/stream").await.map_err(of_console)?;
-    let mut patience = std::time::Duration::from_secs(5);
+    let mut events = answered(client.events("/v1/mesh/stream")).await?;
+    let mut patience = PATIENCE;
     loop {
         let Some(event) = stop.run_until_cancelled(tokio::time::timeout(patience, events.next())).await else {
             return Ok(());
@@ -108,8 +109,9 @@ pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
             )));
         };
         let mesh: Overview = event.json().map_err(Failure::failed)?;
-        patience = std::time::Duration::from_millis(mesh.next_in_ms.saturating_add(5_000));
-        print(&screen(&overview(&mesh)))?;
+        patience = PATIENCE.saturating_add(Duration::from_millis(mesh.next_in_ms));
+        let head = format!("{} UTC, as far as the window has room; Ctrl-C ends it", clock(mesh.now_ms));
+        print(&screen(&format!("{head}\n{}", printable(&overview(&mesh)))))?;
     }
 }
 
@@ -131,26 +133,29 @@ pub(crate) async fn paths(plain: Plain) -> Result<(), Failure> {
         return Ok(());
     };
     paths.sort_by_key(|path| std::cmp::Reverse((path.health.state, path.overridden.is_some())));
-    let rows = paths.iter().map(|detail| {
-        let (path, state) = (&detail.path, detail.health.state);
-        let doubt = detail.doubt.map(|doubt| format!(", {doubt}")).unwrap_or_default();
-        let reached =
-            detail.health.bandwidth_ratio.map(|ratio| format!("{:.0} % of ", ratio * 100.0)).unwrap_or_default();
-        let fault = detail.blame.map(|blame| match blame {
-            Blame::Source => path.source.as_str(),
-            Blame::Destination => path.destination.as_str(),
-            Blame::Between => "the network",
+    let rows =
+        paths.iter().map(|detail| {
+            let (path, state) = (&detail.path, detail.health.state);
+            let doubt = detail.doubt.map(|doubt| format!(", {doubt}")).unwrap_or_default();
+            let reached =
+                detail.health.bandwidth_ratio.map(|ratio| format!("{:.0} % of ", ratio * 100.0)).unwrap_or_default();
+            let fault = detail.blame.map(|blame| match blame {
+                Blame::Source => path.source.as_str(),
+                Blame::Destination => path.destination.as_str(),
+                Blame::Between => "the network",
+            });
+            let word = detail.overridden.as_ref();
+            [
+                path.to_string(),
+                format!("{state}{doubt}"),
+                or_dash(detail.since_ms.map(clock)),
+                or_dash(fault),
+                format!("{reached}{} Gb/s", detail.gbps),
+                or_dash(word.map(|word| {
+                    format!("{} for {}: {}", word.state, span(word.expires_in_ms), printable(&word.reason))
+                })),
+            ]
         });
-        let word = detail.overridden.as_ref();
-        [
-            path.to_string(),
-            format!("{state}{doubt}"),
-            or_dash(detail.since_ms.map(clock)),
-            or_dash(fault),
-            format!("{reached}{} Gb/s", detail.gbps),
-            or_dash(word.map(|word| format!("{} for {}: {}", word.state, span(word.expires_in_ms), word.reason))),
-        ]
-    });
     let text = table(["path", "state", "since", "fault of", "bandwidth", "counts as"], rows);
     let found = count(paths.len(), "path");
     print(&format!(
@@ -181,7 +186,12 @@ pub(crate) async fn decisions(client: &Client, query: &str, json: bool) -> Resul
 pub(crate) async fn why(client: &Client, id: &str, json: bool) -> Result<(), Failure> {
     let path = format!("/v1/mesh/why?id={}", segment(id));
     let Some(Why { line, .. }) = get(client, &path, json).await? else { return Ok(()) };
-    print(&format!("{line}\nNext: seamctl explain with the same id, for every try and candidate\n"))
+    print(&format!("{}\nNext: seamctl explain with the same id, for every try and candidate\n", printable(&line)))
+}
+
+/// Reasons, and what engines say, must not steer a terminal.
+fn printable(text: &str) -> String {
+    text.replace(|letter: char| letter.is_control() && letter != '\n', " ")
 }
 
 fn silent(hosts: &[NodeName]) -> String {

@@ -8,10 +8,11 @@ use seam::client::Client;
 use seam::config::parse_duration;
 use seam::console::{Condition, OrderRequest, Ordered, Overview, names};
 use seam::model::{Action, NodeName, WorkloadName};
+use seam::policy::overrides::MAX_OVERRIDE_TTL_MS;
 
 use crate::ask::Plain;
 use crate::exit::{Failure, print, print_json};
-use crate::mesh::of_console;
+use crate::mesh::answered;
 
 /// How often a drained host is looked at.
 const LOOK: Duration = Duration::from_millis(500);
@@ -22,11 +23,17 @@ const FIRST_LOOK: Duration = Duration::from_millis(1_500);
 #[derive(Args)]
 struct Terms {
     /// For how long, from 1s to 7days [default: 30m for a mode, else 1h].
-    #[arg(long = "for", value_name = "TIME")]
+    #[arg(long = "for", value_name = "TIME", value_parser = time)]
     ttl: Option<String>,
-    /// Why, for all to see; if absent, who gave the order.
+    /// Why, for all to see; if absent, your name in USER.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
+}
+
+fn time(text: &str) -> Result<String, String> {
+    let is_allowed = |time: Duration| (1_000..=u128::from(MAX_OVERRIDE_TTL_MS)).contains(&time.as_millis());
+    let found = parse_duration(text).is_ok_and(is_allowed).then(|| text.to_owned());
+    found.ok_or_else(|| "allowed 1s to 7days, with its unit, such as 30m".to_owned())
 }
 
 impl Terms {
@@ -40,7 +47,7 @@ impl Terms {
 
 /// Gives it, and says what holds now. It fails where a host that is to obey has not said so.
 async fn give(plain: &Plain, request: &OrderRequest) -> Result<(), Failure> {
-    let ordered: Ordered = plain.agent.client()?.post("/v1/orders", request).await.map_err(of_console)?;
+    let ordered: Ordered = answered(plain.agent.client()?.post("/v1/orders", request)).await?;
     let Ordered { order, unconfirmed } = &ordered;
     match (plain.json, &order.end) {
         (true, _) => print_json(&ordered)?,
@@ -100,7 +107,7 @@ impl Mode {
             Word::Normal => Action::Normal,
         };
         let host = match (self.all, self.host) {
-            (false, None) => Some(self.plain.agent.client()?.get::<Status>("/v1/status").await?.node),
+            (false, None) => Some(answered(self.plain.agent.client()?.get::<Status>("/v1/status")).await?.node),
             (_, host) => host,
         };
         give(&self.plain, &OrderRequest { host, class: self.class, ..self.terms.of(action) }).await
@@ -205,7 +212,7 @@ fn busy(status: &Status) -> Option<String> {
 }
 
 async fn left_on(client: &Client, node: &NodeName) -> Result<Option<String>, Failure> {
-    let mesh: Overview = client.get("/v1/mesh").await?;
+    let mesh: Overview = answered(client.get("/v1/mesh")).await?;
     match mesh.host(node).map(|host| (host.condition, &*host.words)).unwrap_or((Condition::Down, "down")) {
         (Condition::Empty, _) => Ok(None),
         (Condition::Draining | Condition::Unanswered, words) => Ok(Some(words.to_owned())),

@@ -1,28 +1,33 @@
 //! Makes this host what the orders say, and what it was once they end.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::MissedTickBehavior;
 
 use super::{Said, ask_all};
+use crate::agent::cores::policy::Answer;
 use crate::agent::serve::questions::Question;
 use crate::agent::serve::service::Agency;
 use crate::console::Kind;
 use crate::core::Mono;
 use crate::model::{Action, Order, PathId, PathState};
 use crate::policy::overrides::{Override, OverrideTarget};
-use crate::policy::{self, Policy};
+use crate::policy::{Input, Policy};
 
-/// Members that an agent asks at its start which orders hold: whoever gave one may be gone, or be this very host.
-const ASKED: usize = 3;
+/// Whoever gave an order may be gone, or be this very host. So one member after the other is asked for those that it
+/// knows: one a second until so many have been, and then one in so many seconds.
+const ASKING: (usize, u64) = (5, 30);
 
 /// What orders have made of this host.
 #[derive(Default)]
 pub(super) struct Done {
     holding: Vec<(Order, Mono)>,
-    taken_out: BTreeSet<PathId>,
+    /// Each with the operator's override that it has displaced, and the end of that.
+    taken_out: BTreeMap<PathId, Option<(Override, Mono)>>,
+    /// Something of an order is left, also where an attempt to undo it was refused or given up half way.
+    is_left: bool,
 }
 
 /// Counts the seconds and follows the orders for as long as it is polled.
@@ -30,97 +35,122 @@ pub(crate) async fn keep(agency: Arc<Agency>) {
     let links = &agency.links;
     let mut seconds = tokio::time::interval(Duration::from_secs(1));
     seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut has_asked = false;
-    loop {
-        tokio::select! {
-            _ = seconds.tick() => links.console.memory.second(links.metrics.traffic()),
-            () = links.console.orders.heard.notified() => {}
+    let follow = async {
+        loop {
+            tokio::select! {
+                _ = seconds.tick() => links.console.memory.second(links.metrics.traffic()),
+                () = links.console.orders.heard.notified() => {}
+            }
+            agency.obey().await;
         }
-        has_asked = has_asked || catch_up(&agency).await;
-        agency.obey().await;
+    };
+    tokio::select! {
+        () = follow => {}
+        () = catch_up(&agency) => {}
     }
 }
 
-/// Whether anybody was there to be asked.
-async fn catch_up(agency: &Agency) -> bool {
-    let hosts = agency.links.known(|known| known.peers().keys().take(ASKED).cloned().collect::<Vec<_>>());
-    let mut is_done = false;
-    for (_, said) in ask_all::<Vec<(Order, u64)>>(&agency.links, &agency.node, hosts, &Question::Orders).await {
-        is_done |= !matches!(said, Said::Nothing);
-        if let Said::Answer(orders) = said {
-            orders.iter().for_each(|(order, left_ms)| _ = agency.links.hear_order(order, *left_ms));
+async fn catch_up(agency: &Agency) {
+    let (links, mut asked) = (&agency.links, 0);
+    loop {
+        let pause_s = if asked < ASKING.0 { 1 } else { ASKING.1 };
+        tokio::time::sleep(Duration::from_secs(pause_s)).await;
+        // Each agent begins elsewhere.
+        let turn = usize::try_from(agency.generation).unwrap_or_default().wrapping_add(asked);
+        let host = links.known(|known| known.peers().keys().nth(turn.checked_rem(known.peers().len())?).cloned());
+        for (_, said) in ask_all::<Vec<(Order, u64)>>(links, &agency.node, host, &Question::Orders).await {
+            asked += 1;
+            if let Said::Answer(orders) = said {
+                orders.iter().for_each(|(order, left_ms)| _ = links.hear_order(order, *left_ms));
+            }
         }
     }
-    is_done
 }
 
 impl Agency {
-    /// When this returns, what is decided here follows the orders that hold.
-    pub(crate) async fn obey(&self) {
+    /// Takes an order that has just been given. Whether it holds here, and is obeyed.
+    pub(crate) async fn take_order(&self, order: &Order, left_ms: u64) -> bool {
+        let links = &self.links;
+        links.hear_order(order, left_ms);
+        let holds = links.console.orders.book().holding(links.clock.now().mono).any(|(known, _)| known == order);
+        // Only here: one that is heard of late may be older than the host's own word.
+        if holds && order.action == Action::Undrain && order.host.as_ref() == Some(&self.node) {
+            links.doors.operator(false, |word| links.tell_own_ledger(word));
+        }
+        self.obey().await && holds
+    }
+
+    /// Whether what is decided here follows the orders now. If not, it is tried again within a second.
+    async fn obey(&self) -> bool {
         let links = &self.links;
         let mut done = links.console.orders.done.lock().await;
+        if let Some(mesh) = links.mesh.get() {
+            mesh.publish_orders(links.orders().into_iter().map(|(it, _)| it).filter(|it| it.by == self.node).collect());
+        }
         let now = links.clock.now().mono;
         let (holding, drains) = {
             let book = links.console.orders.book();
             let holding: Vec<_> = book.holding(now).map(|(order, ends)| (order.clone(), ends)).collect();
             (holding, book.drains(now, &self.node, self.generation))
         };
-        if holding.is_empty() && done.holding.is_empty() {
-            return;
+        if holding.is_empty() && !done.is_left {
+            return true;
         }
-        let before = std::mem::replace(&mut done.holding, holding.clone());
+        done.is_left = true;
+        let before = std::mem::replace(&mut done.holding, holding);
         for (order, _) in before.iter().filter(|(order, ends)| *ends <= now && !order.action.is_end()) {
             tracing::info!(%order, "order ended");
             links.console.memory.saw(order.host.as_ref().unwrap_or(&order.by), Kind::Order, format!("over: {order}"));
         }
-        let is_new = |order: &Order| !before.iter().any(|(known, _)| known == order);
-        let undrains = |order: &Order| order.action == Action::Undrain && order.host.as_ref() == Some(&self.node);
-        if holding.iter().any(|(order, _)| undrains(order) && is_new(order)) {
-            links.doors.operator(false, |word| links.tell_own_ledger(word));
-        }
         links.doors.ordered(drains, |word| links.tell_own_ledger(word));
-        if let Some(mesh) = links.mesh.get() {
-            mesh.publish_orders(holding.into_iter().map(|(order, _)| order).filter(|it| it.by == self.node).collect());
-        }
         // Boxed, as it is seldom needed and large.
-        Box::pin(self.steer_policy(&mut done.taken_out)).await;
+        let is_steered = Box::pin(self.steer_policy(&mut done)).await.is_some();
+        done.is_left = !is_steered || !done.holding.is_empty();
+        is_steered
     }
 
-    /// Compared with what the policy has, and not with what it was told: a reload, a new path or an override that
-    /// was withdrawn by hand may have come between.
-    async fn steer_policy(&self, taken_out: &mut BTreeSet<PathId>) {
+    /// By what the policy has, and not by what it was told: a new path may have come, or an override have been
+    /// withdrawn by hand. `None` where the policy has not taken all.
+    async fn steer_policy(&self, Done { taken_out, .. }: &mut Done) -> Option<()> {
         let (links, config) = (self.links.clone(), self.config.borrow().clone());
-        let Some(policy) = self.links.policy.get() else { return };
+        let policy = self.links.policy.get()?;
         let read = policy.read(move |core: &Policy, now| {
-            let wanted = links.policy_settings(&config);
-            // A reload that is under way tells its own settings.
-            let differs =
-                wanted.config_hash == core.settings().config_hash && wanted.workloads != core.settings().workloads;
+            let wanted = Some(links.policy_settings(&config)).filter(|it| it.workloads != core.settings().workloads);
             let book = links.console.orders.book();
             let out = core.view().paths(now).filter_map(|path| {
                 let (order, ends) = book.takes_out(now.mono, &path.spec.id)?;
-                let is_out = core.overrides().on(&path.spec.id, now.mono).is_some_and(|(word, left_ms)| {
-                    (word.state, &word.reason) == (PathState::Quarantined, &order.reason)
-                        && left_ms.abs_diff(ends.ms_since(now.mono)) < 1_000
-                });
-                Some((path.spec.id, (!is_out).then(|| (order.reason.clone(), ends.ms_since(now.mono).max(1)))))
+                let target = OverrideTarget::Path(path.spec.id.clone());
+                let has = core.overrides().on(&path.spec.id, now.mono).filter(|(word, _)| word.target == target);
+                let wants = Override { target, state: PathState::Quarantined, reason: order.reason.clone() };
+                Some((path.spec.id, ((wants, ends), has.map(|(word, left_ms)| (word, now.mono.plus_ms(left_ms))))))
             });
-            (differs.then_some(wanted), out.collect::<Vec<_>>())
+            (wanted, out.collect::<BTreeMap<_, _>>())
         });
-        let Ok(Some((settings, out))) = read.await else { return };
+        let (settings, out) = read.await.ok()??;
         if let Some(settings) = settings {
-            self.links.tell_policy(policy::Input::Configure(Box::new(settings)));
+            self.links.tell_policy(Input::Configure(Box::new(settings)));
         }
-        let before = std::mem::replace(taken_out, out.iter().map(|(path, _)| path.clone()).collect());
-        for path in before.difference(taken_out) {
+        let set = async |(said, ends): (Override, Mono)| {
+            let ttl_ms = ends.ms_since(self.links.clock.now().mono).max(1);
+            let answer = policy.ask(move |key| Input::Override { key, said, ttl_ms }).await;
+            matches!(answer, Ok(Some(Answer::Done(true)))).then_some(())
+        };
+        for (path, displaced) in taken_out.clone().into_iter().filter(|(path, _)| !out.contains_key(path)) {
             let target = OverrideTarget::Path(path.clone());
-            // What is not withdrawn ends with its order's time.
-            let _ = policy.ask(move |key| policy::Input::Withdraw { key, target }).await;
+            match displaced {
+                Some(word) => set(word).await?,
+                None => _ = policy.ask(move |key| Input::Withdraw { key, target }).await.ok()??,
+            }
+            taken_out.remove(&path);
         }
-        for (path, (reason, ttl_ms)) in out.into_iter().filter_map(|(path, word)| Some((path, word?))) {
-            let said = Override { target: OverrideTarget::Path(path), state: PathState::Quarantined, reason };
-            // What is not taken now is tried again in a second.
-            let _ = policy.ask(move |key| policy::Input::Override { key, said, ttl_ms }).await;
+        for (path, (wants, has)) in out {
+            let is_near = |one: Mono, other: Mono| one.ms_since(other).max(other.ms_since(one)) < 1_000;
+            let is_out = has.as_ref().is_some_and(|(word, ends)| *word == wants.0 && is_near(*ends, wants.1));
+            taken_out.entry(path).or_insert(has);
+            if !is_out {
+                set(wants).await?;
+            }
         }
+        Some(())
     }
 }

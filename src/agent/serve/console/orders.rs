@@ -1,10 +1,11 @@
 //! The orders that this agent knows, and the ways in which it hears of them: from the agent that gives one, in that
-//! agent's signed record, and at its start from other members.
+//! agent's signed record, and from members that it asks.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
+use super::obey::Done;
 use crate::agent::links::Links;
 use crate::agent::settings;
 use crate::config::Config;
@@ -18,10 +19,15 @@ pub(crate) struct Orders {
     /// One is new.
     pub(super) heard: Notify,
     /// Held by whoever carries them out, with what has been done.
-    pub(super) done: tokio::sync::Mutex<super::obey::Done>,
+    pub(super) done: tokio::sync::Mutex<Done>,
 }
 
 impl Orders {
+    /// No order is carried out while this is held.
+    pub(crate) async fn paused(&self) -> impl Send + use<'_> {
+        self.done.lock().await
+    }
+
     pub(crate) fn book(&self) -> MutexGuard<'_, Book> {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -33,6 +39,7 @@ impl Links {
         let now = self.clock.now();
         let taken = self.console.orders.book().take(now.mono, order, left_ms);
         match taken {
+            Taken::New if left_ms == 0 => self.console.orders.heard.notify_one(),
             Taken::New => {
                 let text = OrderLine::of(order, now.wall_ms, left_ms.min(order.for_ms)).text;
                 tracing::warn!(by = %order.by, %text, "order");
@@ -50,16 +57,22 @@ impl Links {
         let now_ms = self.clock.now().wall_ms;
         for order in orders.iter().filter(|order| order.by == *origin) {
             let left_ms = order.given_ms.saturating_add(order.for_ms).saturating_sub(now_ms);
-            if left_ms > 0 {
+            if left_ms > 0 || order.replaces_until_ms > now_ms {
                 self.hear_order(order, left_ms);
             }
         }
     }
 
-    /// The orders that hold, each with the milliseconds that it has left.
+    /// The orders that others are to know, each with the milliseconds that it has left. The drain of a life that is over
+    /// is none.
     pub(crate) fn orders(&self) -> Vec<(Order, u64)> {
-        let now = self.clock.now().mono;
-        self.console.orders.book().holding(now).map(|(order, ends)| (order.clone(), ends.ms_since(now))).collect()
+        let now = self.clock.now();
+        let mut all: Vec<_> = self.console.orders.book().current(now).map(|(order, ms)| (order.clone(), ms)).collect();
+        all.retain(|(order, _)| {
+            let life = || self.known(|known| Some(known.peers().get(order.host.as_ref()?)?.generation));
+            order.life.is_none() || order.life >= life()
+        });
+        all
     }
 
     /// The policy's settings: what is configured, with the modes that are ordered.

@@ -93,8 +93,7 @@ async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<
             let _ = say(&answers, &found).await;
         }
         Question::Order { order, left_ms } => {
-            let changed = usize::from(links.hear_order(&order, left_ms));
-            agency.obey().await;
+            let changed = usize::from(agency.take_order(&order, left_ms).await);
             let _ = say(&answers, &Heard { changed }).await;
         }
         Question::Orders => _ = say(&answers, &links.orders()).await,

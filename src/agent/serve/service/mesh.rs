@@ -31,20 +31,23 @@ impl Service {
 
     /// The mesh at once, and again and again until the agent ends.
     pub fn overviews(&self) -> impl Stream<Item = Seen> + Send + use<> {
-        futures_util::stream::unfold((self.clone(), None), async |(service, due): (Self, Option<Instant>)| {
-            if let Some(due) = due {
-                let _ = tokio::time::timeout_at(due, service.agency().ok()?.links.console.changed.notified()).await;
+        futures_util::stream::unfold((self.clone(), None), async |(service, last): (Self, Option<Seen>)| {
+            if let Some(last) = last {
+                let mut given = service.agency().ok()?.links.console.given.subscribe();
+                let _ = tokio::time::timeout_at(last.at + last.pace, given.wait_for(|at| *at > Some(last.begun))).await;
             }
             let seen = service.seen(|seen| seen.pace).await.ok()?;
-            let due = seen.at + seen.pace;
-            Some((seen, (service, Some(due))))
+            Some((seen.clone(), (service, Some(seen))))
         })
     }
 
     async fn seen(&self, max_age: fn(&Seen) -> Duration) -> Result<Seen, ServiceError> {
         let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
         let mut newest = links.console.seen.lock().await;
-        if let Some(seen) = newest.as_ref().filter(|seen| seen.at.elapsed() < max_age(seen)) {
+        let (begun, given) = (Instant::now(), *links.console.given.borrow());
+        if let Some(seen) =
+            newest.as_ref().filter(|seen| seen.at.elapsed() < max_age(seen) && given <= Some(seen.begun))
+        {
             return Ok(seen.clone());
         }
         let members = self.members().await?;
@@ -59,8 +62,7 @@ impl Service {
             (member, heard)
         });
         let now_ms = links.clock.now().wall_ms;
-        let orders = links.orders().into_iter().filter(|(order, _)| !order.action.is_end());
-        let orders = orders.map(|(order, left_ms)| OrderLine::of(&order, now_ms, left_ms)).collect();
+        let orders = OrderLine::all(&links.orders(), now_ms);
         let mut mesh =
             Overview::of((agency.node.clone(), now_ms), members.collect(), orders, links.console.memory.shared());
         let times = |each: Duration, count: usize| each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX));
@@ -68,7 +70,7 @@ impl Service {
         let pace = (times(PACE.0, mesh.hosts.len()) + times(PACE.1, cells)).max(PACE.2);
         mesh.next_in_ms = super::millis(pace);
         let json = serde_json::to_string(&mesh).map_err(|error| ServiceError::Conflict(error.to_string()))?;
-        Ok(newest.insert(Seen { json: json.into(), at: Instant::now(), pace }).clone())
+        Ok(newest.insert(Seen { json: json.into(), begun, at: Instant::now(), pace }).clone())
     }
 
     /// The paths of every host that sends, or only those `from` one or `to` one; the latter with samples and rules.

@@ -1,12 +1,16 @@
 //! An operator's order to the mesh.
 
+use std::collections::BTreeMap;
+
+use tokio::time::Instant;
+
 use super::{Agency, Service, ServiceError, millis};
 use crate::agent::serve::console::{Said, ask_all};
 use crate::agent::serve::questions::{Heard, Question};
 use crate::api::MemberLine;
 use crate::config::parse_duration;
 use crate::console::{MAX_ORDERS, OrderLine, OrderRequest, Ordered, names};
-use crate::model::{Action, NodeName, Order, Role};
+use crate::model::{Action, NodeName, Order, Role, WorkloadName};
 
 /// Bytes of JSON that the orders of one agent may have together: they stand in one record of the mesh.
 const MAX_GIVEN_BYTES: usize = 12 * 1024;
@@ -44,16 +48,17 @@ impl Service {
         if !links.hear_order(&order, order.for_ms) {
             return Err(ServiceError::Overloaded { what: "the table of orders", limit: MAX_ORDERS });
         }
-        agency.obey().await;
+        let is_obeyed = agency.take_order(&order, order.for_ms).await;
         let question = Question::Order { order: order.clone(), left_ms: order.for_ms };
         let answers = ask_all::<Heard>(links, &agency.node, links.hosts(|_| true).into_keys(), &question).await;
-        let unconfirmed = answers.into_iter().filter(|(host, said)| {
-            order.host.as_ref().is_none_or(|meant| meant == host)
-                && !matches!(said, Said::Answer(Heard { changed: 1.. }))
-        });
-        let unconfirmed = unconfirmed.map(|(host, _)| host).collect();
-        *links.console.seen.lock().await = None;
-        links.console.changed.notify_waiters();
+        let answers =
+            answers.into_iter().map(|(host, said)| (host, matches!(said, Said::Answer(Heard { changed: 1.. }))));
+        let mut obeys: BTreeMap<_, _> = answers.chain([(agency.node.clone(), is_obeyed)]).collect();
+        if let Some(host) = &order.host {
+            obeys = [(host.clone(), obeys.get(host) == Some(&true))].into();
+        }
+        let unconfirmed = obeys.into_iter().filter(|(_, obeys)| !obeys).map(|(host, _)| host).collect();
+        links.console.given.send_replace(Some(Instant::now()));
         Ok(Ordered { order: OrderLine::of(&order, now.wall_ms, order.for_ms), unconfirmed })
     }
 }
@@ -63,10 +68,13 @@ impl Agency {
     fn check_names(&self, order: &mut Order, members: &[MemberLine]) -> Result<(), ServiceError> {
         let alive = || members.iter().filter(|member| member.state != "down");
         let find = |field, node: &NodeName, what: &str, is: &dyn Fn(&MemberLine) -> bool| {
-            alive().find(|member| member.node == *node && is(member)).ok_or_else(|| {
-                let allowed = names(alive().filter(|member| is(member)).map(|member| &member.node));
-                ServiceError::BadInput { field, detail: format!("found {node}, allowed {what}: {allowed}") }
-            })
+            // One that is down may come back, and nobody knows any more what it is.
+            members.iter().find(|member| member.node == *node && (is(member) || member.state == "down")).ok_or_else(
+                || {
+                    let allowed = names(alive().filter(|member| is(member)).map(|member| &member.node));
+                    ServiceError::BadInput { field, detail: format!("found {node}, allowed {what}: {allowed}") }
+                },
+            )
         };
         match (&order.host, &order.to) {
             (Some(source), Some(to)) => {
@@ -89,9 +97,10 @@ impl Agency {
             (None, _) => {}
         }
         let classes: Vec<_> = self.config.borrow().workloads().into_iter().map(|class| class.name).collect();
+        let all = || classes.iter().map(WorkloadName::as_str).collect::<Vec<_>>().join(", ");
         match order.class.as_ref().filter(|class| !classes.contains(class)) {
             Some(class) => {
-                let detail = format!("found {class}, allowed a class that {} knows: {}", self.node, names(&classes));
+                let detail = format!("found {class}, allowed a class that {} knows: {}", self.node, all());
                 Err(ServiceError::BadInput { field: "class", detail })
             }
             None => Ok(()),

@@ -16,7 +16,7 @@ impl Service {
     /// Takes an operator's word; a later one on the same target replaces it.
     ///
     /// # Errors
-    /// Bad input, or as many overrides as may hold at a time.
+    /// Bad input, a path that an order has taken out, or as many overrides as may hold at a time.
     pub async fn set_override(&self, request: OverrideRequest) -> Result<Done, ServiceError> {
         let agency = self.agency()?;
         let target = target_of(&request.target)?;
@@ -33,6 +33,13 @@ impl Service {
         if !(1..=MAX_REASON).contains(&length) {
             let detail = format!("found {length} characters, allowed 1 to {MAX_REASON}");
             return Err(ServiceError::BadInput { field: "reason", detail });
+        }
+        if let OverrideTarget::Path(path) = &target
+            && let Some((order, _)) = agency.links.console.orders.book().takes_out(agency.links.clock.now().mono, path)
+        {
+            return Err(ServiceError::Conflict(format!(
+                "{order} by an order: end that first, with `seamctl put-back`"
+            )));
         }
         let said = Override { target: target.clone(), state: request.state, reason: reason.clone() };
         if !agency.ask_policy_done(move |key| policy::Input::Override { key, said, ttl_ms }).await? {

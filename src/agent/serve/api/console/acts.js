@@ -43,7 +43,7 @@ function propose(order) {
       (error) => ($("act-error").textContent = error.message),
     );
   };
-  $("act").showModal();
+  openDialog($("act"));
 }
 
 async function find(id) {

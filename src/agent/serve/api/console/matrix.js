@@ -105,11 +105,14 @@ function openPath(from, to) {
   detail(`${from} > ${to}`, async () => {
     const { paths, not_asked } = await ask(`mesh/paths?${query({ from, to })}`);
     if (!paths.length) return not_asked.length ? `${from} does not answer.` : "There is no such path.";
-    return paths.map(({ path, health, samples = [], rules = [], overridden }) => {
+    return paths.map(({ path: { source, destination, rail }, health, samples = [], rules = [] }) => {
+      const path = `${source}>${destination}/${rail}`;
       const most = Math.max(...samples.map((sample) => sample.latency_ms), 0.001);
       const said = (sample) => (sample.drop_rate >= 1 ? "lost" : sample.latency_ms.toFixed(2));
       const bar = (sample) => make("i", { className: sample.drop_rate > 0 ? "critical" : "", style: { height: `${(100 * sample.latency_ms) / most}%` } });
-      const order = overridden ? { action: "put_back", path } : { action: "take_out", path, ttl: "1h" };
+      const meets = (order) => order.host === source && order.to === destination && (order.rail ?? rail) === rail;
+      const isOut = newest.orders.findLast(meets)?.action === "take_out";
+      const order = isOut ? { action: "put_back", path } : { action: "take_out", path, ttl: "1h" };
       return [
         make("p", null, make("b", null, path), " ", make("span", { className: `tag ${health.state}` }, health.state), " ", orderButton(order)),
         make("div", { className: "samples", ariaHidden: "true" }, samples.map(bar)),

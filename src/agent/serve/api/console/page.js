@@ -28,7 +28,7 @@ function draw(mesh) {
     make("li", null, make("span", { className: `tag ${finding.level}` }, finding.level), " ", finding.text, " ", steps(finding))));
   show($("answers"), mesh.answers, (answers) => answers.map(({ question, answer }) => [make("dt", null, question), make("dd", null, answer)]));
   show($("orders"), mesh.orders.map(({ text, by, end }) => ({ text, by, end })), (orders) => {
-    const line = ({ text, by, end }) => make("li", null, text, make("small", null, ` (given at ${by}) `), orderButton(end, "link", "End it now"));
+    const line = ({ text, by, end }) => make("li", null, text, make("small", null, ` (given at ${by}) `), end && orderButton(end, "link", "End it now"));
     return orders.length ? orders.map(line) : make("li", null, "None holds.");
   });
   showHosts(mesh.hosts);

@@ -26,7 +26,21 @@ function show(element, data, draw) {
   element.shown = json;
   const key = element.contains(document.activeElement) && document.activeElement.dataset.key;
   element.replaceChildren(...[draw(data)].flat(2));
-  if (key) [...element.querySelectorAll("[data-key]")].find((one) => one.dataset.key === key)?.focus();
+  if (key) focusOn(element, key);
+}
+
+/** The keyboard goes to what has this key within `element`, or else to `element`. */
+function focusOn(element, key) {
+  const found = [...element.querySelectorAll("[data-key]")].find((one) => one.dataset.key === key);
+  if (!found) element.tabIndex = -1;
+  (found ?? element).focus({ preventScroll: true });
+}
+
+/** Opens a dialog. What had the keyboard gets it back, though it may have been drawn anew meanwhile. */
+function openDialog(dialog) {
+  const [key, part] = [document.activeElement.dataset.key, document.activeElement.closest("section, header")];
+  dialog.onclose = () => key && part && focusOn(part, key);
+  dialog.showModal();
 }
 
 function table(heads, rows) {
@@ -59,7 +73,7 @@ const query = (pairs) => new URLSearchParams(Object.entries(pairs).filter(([, va
 async function detail(title, load) {
   $("detail-title").textContent = title;
   $("detail-body").replaceChildren("asking…");
-  $("detail").showModal();
+  openDialog($("detail"));
   const parts = await load().catch((error) => error.message);
   if ($("detail-title").textContent === title) $("detail-body").replaceChildren(make("div", null, parts));
 }
