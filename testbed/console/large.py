@@ -9,13 +9,17 @@ from playwright.sync_api import expect, sync_playwright
 
 from agents import Mesh, reached, this_release
 
-SECONDS = 30
+SECONDS = 20
+# By so many nanoseconds the timers of all agents but the asked one may be late. Each wakes 200 times a second to see
+# whether it is, which would take all of two processors.
+SLACK_NS = 200_000_000
 # All hosts share this machine's processors, so that they probe seldom.
 RAIL = """
     [transfer]
     mover = "engine"
     [probe]
     budget_per_s = 1
+    bulk = "0B"
     [[rails]]
     name = "r0"
     bind = "127.0.0.1:0"
@@ -43,13 +47,15 @@ def main() -> None:
     roles |= {f"prefill-{number}": "prefill" for number in range(count // 5)}
     with Mesh(roles, size="wan") as mesh, sync_playwright() as playwright:
         room = '[decode]\npool = "default"\nmax_sessions = 8\nkv_bytes = "1GiB"'
+        asked, slack = "prefill-0", Path("/proc/self/timerslack_ns")
         for name, role in roles.items():
             mesh.configure(name, role, RAIL + room * (role == "decode"))
+            slack.write_text("0" if name == asked else str(SLACK_NS))
             mesh.start(this_release(), name)
+            slack.write_text("0")
             time.sleep(0.1)
-        asked = "prefill-0"
         if not reached(
-            lambda: mesh.ask(asked, "GET", "status")["members_alive"] == count, 300
+            lambda: mesh.ask(asked, "GET", "status")["members_alive"] == count, 120
         ):
             sys.exit("FAILED: the agents do not find each other")
         pids = [mesh.agents[asked].pid]
