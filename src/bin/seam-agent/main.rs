@@ -74,7 +74,7 @@ fn main() -> ExitCode {
 }
 
 fn run(config: Config, file: &Path) -> anyhow::Result<()> {
-    let runtime = runtime().context("cannot start threads")?;
+    let runtime = runtime(config.arena.is_some()).context("cannot start threads")?;
     runtime.block_on(async {
         // All are caught before the agent starts, so that a signal during the start is not lost.
         let mut stop = Stop::listen()?;
@@ -103,14 +103,16 @@ fn run(config: Config, file: &Path) -> anyhow::Result<()> {
 }
 
 /// A thread for each processor but the mesh's, unless `TOKIO_WORKER_THREADS` says how many. One alone hands nothing
-/// over to another, which is a quarter of what a request costs.
-fn runtime() -> std::io::Result<Runtime> {
+/// over to another, which is a quarter of what a request costs. Where Seam moves the bytes there are at least two: a
+/// transfer on the only one would make its host too late to judge any path.
+fn runtime(moves_bytes: bool) -> std::io::Result<Runtime> {
+    let least = if moves_bytes { NonZero::<usize>::MIN.saturating_add(1) } else { NonZero::<usize>::MIN };
     let threads = match std::env::var("TOKIO_WORKER_THREADS") {
         Ok(said) => said.trim().parse().map_err(|_| {
             std::io::Error::other(format!("TOKIO_WORKER_THREADS: found {said:?}, allowed a whole number from 1"))
         })?,
         Err(_) => {
-            available_parallelism().ok().and_then(|all| NonZero::new(all.get() - 1)).unwrap_or(NonZero::<usize>::MIN)
+            available_parallelism().ok().and_then(|all| NonZero::new(all.get() - 1)).map_or(least, |all| all.max(least))
         }
     };
     match threads.get() {
