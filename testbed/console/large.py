@@ -55,7 +55,7 @@ def main() -> None:
             slack.write_text("0")
             time.sleep(0.1)
         if not reached(
-            lambda: mesh.ask(asked, "GET", "status")["members_alive"] == count, 120
+            lambda: mesh.ask(asked, "GET", "status")["members_alive"] == count, 60
         ):
             sys.exit("FAILED: the agents do not find each other")
         pids = [mesh.agents[asked].pid]
