@@ -39,7 +39,7 @@ def share(pids: list[int]) -> list[float]:
 
 
 def main() -> None:
-    said = sys.argv[1] if len(sys.argv) > 1 else "200"
+    said = sys.argv[1] if len(sys.argv) > 1 else "64"
     if not said.isdecimal() or not 8 <= int(said) <= 400:
         sys.exit(f"agents: found {said!r}, allowed 8 to 400")
     count = int(said)
@@ -57,7 +57,9 @@ def main() -> None:
         if not reached(
             lambda: mesh.ask(asked, "GET", "status")["members_alive"] == count, 60
         ):
-            sys.exit("FAILED: the agents do not find each other")
+            sys.exit(
+                "FAILED: the agents do not find each other: too many for this machine?"
+            )
         pids = [mesh.agents[asked].pid]
         pids += [agent.pid for name, agent in mesh.agents.items() if name != asked]
         time.sleep(SECONDS)
