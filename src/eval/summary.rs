@@ -51,7 +51,7 @@ const FOOT: &str = "
 
 - `scenarios/scenario-e.jsonl`, `scenarios/scenario-f.jsonl`: whole decision records, every refused candidate with the
   numbers compared.
-- `docs/experiments.md`, `docs/scenarios.md`, `docs/decision-model.md`: what was measured, how, and what it does not show.
+- `docs/prototype.md`, `docs/decision-model.md`: what was measured, how, and what it does not show.
 - `seamctl replay FILE`: the same comparison on your own request trace.
 ";
 

@@ -119,69 +119,21 @@ fn a_decision_trace_has_the_records_of_both_profiles_one_a_line() {
     }
 }
 
-/// The tables of docs/scenarios.md, from the artifact that they are copied from.
-fn tables(artifact: &Value) -> String {
-    let text = |value: &Value| match value {
-        Value::String(text) => text.clone(),
-        Value::Null => "-".to_owned(),
-        other => other.to_string(),
-    };
-    let mut rows = String::new();
-    for scenario in artifact["scenarios"].as_array().unwrap() {
-        for pool in scenario["pools"].as_array().unwrap() {
-            let fields = ["pool", "state", "gfs", "p99_latency_ms", "jitter_ms", "mean_drop_rate", "active_sessions"];
-            let cells: Vec<String> = fields.iter().map(|field| text(&pool[field])).collect();
-            rows.push_str(&format!("| {} | {} |\n", text(&scenario["profile"]), cells.join(" | ")));
-        }
-    }
-    for scenario in artifact["scenarios"].as_array().unwrap() {
-        for route in scenario["routes"].as_array().unwrap() {
-            let refused = |candidate: &&Value| candidate["pool"] != route["chosen"];
-            let others = route["candidates"].as_array().unwrap().iter().filter(refused).map(|candidate| {
-                let code = text(&candidate["code"]);
-                match (candidate["admissible"].as_bool().unwrap(), &candidate["observed"], &candidate["limit"]) {
-                    (true, _, _) => format!("{}: {}", text(&candidate["pool"]), text(&candidate["skipped_reason"])),
-                    (false, Value::Null, _) => format!("{}: {code}", text(&candidate["pool"])),
-                    (false, seen, limit) => format!("{}: {code}, {seen} against {limit}", text(&candidate["pool"])),
-                }
-            });
-            rows.push_str(&format!(
-                "| {} | {} | {} | {} | {} |\n",
-                text(&scenario["profile"]),
-                text(&route["workload"]),
-                text(&route["outcome"]),
-                text(&route["chosen"]),
-                others.collect::<Vec<_>>().join("; ")
-            ));
-        }
-    }
-    let counts = |map: &Value| {
-        let counts = map.as_object().unwrap().iter().map(|(name, times)| format!("{name} {times}"));
-        counts.collect::<Vec<_>>().join(", ")
-    };
-    for tally in artifact["tallies"].as_array().unwrap() {
-        let head = format!("| {} | {}", text(&tally["scenario"]), text(&tally["profile"]));
-        for pool in tally["pools"].as_array().unwrap() {
-            rows.push_str(&format!("{head} | {} | {} |\n", text(&pool["pool"]), counts(&pool["states"])));
-        }
-        for route in tally["routes"].as_array().unwrap() {
-            let (workload, placed, held) = (text(&route["workload"]), counts(&route["placed"]), &route["held"]);
-            rows.push_str(&format!("{head} | {workload} | {placed} | {held} |\n"));
-        }
-    }
-    rows
-}
-
 #[test]
-fn the_tables_of_the_document_are_those_of_the_artifact() {
+fn the_one_placement_that_is_not_always_as_published_is_the_one_in_the_document() {
     let artifact: Value = serde_json::from_str(&scenarios_json(DEFAULT_SEED)).unwrap();
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/scenarios.md");
-    let document = std::fs::read_to_string(path).unwrap();
-    let rows = tables(&artifact);
-    let missing: Vec<&str> = rows.lines().filter(|row| !document.lines().any(|line| line == *row)).collect();
-    assert!(missing.is_empty(), "docs/scenarios.md lacks:\n{}", missing.join("\n"));
-    let measured = |line: &&str| line.starts_with("| ") && (line.contains("reference") || line.contains("mesh"));
-    let stale: Vec<&str> =
-        document.lines().filter(measured).filter(|line| !rows.lines().any(|row| row == *line)).collect();
-    assert!(stale.is_empty(), "docs/scenarios.md has what does not come out:\n{}", stale.join("\n"));
+    let text = |value: &Value| value.as_str().unwrap().to_owned();
+    let mut missed = 0;
+    for tally in artifact["tallies"].as_array().unwrap() {
+        let (scenario, profile) = (text(&tally["scenario"]), text(&tally["profile"]));
+        for route in tally["routes"].as_array().unwrap() {
+            let (class, held) = (text(&route["workload"]), route["held"].as_u64().unwrap());
+            if held != 200 {
+                let said = format!("{scenario}, `{class}`, {profile} profile: {held} of 200");
+                assert!(include_str!("../../docs/prototype.md").contains(&said), "docs/prototype.md lacks {said:?}");
+                missed += 1;
+            }
+        }
+    }
+    assert_eq!(missed, 1);
 }
