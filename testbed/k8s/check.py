@@ -1,4 +1,4 @@
-"""What a schema cannot say of the manifests: that their names meet, and that their configurations are good.
+"""What a schema cannot say of seam.yaml: that its names meet, and that its configurations are good.
 
 Run by testbed/k8s/check, with PyYAML, and the agent that is to read them.
 """
@@ -11,6 +11,8 @@ import tempfile
 import tomllib
 
 import yaml
+
+from manifests import faults_of, is_writable, port_of, ports_of, volume_of
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 AGENT = os.path.abspath(sys.argv[1])
@@ -50,17 +52,6 @@ def selected(selector):
             if selector.items() <= one["spec"]["template"]["metadata"]["labels"].items()]
 
 
-def port_of(address):
-    return int(address.rsplit(":", 1)[1])
-
-
-def volume_of(path, container):
-    """The deepest mount on which a path of a container lies; none if it lies in the image."""
-    mounts = [mount for mount in container["volumeMounts"]
-              if os.path.commonpath([path, mount["mountPath"]]) == mount["mountPath"]]
-    return max(mounts, key=lambda mount: len(mount["mountPath"]), default=None)
-
-
 def agent_of(daemons, ips=("192.0.2.1",)):
     """The agent's container, and the configuration that its pod writes where it has these addresses."""
     pod = daemons["spec"]["template"]["spec"]
@@ -83,25 +74,6 @@ def agent_of(daemons, ips=("192.0.2.1",)):
             return pod["containers"][0], file.read()
 
 
-def refused(pod):
-    """What of a pod the Pod Security level restricted forbids, and so perhaps its cluster."""
-    allowed = {"configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "persistentVolumeClaim", "projected", "secret"}
-    yield from (f"a volume of the kind {kind}" for volume in pod["volumes"] for kind in volume.keys() - {"name"} - allowed)
-    yield from (key for key in ("hostNetwork", "hostPID", "hostIPC") if pod.get(key))
-    for container in pod.get("initContainers", []) + pod["containers"]:
-        context = {**pod["securityContext"], **container["securityContext"]}
-        capabilities = context.get("capabilities", {})
-        rules = {
-            "a port of the node": not any(port.get("hostPort") for port in container.get("ports", [])),
-            "privileged": not context.get("privileged"),
-            "allowPrivilegeEscalation": context.get("allowPrivilegeEscalation") is False,
-            "root": context.get("runAsNonRoot") is True and context.get("runAsUser") != 0,
-            "no seccompProfile": context.get("seccompProfile", {}).get("type") in ("RuntimeDefault", "Localhost"),
-            "capabilities": capabilities.get("drop") == ["ALL"] and set(capabilities.get("add", [])) <= {"NET_BIND_SERVICE"},
-        }
-        yield from (f"{container['name']}: {what}" for what, holds in rules.items() if not holds)
-
-
 def bound(toml):
     """The ports that a configuration binds, each with its protocol."""
     udp = [toml["mesh"]["bind"], *(rail["bind"] for rail in toml["rails"])]
@@ -113,7 +85,7 @@ for service in of_kind["Service"]:
     if not targets:
         wrong.append(f"Service {name}: selects no pods")
     for daemons in targets:
-        ports = {(port["containerPort"], port.get("protocol", "TCP")) for port in agent_of(daemons)[0]["ports"]}
+        ports = ports_of(agent_of(daemons)[0]).values()
         wrong += [f"Service {name}: {daemons['metadata']['name']} has no port {port['port']}"
                   for port in service["spec"]["ports"]
                   if (port.get("targetPort", port["port"]), port.get("protocol", "TCP")) not in ports]
@@ -142,32 +114,20 @@ for daemons in of_kind["DaemonSet"]:
     spec, labels = pod["spec"], pod["metadata"]["labels"]
     if daemons["spec"]["selector"]["matchLabels"] != labels:
         wrong.append(f"{name}: its selector is not its pods' labels")
-    wrong += [f"{name}: Pod Security forbids {what}" for what in refused(spec)]
-    volumes = {volume["name"] for volume in spec["volumes"]}
+    wrong += [f"{name}: {fault}" for fault in faults_of(spec)]
     wrong += [f"{name}: nothing makes the secret {volume['secret']['secretName']}"
               for volume in spec["volumes"] if "secret" in volume and volume["secret"]["secretName"] not in made]
-    for container in spec["initContainers"] + spec["containers"]:
-        if not container["securityContext"]["readOnlyRootFilesystem"]:
-            wrong.append(f"{name}/{container['name']}: may write into its image")
-        wrong += [f"{name}/{container['name']}: no volume {mount['name']}"
-                  for mount in container["volumeMounts"] if mount["name"] not in volumes]
     agent, text = agent_of(daemons)
     toml = tomllib.loads(text)
-    ports = {port["name"] for port in agent["ports"]}
-    wrong += [f"{name}: no port {agent[probe]['httpGet']['port']}, named by its {probe}"
-              for probe in ("startupProbe", "readinessProbe", "livenessProbe")
-              if agent[probe]["httpGet"]["port"] not in ports]
-    if {(port["containerPort"], port.get("protocol", "TCP")) for port in agent["ports"]} != bound(toml):
+    ports = ports_of(agent)
+    if set(ports.values()) != bound(toml):
         wrong.append(f"{name}: its ports are not those that its configuration binds")
     services = {(f"{one['metadata']['name']}.{one['metadata']['namespace']}.svc", port["port"])
                 for one in of_kind["Service"] for port in one["spec"]["ports"]}
     wrong += [f"{name}: no service is its seed {seed}"
               for seed in toml["mesh"]["seeds"] if (seed.rsplit(":", 1)[0], port_of(seed)) not in services]
     written = [toml["node"]["data_dir"], toml["journal"]["dir"], toml["arena"]["path"]]
-    for path in written:
-        mount = volume_of(path, agent)
-        if mount is None or mount.get("readOnly"):
-            wrong.append(f"{name}: {path} cannot be written")
+    wrong += [f"{name}: {path} cannot be written" for path in written if not is_writable(path, agent)]
     # The file `leases` must live as long as the arena.
     if volume_of(toml["node"]["data_dir"], agent) != volume_of(toml["arena"]["path"], agent):
         wrong.append(f"{name}: node.data_dir and arena.path do not lie on one volume")
