@@ -1,0 +1,30 @@
+"""A client of a Seam agent's HTTP API.
+
+>>> agent = seam.Client()
+>>> decision = agent.route("interactive", kv_bytes=64 << 20)
+>>> if lease := decision["lease"]:
+...     agent.release(lease["id"])
+"""
+
+from ._client import DEFAULT_AGENT, Client
+from ._errors import BadAnswer, Error, NoAnswer, Problem
+from ._events import Events
+from ._types import Chosen, Decision, Done, Event, Extent, Lease, Sample, Verdict
+
+__all__ = [
+    "DEFAULT_AGENT",
+    "BadAnswer",
+    "Chosen",
+    "Client",
+    "Decision",
+    "Done",
+    "Error",
+    "Event",
+    "Events",
+    "Extent",
+    "Lease",
+    "NoAnswer",
+    "Problem",
+    "Sample",
+    "Verdict",
+]
