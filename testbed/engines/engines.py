@@ -15,6 +15,7 @@ Role = Literal["prefill", "decode"]
 MODEL = "distilgpt2"
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
+CLIENT = ROOT / "testbed" / "packages" / "python"
 KV_ROLES = {"prefill": "kv_producer", "decode": "kv_consumer"}
 # So little that a prompt is forgotten before it comes again.
 KV_MIB = 128
@@ -89,7 +90,7 @@ def start(
         "DO_NOT_TRACK": "1",
         "HF_HUB_OFFLINE": "1",
         "OMP_NUM_THREADS": "1",
-        "PYTHONPATH": str(HERE / "connector"),
+        "PYTHONPATH": f"{HERE / 'connector'}:{CLIENT}",
         "PYTHONWARNINGS": "ignore",
         "SEAM_AGENT": agent or "",
         # The first request for logprobs would wait half a minute for a compiler.

@@ -5,7 +5,9 @@ For decode engines of vLLM 0.32, with this folder on PYTHONPATH:
     {"kv_connector": "NixlConnector", "kv_connector_module_path": "seam_connector", ...}
 
 The `engine_id` of every engine begins with its agent's `node.name` and an @.
-SEAM_AGENT is the agent's URL, SEAM_TOKEN its token where it has one.
+SEAM_AGENT is the agent's URL, SEAM_TOKEN or SEAM_TOKEN_FILE its token where it has one.
+`seam` in this folder is a link to Seam's Python client: copy the folder with `cp -rL`,
+or install the wheel.
 """
 
 import json
@@ -13,10 +15,9 @@ import logging
 import os
 import queue
 import threading
-import urllib.request
-from http.client import HTTPException
 from typing import Any
 
+import seam
 from vllm.distributed.kv_transfer.kv_connector.v1.nixl.connector import (
     NixlPullConnector,
 )
@@ -24,7 +25,6 @@ from vllm.distributed.kv_transfer.kv_connector.v1.nixl.connector import (
 MAX_UNSENT = 1_000
 TIMEOUT_S = 5
 
-Sample = dict[str, str | float]
 log = logging.getLogger("vllm.seam")
 
 
@@ -32,37 +32,33 @@ class Agent:
     """Takes samples without holding up a step of the engine."""
 
     def __init__(self) -> None:
-        self._url = os.environ.get("SEAM_AGENT", "http://127.0.0.1:7980").rstrip("/")
-        self._unsent: queue.Queue[Sample] = queue.Queue(MAX_UNSENT)
+        self._url = os.environ.get("SEAM_AGENT", seam.DEFAULT_AGENT).rstrip("/")
+        self._unsent: queue.Queue[seam.Sample] = queue.Queue(MAX_UNSENT)
         self._lost = 0
         threading.Thread(target=self._send, name="seam", daemon=True).start()
 
-    def tell(self, sample: Sample) -> None:
+    def tell(self, sample: seam.Sample) -> None:
         try:
             self._unsent.put_nowait(sample)
         except queue.Full:
             self._lose("too many wait")
 
     def _send(self) -> None:
-        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        headers = {"content-type": "application/json"}
-        if token := os.environ.get("SEAM_TOKEN"):
-            headers["authorization"] = f"Bearer {token}"
+        client = None
         is_first = True
         while True:
-            body = json.dumps([self._unsent.get()]).encode()
+            sample = self._unsent.get()
             try:
-                post = urllib.request.Request(f"{self._url}/v1/samples", body, headers)
-                with direct.open(post, timeout=TIMEOUT_S) as answer:
-                    [verdict] = json.load(answer)
+                # Made here, where a wrong URL or token costs samples and not the engine.
+                client = client or seam.Client(self._url, timeout_s=TIMEOUT_S)
+                [verdict] = client.samples([sample])
                 if not verdict["accepted"]:
-                    self._lose(verdict["reason"])
+                    self._lose(str(verdict.get("reason")))
                 elif is_first:
                     is_first = False
-                    log.info(
-                        "%s takes samples, the first: %s", self._url, body.decode()
-                    )
-            except (OSError, ValueError, HTTPException) as error:
+                    first = json.dumps([sample])
+                    log.info("%s takes samples, the first: %s", self._url, first)
+            except (seam.Error, OSError, ValueError) as error:
                 self._lose(str(error))
 
     def _lose(self, why: str) -> None:
