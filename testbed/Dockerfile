@@ -1,17 +1,14 @@
-# The image of the testbed from public images: seam-agent, seamctl, and busybox for health checks.
-# Where no registry can be reached, `testbed/mesh images` makes the same image of what was built here.
+# Seam's image where public images can be pulled and Rust is not installed.
+# `testbed/packages/image` says what is in it, and makes the same without a registry.
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 # The commit that the programs name; without it they name a hash of their sources.
 ARG SEAM_COMMIT=
-RUN cargo build --locked --release --bins
+RUN testbed/packages/image --rootfs /rootfs.tar && mkdir /rootfs && tar -C /rootfs -x -f /rootfs.tar
 
-FROM debian:bookworm-slim
-RUN apt-get update \
-    && apt-get install -y --no-install-recommends busybox \
-    && rm -rf /var/lib/apt/lists/* \
-    && install -d -o 10001 -g 10001 /etc/seam /var/lib/seam
-COPY --from=build /src/target/release/seam-agent /src/target/release/seamctl /usr/bin/
+FROM scratch
+COPY --from=build /rootfs /
 USER 10001:10001
-CMD ["seam-agent", "--help"]
+ENV PATH=/usr/bin:/bin
+CMD ["seam-agent", "--config", "/etc/seam/agent.toml"]

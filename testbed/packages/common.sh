@@ -1,0 +1,59 @@
+# shellcheck shell=bash disable=SC2034
+# What the scripts that make packages share: the programs, their version, and where the results go.
+
+packages=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+top=$(cd "$packages/../.." && pwd)
+out=$top/target/packages
+PROGRAMS=(seam-agent seamctl)
+
+# A package must not depend on who makes it.
+umask 022
+export LC_ALL=C.UTF-8
+
+fail() {
+    echo "${0##*/}: $*" >&2
+    exit 1
+}
+
+# Arguments: a program, and the Debian package that has it.
+need() {
+    command -v "$1" >/dev/null || fail "$1 is not installed; Debian has it in the package $2"
+}
+
+# Sets `work` to a folder that is removed when the script ends.
+make_work() {
+    work=$(mktemp -d)
+    trap 'rm -rf "$work"' EXIT
+}
+
+# Puts both programs into a folder, stripped, and sets `version` to theirs.
+take_programs() {
+    local into=$1 from=${SEAM_BIN:-} profile=${SEAM_PROFILE:-release} program
+    need strip binutils
+    if [ -z "$from" ]; then
+        command -v cargo >/dev/null || fail "cargo is not installed, and SEAM_BIN names no folder with the programs"
+        (cd "$top" && cargo build --locked --profile "$profile" --bins --target-dir target)
+        from=$top/target/${profile/#dev/debug}
+    fi
+    mkdir -p "$into"
+    for program in "${PROGRAMS[@]}"; do
+        [ -x "$from/$program" ] || fail "there is no program $program in $from"
+        strip --remove-section=.comment -o "$into/$program" "$from/$program"
+    done
+    version=$(version_of "$into/seamctl")
+    [ "$(version_of "$into/seam-agent")" = "$version" ] || fail "the programs in $from are of two versions"
+}
+
+# 0.2.0 of "seamctl 0.2.0+bf8f689b4abb".
+version_of() {
+    "$1" --version | sed 's/^[^ ]* //; s/+.*//'
+}
+
+# Arguments: what was made, and its size in bytes.
+report() {
+    printf '%s  %d.%d MB\n' "$1" $(($2 / 1000000)) $(($2 / 100000 % 10))
+}
+
+report_file() {
+    report "$(realpath --relative-base=. "$1")" "$(stat -c %s "$1")"
+}

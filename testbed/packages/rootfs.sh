@@ -1,0 +1,93 @@
+# shellcheck shell=bash disable=SC2154
+# Container images made of files, without a registry or a base image. Sourced after common.sh.
+
+IMAGE_USER=10001
+
+# The files of Seam's image as an archive, whose path is the argument. Sets `version`.
+seam_rootfs() {
+    local root=$work/seam program
+    take_programs "$work/programs"
+    for program in "${PROGRAMS[@]}"; do
+        with_libraries "$root" "$work/programs/$program"
+    done
+    with_name_lookup "$root"
+    with_authorities "$root"
+    with_shell "$root"
+    printf '%s\n' root:x:0:0::/:/bin/sh "seam:x:$IMAGE_USER:$IMAGE_USER::/var/lib/seam:/bin/sh" >"$root/etc/passwd"
+    printf '%s\n' root:x:0: "seam:x:$IMAGE_USER:" >"$root/etc/group"
+    install -D -m 644 "$top/LICENSE" "$root/usr/share/doc/seam/LICENSE"
+    archive "$root" "$1" etc/seam var/lib/seam
+}
+
+# Copies a program and the libraries that it is linked with into a folder that becomes an image.
+with_libraries() {
+    local root=$1 program=$2 library
+    install -D "$program" "$root/usr/bin/${program##*/}"
+    for library in $(libraries "$program"); do
+        install -D "$library" "$root$library"
+    done
+}
+
+libraries() {
+    # It fails for a program that is linked with none.
+    ldd "$1" | grep -o '/[^ ]*' || true
+}
+
+# Before 2.34 the C library loads what reads /etc/hosts and asks DNS when it runs, so that ldd does not name it.
+with_name_lookup() {
+    local root=$1 libc library
+    libc=$(libraries "$root/usr/bin/seamctl" | grep '/libc\.so') || fail "the programs are not linked with glibc"
+    for library in "${libc%/*}"/lib{nss_files,nss_dns,resolv}.so.2; do
+        [ ! -e "$library" ] || install -D "$library" "$root$library"
+    done
+    mkdir -p "$root/etc"
+    printf '%s\n' 'passwd: files' 'group: files' 'hosts: files dns' >"$root/etc/nsswitch.conf"
+}
+
+# The public authorities, and not this machine's list, which may hold its owner's private ones.
+with_authorities() {
+    local root=$1
+    unpack ca-certificates
+    mkdir -p "$root/etc/ssl/certs"
+    awk 1 "$work"/ca-certificates/usr/share/ca-certificates/mozilla/*.crt >"$root/etc/ssl/certs/ca-certificates.crt"
+    install -D -m 644 {"$work/ca-certificates","$root"}/usr/share/doc/ca-certificates/copyright
+}
+
+# Health checks, and the scripts that write configurations under Compose and Kubernetes, run in this image.
+with_shell() {
+    local root=$1 program
+    unpack busybox-static
+    install -D "$(find "$work/busybox-static" -type f -path '*/bin/busybox')" "$root/bin/busybox"
+    for program in sh base64 cat cp head ls mkdir sed tr; do
+        ln -s busybox "$root/bin/$program"
+    done
+    install -D -m 644 {"$work/busybox-static","$root"}/usr/share/doc/busybox-static/copyright
+}
+
+# Unpacks the newest Debian package of a name into $work/NAME; nothing is installed. Lists of packages that are
+# missing are fetched, which only root may.
+unpack() {
+    local name=$1
+    (cd "$work" &&
+        { apt-get download "$name" || { apt-get update && apt-get download "$name"; }; } >/dev/null 2>&1 &&
+        dpkg-deb -x "$name"_*.deb "$name") ||
+        fail "cannot get Debian's package $name (apt-get update, apt-get download $name)"
+}
+
+# Arguments: a folder, the archive to make of it, and the folders in it that are the user's. All else is root's.
+archive() {
+    local root=$1 tar=$2 folder
+    shift 2
+    install -d -m 1777 "$root/tmp"
+    for folder in "$@"; do
+        mkdir -p "$root/$(dirname "$folder")"
+    done
+    tar -C "$root" --numeric-owner --owner=0 --group=0 -c -f "$tar" .
+    (cd "$root" && mkdir -p "$@")
+    tar -C "$root" --numeric-owner --owner=$IMAGE_USER --group=$IMAGE_USER -r -f "$tar" "$@"
+}
+
+# Arguments: an archive, the name of the image to make of it, and further options of `docker import`.
+import() {
+    docker import --change "USER $IMAGE_USER:$IMAGE_USER" --change 'ENV PATH=/usr/bin:/bin' "${@:3}" "$1" "$2" >/dev/null
+}
