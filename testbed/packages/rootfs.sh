@@ -76,14 +76,11 @@ unpack() {
 
 # Arguments: a folder, the archive to make of it, and the folders in it that are the user's. All else is root's.
 archive() {
-    local root=$1 tar=$2 folder
+    local root=$1 tar=$2
     shift 2
     install -d -m 1777 "$root/tmp"
-    for folder in "$@"; do
-        mkdir -p "$root/$(dirname "$folder")"
-    done
-    tar -C "$root" --numeric-owner --owner=0 --group=0 -c -f "$tar" .
     (cd "$root" && mkdir -p "$@")
+    tar -C "$root" --numeric-owner --owner=0 --group=0 --anchored "${@/#/--exclude=./}" -c -f "$tar" .
     tar -C "$root" --numeric-owner --owner=$IMAGE_USER --group=$IMAGE_USER -r -f "$tar" "$@"
 }
 
