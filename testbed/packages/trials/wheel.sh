@@ -1,0 +1,14 @@
+# shellcheck shell=sh
+# The wheel in /wheel, in a new virtual environment of a user who is not root; the client's tests are in /tests.
+. /trials/checks.sh
+export HOME=/tmp PATH="/tmp/venv/bin:$PATH"
+
+python3 -m venv /tmp/venv
+check "it installs, and needs nothing else" pip install --no-index /wheel/*.whl
+check "it is for many Linux systems" ls /wheel/*-manylinux*.whl
+check "seam-agent is on the PATH" seam-agent --version
+check "and so is seamctl" seamctl --version
+check "the client is typed" ls /tmp/venv/lib/python3*/site-packages/seam/py.typed
+python -B -W error -m unittest discover --start-directory /tests
+check "it is removed" pip uninstall --yes seam-orchestrator
+check "nothing is left" prints '' find /tmp/venv -name 'seam*'
