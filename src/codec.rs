@@ -13,6 +13,10 @@ mod named;
 mod packet;
 mod whole;
 
+use bincode::BorrowDecode;
+use bincode::de::BorrowDecoder;
+use bincode::error::DecodeError;
+use bincode::serde::BorrowCompat;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -165,20 +169,31 @@ fn limit_of<T: Wire>() -> usize {
 
 /// Decodes one value from the front of `bytes`, and says how many bytes it took.
 ///
-/// bincode counts what a value claims to need: eight bytes for each number, one for each byte of a
-/// text. Its limit is a constant of the type, hence the steps.
+/// bincode counts what a value claims to need: eight bytes for each number, one for each byte of a text.
 fn decode_some<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), String> {
-    macro_rules! step {
-        ($($kib:literal),+) => {
-            match bytes.len().saturating_mul(8) {
-                $(claims if claims <= $kib * 1024 => {
-                    bincode::serde::decode_from_slice(bytes, CONFIG.with_limit::<{ $kib * 1024 }>())
-                })+
-                _ => return Err(format!("{} bytes are more than any message has", bytes.len())),
-            }
-        };
+    let allowed = bytes.len().saturating_mul(8).max(LEAST_CLAIMS);
+    let spent = MOST_CLAIMS.checked_sub(allowed);
+    let spent = spent.ok_or_else(|| format!("{} bytes are more than any message has", bytes.len()))?;
+    match bincode::borrow_decode_from_slice_with_context(bytes, CONFIG.with_limit::<MOST_CLAIMS>(), spent) {
+        Ok((Bounded(value), read)) => Ok((value, read)),
+        Err(error) => Err(error.to_string()),
     }
-    step!(1, 4, 16, 64, 256, 1024, 4096, 16384, 65536, 262144, 1048576).map_err(|error| error.to_string())
+}
+
+/// The bytes that the shortest message may claim, and the longest.
+const LEAST_CLAIMS: usize = 1024;
+const MOST_CLAIMS: usize = 1 << 30;
+
+/// A value that begins with all that it may not claim already spent. bincode's limit is a constant of the decoder's
+/// type, and every further one would compile each message's reader again.
+struct Bounded<T>(T);
+
+impl<'de, T: DeserializeOwned> BorrowDecode<'de, usize> for Bounded<T> {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = usize>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let spent = *decoder.context();
+        decoder.claim_bytes_read(spent)?;
+        BorrowCompat::borrow_decode(decoder).map(|BorrowCompat(value)| Self(value))
+    }
 }
 
 #[cfg(test)]
