@@ -141,9 +141,10 @@ pub(super) async fn follow(seed: HostPort, world: impl Seek) {
     // Said once until the seed has answered again: it is tried for ever.
     let mut warned = None;
     loop {
-        if known.as_ref().is_none_or(|(name, _)| !world.connected(name)) {
-            known = find(&seed, &world, &mut warned).await;
-        }
+        known = match known.filter(|(name, _)| world.connected(name)) {
+            Some((name, addr)) => lower(&seed, &world, addr).await.or(Some((name, addr))),
+            None => find(&seed, &world, &mut warned).await,
+        };
         let Some((node, addr)) = known.clone() else {
             tokio::time::sleep(retry).await;
             retry = (retry * 2).min(RETRY.1);
@@ -155,6 +156,16 @@ pub(super) async fn follow(seed: HostPort, world: impl Seek) {
         }
         tokio::time::sleep(LOOK).await;
     }
+}
+
+/// Whoever answers at an address of the seed below the `known` one. A name may stand for many agents, and list them in
+/// another order for each who asks: those who stayed with their first answer would form several meshes, and all who go
+/// down end at one.
+async fn lower(seed: &HostPort, world: &impl Seek, known: SocketAddr) -> Option<(NodeName, SocketAddr)> {
+    let mut addrs = world.resolve(seed).await;
+    addrs.retain(|addr| addr.is_ipv4() == known.is_ipv4() && *addr < known);
+    addrs.sort();
+    first_of(addrs, async |addr| Some((world.connect(addr).await.ok()??, addr))).await
 }
 
 /// Looks a seed up and connects to it, whoever it is, unless it is this node itself. Warns whenever the reason why it
@@ -200,7 +211,7 @@ async fn first_of<T, F: Future<Output = Option<T>>>(
     addrs: Vec<SocketAddr>,
     attempt: impl Fn(SocketAddr) -> F,
 ) -> Option<T> {
-    let mut rest = addrs.into_iter();
+    let mut rest = addrs.into_iter().take(MAX_ADDRS);
     let mut under_way: FuturesUnordered<F> = rest.next().map(&attempt).into_iter().collect();
     loop {
         let is_last = rest.len() == 0;
@@ -277,7 +288,7 @@ fn to_try(found: Vec<IpAddr>, own: IpAddr) -> Vec<IpAddr> {
     };
     let mut ranked: Vec<(usize, IpAddr)> = found.into_iter().filter(|ip| reaches(own, *ip)).map(place).collect();
     ranked.sort_by_key(|(place, _)| *place);
-    ranked.into_iter().map(|(_, ip)| ip).take(MAX_ADDRS).collect()
+    ranked.into_iter().map(|(_, ip)| ip).collect()
 }
 
 pub(super) async fn hello(connection: &Connection, name: &NodeName) -> Result<HelloReply, StreamError> {

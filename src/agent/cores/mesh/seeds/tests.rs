@@ -9,7 +9,7 @@ use super::*;
 struct Zone {
     started: Instant,
     /// From when on the name leads where.
-    entries: Arc<Vec<(Duration, Option<SocketAddr>)>>,
+    entries: Arc<Vec<(Duration, Vec<SocketAddr>)>>,
     /// Who listens where, and until when.
     listeners: Arc<Vec<(SocketAddr, &'static str, Duration)>>,
     lookups: Arc<Mutex<Vec<Duration>>>,
@@ -20,8 +20,8 @@ impl Seek for Zone {
     fn resolve<'a>(&'a self, _: &'a HostPort) -> BoxFuture<'a, Vec<SocketAddr>> {
         let now = self.started.elapsed();
         self.lookups.lock().unwrap().push(now);
-        let entry = self.entries.iter().rev().find(|(from, _)| *from <= now).and_then(|(_, addr)| *addr);
-        Box::pin(async move { entry.into_iter().collect() })
+        let entry = self.entries.iter().rev().find(|(from, _)| *from <= now).map(|(_, addrs)| addrs.clone());
+        Box::pin(async move { entry.unwrap_or_default() })
     }
 
     fn connect(&self, addr: SocketAddr) -> BoxFuture<'_, Result<Option<NodeName>, NetError>> {
@@ -79,7 +79,7 @@ async fn a_seed_whose_name_leads_nowhere_and_then_elsewhere_is_looked_up_until_i
     let [first, second]: [SocketAddr; 2] = ["10.0.0.1:7981", "[2001:db8::2]:7981"].map(|text| text.parse().unwrap());
     let zone = Zone {
         started: Instant::now(),
-        entries: Arc::new(vec![(60 * SECOND, Some(first)), (120 * SECOND, Some(second))]),
+        entries: Arc::new(vec![(60 * SECOND, vec![first]), (120 * SECOND, vec![second])]),
         listeners: Arc::new(vec![(first, "s", 119 * SECOND), (second, "s2", 1_000 * SECOND)]),
         lookups: Arc::default(),
         seen: Arc::default(),
@@ -103,11 +103,32 @@ async fn a_seed_whose_name_leads_nowhere_and_then_elsewhere_is_looked_up_until_i
 }
 
 #[tokio::test(start_paused = true)]
+async fn all_who_follow_a_name_of_many_agents_end_at_the_lowest_that_answers() {
+    let at = |host: u8| SocketAddr::from(([10, 0, 0, host], 7981));
+    for listed in [vec![5, 4, 3, 2, 1], vec![3, 1, 5, 2, 4], (1..=5).rev().chain(6..=20).collect()] {
+        let zone = Zone {
+            started: Instant::now(),
+            entries: Arc::new(vec![(Duration::ZERO, listed.into_iter().map(at).collect())]),
+            listeners: Arc::new(
+                [(2, "b"), (3, "c"), (4, "d"), (5, "e")].map(|(host, name)| (at(host), name, 1_000 * SECOND)).into(),
+            ),
+            lookups: Arc::default(),
+            seen: Arc::default(),
+        };
+        let following = tokio::spawn(follow("agents.example".parse().unwrap(), zone.clone()));
+        sleep(6 * LOOK).await;
+        following.abort();
+        let seen: Vec<SocketAddr> = zone.seen.lock().unwrap().iter().map(|(_, _, addr)| *addr).collect();
+        assert!(seen.len() > 2 && seen[0] != at(2) && seen[1..].iter().all(|addr| *addr == at(2)), "{seen:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_seed_that_was_silent_and_then_shows_another_authority_is_warned_of_again() {
     let [silent, stranger]: [SocketAddr; 2] = ["10.0.0.1:7981", "10.0.0.2:7981"].map(|text| text.parse().unwrap());
     let zone = Zone {
         started: Instant::now(),
-        entries: Arc::new(vec![(Duration::ZERO, Some(silent)), (SECOND, Some(stranger))]),
+        entries: Arc::new(vec![(Duration::ZERO, vec![silent]), (SECOND, vec![stranger])]),
         listeners: Arc::new(vec![(stranger, "stranger", 1_000 * SECOND)]),
         lookups: Arc::default(),
         seen: Arc::default(),
