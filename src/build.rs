@@ -1,4 +1,4 @@
-//! Tells the programs which commit they are built from (`seam::BUILD`).
+//! Tells the programs which commit they are built from (`seam::BUILD`), and with which profile.
 //!
 //! A build whose sources are no commit's, or are not known to be one's, is named by a hash of them: two
 //! builds have one name only if they decide alike.
@@ -28,6 +28,11 @@ fn main() {
         None => format!("src{:09x}", hash() >> 28),
     };
     println!("cargo::rustc-env=SEAM_COMMIT={name}");
+    // Not optimised, and with checks of overflow. `debug_assertions` does not tell: the profile has none.
+    println!("cargo::rustc-check-cfg=cfg(dev_profile)");
+    if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
+        println!("cargo::rustc-cfg=dev_profile");
+    }
 }
 
 /// The commit that a package of this crate was made from.

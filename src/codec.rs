@@ -21,6 +21,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use blob::Blob;
+#[cfg(feature = "agent")]
+pub(crate) use named::decode_named_erased;
 pub use named::{append_named, decode_named};
 #[cfg(feature = "agent")]
 pub use named::{append_plain, append_readable, decode_named_telling, write_named};

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Role, Workload};
 
+pub(crate) use engine::probe_port;
 pub use engine::{EngineUrl, LocalEngineConfig, LocalEngineKind};
 pub use gateway::{ClassRule, GatewayConfig};
 pub use policy_file::{PolicyText, Said};

@@ -17,6 +17,7 @@ mod engine;
 mod gateway;
 mod host;
 mod input;
+mod machine;
 mod plan;
 mod progress;
 mod report;
@@ -35,7 +36,8 @@ use crate::trace::{KvModel, TraceError};
 
 pub use progress::Progress;
 pub use report::{
-    AgentReport, ClassReport, GrayReport, Interesting, OtherPath, Report, ScaleReport, Share, StateAt, Transfers,
+    AgentReport, ClassReport, GrayReport, Interesting, MachineReport, OtherPath, Report, ScaleReport, Share, StateAt,
+    Transfers,
 };
 pub use run::Run;
 
@@ -77,7 +79,7 @@ impl Default for Options {
             trace: None,
             model: KvModel::default(),
             requests: 500,
-            speedup: 50.0,
+            speedup: 20.0,
             seed: 1,
             journal_dir: None,
         }

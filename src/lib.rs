@@ -3,7 +3,7 @@
 //! # Layers
 //!
 //! ```text
-//! agent, demo, bin                sockets, time, tasks, files (from here down to the line: feature `agent`)
+//! agent, demo, setup, bin         sockets, time, tasks, files (from here down to the line: feature `agent`)
 //! eval, timeline                  the published evidence, made again; an incident as a picture
 //! replay                          a recorded history, decided again
 //! journal                         what the cores were told, in files
@@ -73,6 +73,8 @@ pub mod metrics;
 pub mod net;
 #[cfg(feature = "agent")]
 pub mod replay;
+#[cfg(feature = "agent")]
+pub mod setup;
 #[cfg(feature = "agent")]
 pub mod timeline;
 #[cfg(feature = "agent")]

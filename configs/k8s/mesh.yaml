@@ -44,8 +44,8 @@ metadata:
   namespace: seam
 automountServiceAccountToken: false
 ---
-# How agents find each other. Their seeds are gateway-0, so that pods that start together form one mesh and not
-# several, and any pod at all, for when that one is away.
+# How agents find each other. Their seeds are gateway-0, so that pods that start together form one mesh at
+# once, and any pod at all, for when that one is away.
 apiVersion: v1
 kind: Service
 metadata:

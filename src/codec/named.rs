@@ -2,6 +2,9 @@
 //! are not the same. Fields that a reader does not know are skipped, and `#[serde(default)]` gives those that
 //! it lacks.
 
+#[cfg(feature = "agent")]
+use erased_serde::Deserializer as Erased;
+use rmp_serde::decode::ReadRefReader;
 use serde::{Deserialize, Serialize};
 
 use super::CodecError;
@@ -75,9 +78,7 @@ pub fn write_named<T: Serialize + ?Sized>(
 /// # Errors
 /// The bytes are no such value.
 pub fn decode_named<'a, T: Deserialize<'a>>(what: &'static str, bytes: &'a [u8]) -> Result<T, CodecError> {
-    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
-    reader.set_max_depth(MAX_DEPTH);
-    T::deserialize(&mut reader).map_err(|error| malformed(what, &error))
+    T::deserialize(&mut reader(bytes)).map_err(|error| malformed(what, &error))
 }
 
 /// As [`decode_named`]; each field that is skipped is told to `skipped`, by its path. Of a value that has a map
@@ -91,13 +92,30 @@ pub fn decode_named_telling<'a, T: Deserialize<'a>>(
     bytes: &'a [u8],
     mut skipped: impl FnMut(String),
 ) -> Result<T, CodecError> {
-    let reader = &mut rmp_serde::Deserializer::from_read_ref(bytes);
-    reader.set_max_depth(MAX_DEPTH);
+    let mut tell = |path: serde_ignored::Path<'_>| skipped(path.to_string());
+    let mut reader = reader(bytes);
+    let telling = serde_ignored::Deserializer::new(&mut reader, &mut tell);
     // It refuses such maps.
-    serde_ignored::deserialize(reader, |path| skipped(path.to_string())).or_else(|_| decode_named(what, bytes))
+    erased_serde::deserialize(&mut <dyn Erased>::erase(telling)).or_else(|_| decode_named_erased(what, bytes))
 }
 
-fn malformed(what: &'static str, error: &rmp_serde::decode::Error) -> CodecError {
+/// As [`decode_named`], in less code and more time. The types of a journal are hundreds, and a reader compiled for each
+/// of them, with and without telling, would be a sixth of `seamctl`.
+#[cfg(feature = "agent")]
+pub(crate) fn decode_named_erased<'a, T: Deserialize<'a>>(
+    what: &'static str,
+    bytes: &'a [u8],
+) -> Result<T, CodecError> {
+    erased_serde::deserialize(&mut <dyn Erased>::erase(&mut reader(bytes))).map_err(|error| malformed(what, &error))
+}
+
+fn reader(bytes: &[u8]) -> rmp_serde::Deserializer<ReadRefReader<'_, [u8]>> {
+    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
+    reader.set_max_depth(MAX_DEPTH);
+    reader
+}
+
+fn malformed(what: &'static str, error: &dyn std::error::Error) -> CodecError {
     CodecError::Malformed { what, detail: error.to_string() }
 }
 

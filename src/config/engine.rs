@@ -249,10 +249,7 @@ impl Config {
     /// A rail beside the mesh, which others reach at the same host.
     fn mesh_rail(&self) -> Option<RailConfig> {
         let bind = self.mesh.bind;
-        let port = match bind.port() {
-            0 => 0,
-            port => port.checked_add(RAIL_PORT_STEP).unwrap_or(port - RAIL_PORT_STEP),
-        };
+        let port = probe_port(bind.port());
         let rail = RailConfig::plain(RailName::new("mesh").ok()?, BackendKind::Quic, SocketAddr::new(bind.ip(), port));
         Some(RailConfig { advertise: self.mesh.advertise.is_some().then(|| self.mesh_host()), ..rail })
     }
@@ -266,6 +263,14 @@ impl Config {
         let by_mesh = is_here && !mesh.ip().is_some_and(|ip| ip.is_unspecified());
         let derived = || if by_mesh { engine.url.at(&mesh.host) } else { engine.url.clone() };
         Some(engine.advertise.clone().unwrap_or_else(derived))
+    }
+}
+
+/// The port of the rail beside a mesh at this one.
+pub(crate) fn probe_port(mesh_port: u16) -> u16 {
+    match mesh_port {
+        0 => 0,
+        port => port.checked_add(RAIL_PORT_STEP).unwrap_or_else(|| port - RAIL_PORT_STEP),
     }
 }
 

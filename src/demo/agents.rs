@@ -99,7 +99,8 @@ impl Mesh {
                 }
                 if start.elapsed() >= READY_WITHIN {
                     let detail = format!(
-                        "after {} s it has measured {measured} of {decode} paths and knows {}",
+                        "after {} s it has measured {measured} of {decode} paths and knows {}; if this machine is busy, \
+                         end other work or start fewer hosts (--prefill, --decode)",
                         READY_WITHIN.as_secs(),
                         lines.len()
                     );

@@ -11,9 +11,9 @@ use crate::model::PAGE_BYTES;
 use crate::trace::{KvModel, Mix, TraceRequest};
 
 /// The largest request of a run becomes this many bytes; the others shrink by the same factor.
-pub(crate) const LARGEST_BYTES: u64 = 4 * 1024 * 1024;
+pub(crate) const LARGEST_BYTES: u64 = 1024 * 1024;
 /// KV blocks, as a paged prefill engine has them.
-pub(crate) const BLOCK_BYTES: u64 = 512 * 1024;
+pub(crate) const BLOCK_BYTES: u64 = 256 * 1024;
 /// Requests whose KV caches a prefill arena holds at once.
 pub(crate) const SLOTS: usize = 4;
 /// One output token takes this long at speedup 1.
@@ -167,19 +167,19 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_request_fills_four_mebibytes_and_the_smallest_one_page() {
+    fn the_largest_request_fills_one_mebibyte_and_the_smallest_one_page() {
         let trace = [request(0.0, 64_000, 10), request(10.0, 32_000, 10), request(20.0, 1, 10)];
         let plan = plan(&Options::default(), &trace);
         let sizes: Vec<_> = plan.requests.iter().map(|request| request.kv_bytes).collect();
         assert_eq!(sizes, [LARGEST_BYTES, LARGEST_BYTES / 2, PAGE_BYTES]);
         assert_eq!(plan.largest_true_bytes, 64_000 * 131_072);
-        assert_eq!(plan.shrink, 2_000.0);
+        assert_eq!(plan.shrink, 8_000.0);
     }
 
     #[test]
     fn small_requests_are_not_blown_up() {
-        let plan = plan(&Options::default(), &[request(0.0, 16, 10)]);
-        assert_eq!((plan.shrink, plan.requests[0].kv_bytes), (1.0, 16 * 131_072));
+        let plan = plan(&Options::default(), &[request(0.0, 4, 10)]);
+        assert_eq!((plan.shrink, plan.requests[0].kv_bytes), (1.0, 4 * 131_072));
     }
 
     #[test]
@@ -211,7 +211,7 @@ mod tests {
         let plan = plan(&Options::default(), &burst);
         assert_eq!(plan.slot_bytes, LARGEST_BYTES);
         assert_eq!(plan.decode_arena_bytes, 256 * MIB);
-        assert_eq!(plan.prefill_arena_bytes, 16 * MIB);
+        assert_eq!(plan.prefill_arena_bytes, 4 * MIB);
     }
 
     #[test]

@@ -27,6 +27,8 @@ pub struct Report {
     pub gray: Option<GrayReport>,
     /// Other paths that were not healthy for a while.
     pub other_paths: Vec<OtherPath>,
+    /// Whether this machine kept up.
+    pub machine: MachineReport,
     /// How the trace was fitted to this machine.
     pub scale: ScaleReport,
     /// From the first request to the last answer, in milliseconds.
@@ -148,6 +150,17 @@ pub struct OtherPath {
     pub path: String,
     /// Its states.
     pub timeline: Vec<StateAt>,
+}
+
+/// How long the agents had to wait for a processor.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct MachineReport {
+    /// The longest wait, in milliseconds.
+    pub longest_wait_ms: f64,
+    /// All waits of 5 ms or more together, in milliseconds.
+    pub held_up_ms: f64,
+    /// There were such waits, and paths were not judged as the fault alone would have it.
+    pub too_slow: bool,
 }
 
 /// How the trace was fitted to this machine.

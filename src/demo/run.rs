@@ -16,6 +16,7 @@ use super::book::Book;
 use super::engine::Engine;
 use super::gateway::{Counts, Gateway};
 use super::host::RAIL;
+use super::machine::Lateness;
 use super::plan::Plan;
 use super::progress::Progress;
 use super::report::{AgentReport, Interesting, Report, ScaleReport};
@@ -72,12 +73,22 @@ impl Run {
         let mesh = Mesh::start(options, &plan, stop).await?;
         say(&Progress::Up { agents: agents(&mesh) });
         let mut tasks = Tasks { stop: CancellationToken::new(), set: JoinSet::new() };
+        let lateness = Arc::new(Lateness::default());
+        tasks.set.spawn({
+            let (lateness, stop) = (lateness.clone(), tasks.stop.clone());
+            async move {
+                stop.run_until_cancelled(lateness.watch()).await;
+            }
+        });
         let outcome = tokio::select! {
             outcome = drive(options, plan, &mesh, &mut tasks, say) => outcome,
             () = stop.cancelled() => Err(DemoError::Interrupted),
         };
         match outcome {
-            Ok(report) => Ok(Self { report: Report { scale, agents: agents(&mesh), ..report }, mesh, tasks }),
+            Ok(report) => {
+                let report = Report { scale, agents: agents(&mesh), machine: lateness.judge(&report), ..report };
+                Ok(Self { report, mesh, tasks })
+            }
             Err(error) => {
                 tasks.end().await;
                 mesh.shutdown().await;

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use comfy_table::{CellAlignment, Table, presets};
 
+use super::SPEEDUP;
 use super::plan::Class;
 use super::report::{ClassReport, GrayReport, Report, ScaleReport, Share, StateAt};
 
@@ -12,6 +13,8 @@ const MAX_STATES: usize = 12;
 /// Other paths shown; the rest is counted.
 const MAX_PATHS: usize = 6;
 const WIDTH: usize = 100;
+const LEGEND: &str = "Interactive requests and those of the class release (results that go out to users) are strict: \
+    they need a healthy path. Batch is tolerant: it takes a gray one, which is slow or unsteady but not down.";
 
 /// Whether to use colour, and how.
 #[derive(Clone, Copy)]
@@ -50,16 +53,17 @@ impl Report {
         for line in self.table().to_string().lines() {
             writeln!(out, "{}", line.trim_end())?;
         }
+        paragraph(out, LEGEND)?;
         if !self.refusals.is_empty() {
             let words = self.refusals.iter().map(|(code, count)| format!("{code} {count},")).collect::<Vec<_>>();
             wrap(out, "Nothing was admissible because (candidates): ", &without_last_comma(words))?;
         }
         writeln!(out)?;
         match (&self.gray_path, &self.gray) {
-            (Some(path), Some(gray)) => write_gray(out, paint, path, gray)?,
+            (Some(path), Some(gray)) => write_gray(out, paint, path, gray, self.machine.too_slow)?,
             _ => writeln!(out, "No path turned gray.")?,
         }
-        self.write_others(out)?;
+        if self.machine.too_slow { self.write_machine(out, paint) } else { self.write_others(out) }?;
         let transfers = &self.transfers;
         let verified = transfers.verified == transfers.ok;
         let line = format!(
@@ -108,6 +112,26 @@ impl Report {
             column.set_cell_alignment(CellAlignment::Right);
         }
         table
+    }
+
+    fn write_machine(&self, out: &mut String, paint: Paint) -> std::fmt::Result {
+        writeln!(out, "\n{}", paint.verdict(false, "This machine was too slow to judge paths."))?;
+        let others = match self.other_paths.len() {
+            0 => String::new(),
+            1 => " One path without a fault left healthy for that.".to_owned(),
+            paths => format!(" {paths} paths without a fault left healthy for that."),
+        };
+        let (longest, all) = (seconds(self.machine.longest_wait_ms), seconds(self.machine.held_up_ms));
+        let slower = (self.scale.speedup / 2.0).max(*SPEEDUP.start());
+        let optimised = if cfg!(dev_profile) { ", or with an optimised build (cargo run --release)" } else { "" };
+        paragraph(
+            out,
+            &format!(
+                "Its agents waited for a processor, up to {longest} at a time and {all} in all, which looks like a slow \
+                 path to them.{others} States and times above are not to be trusted; the counts below are. Try again \
+                 once other work has ended, or with --speedup {slower}{optimised}."
+            ),
+        )
     }
 
     fn write_others(&self, out: &mut String) -> std::fmt::Result {
@@ -174,18 +198,21 @@ fn write_head(out: &mut String, scale: &ScaleReport, requests: u64, stream_ms: f
         scale.max_sessions,
         scale.mean_sessions
     );
+    paragraph(out, &text)
+}
+
+fn paragraph(out: &mut String, text: &str) -> std::fmt::Result {
     wrap(out, "", &text.split(' ').map(str::to_owned).collect::<Vec<_>>())
 }
 
-fn write_gray(out: &mut String, paint: Paint, path: &str, gray: &GrayReport) -> std::fmt::Result {
+fn write_gray(out: &mut String, paint: Paint, path: &str, gray: &GrayReport, is_slow: bool) -> std::fmt::Result {
     writeln!(out, "{} turned gray at {}", paint.bold(path), seconds(gray.at_ms))?;
     match gray.detected_after_ms {
         Some(ms) => writeln!(out, "  seen by its source after {}", seconds(ms))?,
-        None => writeln!(
-            out,
-            "  NOT SEEN by its source: a host that is itself late discards what it measures; see\n  \
-             seam_samples_discarded_total of its /metrics, and try again on a quieter machine"
-        )?,
+        None if is_slow => {
+            writeln!(out, "  NOT SEEN by its source: a host that is itself late discards what it measures")?
+        }
+        None => writeln!(out, "  NOT SEEN by its source before the stream ended; more --requests give it time")?,
     }
     match (gray.cleared_at_ms, gray.healthy_after_ms) {
         (Some(at), Some(ms)) => writeln!(out, "  cleared at {}, healthy again after {}", seconds(at), seconds(ms))?,

@@ -228,7 +228,7 @@ impl Reading {
     /// A value; none if it was passed over.
     fn piece<T: DeserializeOwned>(&mut self, what: &'static str, bytes: &[u8]) -> Result<Option<T>, CodecError> {
         if !self.lenient {
-            return codec::decode_named(what, bytes).map(Some);
+            return codec::decode_named_erased(what, bytes).map(Some);
         }
         let skipped = &mut self.skipped;
         let value = codec::decode_named_telling(what, bytes, |path| {

@@ -17,6 +17,18 @@ pub enum Role {
     Router,
 }
 
+impl Role {
+    /// The name in configuration and JSON.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Prefill => "prefill",
+            Self::Decode => "decode",
+            Self::Router => "router",
+        }
+    }
+}
+
 /// One network attachment as a node advertises it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RailRecord {

@@ -121,7 +121,7 @@ fn make_ca(dir: &Path, cluster: &str, uri: &str) -> Result<Issued, CertsError> {
 /// # Errors
 /// Refuses to replace any file; says which file or name is at fault.
 pub fn issue(ca_dir: &Path, out_dir: &Path, node: &NodeName, sans: &[String]) -> Result<Issued, CertsError> {
-    let (cert, key) = (out_dir.join(format!("{node}.pem")), out_dir.join(format!("{node}-key.pem")));
+    let [cert, key] = file_names(node).map(|name| out_dir.join(name));
     let cas_own = ca_dir.join(CA_CERT);
     // A node may be called as the CA's file is.
     let ca = Some(out_dir.join(CA_CERT)).filter(|ca| *ca != cert).unwrap_or_else(|| cas_own.clone());
@@ -140,6 +140,12 @@ pub fn issue(ca_dir: &Path, out_dir: &Path, node: &NodeName, sans: &[String]) ->
     write_new(&issued.key, &minted.key.serialize_pem(), 0o600)?;
     write_new(&issued.cert, &minted.cert.pem(), 0o644)?;
     Ok(issued)
+}
+
+/// The names of the files with a node's certificate and with its key.
+#[must_use]
+pub fn file_names(node: &NodeName) -> [String; 2] {
+    [format!("{node}.pem"), format!("{node}-key.pem")]
 }
 
 /// The cluster that the CA in `ca_dir` belongs to.

@@ -1,17 +1,18 @@
 //! What a decision costs: alone, with its record, and with the record's JSON.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, reason = "a program, not a library")]
 
+mod each;
 mod fabric;
 
 use std::hint::black_box;
+use std::time::Instant;
 
-use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use seam::health::Thresholds;
 use seam::model::Profile;
 use seam::policy::decide::{Terms, decide};
 use seam::policy::record::DecisionRecord;
 
-fn bench(criterion: &mut Criterion) {
+fn main() {
     let thresholds = Thresholds::default();
     let workload = fabric::interactive();
     let context = fabric::context(&workload);
@@ -19,15 +20,17 @@ fn bench(criterion: &mut Criterion) {
         let candidates = fabric::candidates(count);
         let decided = || decide(&Terms::new(Profile::Reference, &thresholds, &workload), black_box(&candidates));
         let recorded = || DecisionRecord::new(context.clone(), &candidates, &decided());
-        let mut group = criterion.benchmark_group("decide");
-        group.bench_function(BenchmarkId::new("alone", count), |bencher| bencher.iter(decided));
-        group.bench_function(BenchmarkId::new("record", count), |bencher| bencher.iter(recorded));
-        group.bench_function(BenchmarkId::new("json", count), |bencher| {
-            bencher.iter(|| serde_json::to_vec(&recorded()));
-        });
-        group.finish();
+        time(&format!("decide/alone/{count}"), count, decided);
+        time(&format!("decide/record/{count}"), count, recorded);
+        time(&format!("decide/json/{count}"), count, || serde_json::to_vec(&recorded()));
     }
 }
 
-criterion_group!(benches, bench);
-criterion_main!(benches);
+fn time<T>(name: &str, candidates: usize, work: impl Fn() -> T) {
+    let times = (100_000 / candidates) as u32;
+    each::print(name, times, || {
+        let start = Instant::now();
+        (0..times).for_each(|_| drop(black_box(work())));
+        start.elapsed()
+    });
+}

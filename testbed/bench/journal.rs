@@ -8,10 +8,11 @@
     reason = "a program, not a library"
 )]
 
+mod each;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use criterion::{Criterion, criterion_group};
 use seam::agent::journal::{Journal, Recorded, Settings, Turn, prepare};
 use seam::config::JournalConfig;
 use seam::core::{Core, Mono, Now};
@@ -171,13 +172,11 @@ fn send<C: Recorded>(journal: &Journal, taken: &Taken<C>, count: u64) -> Duratio
     took
 }
 
-fn sender(criterion: &mut Criterion) {
+fn sender() {
     let (_dir, metrics, journal) = journal();
-    let mut group = criterion.benchmark_group("journal/sender");
     let (sampled, routed) = (sampled(), routed());
-    group.bench_function("health sample", |bencher| bencher.iter_custom(|count| send(&journal, &sampled, count)));
-    group.bench_function("policy route", |bencher| bencher.iter_custom(|count| send(&journal, &routed, count)));
-    group.finish();
+    each::print("journal/sender/health sample", BATCH as u32, || send(&journal, &sampled, BATCH));
+    each::print("journal/sender/policy route", BATCH as u32, || send(&journal, &routed, BATCH));
     assert!(!metrics.render().contains("seam_queue_dropped_total{"), "a turn was lost: the figures are too good");
 }
 
@@ -202,11 +201,8 @@ fn writer<C: Recorded>(name: &str, taken: &Taken<C>) {
     println!("journal/writer/{name}: {a_second:.0} turns a second ({:.1} ms for {large})", long * 1e3);
 }
 
-criterion_group!(benches, sender);
-
 fn main() {
-    benches();
+    sender();
     writer("health sample", &sampled());
     writer("policy route", &routed());
-    Criterion::default().configure_from_args().final_summary();
 }

@@ -7,7 +7,7 @@
 #   kubectl -n seam create secret generic seam-certificates --from-file=certs
 #   kubectl -n seam create secret generic seam-token --from-literal=token="$(openssl rand -hex 24)"
 #
-# The image seam:latest stands for yours: one with both programs, a shell and busybox, as testbed/Dockerfile
+# The image seam:latest stands for yours: one with both programs, a shell and busybox, as testbed/packages/image
 # makes it, from a registry that the nodes can pull from.
 #
 # A certificate that is renewed: issue it into the folder certs, make the secret anew

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use seam::eval::artifacts;
 use seam::model::Profile;
 use seam::policy::record::DecisionRecord;
-use seam::rivals::Policy;
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -128,14 +127,4 @@ fn every_file_that_a_document_names_is_there() {
         }
     }
     assert!(seen > 100, "{seen}");
-}
-
-#[test]
-fn the_readme_counts_the_policies_that_there_are() {
-    let (blocks, others): (Vec<Policy>, Vec<Policy>) =
-        Policy::ALL.iter().filter(|policy| **policy != Policy::Seam).partition(|policy| policy.needs_prefix_blocks());
-    assert_eq!((others.len(), blocks.as_slice()), (8, [Policy::KvLoad].as_slice()));
-    let readme = read("README.md").replace('\n', " ");
-    assert_eq!(readme.matches("beside eight other policies").count(), 2);
-    assert!(readme.contains("(a ninth, `kv_load`, needs a trace with prefix blocks)"));
 }

@@ -1,5 +1,6 @@
-//! The files that the manual shows.
+//! The files that the manual shows, and those that `seamctl init` writes.
 
+use std::path::Path;
 use std::process::Command;
 
 use seam::agent::Agent;
@@ -16,14 +17,10 @@ async fn each_role_starts_from_its_shortest_file_and_together_they_split_a_reque
     let files: Vec<&str> = files.map(|rest| rest.split_once("```").unwrap().0).collect();
     let decode = files[0].replace("prefill", "decode");
     let (dir, fabric) = (tempfile::tempdir().unwrap(), Fabric::new());
-    let certs = |words: &[&str]| {
-        let done = Command::new(env!("CARGO_BIN_EXE_seamctl")).arg("certs").args(words).current_dir(&dir).output();
-        assert!(done.unwrap().status.success(), "{words:?}");
-    };
-    certs(&["init", "ca"]);
+    seamctl(dir.path(), "certs init ca").await;
     let (mut agents, mut engines) = (Vec::<Agent>::new(), Vec::new());
     for (name, file) in [("prefill-0", files[0]), ("decode-0", &decode), ("gateway-0", files[2])] {
-        certs(&["issue", "ca", name, "--out", name]);
+        seamctl(dir.path(), &format!("certs issue ca {name} --out {name}")).await;
         // Only folders and addresses are others here.
         let (own, engine) = (dir.path().join(name), Engine::start(&fabric, Options::default()).await);
         let file = file.replace("/etc/seam", own.to_str().unwrap()).replace("http://127.0.0.1:8000", &engine.url());
@@ -35,6 +32,41 @@ async fn each_role_starts_from_its_shortest_file_and_together_they_split_a_reque
         agents.push(Agent::start(config).await.unwrap());
         engines.push(engine);
     }
+    split_a_request(agents, &fabric).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hosts_that_init_has_given_certificates_and_configured_split_a_request() {
+    let (dir, fabric) = (tempfile::tempdir().unwrap(), Fabric::new());
+    seamctl(dir.path(), "init --hosts prefill,decode,gateway --cluster prod").await;
+    let (mut agents, mut engines) = (Vec::<Agent>::new(), Vec::new());
+    for role in ["prefill", "decode", "gateway"] {
+        let engine = Engine::start(&fabric, Options::default()).await;
+        let mut words = format!("init --role {role} --name {role} --certs certs --address 127.0.0.1 --out {role}");
+        words += " --set mesh.bind=127.0.0.1:0 --set api.bind=127.0.0.1:0";
+        words.extend(agents.iter().map(|agent| format!(" --seed {}", agent.mesh_addr().unwrap())));
+        if role == "gateway" {
+            seamctl(dir.path(), &format!("{words} --set gateway.bind=127.0.0.1:0")).await;
+        } else {
+            let said = seamctl(dir.path(), &format!("{words} --engine {}", engine.url())).await;
+            assert!(said.contains(&format!("\nengine   vllm at {}\n", engine.url())), "{said}");
+        }
+        agents.push(Agent::start(Config::load(&dir.path().join(role).join("agent.toml")).unwrap()).await.unwrap());
+        engines.push(engine);
+    }
+    split_a_request(agents, &fabric).await;
+}
+
+async fn seamctl(dir: &Path, words: &str) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
+    command.args(words.split(' ')).current_dir(dir);
+    let done = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
+    assert!(done.status.success(), "{words}: {}", String::from_utf8_lossy(&done.stderr));
+    String::from_utf8(done.stdout).unwrap()
+}
+
+/// The third of the agents is the gateway.
+async fn split_a_request(agents: Vec<Agent>, fabric: &Fabric) {
     let gateway = format!("http://{}", agents[2].gateway_addr().unwrap());
     until("a request is split", async || {
         let reply = post(&gateway, PLAIN, &plain(0)).await.unwrap();

@@ -50,6 +50,8 @@ fn every_command_explains_itself() {
     let commands: &[&[&str]] = &[
         &[],
         &["demo"],
+        &["init"],
+        &["files"],
         &["decide"],
         &["simulate"],
         &["experiments"],

@@ -17,6 +17,7 @@ mod config;
 #[path = "../gateway/front.rs"]
 mod front;
 mod https;
+mod init;
 mod replay;
 mod simulate;
 mod timeline;

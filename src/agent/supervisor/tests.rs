@@ -1,7 +1,7 @@
 //! A core that panics, in a process of its own: this test program once more. The supervisor, the owner,
 //! the tape and the journal are those of an agent. A sound core does not panic, so this one is a ledger
 //! whose state was made wrong, and which overflows; that is a panic in debug builds.
-#![cfg(debug_assertions)]
+#![cfg(dev_profile)]
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};

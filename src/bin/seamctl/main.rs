@@ -9,6 +9,8 @@ mod demo;
 mod doctor;
 mod exit;
 mod experiments;
+mod files;
+mod init;
 mod journal;
 mod load;
 mod mesh;
@@ -42,6 +44,11 @@ struct Cli {
 enum Command {
     /// Run the main job on this machine: real agents, a request stream, one path turning gray.
     Demo(demo::Demo),
+    /// Write this host's configuration and systemd unit, or certificates for a list of hosts.
+    #[command(after_help = init::EXAMPLES)]
+    Init(init::Init),
+    /// The files that come with the programs: alerts, dashboard, unit, Kubernetes manifests.
+    Files(files::Files),
     /// What-if: JSON lines that describe pools and their samples in, one decision record a line out.
     Decide(decide::Decide),
     /// Seam beside other policies on a simulated fleet: a request trace, faults, loads.
@@ -113,6 +120,8 @@ fn main() -> ExitCode {
 fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Demo(demo) => on_runtime(demo.run()),
+        Command::Init(init) => on_runtime(init.run()),
+        Command::Files(files) => files.run(),
         Command::Decide(decide) => decide.run(),
         Command::Compare(compare) => compare.run(),
         Command::Experiments(experiments) => experiments.run(),

@@ -52,8 +52,13 @@ impl Output {
     /// A file that is removed unless it gets a name.
     pub(crate) fn begin(&self) -> Result<NamedTempFile, Failure> {
         // As any file that a program makes: what others may do with it is the umask's matter.
+        self.begin_with(0o666)
+    }
+
+    /// The same with this mode, less the umask, from its first moment.
+    pub(crate) fn begin_with(&self, mode: u32) -> Result<NamedTempFile, Failure> {
         let mut builder = tempfile::Builder::new();
-        builder.prefix(".seamctl-").permissions(Permissions::from_mode(0o666));
+        builder.prefix(".seamctl-").permissions(Permissions::from_mode(mode));
         let made = self.left.add(|| builder.tempfile_in(&self.dir), NamedTempFile::path);
         made.map_err(|error| cannot(&self.out, &self.dir, &error))
     }

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::demo::report::{AgentReport, Interesting, OtherPath, Transfers};
+use crate::demo::report::{AgentReport, Interesting, MachineReport, OtherPath, Transfers};
 
 fn report() -> Report {
     let state = |at_ms, state: &str| StateAt { at_ms, state: state.into() };
@@ -94,8 +94,19 @@ fn a_fault_that_was_not_seen_is_not_waited_for_in_words() {
     let mut unseen = report();
     unseen.gray = unseen.gray.map(|gray| GrayReport { detected_after_ms: None, healthy_after_ms: None, ..gray });
     let text = unseen.to_text(false, false, None);
-    assert!(text.contains("  NOT SEEN by its source: a host that is itself late"), "{text}");
+    assert!(text.contains("  NOT SEEN by its source before the stream ended"), "{text}");
     assert!(text.contains("\n  cleared at 4.20 s\n"), "{text}");
+}
+
+#[test]
+fn a_machine_that_was_too_slow_is_named_and_no_path_is() {
+    let machine = MachineReport { longest_wait_ms: 48.0, held_up_ms: 1_200.0, too_slow: true };
+    let text = Report { machine, ..report() }.to_text(false, false, None).replace('\n', " ");
+    for said in ["This machine was too slow to judge paths.", "up to 48 ms at a time and 1.20 s in all", "--speedup 25"]
+    {
+        assert!(text.contains(said), "{text}");
+    }
+    assert!(text.contains("One path without a fault") && !text.contains("p1>d2"), "{text}");
 }
 
 #[test]

@@ -187,6 +187,12 @@ impl Port {
         text(&self.folder.join("state")).unwrap_or_else(|| "gone".to_owned())
     }
 
+    /// Its speed in gigabits per second, where the kernel says it.
+    #[must_use]
+    pub fn gbps(&self) -> Option<f64> {
+        text(&self.folder.join("rate"))?.split_once(" Gb/sec")?.0.parse().ok().filter(|gbps| *gbps > 0.0)
+    }
+
     /// What it has counted of errors until now.
     #[must_use]
     pub fn errors(&self) -> Vec<(&'static str, u64)> {

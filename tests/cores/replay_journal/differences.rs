@@ -145,7 +145,7 @@ fn an_input_that_was_changed_changes_what_follows() {
     assert_eq!(report.differences(), 1);
 }
 
-#[cfg(debug_assertions)]
+#[cfg(dev_profile)]
 #[test]
 fn a_core_that_panics_in_the_replay_is_reported() {
     let dir = tempfile::tempdir().unwrap();

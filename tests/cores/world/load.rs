@@ -37,6 +37,7 @@ fn a_sender_that_uses_a_third_of_its_rail_excludes_no_sound_path() {
 }
 
 #[test]
+#[ignore = "slow; .ci/run runs it"]
 fn senders_that_meet_at_their_receivers_exclude_no_sound_path() {
     const MINUTES: u64 = 10;
     for seed in 2..5 {

@@ -1,0 +1,122 @@
+//! `seamctl init`: this host's configuration and unit, and the certificates of a list of hosts.
+
+mod hosts;
+mod questions;
+mod settle;
+mod write;
+
+use std::io::IsTerminal;
+use std::path::PathBuf;
+
+use clap::Args;
+use seam::config::EngineUrl;
+use seam::model::{NodeName, Role};
+use seam::net::{Advertised, DEFAULT_MESH_PORT};
+use seam::setup::{CONFIG_FILE, Setting};
+
+use crate::exit::{Failure, print};
+use crate::number::whole;
+
+/// Examples, below the help.
+pub(crate) const EXAMPLES: &str = "\
+Once, on any machine:  seamctl init --hosts gpu-0,gpu-1,front-0
+On each host:          seamctl init --role decode --seed gpu-0 --certs certs --out /etc/seam
+On a terminal, without --role and --hosts, it asks.";
+
+/// What is not said is found on the host.
+#[derive(Args, Clone, Debug, Default, PartialEq)]
+pub(crate) struct Init {
+    /// prefill or decode, beside such an engine; gateway for clients. Several with commas
+    /// [default: what the engine says, else decode; gateway where none is found].
+    #[arg(long, value_name = "ROLE", value_delimiter = ',', value_parser = role)]
+    role: Vec<Role>,
+    /// The engine beside the agent [default: vLLM or SGLang on one of their usual ports].
+    #[arg(long, value_name = "URL", value_parser = engine)]
+    engine: Option<EngineUrl>,
+    /// Another agent to join through, HOST or HOST:PORT; may be repeated.
+    #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = seed)]
+    seed: Vec<Advertised>,
+    /// A folder with ca.pem and this agent's certificate and key, which are copied to --out.
+    #[arg(long, value_name = "DIR", conflicts_with = "hosts")]
+    certs: Option<PathBuf>,
+    /// Make certificates for these agents in certs below --out, by the authority in authority there,
+    /// which is made if there is none. Without --role nothing else is written.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', num_args = 1..)]
+    hosts: Vec<String>,
+    /// The cluster's name [default: that of the certificates, else seam].
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+    /// The agent's name, which its certificate has too [default: the host's].
+    #[arg(long, value_name = "NAME")]
+    name: Option<NodeName>,
+    /// Where other hosts reach this one, an IP address or a name [default: its address on the way to
+    /// the seeds; loopback, with throw-away certificates, if nothing tells of another host].
+    #[arg(long, value_name = "HOST", value_parser = address)]
+    address: Option<Advertised>,
+    /// The mesh's UDP port; the API takes the one below, a gateway the fourth above, probes the one
+    /// 1000 above. Another for each agent of a host.
+    #[arg(long, value_name = "PORT", default_value_t = DEFAULT_MESH_PORT, value_parser = whole(1025..=63_000_u16))]
+    port: u16,
+    /// Do not measure the networks of this host's RDMA devices.
+    #[arg(long)]
+    no_rdma: bool,
+    /// Any key of the configuration, such as decode.max_sessions=256; may be repeated.
+    #[arg(long, value_name = "KEY=VALUE")]
+    set: Vec<Setting>,
+    /// Where the files go.
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    out: PathBuf,
+    /// Write over files that are there.
+    #[arg(long)]
+    force: bool,
+}
+
+impl Init {
+    pub(crate) async fn run(mut self) -> Result<(), Failure> {
+        let configures = self.hosts.is_empty() || !self.role.is_empty();
+        let config = self.out.join(CONFIG_FILE);
+        if configures && !self.force && config.exists() {
+            return Err(write::exists(&config));
+        }
+        if !self.hosts.is_empty() {
+            let made = hosts::issue_all(&self.out, self.cluster.as_deref(), &self.hosts)?;
+            print(&made.text)?;
+            if !configures {
+                return print(&made.next());
+            }
+            self.certs = Some(made.dir);
+        } else if self.role.is_empty() && std::io::stdin().is_terminal() {
+            self.ask(&mut questions::Terminal::new(std::io::stdin().lock(), std::io::stderr())).await?;
+        }
+        let settled = self.settle().await?;
+        print(&write::write(&settled, &self.out, self.force)?)
+    }
+}
+
+fn role(text: &str) -> Result<Role, String> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "prefill" => Ok(Role::Prefill),
+        "decode" => Ok(Role::Decode),
+        "gateway" | "router" => Ok(Role::Router),
+        _ => Err("allowed prefill, decode, gateway".to_owned()),
+    }
+}
+
+/// Also as people say it: `localhost:8000`, or the port alone.
+fn engine(text: &str) -> Result<EngineUrl, String> {
+    match text.trim() {
+        port if port.parse::<u16>().is_ok() => format!("http://127.0.0.1:{port}").parse(),
+        url if url.contains("://") => url.parse(),
+        host => format!("http://{host}").parse(),
+    }
+}
+
+fn seed(text: &str) -> Result<Advertised, String> {
+    let allowed = "allowed a host's name or IP address, with the port of its mesh unless that is 7981";
+    text.trim().to_owned().try_into().map_err(|_| allowed.to_owned())
+}
+
+fn address(text: &str) -> Result<Advertised, String> {
+    let host = seed(text).ok().filter(|host| host.port.is_none());
+    host.ok_or_else(|| "allowed one IP address or name of this host, without a port (that is --port)".to_owned())
+}

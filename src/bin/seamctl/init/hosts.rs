@@ -1,0 +1,137 @@
+//! Certificates for a list of hosts, and which of those in a folder is this host's.
+
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+
+use anyhow::anyhow;
+use seam::model::NodeName;
+use seam::net::NodeIdentity;
+use seam::net::certs::{CA_CERT, cluster_of, file_names, init_ca, issue};
+
+use crate::exit::Failure;
+use crate::shell::word;
+
+pub(super) const USUAL_CLUSTER: &str = "seam";
+/// Names in one message at most.
+const NAMED: usize = 8;
+
+/// A folder of certificates, and what was done to it.
+pub(super) struct Made {
+    pub(super) dir: PathBuf,
+    pub(super) text: String,
+    first: NodeName,
+}
+
+/// Gives each of `hosts` that has no certificate below `out` one, so that a list may grow.
+pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> Result<Made, Failure> {
+    let name = |typed: &str| match typed.parse::<NodeName>() {
+        Ok(name) if file_names(&name)[0] == CA_CERT => Err(anyhow!("--hosts: found {typed:?}, the authority's name")),
+        name => name.map_err(|error| anyhow!("--hosts: {error}")),
+    };
+    let names = hosts.iter().flat_map(|hosts| hosts.split_whitespace()).map(name);
+    let names = names.collect::<Result<Vec<_>, _>>().map_err(Failure::usage)?;
+    let first =
+        names.first().cloned().ok_or_else(|| Failure::usage(anyhow!("--hosts: found no name, allowed a,b,c")))?;
+    let (authority, dir) = (out.join("authority"), out.join("certs"));
+    let mut text = String::new();
+    let [own, handed_out] = [&authority, &dir].map(|dir| std::fs::read(dir.join(CA_CERT)).ok());
+    if handed_out.is_some() && handed_out != own {
+        let (dir, authority) = (dir.display(), authority.display());
+        return Err(Failure::usage(anyhow!(
+            "--hosts: {dir} is of an authority that is not in {authority}; put it back"
+        )));
+    }
+    if own.is_some() {
+        cluster_in(&authority, cluster)?;
+    } else {
+        let made = init_ca(&authority, cluster.unwrap_or(USUAL_CLUSTER)).map_err(Failure::usage)?;
+        let _ = writeln!(text, "wrote {} (keep it here and secret: it lets anyone in)", made.key.display());
+    }
+    for name in &names {
+        let [cert, key] = file_names(name);
+        let verb = if has(&dir, name) {
+            "kept"
+        } else {
+            issue(&authority, &dir, name, &[]).map(|_| "wrote").map_err(Failure::failed)?
+        };
+        let _ = writeln!(text, "{verb} {} and {key}", dir.join(cert).display());
+    }
+    Ok(Made { dir, text, first })
+}
+
+impl Made {
+    pub(super) fn next(&self) -> String {
+        let [cert, key] = file_names(&self.first);
+        let files = [CA_CERT, &cert, &key].map(|file| word(&self.dir.join(file))).join(" ");
+        let first = &self.first;
+        format!(
+            "Next: copy each host its three files, and configure it there:\n  scp {files} {first}:\n  \
+             sudo seamctl init --role ROLE --seed {first} --certs . --out /etc/seam\n"
+        )
+    }
+}
+
+/// The agent's name and cluster, by a certificate in `dir` that it can start with.
+pub(super) fn identity(
+    dir: &Path,
+    name: Option<&NodeName>,
+    host: &str,
+    cluster: Option<&str>,
+) -> Result<(NodeName, String), Failure> {
+    let cluster = cluster_in(dir, cluster)?;
+    let name = own_name(dir, name, host)?;
+    let [cert, key] = file_names(&name).map(|file| dir.join(file));
+    NodeIdentity::load(&cluster, &name, &dir.join(CA_CERT), &cert, &key).map_err(Failure::usage)?;
+    Ok((name, cluster))
+}
+
+/// The cluster of the authority in `dir`, which has to be the one that was `said`.
+fn cluster_in(dir: &Path, said: Option<&str>) -> Result<String, Failure> {
+    let cluster = cluster_of(dir).map_err(Failure::usage)?;
+    match said.filter(|said| *said != cluster) {
+        Some(said) => {
+            let ca = dir.join(CA_CERT);
+            Err(Failure::usage(anyhow!(
+                "--cluster: found {said:?}, but {} is of the cluster {cluster:?}",
+                ca.display()
+            )))
+        }
+        None => Ok(cluster),
+    }
+}
+
+/// Whose certificate in `dir` this agent takes: that of the name that was `said`; else that of the host's own name, or
+/// the only one.
+fn own_name(dir: &Path, said: Option<&NodeName>, host: &str) -> Result<NodeName, Failure> {
+    let there = names_in(dir);
+    let short = host.split('.').next().unwrap_or(host);
+    let own = [host, short].into_iter().filter_map(|name| name.parse().ok()).find(|name| there.contains(name));
+    let found = match (said, there.as_slice()) {
+        (Some(said), _) => there.contains(said).then(|| said.clone()),
+        (None, [only]) => Some(only.clone()),
+        (None, _) => own,
+    };
+    found.ok_or_else(|| {
+        let wanted = said.map_or(host, NodeName::as_str);
+        let mut names: Vec<&str> = there.iter().map(NodeName::as_str).take(NAMED).collect();
+        names.extend((there.len() > NAMED).then_some("…"));
+        let has = if there.is_empty() { String::new() } else { format!("say with --name which it is ({}), or ", names.join(", ")) };
+        Failure::usage(anyhow!(
+            "--certs {}: found no {wanted}.pem with {wanted}-key.pem; {has}make them with `seamctl init --hosts {wanted}` \
+             where the authority is",
+            dir.display()
+        ))
+    })
+}
+
+fn has(dir: &Path, name: &NodeName) -> bool {
+    file_names(name).iter().all(|file| dir.join(file).exists())
+}
+
+fn names_in(dir: &Path) -> Vec<NodeName> {
+    let files = std::fs::read_dir(dir).into_iter().flatten().flatten().filter(|file| file.file_name() != CA_CERT);
+    let names = files.filter_map(|file| file.file_name().to_str()?.strip_suffix(".pem")?.parse().ok());
+    let mut names: Vec<NodeName> = names.filter(|name| has(dir, name)).collect();
+    names.sort();
+    names
+}

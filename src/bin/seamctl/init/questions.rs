@@ -1,0 +1,130 @@
+//! What the flags did not say, asked on a terminal. Enter takes what was found.
+
+use std::io::{BufRead, Read, Write};
+use std::path::PathBuf;
+
+use anyhow::anyhow;
+use seam::model::Role;
+use seam::net::certs::cluster_of;
+use seam::setup::found;
+
+use super::settle::role_of;
+use super::{Init, address, engine, role, seed};
+use crate::exit::Failure;
+
+/// Bytes of one answer at most.
+const MAX_ANSWER: u64 = 64 << 10;
+
+/// Whoever answers.
+pub(super) struct Terminal<R, W> {
+    answers: R,
+    questions: W,
+}
+
+impl<R: BufRead, W: Write> Terminal<R, W> {
+    pub(super) fn new(answers: R, questions: W) -> Self {
+        Self { answers, questions }
+    }
+
+    /// Asks until `read` takes the answer.
+    fn ask<T>(&mut self, what: &str, usual: &str, read: impl Fn(&str) -> Result<T, String>) -> Result<T, Failure> {
+        loop {
+            write!(self.questions, "{what} [{usual}]: ")
+                .and_then(|()| self.questions.flush())
+                .map_err(Failure::failed)?;
+            let mut line = Vec::new();
+            if self.answers.by_ref().take(MAX_ANSWER).read_until(b'\n', &mut line).map_err(Failure::failed)? == 0 {
+                return Err(Failure::usage(anyhow!("no answer; nothing was written")));
+            }
+            let line = String::from_utf8_lossy(&line);
+            let answer = Some(line.trim()).filter(|answer| !answer.is_empty()).unwrap_or(usual);
+            match read(answer) {
+                Ok(value) => return Ok(value),
+                Err(why) => writeln!(self.questions, "  {why}").map_err(Failure::failed)?,
+            }
+        }
+    }
+}
+
+impl Init {
+    pub(super) async fn ask(&mut self, terminal: &mut Terminal<impl BufRead, impl Write>) -> Result<(), Failure> {
+        let usual = match role_of(self.engine.as_ref(), self.look_for_engine().await.as_ref()) {
+            Role::Router => "gateway",
+            role => role.as_str(),
+        };
+        self.role = terminal.ask("Role of this host: prefill, decode or gateway", usual, list(role))?;
+        if self.engine.is_none() && self.role.iter().any(|role| *role != Role::Router) {
+            let url = self
+                .look_for_engine()
+                .await
+                .map_or_else(|| super::settle::USUAL_ENGINE.to_owned(), |it| it.url.to_string());
+            self.engine = Some(terminal.ask("Its engine", &url, engine)?);
+        }
+        if self.seed.is_empty() {
+            self.seed = terminal.ask("Other hosts of Seam to join through", NONE, list(seed))?;
+        }
+        if self.certs.is_none() {
+            self.certs = terminal.ask("Folder with its certificate, from seamctl init --hosts", NONE, certificates)?;
+        }
+        if self.address.is_none() {
+            let usual = self.own_address(&found::host_name()).host;
+            self.address = Some(terminal.ask("Address at which other hosts reach it", &usual, address)?);
+        }
+        Ok(())
+    }
+}
+
+const NONE: &str = "none";
+
+/// Words with commas or spaces between them.
+fn list<T>(read: fn(&str) -> Result<T, String>) -> impl Fn(&str) -> Result<Vec<T>, String> {
+    move |text| match text.eq_ignore_ascii_case(NONE) {
+        true => Ok(Vec::new()),
+        false => text.split([',', ' ']).filter(|word| !word.is_empty()).map(read).collect(),
+    }
+}
+
+fn certificates(text: &str) -> Result<Option<PathBuf>, String> {
+    if text.eq_ignore_ascii_case(NONE) {
+        return Ok(None);
+    }
+    // No shell has seen the answer.
+    let in_home =
+        text.strip_prefix('~').and_then(|rest| Some(std::env::home_dir()?.join(rest.trim_start_matches('/'))));
+    let dir = in_home.unwrap_or_else(|| text.into());
+    cluster_of(&dir).map(|_| Some(dir)).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With an engine that nobody listens at, so that no port of this machine's is asked.
+    async fn answer(typed: &str) -> (Option<Init>, String) {
+        let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let mut init = Init { engine: Some(engine(&unused.to_string()).unwrap()), ..Init::default() };
+        let mut asked = Vec::new();
+        let is_answered = init.ask(&mut Terminal::new(typed.as_bytes(), &mut asked)).await.is_ok();
+        (is_answered.then_some(init), String::from_utf8(asked).unwrap())
+    }
+
+    #[tokio::test]
+    async fn enter_takes_what_was_found() {
+        let init = answer("\n\n\n\n").await.0.unwrap();
+        assert_eq!((init.role, init.seed, init.certs), (vec![Role::Decode], vec![], None));
+        assert!(init.address.unwrap().is_loopback());
+    }
+
+    #[tokio::test]
+    async fn a_bad_answer_is_asked_for_again_and_none_ends_it() {
+        let (init, asked) = answer("both\r\nPrefill, gateway\r\n127.0.0.1 localhost:7991\n/no/where\nnone\n\n").await;
+        let init = init.unwrap();
+        assert_eq!(init.role, [Role::Prefill, Role::Router]);
+        assert_eq!(init.seed, [seed("127.0.0.1").unwrap(), seed("localhost:7991").unwrap()]);
+        assert!(
+            asked.contains("  allowed prefill, decode, gateway\n") && asked.contains("/no/where/ca.pem"),
+            "{asked}"
+        );
+        assert_eq!(answer("decode\n").await.0, None);
+    }
+}

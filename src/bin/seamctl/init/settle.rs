@@ -1,0 +1,115 @@
+//! From what was said and what the host has to one [`Setup`].
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
+
+use anyhow::anyhow;
+use seam::config::{EngineUrl, LocalEngineKind};
+use seam::model::{NodeName, Role};
+use seam::net::certs::CA_CERT;
+use seam::net::{Advertised, DEFAULT_MESH_PORT};
+use seam::setup::Setup;
+use seam::setup::found::{self, Engine};
+
+use super::{Init, hosts};
+use crate::exit::Failure;
+
+pub(super) const USUAL_ENGINE: &str = "http://127.0.0.1:8000";
+/// The state of agents that are configured for the whole system.
+const STATE: &str = "/var/lib/seam";
+
+/// A setup, and how it came about.
+pub(super) struct Settled {
+    pub(super) setup: Setup,
+    /// The folder that its certificates are copied from.
+    pub(super) certs: Option<PathBuf>,
+    /// Whether the engine answered.
+    pub(super) has_engine: bool,
+    /// RDMA ports that probes cannot take.
+    pub(super) other_ports: Vec<String>,
+}
+
+impl Init {
+    pub(super) async fn settle(&self) -> Result<Settled, Failure> {
+        let dir = std::path::absolute(&self.out).map_err(|error| Failure::usage(anyhow!("--out: {error}")))?;
+        let host = found::host_name();
+        let is_gateway_alone = !self.role.is_empty() && self.role.iter().all(|role| *role == Role::Router);
+        if is_gateway_alone && self.engine.is_some() {
+            return Err(Failure::usage(anyhow!("--engine: found with --role gateway, allowed with prefill or decode")));
+        }
+        let engine = if is_gateway_alone { None } else { self.look_for_engine().await };
+        let mut roles = self.role.clone();
+        roles.extend(roles.is_empty().then(|| role_of(self.engine.as_ref(), engine.as_ref())));
+        roles.sort();
+        roles.dedup();
+        let has_engine = engine.is_some();
+        let engine = match engine {
+            Some(Engine { url, kind, .. }) => Some((url, kind)),
+            None if roles == [Role::Router] => None,
+            None => self.engine.clone().or(USUAL_ENGINE.parse().ok()).map(|url| (url, LocalEngineKind::Vllm)),
+        };
+        let address = self.own_address(&host);
+        let measures_rdma = engine.is_some() && !self.no_rdma && !address.is_loopback();
+        let (rdma, other_ports) = if measures_rdma { found::rdma_ports(Path::new("/")) } else { Default::default() };
+        // Those of an earlier run, or put there by hand.
+        let certs = self.certs.clone().or_else(|| dir.join(CA_CERT).exists().then(|| self.out.clone()));
+        // Agents of one host differ in their ports.
+        let usual = if self.port == DEFAULT_MESH_PORT { host } else { format!("{host}-{}", self.port) };
+        let (name, cluster) = match &certs {
+            Some(certs) => hosts::identity(certs, self.name.as_ref(), &usual, self.cluster.as_deref())?,
+            None => (self.own_name(&usual)?, self.cluster.as_deref().unwrap_or(hosts::USUAL_CLUSTER).to_owned()),
+        };
+        let throw_away = (certs.is_none() && address.is_loopback()).then(|| shared_state(&dir).join("dev-ca"));
+        let data_dir = match (is_of_system(&dir), self.port) {
+            (true, DEFAULT_MESH_PORT) => STATE.into(),
+            (true, _) => Path::new(STATE).join(name.as_str()),
+            (false, _) => dir.join("data"),
+        };
+        let seeds = self.seed.iter().cloned().map(String::from).collect();
+        let (port, settings) = (self.port, self.set.clone());
+        let setup =
+            Setup { dir, data_dir, name, roles, address, port, seeds, cluster, throw_away, engine, rdma, settings };
+        Ok(Settled { setup, certs, has_engine, other_ports })
+    }
+
+    pub(super) async fn look_for_engine(&self) -> Option<Engine> {
+        found::engine(&self.engine.clone().map_or_else(|| found::usual_urls(&self.role), |url| vec![url])).await
+    }
+
+    /// Loopback where nothing tells of another host. A host without a route is known by its name.
+    pub(super) fn own_address(&self, host: &str) -> Advertised {
+        let has_certs = self.certs.is_some() || self.out.join(CA_CERT).exists();
+        let is_alone = if self.seed.is_empty() { !has_certs } else { self.seed.iter().all(Advertised::is_loopback) };
+        let found = || if is_alone { Some(IpAddr::V4(Ipv4Addr::LOCALHOST)) } else { found::address(&self.seed) };
+        let by_name = || Advertised { host: host.to_owned(), port: None };
+        self.address.clone().unwrap_or_else(|| found().map_or_else(by_name, Advertised::from))
+    }
+
+    fn own_name(&self, usual: &str) -> Result<NodeName, Failure> {
+        let refused =
+            |error| Failure::usage(anyhow!("this host's name is none for an agent, so --name is needed: {error}"));
+        self.name.clone().map_or_else(|| usual.parse().map_err(refused), Ok)
+    }
+}
+
+/// The role of a host that names none. An engine that does not say is taken for one of decode, which can serve alone.
+pub(super) fn role_of(named: Option<&EngineUrl>, found: Option<&Engine>) -> Role {
+    match (named, found) {
+        (None, None) => Role::Router,
+        _ => found.and_then(|engine| engine.role).unwrap_or(Role::Decode),
+    }
+}
+
+/// Whether a configuration in `dir` is for a service of the system, and not for whoever writes it.
+pub(super) fn is_of_system(dir: &Path) -> bool {
+    dir.starts_with("/etc")
+}
+
+/// A folder that all agents of this machine can write which run as the one configured in `dir` does.
+fn shared_state(dir: &Path) -> PathBuf {
+    match std::env::home_dir() {
+        _ if is_of_system(dir) => STATE.into(),
+        Some(home) => home.join(".local/state/seam"),
+        None => dir.to_owned(),
+    }
+}

@@ -1,0 +1,148 @@
+//! The files of a setup, all or none, and what is left to do.
+
+use std::fmt::Write as _;
+use std::fs::Permissions;
+use std::io::Write as _;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use anyhow::anyhow;
+use seam::config::Config;
+use seam::model::Role;
+use seam::net::DEFAULT_MESH_PORT;
+use seam::net::certs::{CA_CERT, file_names};
+use seam::setup::{CONFIG_FILE, UNIT_FILE, is_hidden};
+
+use super::settle::{Settled, is_of_system};
+use crate::exit::Failure;
+use crate::output::Output;
+use crate::shell::word;
+
+/// Where the package has its unit.
+const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
+/// Where programs go that lie in somebody's home, which the unit hides.
+const LOCAL_BIN: &str = "/usr/local/bin";
+
+/// Writes them into `out`, and says what was found, what was written, and what comes next.
+pub(super) fn write(settled: &Settled, out: &Path, force: bool) -> Result<String, Failure> {
+    let setup = &settled.setup;
+    let (text, config) = setup.config().map_err(Failure::usage)?;
+    let agent = std::env::current_exe().map_err(Failure::failed)?.with_file_name("seam-agent");
+    let is_hidden = is_hidden(&agent);
+    let program = if is_hidden { Path::new(LOCAL_BIN).join("seam-agent") } else { agent.clone() };
+    let mut contents = vec![(CONFIG_FILE, text), (UNIT_FILE, setup.unit(&program, &config.node.data_dir))];
+    let [cert, key] = file_names(&setup.name);
+    if let Some(certs) = &settled.certs {
+        for name in [CA_CERT, &cert, &key] {
+            let path = certs.join(name);
+            let unread = |error| Failure::usage(anyhow!("--certs: {}: {error}", path.display()));
+            contents.push((name, std::fs::read_to_string(&path).map_err(unread)?));
+        }
+    }
+    let differs = |(name, text): &&(&str, String)| {
+        out.join(name).exists() && std::fs::read(out.join(name)).ok().as_deref() != Some(text.as_bytes())
+    };
+    if let Some((name, _)) = contents.iter().find(differs).filter(|_| !force) {
+        return Err(exists(&out.join(name)));
+    }
+    let is_for_service = is_of_system(&setup.dir) && rustix::process::geteuid().is_root();
+    let names: Vec<&str> = contents.iter().map(|(name, _)| *name).collect();
+    let output = Output::in_folder(out, &names, &[])?;
+    let mut files = Vec::new();
+    for (name, text) in &contents {
+        let mut file = output.begin_with(if *name == key { 0o600 } else { 0o666 })?;
+        let shared = if is_for_service { share(file.as_file(), out, *name == key) } else { Ok(()) };
+        shared.and_then(|()| file.write_all(text.as_bytes())).map_err(|error| output.cannot(name, &error))?;
+        files.push(file);
+    }
+    output.finish(files)?;
+    let wrote = format!("wrote    {}: {}\n", out.display(), names.join(", "));
+    Ok(found(settled, &config) + &wrote + &next(settled, &config, out, is_hidden.then_some(agent)))
+}
+
+pub(super) fn exists(path: &Path) -> Failure {
+    Failure::usage(anyhow!("{} exists already; --force writes over it", path.display()))
+}
+
+/// Lets a service's user read a file whatever root's umask is: a key through the folder's group alone.
+fn share(file: &std::fs::File, folder: &Path, is_key: bool) -> std::io::Result<()> {
+    fchown(file, None, Some(folder.metadata()?.gid()))?;
+    file.set_permissions(Permissions::from_mode(if is_key { 0o640 } else { 0o644 }))
+}
+
+fn found(Settled { setup, has_engine, other_ports, .. }: &Settled, config: &Config) -> String {
+    let role = |role: &Role| if *role == Role::Router { "gateway" } else { role.as_str() };
+    let roles: Vec<&str> = config.node.roles.iter().map(role).collect();
+    let alone = if setup.address.is_loopback() { ", which no other host reaches" } else { "" };
+    let mut text =
+        format!("agent    {}, {}, at {}{alone}\n", config.node.name, roles.join(" and "), setup.address.host);
+    let seeds = &config.mesh.seeds;
+    let _ = match seeds.is_empty() {
+        true => writeln!(text, "seeds    none: it waits until another agent names it with --seed"),
+        false => writeln!(text, "seeds    {}", seeds.join(", ")),
+    };
+    if let Some(engine) = &config.engine {
+        let unseen = if *has_engine { "" } else { "; none answers there now (--engine URL names another)" };
+        let _ = writeln!(text, "engine   {} at {}{unseen}", engine.kind.as_str(), engine.url);
+    }
+    if let Some(gateway) = &config.gateway {
+        let _ = writeln!(text, "gateway  http://{}/v1", gateway.bind);
+    }
+    for port in &setup.rdma {
+        let _ = writeln!(text, "RDMA     {} at {}: its network is measured too", port.name, port.ip);
+    }
+    if !other_ports.is_empty() {
+        let _ = writeln!(
+            text,
+            "RDMA     {}: not measured, since down, InfiniBand or without an IP address",
+            other_ports.join(", ")
+        );
+    }
+    text
+}
+
+/// `hidden` is the agent's program, where a service cannot run it.
+fn next(Settled { setup, certs, .. }: &Settled, config: &Config, out: &Path, hidden: Option<PathBuf>) -> String {
+    let file = word(&out.join(CONFIG_FILE));
+    let mut steps = Vec::new();
+    let can_start = certs.is_some() || setup.throw_away.is_some();
+    if !can_start {
+        let ([cert, key], name) = (file_names(&setup.name), &setup.name);
+        steps.push("# It has no certificate yet. Where the cluster's authority is, or shall be:".to_owned());
+        steps.push(format!("seamctl init --hosts {name} --cluster {}", setup.cluster));
+        steps.push(format!(
+            "# Bring {CA_CERT}, {cert} and {key} here, and repeat this command with --force --certs DIR."
+        ));
+    } else if is_of_system(&setup.dir) {
+        let is_packaged = PACKAGED_UNITS.iter().any(|units| Path::new(units).join(UNIT_FILE).exists());
+        steps.extend(hidden.map(|agent| format!("sudo install {} {LOCAL_BIN}", word(&agent))));
+        if !is_packaged {
+            steps.push("sudo useradd --system --user-group --no-create-home --shell /usr/sbin/nologin seam".to_owned());
+        }
+        let [_, key] = file_names(&setup.name).map(|file| out.join(file));
+        if key.metadata().is_ok_and(|key| key.gid() == 0) {
+            steps.push(format!("sudo chgrp seam {}", word(&key)));
+        }
+        if setup.dir != Path::new("/etc/seam") {
+            // The unit of a host's second agent needs a name of its own.
+            let unit = format!("seam-agent-{}", setup.name);
+            steps.push(format!("sudo cp {} /etc/systemd/system/{unit}.service", word(&out.join(UNIT_FILE))));
+            steps.push(format!("sudo systemctl enable --now {unit}"));
+        } else {
+            let unit = if is_packaged { "seam-agent".to_owned() } else { word(&setup.dir.join(UNIT_FILE)) };
+            steps.push(format!("sudo systemctl enable --now {unit}"));
+        }
+    } else {
+        steps.push(format!("seamctl doctor --config {file}"));
+        steps.push(format!("seam-agent --config {file} &"));
+    }
+    if can_start {
+        let agent = if setup.port == DEFAULT_MESH_PORT {
+            String::new()
+        } else {
+            format!(" --agent http://{}", config.api.bind)
+        };
+        steps.push(format!("seamctl status --all{agent}"));
+    }
+    format!("Next:\n  {}\n", steps.join("\n  "))
+}

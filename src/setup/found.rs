@@ -1,0 +1,183 @@
+//! What a host has: its name, its address, RDMA ports, an engine. Nothing is changed, and no packet leaves the host
+//! but for names that are looked up and an engine that was named.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http_body_util::Full;
+use hyper::Method;
+
+use crate::agent::http::{self, Engines};
+use crate::config::{EngineUrl, LocalEngineKind};
+use crate::engine::{sglang, vllm};
+use crate::model::Role;
+use crate::net::{Advertised, DEFAULT_MESH_PORT};
+use crate::transport::verbs::sysfs::{self, Port};
+
+/// How long an engine may take to say what it is.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// Bytes of an answer at most.
+const MAX_ANSWER: usize = 16 << 20;
+/// Addresses of no network in use (RFC 5737, RFC 3849), to which the default route leads.
+const ELSEWHERE: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
+
+/// The host's name as its kernel has it.
+#[must_use]
+pub fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// This host's address on the way to the first of `seeds` that is another host, or else on its default route.
+#[must_use]
+pub fn address(seeds: &[Advertised]) -> Option<IpAddr> {
+    let looked_up = seeds.iter().filter_map(|seed| (seed.host.as_str(), 0).to_socket_addrs().ok()).flatten();
+    // Debian gives a host's own name a loopback address.
+    looked_up.map(|seed| seed.ip()).filter(|ip| !ip.is_loopback()).chain(ELSEWHERE).find_map(own_address_towards)
+}
+
+/// Connecting a UDP socket chooses the route, and sends nothing.
+fn own_address_towards(to: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(SocketAddr::new(to, DEFAULT_MESH_PORT)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// A port of an RDMA device whose network probes can take.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RdmaPort {
+    /// The device's name, and the port's number from the second on.
+    pub name: String,
+    /// Its address.
+    pub ip: IpAddr,
+    /// Its speed in gigabits per second, where the kernel says it.
+    pub gbps: Option<f64>,
+}
+
+/// The RDMA ports below `root` (`/`) that probes can take, one for each address, and the names of the others:
+/// those that are down, have no IP address, or are InfiniBand's.
+#[must_use]
+pub fn rdma_ports(root: &Path) -> (Vec<RdmaPort>, Vec<String>) {
+    let (mut usable, mut others) = (Vec::<RdmaPort>::new(), Vec::new());
+    for port in sysfs::ports(root) {
+        let name = if port.number == 1 { port.device.clone() } else { format!("{}-{}", port.device, port.number) };
+        match ip_of(&port) {
+            Some(ip) if usable.iter().any(|known| known.ip == ip) => {}
+            Some(ip) => usable.push(RdmaPort { name, ip, gbps: port.gbps() }),
+            None => others.push(name),
+        }
+    }
+    (usable, others)
+}
+
+/// On Ethernet an address of RDMA is one of IP.
+fn ip_of(port: &Port) -> Option<IpAddr> {
+    let gid = Ipv6Addr::from(port.address_now(None).ok()?.gid);
+    (port.is_active() && port.is_ethernet() && !gid.is_unicast_link_local()).then(|| gid.to_canonical())
+}
+
+/// An engine that answered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Engine {
+    /// Where.
+    pub url: EngineUrl,
+    /// Which program it is.
+    pub kind: LocalEngineKind,
+    /// What it was started as; only SGLang says.
+    pub role: Option<Role>,
+}
+
+/// Where engines of these roles listen on their own host, the likeliest first: vLLM's default, the ports of its
+/// examples for prefill and decode, and those of SGLang.
+#[must_use]
+pub fn usual_urls(roles: &[Role]) -> Vec<EngineUrl> {
+    let ports: &[u16] = match (roles.contains(&Role::Prefill), roles.contains(&Role::Decode)) {
+        (true, false) => &[8000, 8100, 30000],
+        (false, true) => &[8000, 8200, 30001, 30000],
+        _ => &[8000, 8200, 8100, 30000, 30001],
+    };
+    ports.iter().filter_map(|port| format!("http://127.0.0.1:{port}").parse().ok()).collect()
+}
+
+/// The first of `urls` at which vLLM or SGLang answers. Other servers like those ports too.
+pub async fn engine(urls: &[EngineUrl]) -> Option<Engine> {
+    let engines = Engines::default();
+    join_all(urls.iter().map(|url| engine_at(&engines, url))).await.into_iter().flatten().next()
+}
+
+async fn engine_at(engines: &Engines, url: &EngineUrl) -> Option<Engine> {
+    let ask = async |path: &str| {
+        let request = http::request(Method::GET, &format!("{url}{path}"), None).body(Full::default());
+        let (status, body) = http::ask((engines, None), request, MAX_ANSWER, PATIENCE).await.ok()?;
+        status.is_success().then_some(body)
+    };
+    // None of them needs vLLM's key.
+    let (info, metrics, version) = tokio::join!(ask("/server_info"), ask("/metrics"), ask("/version"));
+    if let Some(settings) = info.and_then(|text| sglang::settings(&text)) {
+        return Some(Engine { url: url.clone(), kind: LocalEngineKind::Sglang, role: settings.role });
+    }
+    let has_figures = metrics.is_some_and(|text| vllm::figures(&String::from_utf8_lossy(&text)).is_some());
+    let is_vllm = has_figures || version.and_then(|text| vllm::version(&text)).is_some();
+    is_vllm.then(|| Engine { url: url.clone(), kind: LocalEngineKind::Vllm, role: None })
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+    use axum::routing::get;
+
+    use super::*;
+
+    #[test]
+    fn only_active_ports_with_an_ip_address_are_taken_each_address_once() {
+        let root = tempfile::tempdir().unwrap();
+        for (port, state, layer, gid) in [
+            ("ib0/ports/1", "4: ACTIVE", "InfiniBand", "fec0::1"),
+            ("mlx5_0/ports/1", "4: ACTIVE", "Ethernet", "::ffff:198.51.100.1"),
+            ("mlx5_0/ports/2", "4: ACTIVE", "Ethernet", "2001:db8::2"),
+            ("mlx5_1/ports/1", "1: DOWN", "Ethernet", "::ffff:198.51.100.3"),
+            ("mlx5_2/ports/1", "4: ACTIVE", "Ethernet", "fe80::4"),
+            ("mlx5_3/ports/1", "4: ACTIVE", "Ethernet", "::ffff:198.51.100.1"),
+        ] {
+            let rate = "200 Gb/sec (4X HDR)";
+            for (file, text) in [
+                ("state", state),
+                ("link_layer", layer),
+                ("rate", rate),
+                ("gids/0", gid),
+                ("gid_attrs/types/0", "RoCE v2"),
+            ] {
+                let path = root.path().join("sys/class/infiniband").join(port).join(file);
+                std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+                std::fs::write(path, text).unwrap();
+            }
+        }
+        let port = |name: &str, ip: &str| RdmaPort { name: name.into(), ip: ip.parse().unwrap(), gbps: Some(200.0) };
+        let (usable, others) = rdma_ports(root.path());
+        assert_eq!(usable, [port("mlx5_0", "198.51.100.1"), port("mlx5_0-2", "2001:db8::2")]);
+        assert_eq!(others, ["ib0", "mlx5_1", "mlx5_2"]);
+    }
+
+    async fn serve(router: Router) -> EngineUrl {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+        tokio::spawn(axum::serve(listener, router).into_future());
+        url
+    }
+
+    #[tokio::test]
+    async fn an_engine_is_told_from_other_servers_and_by_its_kind() {
+        let says = |path: &str, text: &'static str| serve(Router::new().route(path, get(move || async move { text })));
+        let other = serve(Router::new().fallback(|| async { "<html>" })).await;
+        let vllm = says("/version", r#"{"version": "0.32.0"}"#).await;
+        let sglang = says("/server_info", r#"{"disaggregation_mode": "prefill"}"#).await;
+        assert_eq!(engine(std::slice::from_ref(&other)).await, None);
+        let found = engine(&[other, vllm.clone(), sglang.clone()]).await;
+        assert_eq!(found, Some(Engine { url: vllm.clone(), kind: LocalEngineKind::Vllm, role: None }));
+        let found = engine(&[sglang.clone(), vllm]).await;
+        assert_eq!(found, Some(Engine { url: sglang, kind: LocalEngineKind::Sglang, role: Some(Role::Prefill) }));
+    }
+}

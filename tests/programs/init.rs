@@ -1,0 +1,149 @@
+//! `seamctl init` and `seamctl files`, in a folder that has nothing else.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use seam::config::{Config, Credentials};
+use seam::model::Role;
+use tempfile::TempDir;
+
+/// Its exit status, and all that it has said.
+fn seamctl(dir: &TempDir, words: &str) -> (i32, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
+    command.args(words.split(' ')).current_dir(dir).env("HOME", dir.path()).stdin(Stdio::null());
+    let done = command.output().unwrap();
+    (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
+}
+
+fn done(dir: &TempDir, words: &str) -> String {
+    let (status, said) = seamctl(dir, words);
+    assert_eq!(status, 0, "{words}: {said}");
+    said
+}
+
+fn config(dir: &TempDir, out: &str) -> Config {
+    Config::load(&dir.path().join(out).join("agent.toml")).unwrap()
+}
+
+fn names(dir: &Path) -> Vec<String> {
+    let mut names: Vec<_> =
+        fs::read_dir(dir).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
+/// A port of this test's at which no engine answers.
+fn no_engine() -> u16 {
+    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+}
+
+#[test]
+fn two_agents_of_one_machine_share_an_authority_and_nothing_else() {
+    let (dir, port) = (TempDir::new().unwrap(), no_engine());
+    let said = done(&dir, &format!("init --role Prefill,gateway --engine {port} --cluster try --out p"));
+    assert!(
+        said.contains("none answers there now") && said.contains("  seam-agent --config p/agent.toml &\n"),
+        "{said}"
+    );
+    let said = done(&dir, &format!("init --engine localhost:{port}/v1 --port 7991 --seed localhost --out d"));
+    assert!(said.ends_with("  seamctl status --all --agent http://127.0.0.1:7990\n"), "{said}");
+    let (first, second) = (config(&dir, "p"), config(&dir, "d"));
+    assert_eq!(
+        (&first.node.roles[..], &second.node.roles[..]),
+        (&[Role::Prefill, Role::Router][..], &[Role::Decode][..])
+    );
+    assert_eq!(first.credentials(), Credentials::Dev { dir: dir.path().join(".local/state/seam/dev-ca") });
+    assert_eq!(first.credentials(), second.credentials());
+    assert_eq!(first.node.cluster, "try");
+    assert_ne!(first.node.name, second.node.name);
+    assert_ne!(first.node.data_dir, second.node.data_dir);
+    assert_eq!(second.engine.unwrap().url.to_string(), format!("http://localhost:{port}"));
+    assert_eq!((first.gateway.unwrap().bind.to_string(), second.gateway), ("127.0.0.1:7985".to_owned(), None));
+}
+
+#[test]
+fn a_list_of_hosts_grows_and_each_takes_its_own_key_alone() {
+    let dir = TempDir::new().unwrap();
+    done(&dir, "init --hosts a,b --cluster prod");
+    let key = fs::read(dir.path().join("certs/b-key.pem")).unwrap();
+    let said = done(&dir, "init --hosts b c");
+    assert!(said.starts_with("kept ./certs/b.pem and b-key.pem\nwrote ./certs/c.pem and c-key.pem\n"), "{said}");
+    assert_eq!(names(dir.path()), ["authority", "certs"]);
+    done(&dir, "init --role gateway --name b --address 192.0.2.2 --certs certs --out b");
+    let own = dir.path().join("b");
+    assert_eq!(names(&own), ["agent.toml", "b-key.pem", "b.pem", "ca.pem", "seam-agent.service"]);
+    assert_eq!(fs::read(own.join("b-key.pem")).unwrap(), key);
+    assert_eq!(fs::metadata(own.join("b-key.pem")).unwrap().permissions().mode() & 0o777, 0o600);
+    // The one certificate that is there already says who this is.
+    done(&dir, "init --role gateway --address 192.0.2.3 --out b --force");
+    let config = config(&dir, "b");
+    assert_eq!((config.node.name.as_str(), config.node.cluster.as_str()), ("b", "prod"));
+    assert_eq!(config.tls.key, Some(own.join("b-key.pem")));
+    assert_eq!(fs::read(own.join("b-key.pem")).unwrap(), key);
+}
+
+#[test]
+fn a_host_without_certificates_is_told_how_to_get_them() {
+    let dir = TempDir::new().unwrap();
+    let said = done(&dir, "init --role gateway --name front --address 192.0.2.2 --seed 192.0.2.1");
+    assert!(said.contains("  seamctl init --hosts front --cluster seam\n"), "{said}");
+    assert_eq!(config(&dir, ".").tls.cert, Some(dir.path().join("front.pem")));
+}
+
+#[test]
+fn what_cannot_be_used_is_named_and_nothing_is_written() {
+    let dir = TempDir::new().unwrap();
+    done(&dir, "init --hosts a,b");
+    done(&dir, "init --role gateway --out taken");
+    done(&dir, "init --hosts a --out other");
+    fs::copy(dir.path().join("certs/ca.pem"), dir.path().join("other/certs/ca.pem")).unwrap();
+    fs::write(dir.path().join("other/a-key.pem"), "somebody's").unwrap();
+    let before = fs::read(dir.path().join("taken/agent.toml")).unwrap();
+    for (words, expected) in [
+        ("--role gateway --out taken --port 7991", "taken/agent.toml exists already; --force"),
+        ("--role gateway --certs certs --name a --out other", "other/a-key.pem exists already; --force"),
+        ("--role gateway --certs other/certs", "other/certs/a.pem"),
+        ("--hosts a --out other", "other/certs is of an authority that is not in other/authority"),
+        ("--role both", "allowed prefill, decode, gateway"),
+        ("--role gateway --engine 8000", "--engine: found with --role gateway"),
+        ("--role gateway --seed http://a", "allowed a host's name or IP address"),
+        ("--role gateway --address 0.0.0.0", "allowed one IP address or name of this host"),
+        ("--role gateway --port 80", "allowed a whole number, 1025 to 63000"),
+        ("--role gateway --set gateway.wiat=1s --out new", "gateway.wiat: unknown key"),
+        ("--role gateway --certs nowhere", "nowhere/ca.pem: No such file"),
+        ("--role gateway --certs certs --name c", "found no c.pem with c-key.pem; say with --name which it is (a, b)"),
+        (
+            "--role gateway --certs certs --cluster prod",
+            "--cluster: found \"prod\", but certs/ca.pem is of the cluster",
+        ),
+        ("--hosts c,d/e", "--hosts: "),
+        ("--hosts ca", "--hosts: found \"ca\""),
+    ] {
+        let (status, said) = seamctl(&dir, &format!("init {words}"));
+        assert!(status == 2 && said.contains(expected), "{words}: {status}, {said}");
+    }
+    assert_eq!(names(dir.path()), ["authority", "certs", "other", "taken"]);
+    assert_eq!(names(&dir.path().join("certs")).len(), 5);
+    assert_eq!(fs::read(dir.path().join("taken/agent.toml")).unwrap(), before);
+}
+
+#[test]
+fn the_files_that_come_with_the_programs_are_those_that_are_checked() {
+    let dir = TempDir::new().unwrap();
+    for (what, source) in [
+        ("dashboard", "testbed/grafana/seam.json"),
+        ("unit", "configs/seam-agent.service"),
+        ("config", "configs/seam.toml"),
+    ] {
+        assert_eq!(done(&dir, &format!("files {what}")), fs::read_to_string(source).unwrap());
+    }
+    assert_eq!(done(&dir, "files alerts --out rules"), "wrote rules/rules.yml\nwrote rules/alerts.yml\n");
+    assert_eq!(
+        fs::read(dir.path().join("rules/alerts.yml")).unwrap(),
+        fs::read("testbed/prometheus/alerts.yml").unwrap()
+    );
+    done(&dir, "files K8s --out base");
+    assert_eq!(names(&dir.path().join("base")), names(Path::new("configs/k8s")));
+}
