@@ -6,13 +6,18 @@ use std::ops::Range;
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use wide::u8x16;
 
 /// Bytes below which a text is parsed as it is: to look at it twice would cost more.
 const WORTH_IT: usize = 1_024;
 /// Bytes below which a string is left in. Words that mean something to the gateway are shorter.
 const LONG: usize = 64;
-/// Bytes that are checked at a time: the compiler makes vector instructions of a loop over so many without a branch.
-const CHUNK: usize = 32;
+/// Bytes of a vector.
+const LANES: usize = 16;
+/// Bytes of a string that are checked at a time.
+const STRETCH: usize = 4 * LANES;
+/// And of a list of numbers.
+const CHUNK: usize = 2 * LANES;
 
 /// A text whose long strings, other than names, are empty, and whose long lists of whole numbers are short. It is JSON
 /// exactly if the whole text is.
@@ -81,32 +86,40 @@ fn bulk(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
 /// Where the quote is that ends a string whose content begins at `at`; none if that is no JSON.
 fn string_end(text: &[u8], mut at: usize) -> Option<usize> {
     loop {
-        while let Some(chunk) = text.get(at..).and_then(<[u8]>::first_chunk).filter(|chunk| is_content(chunk)) {
-            at += CHUNK + usize::from(chunk[CHUNK - 1] == b'\\');
-        }
-        let until = at + CHUNK;
-        while at <= until {
-            at += match text.get(at..)? {
-                [b'#'..=b'[' | b']'.., ..] => 1,
-                [b'"', ..] => return Some(at),
-                [b'\\', b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
-                [b'\\', b'u', rest @ ..] if rest.get(..4)?.iter().all(u8::is_ascii_hexdigit) => 6,
-                [] | [b'\\' | ..0x20, ..] => return None,
-                [_, ..] => 1,
-            };
-        }
+        let rest = text.get(at..)?;
+        at += match rest {
+            [b'"', ..] => return Some(at),
+            [b'\\', b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
+            [b'\\', b'u', rest @ ..] if rest.get(..4)?.iter().all(u8::is_ascii_hexdigit) => 6,
+            [] | [b'\\' | ..0x20, ..] => return None,
+            [_, ..] => content(rest),
+        };
     }
 }
 
-/// Whether all of these bytes are surely within a string, where the first follows no backslash that escapes it.
-fn is_content(chunk: &[u8; CHUNK + 1]) -> bool {
-    let [first, next @ ..] = chunk;
-    let is_odd = |(&before, &byte): (&u8, &u8)| {
-        let (is_escaped, is_quote) = (before == b'\\', byte == b'"');
-        let is_usual = is_quote | (byte == b'n') | (byte == b't') | (byte == b'r');
-        (byte < 0x20) | (is_escaped & !is_usual) | (!is_escaped & is_quote)
-    };
-    *first != b'"' && *first >= 0x20 && !chunk.iter().zip(next).fold(false, |any, pair| any | is_odd(pair))
+/// How many bytes are surely within a string whose first byte stands for itself. They end with no half of an escape.
+#[inline(always)]
+fn content(text: &[u8]) -> usize {
+    let (mut last, mut rest) = (0, text);
+    while let Some(stretch) = rest.first_chunk::<{ STRETCH + 1 }>() {
+        let odd = [odd(stretch, 0), odd(stretch, LANES), odd(stretch, 2 * LANES), odd(stretch, 3 * LANES)];
+        if (odd[0] | odd[1] | odd[2] | odd[3]).move_mask() != 0 {
+            let bits = odd.iter().rev().fold(0, |bits, odd| (bits << LANES) | odd.move_mask() as u64);
+            last += bits.trailing_zeros() as usize;
+            break;
+        }
+        (last, rest) = (last + STRETCH, rest.split_at(STRETCH).1);
+    }
+    last + usize::from(text.get(last) != Some(&b'\\'))
+}
+
+/// Which of the bytes after that at `at` need a closer look: a quote unless it is escaped, and anything else if it is,
+/// but for the usual letters.
+#[inline(always)]
+fn odd(bytes: &[u8], at: usize) -> u8x16 {
+    let (is_escaped, bytes) = (is(lanes(bytes, at), b'\\'), lanes(bytes, at + 1));
+    let is_letter = is(bytes, b'n') | is(bytes, b't') | is(bytes, b'r');
+    at_most(bytes, 0x1f) | (is(bytes, b'"') ^ is_escaped ^ (is_escaped & is_letter))
 }
 
 /// Whole numbers, each after its comma, of a list whose first number begins at `start`; a comma follows them.
@@ -125,12 +138,31 @@ fn numbers(text: &[u8], start: usize) -> Option<Range<usize>> {
 
 /// Whether these are digits and commas alone, and a number follows each comma but for those among the last two bytes.
 fn are_numbers(chunk: &[u8; CHUNK + 2]) -> bool {
-    let ([_, second @ ..], [_, _, third @ ..]) = (chunk, chunk);
-    let is_odd = |((&one, &two), &three): ((&u8, &u8), &u8)| {
-        let is_no_number = (two == b',') | ((two == b'0') & three.is_ascii_digit());
-        !(one.is_ascii_digit() | (one == b',')) | ((one == b',') & is_no_number)
+    let is_digit = |bytes: u8x16| at_most(bytes - u8x16::splat(b'0'), 9);
+    let well = |at: usize| {
+        let (one, two, three) = (lanes(chunk, at), lanes(chunk, at + 1), lanes(chunk, at + 2));
+        let is_no_number = is(two, b',') | (is(two, b'0') & is_digit(three));
+        is_digit(one) | (is(one, b',') & is(is_no_number, 0))
     };
-    !chunk.iter().zip(second).zip(third).fold(false, |any, bytes| any | is_odd(bytes))
+    (well(0) & well(LANES)).move_mask() == 0xffff
+}
+
+/// The bytes from `at` on, as a vector.
+#[inline(always)]
+fn lanes(bytes: &[u8], at: usize) -> u8x16 {
+    u8x16::new(bytes.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or_default())
+}
+
+/// All bits set in the lanes that are `byte`, and none in the others.
+#[inline(always)]
+fn is(bytes: u8x16, byte: u8) -> u8x16 {
+    bytes.cmp_eq(u8x16::splat(byte))
+}
+
+/// The same of the lanes that are at most `byte`.
+#[inline(always)]
+fn at_most(bytes: u8x16, byte: u8) -> u8x16 {
+    bytes.cmp_eq(bytes.min(u8x16::splat(byte)))
 }
 
 #[cfg(test)]

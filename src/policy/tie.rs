@@ -42,13 +42,16 @@ pub(crate) fn of_path(seed: u64, path: &PathId) -> u64 {
 fn feed(mut hash: u64, mut bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);
     // Names are short: a loop over single bytes takes as many instructions as their hash.
-    while let Some((four, rest)) = bytes.split_first_chunk::<4>() {
-        (hash, bytes) = (four.iter().fold(hash, step), rest);
+    while let [a, b, c, d, rest @ ..] = bytes {
+        (hash, bytes) = (step(step(step(step(hash, a), b), c), d), rest);
     }
-    if let Some((two, rest)) = bytes.split_first_chunk::<2>() {
-        (hash, bytes) = (two.iter().fold(hash, step), rest);
-    }
-    step(bytes.first().into_iter().fold(hash, step), &0xff)
+    let hash = match bytes {
+        [a, b, c] => step(step(step(hash, a), b), c),
+        [a, b] => step(step(hash, a), b),
+        [a] => step(hash, a),
+        _ => hash,
+    };
+    step(hash, &0xff)
 }
 
 fn spread(mut hash: u64) -> u64 {
