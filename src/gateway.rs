@@ -17,12 +17,13 @@ mod handovers;
 mod join;
 mod life;
 mod outline;
+mod pieces;
 mod prefix;
 mod record;
 mod route;
 mod span;
 
-pub use ask::{Ask, BadBody, Parts};
+pub use ask::{Ask, BadBody, Errand, Parts};
 pub use class::Class;
 pub use explain::explain;
 pub(crate) use explain::in_short;
@@ -32,6 +33,7 @@ pub use join::{Join, Unjoined};
 pub use life::{Failure, LINE_FULL, Life, NoPlace, Place, Refusal, Rules, Step, Told};
 #[cfg(feature = "agent")]
 pub(crate) use outline::Outline;
+pub use pieces::Pieces;
 pub use prefix::Blocks;
 pub use record::{RequestRecord, Standing, Try, Way, Why};
 pub use route::Route;

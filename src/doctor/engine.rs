@@ -12,7 +12,7 @@ use crate::agent::gateway::{SIDE_CHANNEL, handed};
 use crate::agent::http::{self, Engines};
 use crate::config::{Config, EngineUrl, LocalEngineConfig, LocalEngineKind};
 use crate::engine::{Card, Health, Secret, sglang, vllm};
-use crate::gateway::{Ask, Failure, Route};
+use crate::gateway::{Ask, Errand, Failure, Route};
 use crate::model::Role;
 
 /// How long it may take to answer.
@@ -70,7 +70,7 @@ impl Look {
             let prompt = br#"{"prompt":"Seam looks whether this engine hands over its KV.","temperature":0}"#;
             let ask = Ask::read(Route::Completions, prompt.as_slice().into()).map_err(|error| error.to_string())?;
             let request = http::request(Method::POST, &format!("{url}/v1/completions"), self.reach.key.as_ref());
-            let request = request.header(CONTENT_TYPE, "application/json").body(Full::new(ask.prefill_leg()));
+            let request = request.header(CONTENT_TYPE, "application/json").body(Full::new(ask.body(Errand::Prefill)));
             match http::ask(self.to_engine(), request, MAX_ANSWER, FIRST_TOKEN).await {
                 Ok((status, body)) if status.is_success() => Ok(handed(&body)),
                 Ok((status, _)) => Err(format!("POST {url}/v1/completions: {status}")),

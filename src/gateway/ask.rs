@@ -19,6 +19,7 @@ use serde_json::value::RawValue;
 use super::outline::Outline;
 use super::prefix::{Blocks, blocks};
 use super::{BYTES_PER_TOKEN, Route};
+pub use legs::Errand;
 pub use parts::Parts;
 
 /// A picture or a sound is in a message itself, as a `data:` URL or in a field `data` of its own.

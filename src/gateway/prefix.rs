@@ -3,6 +3,7 @@
 //! A prompt is known by hashes of its text in blocks, each hash of all that comes before it too, so that no
 //! text is kept and no tokenizer is needed.
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, Hasher};
 
@@ -110,8 +111,10 @@ impl Cache {
         while (self.tokens > room || self.used.len() > MAX_REMEMBERED)
             && let Some(oldest) = self.uses.pop_front()
         {
-            if self.used.get(&oldest.block) == Some(&oldest.at) {
-                self.used.remove(&oldest.block);
+            if let Entry::Occupied(last) = self.used.entry(oldest.block)
+                && *last.get() == oldest.at
+            {
+                last.remove();
                 self.tokens = self.tokens.saturating_sub(oldest.tokens);
             }
         }

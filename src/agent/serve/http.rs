@@ -18,6 +18,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::engine::Secret;
+use crate::gateway::Pieces;
 pub(crate) use pool::Answer;
 use pool::Pool;
 
@@ -56,7 +57,7 @@ impl Engines {
     /// one that the system trusts where that is not said.
     pub(crate) async fn send(
         &self,
-        request: Request<Full<Bytes>>,
+        request: Request<Full<Pieces>>,
         ca: Option<&Secret>,
     ) -> Result<Response<Answer>, Unanswered> {
         let known = (request.uri().scheme_str() == Some("https")).then(|| self.known(ca));
@@ -158,7 +159,7 @@ pub(crate) fn request(method: Method, url: &str, key: Option<&Secret>) -> Builde
 /// What a request is answered, with at most `limit` bytes within `time`.
 pub(crate) async fn ask(
     (engines, ca): (&Engines, Option<&Secret>),
-    request: Result<Request<Full<Bytes>>, hyper::http::Error>,
+    request: Result<Request<Full<Pieces>>, hyper::http::Error>,
     limit: usize,
     time: Duration,
 ) -> Result<(StatusCode, Bytes), NoAnswer> {

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::{Ask, Field, Top};
+use crate::gateway::Pieces;
 
 /// Fields that say where KV is, name a request inside an engine, or choose a part of it. They are the
 /// gateway's alone: a wrong one ends an engine, or brings another request's text.
@@ -33,6 +34,38 @@ const NOT_IN_A_TOKEN: [&str; 7] = [
     "return_token_ids",
 ];
 
+/// Bytes from which a value is shared with the client's body: a shorter one is quicker copied.
+const SHARED_FROM: usize = 4_096;
+
+/// What an engine is sent a request for.
+#[derive(Clone, Copy, Debug)]
+pub enum Errand<'a> {
+    /// To compute the prompt for another engine.
+    Prefill,
+    /// To go on from there.
+    Decode {
+        /// What the first leg answered, as it came.
+        parameters: &'a str,
+        /// The prompt's, so that both legs have the same whatever their templates do.
+        tokens: Option<&'a str>,
+    },
+    /// To leave the prompt's KV in a cache which it shares with others.
+    Caching,
+    /// To meet the other engine, as both of SGLang's do.
+    Room {
+        /// Where they meet.
+        host: &'a str,
+        /// At which port.
+        port: u16,
+        /// In which room, 1 to 2^63 − 1.
+        room: u64,
+    },
+    /// To make one token, with these `kv_transfer_params`.
+    OneToken(&'a str),
+    /// To do all of it.
+    Alone,
+}
+
 impl Ask {
     /// The same with an outermost field set to this JSON value.
     #[must_use]
@@ -42,19 +75,44 @@ impl Ask {
         Self { is_changed: true, ..self }
     }
 
-    /// The body for an engine that computes the prompt for another one.
+    /// The body for an engine.
     #[must_use]
-    pub fn prefill_leg(&self) -> Bytes {
-        let tokens = if self.route.tells_tokens() { r#","return_token_ids":true"# } else { "" };
-        self.one_token_with(r#","kv_transfer_params":{"do_remote_decode":true}"#, tokens)
+    pub fn body(&self, errand: Errand<'_>) -> Pieces {
+        match errand {
+            Errand::Prefill => {
+                let tokens = if self.route.tells_tokens() { r#","return_token_ids":true"# } else { "" };
+                self.one_token_with(r#","kv_transfer_params":{"do_remote_decode":true}"#, tokens)
+            }
+            Errand::Decode { parameters, tokens } => {
+                let [begin, tokens, comma, rest] = with_tokens(parameters, tokens);
+                self.with(|_| true, &[r#""kv_transfer_params":"#, begin, tokens, comma, rest])
+            }
+            Errand::Caching => self.one_token_with("", ""),
+            Errand::Room { host, port, room } => {
+                let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+                let host = serde_json::Value::from(host);
+                let more = format!(r#""bootstrap_host":{host},"bootstrap_port":{port},"bootstrap_room":{room}"#);
+                self.with(|_| true, &[&more])
+            }
+            Errand::OneToken(parameters) => self.one_token_with(r#","kv_transfer_params":"#, parameters),
+            Errand::Alone => {
+                let is_ours = |field: &Field| OURS.contains(&&*field.name) || &*field.name == EXTRA;
+                let is_as_it_came = !self.is_changed && !self.fields.iter().any(is_ours);
+                if is_as_it_came { self.body.clone().into() } else { self.with(|_| true, &[]) }
+            }
+        }
     }
 
-    /// The body for the engine that goes on from there. `parameters` is what the first leg answered, as it came,
-    /// and `tokens` the prompt's, so that both legs have the same whatever their templates do.
+    /// The body for [`Errand::Prefill`], in one piece.
+    #[must_use]
+    pub fn prefill_leg(&self) -> Bytes {
+        self.body(Errand::Prefill).joined()
+    }
+
+    /// The body for [`Errand::Decode`], in one piece.
     #[must_use]
     pub fn decode_leg(&self, parameters: &str, tokens: Option<&str>) -> Bytes {
-        let [begin, tokens, comma, rest] = with_tokens(parameters, tokens);
-        self.with(|_| true, &[r#""kv_transfer_params":"#, begin, tokens, comma, rest])
+        self.body(Errand::Decode { parameters, tokens }).joined()
     }
 
     /// The body for an engine that is to fetch the KV for nobody, so that it is not held in vain.
@@ -63,61 +121,67 @@ impl Ask {
         self.one_token(&with_tokens(parameters, tokens).concat())
     }
 
-    /// The body for an engine that leaves the prompt's KV in a cache which it shares with others.
+    /// The body for [`Errand::Caching`], in one piece.
     #[must_use]
     pub fn caching_leg(&self) -> Bytes {
-        self.one_token_with("", "")
+        self.body(Errand::Caching).joined()
     }
 
-    /// The body for both engines of SGLang, which meet in a `room` (1 to 2^63 − 1) at this host and port.
+    /// The body for [`Errand::Room`], in one piece.
     #[must_use]
     pub fn room_leg(&self, host: &str, port: u16, room: u64) -> Bytes {
-        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-        let host = serde_json::Value::from(host);
-        self.with(|_| true, &[&format!(r#""bootstrap_host":{host},"bootstrap_port":{port},"bootstrap_room":{room}"#)])
+        self.body(Errand::Room { host, port, room }).joined()
     }
 
-    /// The body for an engine that does all of it.
+    /// The body for [`Errand::Alone`], in one piece.
     #[must_use]
     pub fn alone(&self) -> Bytes {
-        let is_ours = |field: &Field| OURS.contains(&&*field.name) || &*field.name == EXTRA;
-        if self.is_changed || self.fields.iter().any(is_ours) { self.with(|_| true, &[]) } else { self.body.clone() }
+        self.body(Errand::Alone).joined()
     }
 
-    /// The body that asks for one token, with these `kv_transfer_params`.
+    /// The body for [`Errand::OneToken`], in one piece.
     #[must_use]
     pub fn one_token(&self, parameters: &str) -> Bytes {
-        self.one_token_with(r#","kv_transfer_params":"#, parameters)
+        self.body(Errand::OneToken(parameters)).joined()
     }
 
-    fn one_token_with(&self, more: &str, last: &str) -> Bytes {
+    fn one_token_with(&self, more: &str, last: &str) -> Pieces {
         let capped = if self.value("max_completion_tokens").is_some() { r#","max_completion_tokens":1"# } else { "" };
         let more = [r#""stream":false,""#, self.route.limit(), r#"":1"#, capped, more, last];
         self.with(|name| !NOT_IN_A_TOKEN.contains(&name), &more)
     }
 
     /// The client's fields that are `kept`, but for those that are the gateway's, and then the pieces of `more`.
-    pub(super) fn with(&self, kept: impl Fn(&str) -> bool, more: &[&str]) -> Bytes {
+    pub(super) fn with(&self, kept: impl Fn(&str) -> bool, more: &[&str]) -> Pieces {
+        let longest = self.fields.iter().map(|field| field.value.len()).max().filter(|bytes| *bytes >= SHARED_FROM);
         let bytes: usize = self.fields.iter().map(|field| field.name.len() + field.value.len() + 4).sum();
-        let mut body = Vec::with_capacity(bytes + more.iter().map(|piece| piece.len()).sum::<usize>() + 2);
+        let added: usize = more.iter().map(|piece| piece.len()).sum();
+        let (mut body, mut shared) = (Vec::with_capacity(bytes - longest.unwrap_or(0) + added + 2), None);
         body.push(b'{');
-        for field in self.fields.iter().filter(|field| !OURS.contains(&&*field.name) && kept(&field.name)) {
+        for Field { name, value } in &self.fields {
             // A name that was read can be written.
-            if serde_json::to_writer(&mut body, &field.name).is_ok() {
-                body.push(b':');
-                match &*field.name {
-                    EXTRA => body.extend_from_slice(&harmless(&field.value)),
-                    _ => body.extend_from_slice(&field.value),
-                }
-                body.push(b',');
+            if OURS.contains(&&**name) || !kept(name) || serde_json::to_writer(&mut body, name).is_err() {
+                continue;
             }
+            body.push(b':');
+            if &**name == EXTRA {
+                body.extend_from_slice(&harmless(value));
+            } else if shared.is_none() && longest == Some(value.len()) {
+                shared = Some((body.len(), value.clone()));
+            } else {
+                body.extend_from_slice(value);
+            }
+            body.push(b',');
         }
         if more.is_empty() && body.len() > 1 {
             body.pop();
         }
         more.iter().for_each(|piece| body.extend_from_slice(piece.as_bytes()));
         body.push(b'}');
-        body.into()
+        match shared {
+            Some((at, value)) => Pieces::around(body.into(), at, value),
+            None => body.into(),
+        }
     }
 }
 

@@ -28,6 +28,27 @@ fn both_legs_say_the_same_prompt_and_each_its_own_end() {
 }
 
 #[test]
+fn a_long_prompt_goes_to_both_engines_without_a_copy_and_with_all_around_it() {
+    let long = "word ".repeat(2_000);
+    let body = json!({"a": 1, "prompt": long, "suffix": long, "z": 2});
+    let ask = read(Route::Completions, &body);
+    for errand in [Errand::Prefill, Errand::Decode { parameters: "{}", tokens: None }] {
+        let pieces = ask.body(errand);
+        let mut slices = [std::io::IoSlice::new(&[]); 3];
+        assert_eq!(bytes::Buf::chunks_vectored(&pieces, &mut slices), 3);
+        assert_eq!(slices[1].as_ptr_range(), ask.value("prompt").unwrap().as_ptr_range());
+        let sent = value(&pieces.joined());
+        assert!(["a", "prompt", "suffix", "z"].iter().all(|field| sent[field] == body[field]), "{errand:?}");
+    }
+
+    // The longest field may be one that is left out, or the last that is kept.
+    let ask = read(Route::Completions, &json!({"prompt": "p", "rid": long}));
+    assert_eq!(value(&ask.alone()), json!({"prompt": "p"}));
+    let ask = read(Route::Completions, &json!({"prompt": long, "rid": "r"}));
+    assert_eq!(value(&ask.alone()), json!({"prompt": long}));
+}
+
+#[test]
 fn what_is_the_gateways_own_never_passes_however_it_is_written() {
     let body = r#"{"prompt":"a","kv_transfer_params":{"x":1},"\u006bv_transfer_params":{"y":1},"request_id":"r"}"#;
     let ask = Ask::read(Route::Completions, body.into()).unwrap();
@@ -38,7 +59,7 @@ fn what_is_the_gateways_own_never_passes_however_it_is_written() {
     let nested = Ask::read(Route::Completions, nested.into()).unwrap();
     assert_eq!(nested.alone(), r#"{"prompt":"a","vllm_xargs":{"mine":1}}"#);
     let only = Ask::read(Route::Completions, r#"{"prompt":"a"}"#.into()).unwrap();
-    assert_eq!(only.with(|_| false, &[]), "{}");
+    assert_eq!(only.with(|_| false, &[]).joined(), "{}");
 }
 
 #[test]

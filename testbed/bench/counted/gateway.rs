@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use seam::core::Mono;
 use seam::engine::{Card, Load, Served, State};
-use seam::gateway::{Ask, Fleet, Life, Place, Route, Rules, Step, Told};
+use seam::gateway::{Ask, Errand, Fleet, Life, Place, Route, Rules, Step, Told};
 use seam::model::{NodeName, Role};
 
 use super::Work;
@@ -55,11 +55,11 @@ pub fn requests(sizes: Sizes) -> Work {
 fn answering(fleet: &mut Fleet, body: String, name: String, decode: &NodeName) -> Life {
     let mut life = Life::new(Arc::new(Ask::read(Route::Chat, body.into()).unwrap()), RULES, name);
     let Step::Prefill { prefill, .. } = life.begin(NOW, fleet) else { panic!("it is not split") };
-    black_box((life.demand(NOW, fleet, &prefill.node), life.ask().prefill_leg()));
+    black_box((life.demand(NOW, fleet, &prefill.node), life.ask().body(Errand::Prefill)));
     let place = Place { node: decode.clone(), lease: None, decision: None, why: "admitted".to_owned() };
     let step = life.next(NOW, fleet, Told::Computed(Ok(()), Some(Ok(place))));
     assert!(matches!(step, Step::Decode { .. }), "{step:?}");
-    black_box(life.ask().decode_leg(r#"{"remote_port":1}"#, None));
+    black_box(life.ask().body(Errand::Decode { parameters: r#"{"remote_port":1}"#, tokens: None }));
     life.answered(fleet);
     life.forget_prompt();
     life

@@ -47,7 +47,7 @@ pub(super) async fn keep(links: &Links, config: &watch::Receiver<Arc<Config>>) {
         let request = http::request(Method::POST, &url, card.key.as_ref())
             .header(CONTENT_TYPE, "application/json")
             .header("x-request-id", format!("seam-trial-{}", links.clock.now().wall_ms))
-            .body(Full::from(body.to_string()));
+            .body(Full::from(body.to_string().into_bytes()));
         let answer = http::ask((&engines, card.ca.as_ref()), request, MAX_ANSWER, PATIENCE).await;
         let answer = answer.map_or_else(|error| error.to_string(), |(status, _)| status.to_string());
         tracing::debug!(answer, "the engine is slower than its pool, and was tried");

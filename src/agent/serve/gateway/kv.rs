@@ -72,7 +72,7 @@ impl Request {
             return;
         }
         let leg = Leg { gateway, host: &host, url: &url, route: ask.route, caller, name, fetches: false, rank: None };
-        let last = leg.drop_answer(ask.last_leg(&handed.parameters, handed.tokens.as_deref()));
+        let last = leg.drop_answer(ask.last_leg(&handed.parameters, handed.tokens.as_deref()).into());
         let _ = tokio::time::timeout(HELD_FOR, last).await;
     }
 }

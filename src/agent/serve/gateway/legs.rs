@@ -20,7 +20,7 @@ use super::opening::{ABORTED, Opening, opening, tokens_made, was_aborted};
 use super::{Gateway, OfEngine, headers};
 use crate::agent::serve::http::Answer;
 use crate::engine::Secret;
-use crate::gateway::{Failure, Outline, Route};
+use crate::gateway::{Failure, Outline, Pieces, Route};
 
 /// Bytes of a prefill engine's answer at most: one token, and what its client wants to know of the prompt.
 const MAX_LEG: usize = 64 << 20;
@@ -126,7 +126,7 @@ pub(super) struct Begun {
 
 impl Leg<'_> {
     /// Has a prompt computed for another engine; `names_kv` if the answer is to say where that finds it.
-    pub(super) async fn compute(&self, body: Bytes, names_kv: bool) -> Result<Computed, Failed> {
+    pub(super) async fn compute(&self, body: Pieces, names_kv: bool) -> Result<Computed, Failed> {
         let response = self.kept(pin!(self.read(body))).await?;
         if response.status().is_success() {
             return Ok(if names_kv { Computed::Handed(handed(response.body())?) } else { Computed::Done });
@@ -138,7 +138,7 @@ impl Leg<'_> {
     }
 
     /// Has an answer given, and waits for its first bytes: until they are there another engine can.
-    pub(super) async fn answer(&self, body: Bytes) -> Result<Answered, Failed> {
+    pub(super) async fn answer(&self, body: Pieces) -> Result<Answered, Failed> {
         let begun = async {
             let response = self.send(body, false).await?;
             if let Some(failure) = self.judge(response.status()) {
@@ -173,7 +173,7 @@ impl Leg<'_> {
     }
 
     /// As [`answer`](Self::answer), and whatever is no success is a refusal.
-    pub(super) async fn answer_well(&self, body: Bytes) -> Result<Answered, Failed> {
+    pub(super) async fn answer_well(&self, body: Pieces) -> Result<Answered, Failed> {
         match self.answer(body).await? {
             Answered::Begun(begun) if !begun.parts.status.is_success() => {
                 Ok(Answered::Refused(self.rest(begun).await?))
@@ -200,11 +200,11 @@ impl Leg<'_> {
     }
 
     /// Reads an answer to its end, for nobody.
-    pub(super) async fn drop_answer(&self, body: Bytes) -> Result<(), Failed> {
+    pub(super) async fn drop_answer(&self, body: Pieces) -> Result<(), Failed> {
         self.read(body).await.map(drop)
     }
 
-    async fn read(&self, body: Bytes) -> Result<Response<Bytes>, Failed> {
+    async fn read(&self, body: Pieces) -> Result<Response<Bytes>, Failed> {
         Ok(collect(self.send(body, true).await?, MAX_LEG).await?)
     }
 
@@ -222,7 +222,7 @@ impl Leg<'_> {
         }
     }
 
-    async fn send(&self, body: Bytes, is_read_here: bool) -> Result<Response<Answer>, Failure> {
+    async fn send(&self, body: Pieces, is_read_here: bool) -> Result<Response<Answer>, Failure> {
         let mut request = hyper::Request::post([self.url, self.route.path()].concat())
             .body(Full::new(body))
             .map_err(|error| Failure::Broken(error.to_string()))?;

@@ -128,8 +128,10 @@ impl Places {
             return Err(NoPlace::Refused(format!("{prefill}: {}", refused.detail)));
         }
         let outcome = routed.outcome.map_or("no decision", |outcome| outcome.as_str());
-        let decision = routed.decision.as_ref().map_or_else(String::new, |id| format!(", see {id}"));
-        let node = routed.node.ok_or_else(|| NoPlace::Refused(format!("{prefill}: {outcome}{decision}")))?;
+        let Some(node) = routed.node else {
+            let decision = routed.decision.map_or_else(String::new, |id| format!(", see {id}"));
+            return Err(NoPlace::Refused(format!("{prefill}: {outcome}{decision}")));
+        };
         let place = Place { node, lease: routed.lease, decision: routed.decision, why: outcome.to_owned() };
         let ttl = Duration::from_millis(routed.ttl_ms.max(1));
         Ok(Placed { place, ttl, gateway: gateway.clone(), holder: prefill.clone(), is_used: false })

@@ -22,7 +22,9 @@ use super::places::{Placed, Places, There};
 use super::{Gateway, OfEngine, headers};
 use crate::agent::serve::questions::RouteQuestion;
 use crate::core::Mono;
-use crate::gateway::{Ask, Failure, Fleet, LINE_FULL, Life, NoPlace, Place, Refusal, Standing, Step, Told};
+use crate::gateway::{
+    Ask, Errand, Failure, Fleet, LINE_FULL, Life, NoPlace, Pieces, Place, Refusal, Standing, Step, Told,
+};
 use crate::model::{NodeName, RequestId};
 
 /// Who waits for room looks for it at least so often.
@@ -125,7 +127,7 @@ impl Serving {
                         Err(why) => Next::Told(Told::NoRoom(why)),
                         Ok(lease) => {
                             self.there = lease.map(|lease| self.gateway.places.begun(lease));
-                            let body = self.ask_of(&host.node).alone();
+                            let body = self.ask_of(&host.node).body(Errand::Alone);
                             self.answer(&host.node, &host.url, body).await
                         }
                     }
@@ -234,7 +236,7 @@ impl Serving {
         }
     }
 
-    async fn answer(&mut self, host: &NodeName, url: &str, body: Bytes) -> Next {
+    async fn answer(&mut self, host: &NodeName, url: &str, body: Pieces) -> Next {
         match self.leg(host, url).answer(body).await {
             Ok(Answered::Begun(begun)) => Next::Begun(begun),
             Ok(Answered::Refused(word)) => Next::Answer(word),

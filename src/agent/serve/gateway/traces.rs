@@ -69,7 +69,7 @@ async fn post(gateway: &Gateway, spans: &[(Span, RequestRecord)]) -> Result<(), 
     let Some(url) = gateway.configured(|config| config.otlp.clone()) else { return Ok(()) };
     let request = http::request(Method::POST, &format!("{url}/v1/traces"), None)
         .header(CONTENT_TYPE, "application/json")
-        .body(Full::from(Span::export(&gateway.node, spans)));
+        .body(Full::from(Span::export(&gateway.node, spans).into_bytes()));
     let answer = http::ask((&gateway.engines, None), request, MAX_ANSWER, PATIENCE).await;
     let (status, _) = answer.map_err(|error| error.to_string())?;
     if status.is_success() { Ok(()) } else { Err(status.to_string()) }

@@ -21,11 +21,12 @@ use tower::ServiceExt as _;
 
 use super::Unanswered;
 use crate::causes::with_causes;
+use crate::gateway::Pieces;
 
 /// vLLM and SGLang close an idle connection after 5 s: a request on one that is about to go would fail.
 const KEPT_IDLE: Duration = Duration::from_secs(3);
 
-type Sender = SendRequest<Full<Bytes>>;
+type Sender = SendRequest<Full<Pieces>>;
 type Origins = Mutex<BTreeMap<Box<str>, Arc<Origin>>>;
 
 /// The connections of one scheme that trust the same authorities. Clones share them. There are never more than there
@@ -50,7 +51,7 @@ impl Pool {
     }
 
     /// Sends a request whose URI says where to. One that a kept connection turns out not to take goes on another.
-    pub(super) async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Answer>, Unanswered> {
+    pub(super) async fn send(&self, mut request: Request<Full<Pieces>>) -> Result<Response<Answer>, Unanswered> {
         let path = request.uri().path_and_query().cloned().map_or_else(Uri::default, Uri::from);
         let uri = std::mem::replace(request.uri_mut(), path);
         let origin = self.origin(&uri).ok_or_else(|| unreached(format!("{uri} names no host")))?;

@@ -5,7 +5,7 @@ use super::super::kv::Kv;
 use super::super::legs::{Computed, SIDE_CHANNEL};
 use super::super::places::Placed;
 use super::{Next, Serving};
-use crate::gateway::{Chosen, Failure, Told};
+use crate::gateway::{Chosen, Errand, Failure, Told};
 use crate::model::NodeName;
 
 impl Serving {
@@ -17,7 +17,7 @@ impl Serving {
         let leg = {
             let leg = self.leg(&prefill.node, &prefill.url);
             let (ask, names_kv) = (self.ask_of(&prefill.node), prefill.connector.is_nixl());
-            let body = if names_kv { ask.prefill_leg() } else { ask.caching_leg() };
+            let body = ask.body(if names_kv { Errand::Prefill } else { Errand::Caching });
             let mut computing = std::pin::pin!(leg.compute(body, names_kv));
             let mut placing = std::pin::pin!(self.place(&prefill.node));
             let computed = loop {
@@ -69,10 +69,10 @@ impl Serving {
             return Next::Told(Told::Failed(Failure::Hidden(words)));
         }
         let ask = self.ask_of(host);
-        let body = match handed {
-            Some(handed) => ask.decode_leg(&handed.parameters, handed.tokens.as_deref()),
-            None => ask.alone(),
-        };
+        let body = ask.body(match handed {
+            Some(handed) => Errand::Decode { parameters: &handed.parameters, tokens: handed.tokens.as_deref() },
+            None => Errand::Alone,
+        });
         // Told as it sets off: the engine is read twice a second, and the way there is shorter.
         self.there = self.placed.take().and_then(Placed::begun);
         // From here on another engine may have fetched it. A second time it would be another prompt's.

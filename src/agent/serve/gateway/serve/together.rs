@@ -9,13 +9,13 @@ use super::super::places::Placed;
 use super::{Next, Serving};
 use crate::agent::serve::http;
 use crate::engine::Connector;
-use crate::gateway::{Chosen, Failure, Standing, Told};
+use crate::gateway::{Chosen, Errand, Failure, Pieces, Standing, Told};
 use crate::model::NodeName;
 
 /// What both engines are sent.
 struct Bodies {
-    prefill: Bytes,
-    decode: Bytes,
+    prefill: Pieces,
+    decode: Pieces,
     /// The prefill engine's data parallel rank that the decode engine is told of.
     rank: Option<u32>,
 }
@@ -74,7 +74,7 @@ impl Serving {
         // To SGLang 0 is no room.
         let room = (getrandom::u64().ok()? >> 1).max(1);
         if pairing.connector == Connector::Sglang {
-            let [prefill, decode] = [first, second].map(|ask| ask.room_leg(&host, port, room));
+            let [prefill, decode] = [first, second].map(|ask| ask.body(Errand::Room { host: &host, port, room }));
             return Some(Bodies { prefill, decode, rank: None });
         }
         let (rank, engine) = pairing.ranks.get((room as usize).checked_rem(pairing.ranks.len())?)?;
@@ -82,7 +82,8 @@ impl Serving {
         let offer = json!({"do_remote_decode": true, "transfer_id": name});
         let fetch = json!({"do_remote_prefill": true, "transfer_id": name, "remote_engine_id": engine,
             "remote_bootstrap_addr": http::origin(&host, port)});
-        let (prefill, decode) = (first.one_token(&offer.to_string()), second.decode_leg(&fetch.to_string(), None));
+        let prefill = first.body(Errand::OneToken(&offer.to_string()));
+        let decode = second.body(Errand::Decode { parameters: &fetch.to_string(), tokens: None });
         Some(Bodies { prefill, decode, rank: Some(*rank) })
     }
 }
