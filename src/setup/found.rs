@@ -90,13 +90,21 @@ pub struct Engine {
     pub role: Option<Role>,
 }
 
-/// Where engines of these roles listen on their own host, the likeliest first: vLLM's default, the ports of its
-/// examples for prefill and decode, and those of SGLang.
+impl Engine {
+    /// Whether it may be the engine of an agent of these roles; any may where none is said.
+    #[must_use]
+    pub fn suits(&self, roles: &[Role]) -> bool {
+        roles.is_empty() || self.role.is_none_or(|role| roles.contains(&role))
+    }
+}
+
+/// Where engines of these roles listen on their own host, the likeliest first: the port of vLLM's examples for that
+/// role, its default, and those of SGLang.
 #[must_use]
 pub fn usual_urls(roles: &[Role]) -> Vec<EngineUrl> {
     let ports: &[u16] = match (roles.contains(&Role::Prefill), roles.contains(&Role::Decode)) {
-        (true, false) => &[8000, 8100, 30000],
-        (false, true) => &[8000, 8200, 30001, 30000],
+        (true, false) => &[8100, 8000, 30000],
+        (false, true) => &[8200, 8000, 30001, 30000],
         _ => &[8000, 8200, 8100, 30000, 30001],
     };
     ports.iter().filter_map(|port| format!("http://127.0.0.1:{port}").parse().ok()).collect()
@@ -104,8 +112,14 @@ pub fn usual_urls(roles: &[Role]) -> Vec<EngineUrl> {
 
 /// The first of `urls` at which vLLM or SGLang answers. Other servers like those ports too.
 pub async fn engine(urls: &[EngineUrl]) -> Option<Engine> {
+    engine_for(&[], urls).await
+}
+
+/// The first of them that [suits](Engine::suits) an agent of these roles.
+pub async fn engine_for(roles: &[Role], urls: &[EngineUrl]) -> Option<Engine> {
     let engines = Engines::default();
-    join_all(urls.iter().map(|url| engine_at(&engines, url))).await.into_iter().flatten().next()
+    let found = join_all(urls.iter().map(|url| engine_at(&engines, url))).await;
+    found.into_iter().flatten().find(|engine| engine.suits(roles))
 }
 
 async fn engine_at(engines: &Engines, url: &EngineUrl) -> Option<Engine> {
@@ -177,7 +191,9 @@ mod tests {
         assert_eq!(engine(std::slice::from_ref(&other)).await, None);
         let found = engine(&[other, vllm.clone(), sglang.clone()]).await;
         assert_eq!(found, Some(Engine { url: vllm.clone(), kind: LocalEngineKind::Vllm, role: None }));
-        let found = engine(&[sglang.clone(), vllm]).await;
+        let found = engine_for(&[Role::Decode], &[sglang.clone(), vllm.clone()]).await;
+        assert_eq!(found.unwrap().url, vllm, "not one that was started for the other role");
+        let found = engine_for(&[Role::Prefill, Role::Router], &[sglang.clone(), vllm]).await;
         assert_eq!(found, Some(Engine { url: sglang, kind: LocalEngineKind::Sglang, role: Some(Role::Prefill) }));
     }
 }

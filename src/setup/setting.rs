@@ -31,6 +31,12 @@ impl FromStr for Setting {
 }
 
 impl Setting {
+    /// Its key, with dots.
+    #[must_use]
+    pub fn key(&self) -> String {
+        self.tables.iter().flat_map(|table| [table, "."]).chain([self.key.as_str()]).collect()
+    }
+
     /// Sets it. The error is the key on the way to it that is no table.
     pub(super) fn apply(&self, mut table: &mut Table) -> Result<(), &str> {
         for name in &self.tables {

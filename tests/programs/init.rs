@@ -70,6 +70,7 @@ fn a_list_of_hosts_grows_and_each_takes_its_own_key_alone() {
     let key = fs::read(dir.path().join("certs/b-key.pem")).unwrap();
     let said = done(&dir, "init --hosts b c");
     assert!(said.starts_with("kept ./certs/b.pem and b-key.pem\nwrote ./certs/c.pem and c-key.pem\n"), "{said}");
+    assert!(said.contains("c-key.pem c:\n") && said.contains(" --seed a "), "it joins those before it: {said}");
     assert_eq!(names(dir.path()), ["authority", "certs"]);
     done(&dir, "init --role gateway --name b --address 192.0.2.2 --certs certs --out b");
     let own = dir.path().join("b");
@@ -88,8 +89,18 @@ fn a_list_of_hosts_grows_and_each_takes_its_own_key_alone() {
 fn a_host_without_certificates_is_told_how_to_get_them() {
     let dir = TempDir::new().unwrap();
     let said = done(&dir, "init --role gateway --name front --address 192.0.2.2 --seed 192.0.2.1");
-    assert!(said.contains("  seamctl init --hosts front --cluster seam\n"), "{said}");
+    assert!(said.contains("  seamctl init --hosts front\n"), "at an authority of any cluster: {said}");
     assert_eq!(config(&dir, ".").tls.cert, Some(dir.path().join("front.pem")));
+}
+
+#[tokio::test]
+async fn an_engine_that_was_started_for_the_other_role_is_refused() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let words = format!("init --role decode --engine {}", listener.local_addr().unwrap());
+    let engine = axum::Router::new().fallback(|| async { r#"{"disaggregation_mode": "prefill"}"# });
+    tokio::spawn(axum::serve(listener, engine).into_future());
+    let (status, said) = tokio::task::spawn_blocking(move || seamctl(&TempDir::new().unwrap(), &words)).await.unwrap();
+    assert!(status == 2 && said.contains("was started for prefill; allowed prefill"), "{said}");
 }
 
 #[test]
@@ -112,6 +123,7 @@ fn what_cannot_be_used_is_named_and_nothing_is_written() {
         ("--role gateway --address 0.0.0.0", "allowed one IP address or name of this host"),
         ("--role gateway --port 80", "allowed a whole number, 1025 to 63000"),
         ("--role gateway --set gateway.wiat=1s --out new", "gateway.wiat: unknown key"),
+        ("--role gateway --set mesh.seeds=[\"a\"] --out new", "--set: found mesh.seeds, which other keys follow from"),
         ("--role gateway --certs nowhere", "nowhere/ca.pem: No such file"),
         ("--role gateway --certs certs --name c", "found no c.pem with c-key.pem; say with --name which it is (a, b)"),
         (

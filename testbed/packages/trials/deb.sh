@@ -55,6 +55,9 @@ check "three shells have completions" has_completions
 
 check "seamctl init configures a gateway" seamctl init --role gateway --out /etc/seam
 as_seam="setpriv --reuid $(unit User) --regid $(unit Group) --init-groups"
+check "and a second agent under a strict umask" \
+    sh -c 'umask 077 && seamctl init --role gateway --port 7991 --out /etc/seam/second'
+check "which the user seam can read" $as_seam seam-agent --config /etc/seam/second/agent.toml --check
 # What systemd would do for the unit.
 install -d -o seam -g seam /run/seam
 # shellcheck disable=SC2046,SC2086

@@ -19,7 +19,10 @@ const NAMED: usize = 8;
 pub(super) struct Made {
     pub(super) dir: PathBuf,
     pub(super) text: String,
-    first: NodeName,
+    /// A host that has yet to get its files.
+    new: NodeName,
+    /// One that it can join through.
+    seed: NodeName,
 }
 
 /// Gives each of `hosts` that has no certificate below `out` one, so that a list may grow.
@@ -33,6 +36,9 @@ pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> 
     let first =
         names.first().cloned().ok_or_else(|| Failure::usage(anyhow!("--hosts: found no name, allowed a,b,c")))?;
     let (authority, dir) = (out.join("authority"), out.join("certs"));
+    // Hosts that had their certificates before run by now.
+    let seed = names_in(&dir).into_iter().next().unwrap_or_else(|| first.clone());
+    let new = names.iter().find(|name| !has(&dir, name)).cloned().unwrap_or(first);
     let mut text = String::new();
     let [own, handed_out] = [&authority, &dir].map(|dir| std::fs::read(dir.join(CA_CERT)).ok());
     if handed_out.is_some() && handed_out != own {
@@ -56,17 +62,17 @@ pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> 
         };
         let _ = writeln!(text, "{verb} {} and {key}", dir.join(cert).display());
     }
-    Ok(Made { dir, text, first })
+    Ok(Made { dir, text, new, seed })
 }
 
 impl Made {
     pub(super) fn next(&self) -> String {
-        let [cert, key] = file_names(&self.first);
+        let Self { new, seed, .. } = self;
+        let [cert, key] = file_names(new);
         let files = [CA_CERT, &cert, &key].map(|file| word(&self.dir.join(file))).join(" ");
-        let first = &self.first;
         format!(
-            "Next: copy each host its three files, and configure it there:\n  scp {files} {first}:\n  \
-             sudo seamctl init --role ROLE --seed {first} --certs . --out /etc/seam\n"
+            "Next: copy each host its three files, and configure it there:\n  scp {files} {new}:\n  \
+             sudo seamctl init --role ROLE --seed {seed} --certs . --out /etc/seam\n"
         )
     }
 }
@@ -75,11 +81,11 @@ impl Made {
 pub(super) fn identity(
     dir: &Path,
     name: Option<&NodeName>,
-    host: &str,
+    usual: &[String; 2],
     cluster: Option<&str>,
 ) -> Result<(NodeName, String), Failure> {
     let cluster = cluster_in(dir, cluster)?;
-    let name = own_name(dir, name, host)?;
+    let name = own_name(dir, name, usual)?;
     let [cert, key] = file_names(&name).map(|file| dir.join(file));
     NodeIdentity::load(&cluster, &name, &dir.join(CA_CERT), &cert, &key).map_err(Failure::usage)?;
     Ok((name, cluster))
@@ -100,19 +106,18 @@ fn cluster_in(dir: &Path, said: Option<&str>) -> Result<String, Failure> {
     }
 }
 
-/// Whose certificate in `dir` this agent takes: that of the name that was `said`; else that of the host's own name, or
+/// Whose certificate in `dir` this agent takes: that of the name that was `said`; else that of a `usual` one, or
 /// the only one.
-fn own_name(dir: &Path, said: Option<&NodeName>, host: &str) -> Result<NodeName, Failure> {
+fn own_name(dir: &Path, said: Option<&NodeName>, usual: &[String; 2]) -> Result<NodeName, Failure> {
     let there = names_in(dir);
-    let short = host.split('.').next().unwrap_or(host);
-    let own = [host, short].into_iter().filter_map(|name| name.parse().ok()).find(|name| there.contains(name));
+    let own = usual.iter().filter_map(|name| name.parse().ok()).find(|name| there.contains(name));
     let found = match (said, there.as_slice()) {
         (Some(said), _) => there.contains(said).then(|| said.clone()),
         (None, [only]) => Some(only.clone()),
         (None, _) => own,
     };
     found.ok_or_else(|| {
-        let wanted = said.map_or(host, NodeName::as_str);
+        let wanted = said.map_or(usual[0].as_str(), NodeName::as_str);
         let mut names: Vec<&str> = there.iter().map(NodeName::as_str).take(NAMED).collect();
         names.extend((there.len() > NAMED).then_some("…"));
         let has = if there.is_empty() { String::new() } else { format!("say with --name which it is ({}), or ", names.join(", ")) };

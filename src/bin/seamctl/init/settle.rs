@@ -17,12 +17,17 @@ use crate::exit::Failure;
 pub(super) const USUAL_ENGINE: &str = "http://127.0.0.1:8000";
 /// The state of agents that are configured for the whole system.
 const STATE: &str = "/var/lib/seam";
+/// Keys that others follow from, and the flags that set them.
+const BY_FLAG: [(&str, &str); 4] =
+    [("node.name", "--name"), ("node.cluster", "--cluster"), ("node.roles", "--role"), ("mesh.seeds", "--seed")];
 
 /// A setup, and how it came about.
 pub(super) struct Settled {
     pub(super) setup: Setup,
     /// The folder that its certificates are copied from.
     pub(super) certs: Option<PathBuf>,
+    /// Whether the address was found, and not said.
+    pub(super) is_address_found: bool,
     /// Whether the engine answered.
     pub(super) has_engine: bool,
     /// RDMA ports that probes cannot take.
@@ -32,12 +37,21 @@ pub(super) struct Settled {
 impl Init {
     pub(super) async fn settle(&self) -> Result<Settled, Failure> {
         let dir = std::path::absolute(&self.out).map_err(|error| Failure::usage(anyhow!("--out: {error}")))?;
+        if let Some((key, flag)) = BY_FLAG.iter().find(|(key, _)| self.set.iter().any(|set| set.key() == *key)) {
+            return Err(Failure::usage(anyhow!(
+                "--set: found {key}, which other keys follow from; say it with {flag}"
+            )));
+        }
         let host = found::host_name();
         let is_gateway_alone = !self.role.is_empty() && self.role.iter().all(|role| *role == Role::Router);
         if is_gateway_alone && self.engine.is_some() {
             return Err(Failure::usage(anyhow!("--engine: found with --role gateway, allowed with prefill or decode")));
         }
         let engine = if is_gateway_alone { None } else { self.look_for_engine().await };
+        if let Some(Engine { url, role: Some(role), .. }) = engine.as_ref().filter(|it| !it.suits(&self.role)) {
+            let role = role.as_str();
+            return Err(Failure::usage(anyhow!("--role: the engine at {url} was started for {role}; allowed {role}")));
+        }
         let mut roles = self.role.clone();
         roles.extend(roles.is_empty().then(|| role_of(self.engine.as_ref(), engine.as_ref())));
         roles.sort();
@@ -53,11 +67,10 @@ impl Init {
         let (rdma, other_ports) = if measures_rdma { found::rdma_ports(Path::new("/")) } else { Default::default() };
         // Those of an earlier run, or put there by hand.
         let certs = self.certs.clone().or_else(|| dir.join(CA_CERT).exists().then(|| self.out.clone()));
-        // Agents of one host differ in their ports.
-        let usual = if self.port == DEFAULT_MESH_PORT { host } else { format!("{host}-{}", self.port) };
+        let usual = usual_names(&host, self.port);
         let (name, cluster) = match &certs {
             Some(certs) => hosts::identity(certs, self.name.as_ref(), &usual, self.cluster.as_deref())?,
-            None => (self.own_name(&usual)?, self.cluster.as_deref().unwrap_or(hosts::USUAL_CLUSTER).to_owned()),
+            None => (self.own_name(&usual[0])?, self.cluster.as_deref().unwrap_or(hosts::USUAL_CLUSTER).to_owned()),
         };
         let throw_away = (certs.is_none() && address.is_loopback()).then(|| shared_state(&dir).join("dev-ca"));
         let data_dir = match (is_of_system(&dir), self.port) {
@@ -69,11 +82,14 @@ impl Init {
         let (port, settings) = (self.port, self.set.clone());
         let setup =
             Setup { dir, data_dir, name, roles, address, port, seeds, cluster, throw_away, engine, rdma, settings };
-        Ok(Settled { setup, certs, has_engine, other_ports })
+        Ok(Settled { setup, certs, is_address_found: self.address.is_none(), has_engine, other_ports })
     }
 
     pub(super) async fn look_for_engine(&self) -> Option<Engine> {
-        found::engine(&self.engine.clone().map_or_else(|| found::usual_urls(&self.role), |url| vec![url])).await
+        match &self.engine {
+            Some(url) => found::engine(std::slice::from_ref(url)).await,
+            None => found::engine_for(&self.role, &found::usual_urls(&self.role)).await,
+        }
     }
 
     /// Loopback where nothing tells of another host. A host without a route is known by its name.
@@ -90,6 +106,13 @@ impl Init {
             |error| Failure::usage(anyhow!("this host's name is none for an agent, so --name is needed: {error}"));
         self.name.clone().map_or_else(|| usual.parse().map_err(refused), Ok)
     }
+}
+
+/// What an agent is called that has no name of its own, with the host's domain and without. Agents of one host differ
+/// in their ports.
+fn usual_names(host: &str, port: u16) -> [String; 2] {
+    let short = host.split('.').next().unwrap_or(host);
+    [host, short].map(|host| if port == DEFAULT_MESH_PORT { host.to_owned() } else { format!("{host}-{port}") })
 }
 
 /// The role of a host that names none. An engine that does not say is taken for one of decode, which can serve alone.
@@ -111,5 +134,16 @@ fn shared_state(dir: &Path) -> PathBuf {
         _ if is_of_system(dir) => STATE.into(),
         Some(home) => home.join(".local/state/seam"),
         None => dir.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_agent_of_a_host_has_none_of_the_first_ones_names() {
+        assert_eq!(usual_names("gpu-1.example", 7981), ["gpu-1.example", "gpu-1"]);
+        assert_eq!(usual_names("gpu-1.example", 7991), ["gpu-1.example-7991", "gpu-1-7991"]);
     }
 }

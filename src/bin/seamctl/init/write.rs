@@ -7,12 +7,14 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
-use seam::config::Config;
+use rustix::fs::Mode;
+use seam::config::{Config, LocalEngineKind};
 use seam::model::Role;
 use seam::net::DEFAULT_MESH_PORT;
 use seam::net::certs::{CA_CERT, file_names};
 use seam::setup::{CONFIG_FILE, UNIT_FILE, is_hidden};
 
+use super::hosts::USUAL_CLUSTER;
 use super::settle::{Settled, is_of_system};
 use crate::exit::Failure;
 use crate::output::Output;
@@ -46,6 +48,11 @@ pub(super) fn write(settled: &Settled, out: &Path, force: bool) -> Result<String
         return Err(exists(&out.join(name)));
     }
     let is_for_service = is_of_system(&setup.dir) && rustix::process::geteuid().is_root();
+    if is_for_service {
+        // The service's user has to enter the folders that are made here.
+        rustix::process::umask(Mode::WGRP | Mode::WOTH);
+    }
+    let is_replaced = out.join(CONFIG_FILE).exists();
     let names: Vec<&str> = contents.iter().map(|(name, _)| *name).collect();
     let output = Output::in_folder(out, &names, &[])?;
     let mut files = Vec::new();
@@ -57,7 +64,7 @@ pub(super) fn write(settled: &Settled, out: &Path, force: bool) -> Result<String
     }
     output.finish(files)?;
     let wrote = format!("wrote    {}: {}\n", out.display(), names.join(", "));
-    Ok(found(settled, &config) + &wrote + &next(settled, &config, out, is_hidden.then_some(agent)))
+    Ok(found(settled, &config) + &wrote + &next(settled, &config, out, is_hidden.then_some(agent), is_replaced))
 }
 
 pub(super) fn exists(path: &Path) -> Failure {
@@ -70,10 +77,14 @@ fn share(file: &std::fs::File, folder: &Path, is_key: bool) -> std::io::Result<(
     file.set_permissions(Permissions::from_mode(if is_key { 0o640 } else { 0o644 }))
 }
 
-fn found(Settled { setup, has_engine, other_ports, .. }: &Settled, config: &Config) -> String {
+fn found(Settled { setup, is_address_found, has_engine, other_ports, .. }: &Settled, config: &Config) -> String {
     let role = |role: &Role| if *role == Role::Router { "gateway" } else { role.as_str() };
     let roles: Vec<&str> = config.node.roles.iter().map(role).collect();
-    let alone = if setup.address.is_loopback() { ", which no other host reaches" } else { "" };
+    let alone = match setup.address.is_loopback() {
+        true => ", which no other host reaches",
+        false if *is_address_found => " (if other hosts reach it by another network: --address)",
+        false => "",
+    };
     let mut text =
         format!("agent    {}, {}, at {}{alone}\n", config.node.name, roles.join(" and "), setup.address.host);
     let seeds = &config.mesh.seeds;
@@ -82,7 +93,11 @@ fn found(Settled { setup, has_engine, other_ports, .. }: &Settled, config: &Conf
         false => writeln!(text, "seeds    {}", seeds.join(", ")),
     };
     if let Some(engine) = &config.engine {
-        let unseen = if *has_engine { "" } else { "; none answers there now (--engine URL names another)" };
+        let unseen = match engine.kind {
+            _ if *has_engine => "",
+            LocalEngineKind::Vllm => "; none answers there now (for another: --engine URL, --set engine.kind=sglang)",
+            LocalEngineKind::Sglang => "; none answers there now (for another: --engine URL)",
+        };
         let _ = writeln!(text, "engine   {} at {}{unseen}", engine.kind.as_str(), engine.url);
     }
     if let Some(gateway) = &config.gateway {
@@ -101,15 +116,24 @@ fn found(Settled { setup, has_engine, other_ports, .. }: &Settled, config: &Conf
     text
 }
 
-/// `hidden` is the agent's program, where a service cannot run it.
-fn next(Settled { setup, certs, .. }: &Settled, config: &Config, out: &Path, hidden: Option<PathBuf>) -> String {
+/// `hidden` is the agent's program, where a service cannot run it. An agent may be running with a configuration that
+/// `is_replaced`.
+fn next(
+    Settled { setup, certs, .. }: &Settled,
+    config: &Config,
+    out: &Path,
+    hidden: Option<PathBuf>,
+    is_replaced: bool,
+) -> String {
     let file = word(&out.join(CONFIG_FILE));
     let mut steps = Vec::new();
     let can_start = certs.is_some() || setup.throw_away.is_some();
     if !can_start {
         let ([cert, key], name) = (file_names(&setup.name), &setup.name);
         steps.push("# It has no certificate yet. Where the cluster's authority is, or shall be:".to_owned());
-        steps.push(format!("seamctl init --hosts {name} --cluster {}", setup.cluster));
+        let cluster =
+            if setup.cluster == USUAL_CLUSTER { String::new() } else { format!(" --cluster {}", setup.cluster) };
+        steps.push(format!("seamctl init --hosts {name}{cluster}"));
         steps.push(format!(
             "# Bring {CA_CERT}, {cert} and {key} here, and repeat this command with --force --certs DIR."
         ));
@@ -123,15 +147,16 @@ fn next(Settled { setup, certs, .. }: &Settled, config: &Config, out: &Path, hid
         if key.metadata().is_ok_and(|key| key.gid() == 0) {
             steps.push(format!("sudo chgrp seam {}", word(&key)));
         }
+        let mut unit = "seam-agent".to_owned();
+        let mut enabled = if is_packaged { unit.clone() } else { word(&setup.dir.join(UNIT_FILE)) };
         if setup.dir != Path::new("/etc/seam") {
             // The unit of a host's second agent needs a name of its own.
-            let unit = format!("seam-agent-{}", setup.name);
+            unit = format!("seam-agent-{}", setup.name);
             steps.push(format!("sudo cp {} /etc/systemd/system/{unit}.service", word(&out.join(UNIT_FILE))));
-            steps.push(format!("sudo systemctl enable --now {unit}"));
-        } else {
-            let unit = if is_packaged { "seam-agent".to_owned() } else { word(&setup.dir.join(UNIT_FILE)) };
-            steps.push(format!("sudo systemctl enable --now {unit}"));
+            enabled.clone_from(&unit);
         }
+        steps.push(format!("sudo systemctl enable --now {enabled}"));
+        steps.extend(is_replaced.then(|| format!("sudo systemctl restart {unit}")));
     } else {
         steps.push(format!("seamctl doctor --config {file}"));
         steps.push(format!("seam-agent --config {file} &"));
