@@ -35,7 +35,8 @@ impl Why {
         let said: Vec<String> = request.into_iter().chain(decision).collect();
         if said.is_empty() {
             return Err(format!(
-                "no agent knows a decision or a request {id}: each remembers its newest 10,000{not_asked}"
+                "no agent knows a decision or a request {id}: each remembers its newest 10,000{not_asked}. A \
+                 request goes by the header x-request-id of its answer"
             ));
         }
         let requests = found.requests.iter().map(gateway::explain);

@@ -185,7 +185,7 @@ fn port(what: &str, key: &str, address: SocketAddr, bind: fn(SocketAddr) -> std:
         Err(error) if error.kind() == ErrorKind::AddrInUse => Finding::warn(
             what,
             format!("{address} is in use"),
-            format!("well if this node's agent runs now; else choose another {key}"),
+            format!("that is fine if this node's agent runs already; else choose another {key}"),
         ),
         Err(error) if error.kind() == ErrorKind::AddrNotAvailable => Finding::fail(
             what,

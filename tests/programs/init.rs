@@ -83,6 +83,8 @@ fn a_list_of_hosts_grows_and_each_takes_its_own_key_alone() {
     assert_eq!((config.node.name.as_str(), config.node.cluster.as_str()), ("b", "prod"));
     assert_eq!(config.tls.key, Some(own.join("b-key.pem")));
     assert_eq!(fs::read(own.join("b-key.pem")).unwrap(), key);
+    let (status, said) = seamctl(&dir, "init --hosts d --out b");
+    assert!(status == 2 && said.contains("found b/ca.pem, of a cluster whose authority is not here"), "{said}");
 }
 
 #[test]

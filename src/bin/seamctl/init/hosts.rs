@@ -49,9 +49,19 @@ pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> 
     }
     if own.is_some() {
         cluster_in(&authority, cluster)?;
+    } else if out.join(CA_CERT).exists() {
+        return Err(Failure::usage(anyhow!(
+            "--hosts: found {}, of a cluster whose authority is not here; add hosts where that is, or begin a new \
+             cluster with another --out",
+            out.join(CA_CERT).display()
+        )));
     } else {
         let made = init_ca(&authority, cluster.unwrap_or(USUAL_CLUSTER)).map_err(Failure::usage)?;
-        let _ = writeln!(text, "wrote {} (keep it here and secret: it lets anyone in)", made.key.display());
+        let _ = writeln!(
+            text,
+            "wrote {}, of a new cluster (keep it here and secret: it lets anyone in)",
+            made.key.display()
+        );
     }
     for name in &names {
         let [cert, key] = file_names(name);
@@ -133,7 +143,7 @@ fn has(dir: &Path, name: &NodeName) -> bool {
     file_names(name).iter().all(|file| dir.join(file).exists())
 }
 
-fn names_in(dir: &Path) -> Vec<NodeName> {
+pub(super) fn names_in(dir: &Path) -> Vec<NodeName> {
     let files = std::fs::read_dir(dir).into_iter().flatten().flatten().filter(|file| file.file_name() != CA_CERT);
     let names = files.filter_map(|file| file.file_name().to_str()?.strip_suffix(".pem")?.parse().ok());
     let mut names: Vec<NodeName> = names.filter(|name| has(dir, name)).collect();

@@ -8,8 +8,8 @@ use seam::model::Role;
 use seam::net::certs::cluster_of;
 use seam::setup::found;
 
-use super::settle::role_of;
-use super::{Init, address, engine, role, seed};
+use super::settle::{role_of, usual_names};
+use super::{Init, address, engine, hosts, role, seed};
 use crate::exit::Failure;
 
 /// Bytes of one answer at most.
@@ -52,7 +52,7 @@ impl Init {
             Role::Router => "gateway",
             role => role.as_str(),
         };
-        self.role = terminal.ask("Role of this host: prefill, decode or gateway", usual, list(role))?;
+        self.role = terminal.ask("Roles of this host: prefill, decode, gateway", usual, list(role))?;
         if self.engine.is_none() && self.role.iter().any(|role| *role != Role::Router) {
             let url = self
                 .look_for_engine()
@@ -65,6 +65,16 @@ impl Init {
         }
         if self.certs.is_none() {
             self.certs = terminal.ask("Folder with its certificate, from seamctl init --hosts", NONE, certificates)?;
+        }
+        let there = self.certs.as_deref().map(hosts::names_in).unwrap_or_default();
+        let usual = usual_names(&found::host_name(), self.port);
+        let is_plain = self.name.is_some() || there.iter().any(|name| usual.iter().any(|usual| usual == name.as_str()));
+        if let ([first, _, ..], false) = (there.as_slice(), is_plain) {
+            let among = |text: &str| {
+                let name = there.iter().find(|name| name.as_str() == text).cloned();
+                name.ok_or_else(|| "allowed the name of a certificate in that folder, without .pem".to_owned())
+            };
+            self.name = Some(terminal.ask("Which of the certificates is its own", first.as_str(), among)?);
         }
         if self.address.is_none() {
             let usual = self.own_address(&found::host_name()).host;
@@ -113,6 +123,14 @@ mod tests {
         let init = answer("\n\n\n\n").await.0.unwrap();
         assert_eq!((init.role, init.seed, init.certs), (vec![Role::Decode], vec![], None));
         assert!(init.address.unwrap().is_loopback());
+    }
+
+    #[tokio::test]
+    async fn of_several_certificates_it_asks_for_its_own() {
+        let dir = tempfile::tempdir().unwrap();
+        let certs = hosts::issue_all(dir.path(), None, &["one two".to_owned()]).ok().unwrap().dir;
+        let (init, asked) = answer(&format!("\n\n{}\nthree\ntwo\n127.0.0.1\n", certs.display())).await;
+        assert_eq!(init.unwrap().name.unwrap().as_str(), "two", "{asked}");
     }
 
     #[tokio::test]

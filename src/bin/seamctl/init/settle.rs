@@ -110,7 +110,7 @@ impl Init {
 
 /// What an agent is called that has no name of its own, with the host's domain and without. Agents of one host differ
 /// in their ports.
-fn usual_names(host: &str, port: u16) -> [String; 2] {
+pub(super) fn usual_names(host: &str, port: u16) -> [String; 2] {
     let short = host.split('.').next().unwrap_or(host);
     [host, short].map(|host| if port == DEFAULT_MESH_PORT { host.to_owned() } else { format!("{host}-{port}") })
 }

@@ -92,6 +92,10 @@ fn found(Settled { setup, is_address_found, has_engine, other_ports, .. }: &Sett
         true => writeln!(text, "seeds    none: it waits until another agent names it with --seed"),
         false => writeln!(text, "seeds    {}", seeds.join(", ")),
     };
+    if let Some(dir) = &setup.throw_away {
+        let _ =
+            writeln!(text, "trust    the agents of this machine alone, by a throw-away authority in {}", dir.display());
+    }
     if let Some(engine) = &config.engine {
         let unseen = match engine.kind {
             _ if *has_engine => "",
