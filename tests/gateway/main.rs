@@ -37,6 +37,7 @@ mod wired;
 #[allow(dead_code, reason = "shared with the tests of agents")]
 mod wiring;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use common::until;
@@ -107,26 +108,36 @@ async fn a_decode_engine_that_dies_loses_only_the_streams_that_had_begun_on_it()
     let gateway = mesh.gateway().await;
     gateway.knows(3).await;
     let url = gateway.url();
-    let requests = (0..40).map(|number| {
+    let request = |number| {
         let url = url.clone();
         async move {
             let mut body = plain(number);
             body["max_tokens"] = 12.into();
             body["stream"] = (number % 2 == 0).into();
-            // One after the other, over the time in which the engine dies.
-            tokio::time::sleep(Duration::from_millis(20 * number as u64)).await;
             let mut opened = open(&url, asks(PLAIN, &body)).await.unwrap();
             assert_eq!(opened.status(), 200);
             let first = opened.part().await;
             let broken = first.is_err() || opened.whole().await.is_err();
             (number % 2 == 0, broken)
         }
-    });
+    };
+    // One after the other until the engine has died, and beyond: on a busy machine the other may be preferred for long.
+    let is_dead = AtomicBool::new(false);
+    let requests = async {
+        let (mut under_way, mut after) = (tokio::task::JoinSet::new(), 0);
+        while after < 30 {
+            under_way.spawn(request(under_way.len()));
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            after += usize::from(is_dead.load(Ordering::Relaxed));
+        }
+        under_way.join_all().await
+    };
     let dies = async {
         until("the engine answers", async || d0.engine().legs(Leg::Decode) > 3).await;
         d0.engine().kill().await;
+        is_dead.store(true, Ordering::Relaxed);
     };
-    let (ended, ()) = tokio::join!(futures_util::future::join_all(requests), dies);
+    let (ended, ()) = tokio::join!(requests, dies);
     assert!(ended.iter().all(|(stream, broken)| *stream || !broken), "a plain answer is whole or another engine's");
     let broken = ended.iter().filter(|(_, broken)| *broken).count();
     assert_eq!((gateway.unfinished("broken").await, gateway.unfinished("left").await), (broken, 0));
