@@ -48,11 +48,20 @@ async fn the_last_session_goes_to_exactly_one_of_eight_who_ask_at_once() {
         askers.push(world.prefill(&format!("p{number}"), terms).await);
     }
     for round in 0..ROUNDS {
-        for asker in &askers {
-            asker.believes("d0", (0, 1)).await;
-        }
-        let asks = askers.iter().map(|asker| async move { asker.route(&request("batch", 1000)).await.unwrap() });
-        let records = futures_util::future::join_all(asks).await;
+        let mut records = Vec::new();
+        // An asker that was not answered in time hands back what it is granted, and does not ask for a while.
+        until("one is granted a lease, or all are answered", async || {
+            until("the session is free", async || decode.leases().await.is_empty()).await;
+            for asker in &askers {
+                asker.believes("d0", (0, 1)).await;
+            }
+            let asks = askers.iter().map(|asker| async move { asker.route(&request("batch", 1000)).await.unwrap() });
+            records = futures_util::future::join_all(asks).await;
+            let mut candidates = records.iter().flat_map(|record| &record.candidates);
+            records.iter().any(|record| record.lease.is_some())
+                || !candidates.any(|one| one.code == Reason::RejectedLeaseRefused && one.observed.is_none())
+        })
+        .await;
         let granted: Vec<LeaseId> = records.iter().filter_map(|r| r.lease.as_ref()).map(|l| l.id.clone()).collect();
         assert_eq!(granted.len(), 1, "round {round}: {granted:?}");
         for record in records.iter().filter(|record| record.lease.is_none()) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use seam::api::Done;
+use seam::api::{Done, PathLine};
 use seam::journal::Entry;
 use seam::model::{Extent, PathState};
 use serde_json::json;
@@ -102,14 +102,28 @@ async fn what_the_cores_of_six_hosts_were_told_is_what_the_wiring_makes_of_their
     let gray = json!({"rail": "r0", "mode": "jitter", "base_ms": 20, "peers": ["d1"]});
     let _: Done = p0.client.put("/v1/faults", &gray).await.unwrap();
     until("p0 finds its path to d1 gray", async || {
-        let paths: Vec<seam::api::PathLine> = p0.client.get("/v1/paths").await.unwrap();
+        let paths: Vec<PathLine> = p0.client.get("/v1/paths").await.unwrap();
         paths.iter().any(|line| line.path.destination.as_str() == "d1" && line.health.state != PathState::Healthy)
     })
     .await;
 
     for host in [&*p0, &*p1, &*p2] {
         work(host).await;
+        fail(host).await;
     }
+    // A host that is late itself holds no failure against a path, and then has none to try again.
+    until("a host that stays holds a failed transfer against a path", async || {
+        for host in [&*p0, &*p2] {
+            let paths: Vec<PathLine> = host.client.get("/v1/paths").await.unwrap();
+            if paths.iter().any(|line| line.health.failed_bytes > 0) {
+                return true;
+            }
+        }
+        fail(p0).await;
+        fail(p2).await;
+        false
+    })
+    .await;
     speak_of(d1, p1).await;
 
     // One host dies while it has granted leases, and comes back.
@@ -138,7 +152,9 @@ async fn what_the_cores_of_six_hosts_were_told_is_what_the_wiring_makes_of_their
     // A path on which a transfer failed is tried again after ten seconds, and exchanges fail when chance has it.
     until("all but the end of a life is on the tapes", async || {
         let seen = inputs();
-        INPUTS.iter().all(|input| seen.contains(*input) || *input == "mesh Leave")
+        let missing: Vec<_> = INPUTS.iter().filter(|input| !seen.contains(**input)).collect();
+        println!("not on the tapes: {missing:?}");
+        missing.iter().all(|input| **input == "mesh Leave")
     })
     .await;
     for host in [&*p0, &*p2, &*d0, &*d1, &*d2] {
@@ -197,7 +213,10 @@ async fn work(host: &Process) {
     let record = host.route(&request("batch", MIB / 8)).await.unwrap();
     let id = record.request_id.unwrap();
     let _: Done = host.client.delete(&format!("/v1/requests/{id}")).await.unwrap();
-    // Nothing gets through for a while: attempts fail.
+}
+
+/// Nothing gets through for a while: attempts fail.
+async fn fail(host: &Process) {
     let _: Done = host.client.put("/v1/faults", &json!({"rail": "r0", "mode": "drops", "base_ms": 1})).await.unwrap();
     until("an attempt has failed", async || {
         let lease = host.leased(&request("batch", MIB / 8)).await;
