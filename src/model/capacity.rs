@@ -17,11 +17,10 @@ impl Capacity {
     /// `max(1, max_capacity · soft_fraction rounded half to even)`.
     #[must_use]
     pub fn soft_limit(&self) -> u32 {
-        // Doubles from here on have no fraction: adding it rounds, subtracting it leaves what was rounded.
+        // Doubles from here on have no fraction: adding it rounds, and leaves what was rounded in the lowest bits.
         const NO_FRACTION: f64 = (1_u64 << 52) as f64;
-        let limit = (f64::from(self.max_capacity) * self.soft_fraction + NO_FRACTION) - NO_FRACTION;
-        // The range is checked first, so the conversion is exact.
-        if limit >= 1.0 && limit <= f64::from(u32::MAX) { limit as u32 } else { 1 }
+        let lifted = f64::from(self.max_capacity) * self.soft_fraction + NO_FRACTION;
+        u32::try_from(lifted.to_bits().wrapping_sub(NO_FRACTION.to_bits())).map_or(1, |limit| limit.max(1))
     }
 
     /// Sessions in use as a share of those that fit.
@@ -58,6 +57,8 @@ mod tests {
         let limit =
             |max_capacity, soft_fraction| Capacity { active_sessions: 0, max_capacity, soft_fraction }.soft_limit();
         assert_eq!(limit(8, 0.75), 6);
+        assert_eq!(limit(u32::MAX, 1.0), u32::MAX);
+        assert_eq!([-0.5, -1e300, 1.5, f64::INFINITY, f64::NAN].map(|fraction| limit(u32::MAX, fraction)), [1; 5]);
         assert_eq!(limit(10, 0.25), 2);
         assert_eq!(limit(10, 0.35), 4);
         assert_eq!(limit(1, 0.1), 1);

@@ -71,10 +71,15 @@ fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> De
         let prs = score::prs(demand.effective_criticality, severity, &load, &alternates);
         let fae = score::fae(&rules, terms.thresholds, &demand, health.gfs, &load, &alternates);
         let verdict = admit::judge(&rules, &demand, candidate, &load, prs, dark);
-        let rank = verdict.admits().then(|| Rank::of(policy, &rules, candidate, &load, terms.tie));
-        Assessment { prs, fae, verdict, load, alternates, rank }
+        Assessment { prs, fae, verdict, load, alternates, rank: None }
     };
     let mut assessments: Vec<Assessment> = candidates.iter().enumerate().map(assess).collect();
+    // A pass of its own: in the first, every score would be saved on the stack across the call of the hash.
+    for (candidate, assessment) in candidates.iter().zip(&mut assessments) {
+        if assessment.verdict.admits() {
+            assessment.rank = Some(Rank::of(policy, &rules, candidate, &assessment.load, terms.tie));
+        }
+    }
     if let Some(live) = &rules.live {
         late::put_last(live, candidates, &mut assessments);
         let mut taken = exclude::beyond_the_share(terms.max_excluded_fraction, candidates, &assessments);

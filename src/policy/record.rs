@@ -245,9 +245,15 @@ impl DecisionRecord {
     pub fn new(context: Context, candidates: &[Candidate], decision: &Decision) -> Self {
         let chosen = decision.choice.chosen;
         let best = chosen.and_then(|index| decision.assessments.get(index)?.rank.as_ref());
-        let pairs = candidates.iter().zip(&decision.assessments).enumerate();
-        let record =
-            |(index, (candidate, assessment))| CandidateRecord::new(candidate, assessment, chosen == Some(index), best);
+        let pairs = || candidates.iter().zip(&decision.assessments);
+        let mut records: Vec<_> =
+            pairs().map(|(candidate, assessment)| CandidateRecord::unranked(candidate, assessment)).collect();
+        for ((candidate, assessment), record) in pairs().zip(&mut records) {
+            record.rank(candidate, assessment.rank.as_ref(), best);
+        }
+        if let Some(record) = chosen.and_then(|index| records.get_mut(index)) {
+            (record.chosen, record.skipped_reason) = (true, None);
+        }
         Self {
             schema: Schema::V1,
             id: context.id,
@@ -267,7 +273,7 @@ impl DecisionRecord {
             reason: reason_of(decision.choice.outcome),
             chosen: chosen.and_then(|index| candidates.get(index)).map(|candidate| Chosen::of(&candidate.target)),
             lease: None,
-            candidates: pairs.map(record).collect(),
+            candidates: records,
         }
     }
 }
@@ -332,15 +338,14 @@ impl Chosen {
 }
 
 impl CandidateRecord {
-    // Made where it stays: as a call it is made elsewhere and copied, a tenth of a decision.
+    // Nothing but copies, so that it is made where it stays: across a call every field would be saved on the stack, which
+    // is a tenth of a decision.
     #[inline]
-    fn new(candidate: &Candidate, assessment: &Assessment, chosen: bool, best: Option<&Rank>) -> Self {
+    fn unranked(candidate: &Candidate, assessment: &Assessment) -> Self {
         let health = &candidate.health;
-        let rank = assessment.rank.as_ref();
-        let late = rank.and_then(|rank| rank.late).map(super::late::Late::words);
-        let skipped = |rank: &Rank| best.filter(|_| !chosen).map(|best| rank.behind(best));
+        let (target, risk_group) = (Arc::clone(&candidate.target), candidate.risk_group.clone());
         Self {
-            target: Arc::clone(&candidate.target),
+            target,
             path_state: health.state,
             gfs: health.gfs,
             prs: assessment.prs,
@@ -356,7 +361,7 @@ impl CandidateRecord {
                 alternates: assessment.alternates.total,
                 available_alternates: assessment.alternates.available,
                 sole_route: assessment.alternates.sole_route(),
-                risk_group: candidate.risk_group.clone(),
+                risk_group,
             },
             health: HealthRecord {
                 p99_latency_ms: health.p99_latency_ms,
@@ -368,11 +373,26 @@ impl CandidateRecord {
                 age_ms: candidate.health_age_ms,
                 evidence: candidate.evidence,
             },
-            selection_policy: rank.map(|rank| rank.policy),
-            selection_vector: rank.map(|rank| rank.vector).unwrap_or_default(),
-            chosen,
-            detail: candidate.engine_silent.then_some(SILENT).or(late).map(Into::into),
-            skipped_reason: rank.and_then(skipped),
+            selection_policy: None,
+            selection_vector: SelectionVector::default(),
+            chosen: false,
+            detail: None,
+            skipped_reason: None,
+        }
+    }
+
+    /// Adds its rank, what it is worse in than the `best`, and why it is a last resort if it is one.
+    #[inline]
+    fn rank(&mut self, candidate: &Candidate, rank: Option<&Rank>, best: Option<&Rank>) {
+        if let Some(rank) = rank {
+            (self.selection_policy, self.selection_vector) = (Some(rank.policy), rank.vector);
+            self.skipped_reason = best.map(|best| rank.behind(best));
+            if let Some(late) = rank.late {
+                self.detail = Some(late.words().into());
+            }
+        }
+        if candidate.engine_silent {
+            self.detail = Some(SILENT.into());
         }
     }
 }

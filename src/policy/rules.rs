@@ -101,6 +101,7 @@ impl LiveRules<'_> {
     }
 
     /// A candidate's load as far as it ranks: below the limit health and quote decide.
+    #[inline(always)]
     pub(super) fn ranked_load(&self, load: &Load) -> f64 {
         if load.utilization < self.thresholds.load_ranks_from {
             0.0

@@ -125,6 +125,8 @@ impl Rank {
     // Made where it stays: as a call it is made elsewhere and copied twice.
     #[inline(always)]
     pub(super) fn of(policy: SelectionPolicy, rules: &Rules<'_>, candidate: &Candidate, load: &Load, tie: u64) -> Self {
+        // Before all else, so that no number has to be saved across the call.
+        let hash = if rules.live.is_some() { tie::of_target(tie, &candidate.target) } else { 0 };
         // Severities have two decimals: there is nothing to round.
         let state = candidate.health.state;
         let severity = state.severity();
@@ -151,8 +153,7 @@ impl Rank {
                 };
                 let gfs = banded(candidate.health.gfs, GFS_BAND);
                 let slow = live.slowness(candidate.token_time_ratio);
-                let hash = f64::from(tie::of_target(tie, &candidate.target));
-                let tie = f64::from(candidate.backend_order) * TIES + hash;
+                let tie = f64::from(candidate.backend_order) * TIES + f64::from(hash);
                 let (values, len) = match policy {
                     SelectionPolicy::HeadroomFirst => ([healthy, soft, utilization, slow, severity, gfs, tie], 7),
                     SelectionPolicy::HealthFirst => ([severity, gfs, slow, soft, utilization, tie, 0.0], 6),
@@ -171,12 +172,14 @@ impl Rank {
         if self.last_resort && !chosen.last_resort {
             return Skipped::LastResort;
         }
-        let mut pairs = self.vector.values.iter().zip(&chosen.vector.values).enumerate();
-        let Some((at, (mine, theirs))) = pairs.find(|(_, (mine, theirs))| mine != theirs) else {
+        let Some((at, mine, theirs)) = first_difference(&self.vector.values, &chosen.vector.values) else {
             return Skipped::LaterInList;
         };
         match self.policy.keys(self.profile).get(at) {
-            Some(Skipped::TieHash) if (mine / TIES) as u32 > (theirs / TIES) as u32 => Skipped::LaterBackend,
+            // Most are of the first backend, which one comparison tells.
+            Some(Skipped::TieHash) if mine >= TIES && (mine / TIES) as u32 > (theirs / TIES) as u32 => {
+                Skipped::LaterBackend
+            }
             key => key.copied().unwrap_or(Skipped::LaterInList),
         }
     }
@@ -206,8 +209,22 @@ impl Rank {
         if self.last_resort != other.last_resort {
             return self.last_resort.cmp(&other.last_resort);
         }
-        lexical(&self.vector.values, &other.vector.values)
+        match first_difference(&self.vector.values, &other.vector.values) {
+            None => Ordering::Equal,
+            Some((_, mine, theirs)) if mine < theirs => Ordering::Less,
+            Some(_) => Ordering::Greater,
+        }
     }
+}
+
+/// Where two ranks' numbers differ first, and what each has there.
+// Spelt out: a build for size unrolls no loop, and this one would take twice the instructions.
+#[inline(always)]
+fn first_difference(left: &[f64; MAX_VECTOR], right: &[f64; MAX_VECTOR]) -> Option<(usize, f64, f64)> {
+    const { assert!(MAX_VECTOR == 7) };
+    let at = |at: usize| Some((at, *left.get(at)?, *right.get(at)?)).filter(|(_, left, right)| left != right);
+    let first = at(0).or_else(|| at(1)).or_else(|| at(2)).or_else(|| at(3));
+    first.or_else(|| at(4)).or_else(|| at(5)).or_else(|| at(6))
 }
 
 /// Compares number by number.
