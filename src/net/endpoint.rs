@@ -1,5 +1,6 @@
 //! QUIC endpoints whose every connection is between two verified nodes of the cluster.
 
+mod single;
 mod tuning;
 
 use std::io;
@@ -243,7 +244,12 @@ impl Endpoint {
         if let Some(secret) = identity.reset_secret() {
             secret.apply(&mut config, traffic.alpn(), local);
         }
-        let quinn = quinn::Endpoint::new(config, Some(server), socket, runtime).map_err(bind)?;
+        let socket = match traffic {
+            Traffic::Mesh | Traffic::Fabric => single::wrap(&*runtime, socket),
+            Traffic::Rail => runtime.wrap_udp_socket(socket),
+        };
+        let quinn = quinn::Endpoint::new_with_abstract_socket(config, Some(server), socket.map_err(bind)?, runtime);
+        let quinn = quinn.map_err(bind)?;
         let counters = Arc::new(Counters::default());
         let (sender, receiver) = mpsc::channel(MAX_UNACCEPTED);
         tokio::spawn(accept_loop(quinn.clone(), credentials.clone(), Arc::clone(&counters), sender));
