@@ -11,7 +11,10 @@ mod pairs;
 mod retries;
 mod room;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+
+use foldhash::fast::FixedState;
+use indexmap::IndexMap;
 
 use super::ask::Ask;
 use super::class::Class;
@@ -71,7 +74,8 @@ pub(super) enum NoHost {
 /// Every engine of the mesh.
 #[derive(Clone, Debug, Default)]
 pub struct Fleet {
-    hosts: BTreeMap<NodeName, Host>,
+    /// In one piece of memory, as every request goes through them several times; sorted by name, which choices rely on.
+    hosts: IndexMap<NodeName, Host, FixedState>,
     breakers: Breakers,
     retries: Retries,
     sent: Sent,
@@ -85,7 +89,8 @@ impl Fleet {
     /// What an agent says of its engine.
     pub fn card(&mut self, now: Mono, node: &NodeName, mut card: Card) {
         self.since.get_or_insert(now);
-        let host = self.hosts.entry(node.clone()).or_default();
+        self.member(node, &[]);
+        let Some(host) = self.hosts.get_mut(node) else { return };
         if card.state == State::Unknown && host.card.state != State::Unknown {
             // Its agent has just started, and knows less than is known here.
             return host.is_back();
@@ -118,7 +123,7 @@ impl Fleet {
         let left_at = *host.left_at.get_or_insert(now);
         let is_over = !host.may_serve() && host.is_idle() && now.ms_since(left_at) >= BACK_MS;
         if is_over || host.card.models.is_empty() || (!host.has_left && left >= MAX_LEFT) {
-            self.hosts.remove(node);
+            self.hosts.shift_remove(node);
         } else {
             host.has_left = true;
         }
@@ -175,9 +180,10 @@ impl Fleet {
 
     /// A member that may have an engine, of which nothing is known yet.
     pub fn member(&mut self, node: &NodeName, roles: &[Role]) {
-        self.hosts
-            .entry(node.clone())
-            .or_insert_with(|| Host { card: Card { roles: roles.to_vec(), ..Card::default() }, ..Host::default() });
+        if !self.hosts.contains_key(node) {
+            let card = Card { roles: roles.to_vec(), ..Card::default() };
+            self.hosts.insert_sorted(node.clone(), Host { card, ..Host::default() });
+        }
     }
 
     /// How a host's engine is, as far as that is known.

@@ -44,8 +44,18 @@ struct Failing {
 
 impl Breakers {
     /// Whether it is kept out of the way.
-    pub(super) fn is_out(&self, now: Mono, who: &Who) -> bool {
+    fn is_out(&self, now: Mono, who: &Who) -> bool {
         self.0.get(who).is_some_and(|failing| failing.until > now)
+    }
+
+    /// The same of a host. Mostly nobody has failed.
+    pub(super) fn is_host_out(&self, now: Mono, node: &NodeName) -> bool {
+        !self.0.is_empty() && self.is_out(now, &Who::Host(node.clone()))
+    }
+
+    /// The same of a pair.
+    pub(super) fn is_pair_out(&self, now: Mono, prefill: &NodeName, decode: &NodeName) -> bool {
+        !self.0.is_empty() && self.is_out(now, &Who::Pair { prefill: prefill.clone(), decode: decode.clone() })
     }
 
     /// A request goes there. If it is the first since a failure, others wait for what becomes of it.

@@ -29,10 +29,7 @@ impl Fleet {
         ask: &Ask,
         passed: &BTreeSet<NodeName>,
     ) -> bool {
-        host.is_up(now)
-            && host.serves(ask)
-            && !passed.contains(node)
-            && !self.breakers.is_out(now, &Who::Host(node.clone()))
+        host.is_up(now) && host.serves(ask) && !passed.contains(node) && !self.breakers.is_host_out(now, node)
     }
 
     /// The prefill host with the least of: tokens that wait there, and five times those of this prompt that it
@@ -108,9 +105,7 @@ impl Fleet {
         prefill: &NodeName,
         passed: &BTreeSet<NodeName>,
     ) -> Vec<NodeName> {
-        let is_apart = |decode: &NodeName| {
-            self.breakers.is_out(now, &Who::Pair { prefill: prefill.clone(), decode: decode.clone() })
-        };
+        let is_apart = |decode: &NodeName| self.breakers.is_pair_out(now, prefill, decode);
         let (source, length) = (self.hosts.get(prefill), self.length(ask));
         let fits = |host: &Host| source.is_some_and(|source| source.fits(host, length)) && !host.is_out_of_rooms();
         let unfit = |(node, host): &(&NodeName, &Host)| {

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::Fleet;
-use super::breaker::Who;
 use super::host::Host;
 use crate::core::Mono;
 use crate::engine::Pairing;
@@ -83,8 +82,7 @@ impl Fleet {
         passed: impl Fn(&NodeName, &NodeName) -> bool,
     ) -> BTreeSet<NodeName> {
         let is_out = |prefill: &NodeName, decode: &NodeName| {
-            passed(prefill, decode)
-                || self.breakers.is_out(now, &Who::Pair { prefill: prefill.clone(), decode: decode.clone() })
+            passed(prefill, decode) || self.breakers.is_pair_out(now, prefill, decode)
         };
         let (length, decodes) = (self.length(ask), self.paired(ask).collect::<Vec<_>>());
         let hosts = self

@@ -47,6 +47,15 @@ fn prefill(fleet: &mut Fleet, ask: &Ask) -> String {
 }
 
 #[test]
+fn hosts_are_in_the_order_of_their_names_however_they_came_and_went() {
+    let mut fleet = fleet();
+    fleet.member(&node("a"), &[Role::Decode]);
+    fleet.member(&node("e"), &[Role::Decode]);
+    fleet.gone(NOW, &node("a"));
+    assert_eq!(Vec::from_iter(fleet.cards().map(|(node, _)| node.as_str())), ["d0", "d1", "e", "p0", "p1"]);
+}
+
+#[test]
 fn a_prompt_goes_where_it_is_cached_unless_too_much_waits_there() {
     let mut fleet = fleet();
     let (one, other) = (ask(&"a".repeat(4_000)), ask(&"b".repeat(4_000)));
