@@ -135,7 +135,8 @@ impl Life {
             rules,
             name,
             stage: Stage::Begun,
-            tries: Vec::new(),
+            // Most have one, and hold it for as long as their answer lasts.
+            tries: Vec::with_capacity(1),
             why: None,
             failed: Default::default(),
             failed_pairs: Vec::new(),

@@ -5,19 +5,20 @@ use std::io::IoSlice;
 use bytes::{Buf, Bytes};
 
 /// Bytes in a few pieces, to be written one after the other.
+// Boxed, since hyper has room for 32 requests with each connection.
 #[derive(Clone, Debug, Default)]
-pub struct Pieces([Bytes; 3]);
+pub struct Pieces(Box<[Bytes; 3]>);
 
 impl Pieces {
     /// `own`, with `shared` put in before its byte `at`.
     pub(super) fn around(mut own: Bytes, at: usize, shared: Bytes) -> Self {
-        Self([own.split_to(at), shared, own])
+        Self(Box::new([own.split_to(at), shared, own]))
     }
 
     /// All in one piece, which may take a copy.
     #[must_use]
     pub fn joined(self) -> Bytes {
-        match self.0 {
+        match *self.0 {
             [all, second, third] if second.is_empty() && third.is_empty() => all,
             pieces => pieces.concat().into(),
         }
@@ -26,7 +27,7 @@ impl Pieces {
 
 impl From<Bytes> for Pieces {
     fn from(all: Bytes) -> Self {
-        Self([all, Bytes::new(), Bytes::new()])
+        Self(Box::new([all, Bytes::new(), Bytes::new()]))
     }
 }
 
@@ -46,7 +47,7 @@ impl Buf for Pieces {
     }
 
     fn advance(&mut self, mut bytes: usize) {
-        for piece in &mut self.0 {
+        for piece in &mut *self.0 {
             let here = bytes.min(piece.len());
             piece.advance(here);
             bytes -= here;

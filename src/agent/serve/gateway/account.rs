@@ -43,7 +43,7 @@ impl Account {
             ended: None,
             first_byte_ms: None,
             total_ms: None,
-            tries: Vec::new(),
+            tries: Vec::with_capacity(1),
         });
         let begun = gateway.links.clock.instant(caller.came.mono);
         Self { gateway: gateway.clone(), entry, begun, choice: None, span, has_gone: false }

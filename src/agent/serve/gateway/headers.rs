@@ -56,8 +56,8 @@ pub(super) fn to_engine(client: &HeaderMap, name: &str, node: &NodeName, is_read
         let is_ours = OURS.contains(name) || name.as_str().starts_with("x-override-");
         !(is_ours || is_hop(client, name) || is_read_here && name == ACCEPT_ENCODING)
     };
-    // With room for what is added here and on the way.
-    let mut headers = HeaderMap::with_capacity(client.len() + 4);
+    // With room for the two that are added here, and no more: the engine's connection keeps it for as long as it lasts.
+    let mut headers = HeaderMap::with_capacity(client.len() + 2);
     for (name, value) in client.iter().filter(|(name, _)| passes(name)) {
         headers.append(name, value.clone());
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::BoxError;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
@@ -10,6 +11,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use hyper::body::Body as _;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::account::Account;
@@ -149,9 +151,8 @@ async fn read(gateway: &Gateway, headers: &HeaderMap, body: Body) -> Result<(Byt
         return too_large();
     }
     let mut room = room(gateway, length)?;
-    match tokio::time::timeout(BODY_LIMIT, Limited::new(body, MAX_BODY).collect()).await {
+    match tokio::time::timeout(BODY_LIMIT, in_one_piece(body, said)).await {
         Ok(Ok(body)) => {
-            let body = body.to_bytes();
             // One that came without its length had room for the largest.
             drop(room.split((kib(length) as usize).saturating_sub(kib(body.len()) as usize)));
             Ok((body, room))
@@ -163,6 +164,24 @@ async fn read(gateway: &Gateway, headers: &HeaderMap, body: Body) -> Result<(Byt
             refuse(StatusCode::REQUEST_TIMEOUT, "slow_body", &message)
         }
     }
+}
+
+/// A body that may be said to have so many bytes. Then each piece is let go as it comes, so that none is held twice and
+/// the connection reads the next into the same buffer.
+async fn in_one_piece(body: Body, said: Option<usize>) -> Result<Bytes, BoxError> {
+    let (mut body, mut all) = (Limited::new(body, MAX_BODY), Vec::new());
+    // To grow by doubling would take more than to hold it twice.
+    let Some(said) = said else { return Ok(body.collect().await?.to_bytes()) };
+    while let Some(frame) = body.frame().await {
+        let Ok(piece) = frame?.into_data() else { continue };
+        if all.is_empty() && body.is_end_stream() {
+            return Ok(piece);
+        }
+        // Where the system will not promise so much, it grows with what really comes.
+        let _ = all.try_reserve_exact(said.saturating_sub(all.len()));
+        all.extend_from_slice(&piece);
+    }
+    Ok(all.into())
 }
 
 /// Room for a body among all.
@@ -177,4 +196,33 @@ pub(super) fn room(gateway: &Gateway, bytes: usize) -> Result<OwnedSemaphorePerm
 
 fn kib(bytes: usize) -> u32 {
     u32::try_from(bytes.div_ceil(1_024)).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use super::*;
+
+    fn in_pieces(pieces: Vec<Bytes>) -> Body {
+        Body::from_stream(futures_util::stream::iter(pieces.into_iter().map(Ok::<_, Infallible>)))
+    }
+
+    #[tokio::test]
+    async fn a_body_is_whole_however_it_comes_and_whatever_length_was_said() {
+        for said in [None, Some(2), Some(5), Some(100)] {
+            let body = in_pieces(["", "ab", "c", "de"].map(Bytes::from).into());
+            assert_eq!(in_one_piece(body, said).await.unwrap(), "abcde", "{said:?}");
+        }
+        let one = Bytes::from(vec![7; 100]);
+        assert_eq!(
+            in_one_piece(one.clone().into(), Some(100)).await.unwrap().as_ptr(),
+            one.as_ptr(),
+            "it is not copied"
+        );
+        for said in [None, Some(MAX_BODY)] {
+            let long = in_pieces(vec![vec![0; MAX_BODY].into(), "x".into()]);
+            assert!(in_one_piece(long, said).await.unwrap_err().is::<LengthLimitError>());
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use memchr::memmem::{self, Finder};
+use memchr::memmem::{Finder, FinderRev};
 use serde::Deserialize;
 
 /// An engine that is stopped or put to sleep ends its requests so, with status 200 and half a text.
@@ -16,8 +16,10 @@ pub(super) fn was_aborted(answer: &[u8]) -> bool {
 
 /// How many tokens a whole answer says that it has.
 pub(super) fn tokens_made(answer: &[u8]) -> Option<u64> {
-    let after = |name: &str| answer.get(memmem::rfind(answer, name.as_bytes())? + name.len()..);
-    let rest = after("\"completion_tokens\":").or_else(|| after("\"output_tokens\":"))?.trim_ascii_start();
+    static NAMES: LazyLock<[FinderRev<'_>; 2]> =
+        LazyLock::new(|| ["\"completion_tokens\":", "\"output_tokens\":"].map(FinderRev::new));
+    let rest =
+        NAMES.iter().find_map(|name| answer.get(name.rfind(answer)? + name.needle().len()..))?.trim_ascii_start();
     let digits = rest.get(..rest.iter().position(|byte| !byte.is_ascii_digit())?)?;
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
