@@ -175,6 +175,15 @@ def calm(share=0.75):
     return alive_everywhere() and healthy >= share * len(PREFILL) * len(DECODE) * len(RAILS)
 
 
+def standing(seconds):
+    """Why a wait of so many seconds may have been in vain: the paths that are not healthy, and who was too late."""
+    paths = sorted(f"{labels['node']}>{labels['peer']}/{labels['rail']} {severity}"
+                   for labels, severity in query("seam:path_severity:max > 0"))
+    frozen = sorted(f"{labels['node']} {share:.0%}"
+                    for labels, share in query(f"avg_over_time(seam_node_frozen[{seconds}s]) > 0"))
+    return f"severities now: {', '.join(paths) or 'all 0'}; frozen meanwhile: {', '.join(frozen) or 'nobody'}"
+
+
 class Records:
     """The decision records of every prefill host. One answer holds 1,000, which are made in two minutes:
     whoever waits collects them meanwhile."""
@@ -309,6 +318,7 @@ class Chaos:
             self.check(f"{what} within {within} s", True, f"{wait(what, ask, within):.0f} s")
         except TimeoutError as late:
             self.check(f"{what} within {within} s", False, late)
+            print(f"       {standing(within)}", flush=True)
 
     def span(self):
         return f"{max(5, int(time.time() - self.begun) + 1)}s"
