@@ -85,6 +85,11 @@ pub struct Sample {
 }
 
 impl Sample {
+    /// When it ended, for a core whose time is `now`: no later than that.
+    fn ended(&self, now: Mono) -> Mono {
+        self.taken.map_or(now, |taken| taken.min(now))
+    }
+
     /// When it began, for a core whose time is `now`.
     pub(crate) fn began(&self, now: Mono) -> Mono {
         let elapsed_ns = if self.elapsed_ms >= 0.0 { self.elapsed_ms * 1e6 } else { 0.0 };
@@ -158,7 +163,7 @@ pub enum Output {
     /// Transfers failed on a path and its hold is over: whether it works again is to be found out
     /// with one large probe.
     Canary(Canary),
-    /// This host itself is late most of the time, or no longer: while it is, no state changes.
+    /// This host itself is late most of the time, or no longer: while it is, it times no path.
     Frozen(bool),
 }
 

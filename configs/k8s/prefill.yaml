@@ -93,7 +93,7 @@ spec:
             preStop:
               exec: {command: [seamctl, drain]}
           terminationMessagePolicy: FallbackToLogsOnError
-          # No limit of processor time: an agent that is kept waiting judges no path.
+          # No limit of processor time: an agent that is kept waiting measures no latency.
           resources:
             requests: {cpu: 500m, memory: 128Mi}
             limits: {memory: 512Mi}

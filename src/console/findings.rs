@@ -110,15 +110,16 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// A host that is blamed once for all its paths, and every other bad path by itself. One that is too late to judge
-    /// blames nobody.
+    /// A host that is blamed once for all its paths, and every other bad path by itself. One that is too late to time
+    /// its paths blames them only for what they lose.
     fn paths(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
         let mesh = self.mesh;
         let is_there = |node: &NodeName| {
             mesh.host(node).is_some_and(|host| !matches!(host.condition, Condition::Down | Condition::Unanswered))
         };
-        let rows = mesh.rows.iter().filter(|row| reports.get(&row.source).is_none_or(|report| !report.frozen));
-        let cells = rows.flat_map(|row| row.cells.iter().map(move |cell| (&row.source, cell)));
+        let cells = mesh.rows.iter().flat_map(|row| row.cells.iter().map(move |cell| (&row.source, cell)));
+        let cells =
+            cells.filter(|(source, cell)| cell.lossy || reports.get(source).is_none_or(|report| !report.frozen));
         let bad: Vec<_> = cells.filter(|(_, cell)| cell.is_bad() && is_there(&cell.to)).collect();
         let mut blamed: BTreeMap<(&NodeName, Blame), Vec<&Cell>> = BTreeMap::new();
         for &(source, cell) in &bad {
@@ -222,7 +223,7 @@ impl<'a> Findings<'a> {
         let which = |is: fn(&Report) -> bool| names(reports.iter().filter(|(_, it)| is(it)).map(|(node, _)| node));
         let (frozen, dropping) = (which(|it| it.frozen), which(|it| it.traffic.dropped > 0));
         if !frozen.is_empty() {
-            let text = format!("{frozen}: too late itself to judge any path: give the agent more processor time");
+            let text = format!("{frozen}: too late itself to time any path: give the agent more processor time");
             self.add(Level::Warning, About::Agent, "SeamNodeFrozen", (text, None));
         }
         if !dropping.is_empty() {

@@ -216,7 +216,7 @@ impl Overview {
         };
         let out = some(|cell| cell.taken_out, "taken out");
         let doubted = some(|cell| !cell.taken_out && cell.doubt.is_some(), "unproven or stale");
-        let away = some(Cell::is_bad, "of hosts that do not answer or are too late to judge");
+        let away = some(Cell::is_bad, "of hosts that do not answer or are too late to time them");
         format!("none of {} of hosts{out}{doubted}{away}", counted(cells().count() as u64, "pair"))
     }
 

@@ -40,7 +40,7 @@ pub struct Report {
     pub recovering: bool,
     /// Since when it takes no new work at an operator's word, or because it ends.
     pub draining_since_ms: Option<u64>,
-    /// It is late itself most of the time, and judges no path.
+    /// It is late itself most of the time, and times no path.
     pub frozen: bool,
     /// What others still need of it, in words.
     pub busy: Vec<String>,

@@ -115,11 +115,15 @@ fn where_no_host_takes_work_that_comes_first_with_a_way_out() {
 }
 
 #[test]
-fn a_host_that_is_too_late_to_judge_blames_nobody() {
+fn a_host_that_is_too_late_to_time_its_paths_blames_them_only_for_losses() {
     let mut late = gray("d0", "source");
     late["frozen"] = true.into();
-    let mesh = mesh([("p0", late), ("p1", json!({})), ("d0", json!({}))]);
-    assert!(mesh.headline.starts_with("p0: too late itself") && mesh.findings.len() == 1, "{:?}", mesh.findings);
+    let with = |late| mesh([("p0", late), ("p1", json!({})), ("d0", json!({}))]);
+    let slow = with(late.clone());
+    assert!(slow.headline.starts_with("p0: too late itself") && slow.findings.len() == 1, "{:?}", slow.findings);
+    late["cells"][0]["lossy"] = true.into();
+    let lossy = with(late);
+    assert!(answer(&lossy, "Which path").starts_with("p0 loses what it sends"), "{:?}", lossy.answers);
 }
 
 #[test]

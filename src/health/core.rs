@@ -84,7 +84,7 @@ impl HealthCore {
         }
     }
 
-    /// Whether this host itself is late most of the time, so that no state changes.
+    /// Whether this host itself is late most of the time, so that it times no path.
     #[must_use]
     pub fn frozen(&self) -> bool {
         self.stall.frozen()
@@ -144,6 +144,7 @@ impl HealthCore {
         }
         // An engine does not say how late it was, so its reports are no word on that.
         let doubts = self.settings.doubts() && sample.kind != SampleKind::Reported;
+        let own_late_ms = sample.late_ms;
         if doubts {
             sample.late_ms = self.stall.late_ms(now, &sample, self.settings.max_late_ms);
         }
@@ -153,7 +154,7 @@ impl HealthCore {
         }
         let thresholds = &self.settings.thresholds;
         let (from, due) = (known.track.state(), known.track.canary_due());
-        let taken = match admitted {
+        let mut taken = match admitted {
             Ok(_) if self.stall.frozen() && sample.outcome != SampleOutcome::Ok => Err(Discard::Frozen),
             Ok(mut measured) => {
                 if self.stall.frozen() {
@@ -164,6 +165,11 @@ impl HealthCore {
             }
             Err(reason) => Err(reason),
         };
+        if let (ProfileTrack::Mesh(track), SampleKind::Probe) = (&mut known.track, sample.kind) {
+            // Long waits overlap: held to each other's lateness, those for several silent paths would never add up.
+            sample.late_ms = own_late_ms;
+            taken = track.heed_silence(&self.settings, now, &sample, self.stall.frozen(), taken);
+        }
         let health = match taken {
             Ok(health) => health,
             Err(reason) => {

@@ -15,6 +15,7 @@ mod flaps;
 mod handovers;
 mod latency;
 mod proven;
+mod silence;
 mod transfers;
 mod window;
 
@@ -34,6 +35,7 @@ pub use bandwidth::{
 pub use flaps::{Flaps, MAX_SLOWDOWN};
 pub use latency::LatencyTrack;
 pub use proven::{PROVEN_FOR_MS, Proven};
+pub use silence::SILENCE_MS;
 pub use transfers::{Stage, TransferTrack};
 use window::FreshStats;
 pub use window::FreshWindow;
@@ -52,6 +54,8 @@ pub struct MeshTrack {
     handovers: BandwidthTrack,
     #[serde(default)]
     usual: handovers::Usual,
+    #[serde(default)]
+    silence: silence::Silence,
 }
 
 impl MeshTrack {
@@ -78,7 +82,7 @@ impl MeshTrack {
         measured: &Measured,
         rail: &mut Proven,
     ) -> Result<PathHealth, Discard> {
-        let taken = sample.taken.map_or(now, |taken| taken.min(now));
+        let taken = sample.ended(now);
         if now.ms_since(taken) >= BULK_FRESH_MS {
             return Err(Discard::Reordered);
         }
@@ -132,6 +136,43 @@ impl MeshTrack {
         }
         self.bandwidth.expect(rail.share(now));
         Ok(self.settled(&settings.thresholds))
+    }
+
+    /// Notes whether a small probe was answered, after `judged` has been made of it. A frozen host takes it after all
+    /// where it tells of a silence, or of the way back from one.
+    pub(super) fn heed_silence(
+        &mut self,
+        settings: &Settings,
+        now: Mono,
+        probe: &Sample,
+        is_frozen: bool,
+        mut judged: Result<PathHealth, Discard>,
+    ) -> Result<PathHealth, Discard> {
+        let (thresholds, taken) = (&settings.thresholds, probe.ended(now));
+        if !(matches!(judged, Ok(_) | Err(Discard::Late | Discard::Frozen)) && self.silence.is_news(taken)) {
+            return judged;
+        }
+        let point = |latency_ms, drop_rate| Point { latency_ms, drop_rate, bytes: probe.bytes };
+        let counts = match probe.outcome {
+            SampleOutcome::Ok => {
+                let timed_ms = judged.ok().and(self.window.points().next_back()).map(|point| point.latency_ms);
+                self.silence.answered(thresholds, probe, timed_ms).map(|latency_ms| point(latency_ms, 0.0))
+            }
+            SampleOutcome::Lost | SampleOutcome::Failed => {
+                self.silence.unanswered(thresholds, probe, &self.window).then(|| point(probe.elapsed_ms, 1.0))
+            }
+        };
+        if let Some(point) = counts.filter(|_| is_frozen && judged.is_err())
+            && self.small(settings, taken, point, probe.outcome == SampleOutcome::Failed)
+        {
+            self.newest = self.newest.max(Some(taken));
+            // Bandwidth is not settled: its samples would expire while no new one counts.
+            judged = Ok(self.health(thresholds));
+        }
+        if probe.outcome == SampleOutcome::Ok && self.latency.state() == PathState::Healthy {
+            self.silence.end();
+        }
+        judged
     }
 
     /// Takes a handover between engines; the health that follows, where it says anything.

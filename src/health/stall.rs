@@ -1,5 +1,5 @@
-//! Whether this host itself stalls, or works off what waited while it did: then what it measures says nothing
-//! about its paths. Only samples that Seam took itself are asked: an engine does not say how late it was.
+//! Whether this host itself stalls, or works off what waited while it did: then the times that it measures say
+//! nothing about its paths. Only samples that Seam took itself are asked: an engine does not say how late it was.
 
 use std::collections::VecDeque;
 
@@ -26,6 +26,9 @@ pub struct Stall {
     /// Until when it works off what waited.
     #[serde(default)]
     behind: Mono,
+    /// Since when it has stood still or done so, without a break.
+    #[serde(default)]
+    behind_since: Mono,
 }
 
 impl Stall {
@@ -44,10 +47,11 @@ impl Stall {
     /// waited before counts. `borne_ms`: nothing worth a word waits after less, nor after the many short moments
     /// that a long sample has in it, such as a probe that was lost.
     pub(super) fn late_ms(&mut self, now: Mono, sample: &Sample, borne_ms: f64) -> f64 {
-        let taken = sample.taken.unwrap_or(now).min(now);
-        let behind_ms = self.behind.min(taken).0.saturating_sub(sample.began(now).0) as f64 / 1e6;
+        let (began, taken) = (sample.began(now), sample.ended(now));
+        let behind_ms = self.behind.min(taken).0.saturating_sub(began.max(self.behind_since).0) as f64 / 1e6;
         let stood_still = sample.late_ms > borne_ms && sample.late_ms * 2.0 >= sample.elapsed_ms;
         if sample.late_ms.is_finite() && stood_still {
+            self.behind_since = if began > self.behind { began } else { self.behind_since.min(began) };
             self.behind = self.behind.max(Mono(taken.0.saturating_add((sample.late_ms.min(CATCH_UP_MS) * 1e6) as u64)));
         }
         // One that is no number is refused as it is.

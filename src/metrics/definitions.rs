@@ -70,7 +70,7 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_node_frozen",
         None,
         &[],
-        "1 while most samples were taken while this host itself was late, so that no path changes its state; 0 once they are not.",
+        "1 while most samples were taken while this host itself was late, so that it times no path; 0 once they are not.",
     ),
     gauge("seam_path_gfs", None, PATH, "Gray Failure Score of a path, 0 to 1."),
     gauge("seam_path_severity", None, PATH, "Severity of a path's state, 0 (healthy) to 1 (quarantined)."),

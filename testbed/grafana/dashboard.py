@@ -111,7 +111,7 @@ ROWS = [
     ("Can these numbers be trusted?", [
         ("timeseries", "How late each host itself is", [("max by (node) (seam_node_late_ratio)", "{{node}}")],
          {"unit": "percentunit", "max": 1}),
-        ("timeseries", "Frozen: too late to judge", [("max by (node) (seam_node_frozen)", "{{node}}")], {"max": 1, "none": "0"}),
+        ("timeseries", "Frozen: too late to time paths", [("max by (node) (seam_node_frozen)", "{{node}}")], {"max": 1, "none": "0"}),
         ("timeseries", "Samples not used",
          [("sum by (node, reason) (rate(seam_samples_discarded_total[1m]))", "{{node}} {{reason}}")], {"none": "0"}),
         ("timeseries", "Age of the oldest record", [("max by (node, kind) (seam_record_age_seconds)", "{{node}} {{kind}}")],

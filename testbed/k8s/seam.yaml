@@ -206,7 +206,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 3
           securityContext: *confined
-          # An agent that gets no processor in time judges nothing. The arena counts as its memory.
+          # An agent that gets no processor in time measures no latency. The arena counts as its memory.
           resources:
             requests: {cpu: 500m, memory: 4608Mi}
             limits: {memory: 5Gi}
@@ -310,7 +310,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 3
           securityContext: *confined
-          # An agent that gets no processor in time judges nothing. The arena counts as its memory.
+          # An agent that gets no processor in time measures no latency. The arena counts as its memory.
           resources:
             requests: {cpu: 500m, memory: 4608Mi}
             limits: {memory: 5Gi}

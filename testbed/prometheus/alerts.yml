@@ -116,7 +116,7 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }} is too late itself to judge any path"
+          summary: "{{ $labels.node }} is too late itself to time any path"
           runbook: docs/operations.md#seamnodefrozen
       - alert: SeamJournalGaps
         # A gap is told once the journal is written again; until then its turns are counted as dropped.

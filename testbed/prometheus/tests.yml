@@ -360,7 +360,7 @@ tests:
         alertname: SeamNodeFrozen
         exp_alerts:
           - exp_labels: {severity: critical, node: p0}
-            exp_annotations: {summary: "p0 is too late itself to judge any path", runbook: docs/operations.md#seamnodefrozen}
+            exp_annotations: {summary: "p0 is too late itself to time any path", runbook: docs/operations.md#seamnodefrozen}
 
   - name: SeamJournalGaps, SeamQueueDropped
     interval: 5s

@@ -5,6 +5,7 @@ mod episodes;
 mod handovers;
 mod load;
 mod quarantine;
+mod silence;
 mod stall;
 mod transfers;
 

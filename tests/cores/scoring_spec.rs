@@ -2,7 +2,7 @@
 
 use seam::health::live::{
     BANDWIDTH_HYSTERESIS, BULK_FRESH_MS, BULK_SAMPLES, COLLAPSE_MS, LONG_WIRE_MS, MAX_SLOWDOWN, MIN_BULK_SAMPLES,
-    MIN_BULK_WIRE_MS, PROOF_SAMPLES, PROVEN_FOR_MS,
+    MIN_BULK_WIRE_MS, PROOF_SAMPLES, PROVEN_FOR_MS, SILENCE_MS,
 };
 use seam::health::score::{LATENCY_DROP_INTERACTION, ThresholdField, Thresholds};
 use seam::health::stall::{CATCH_UP_MS, MIN_STALL_SAMPLES, STALL_SAMPLES, STALL_WINDOW_MS};
@@ -117,6 +117,7 @@ fn every_constant_has_its_value() {
         MIN_STALL_SAMPLES as f64,
         STALL_WINDOW_MS as f64,
         CATCH_UP_MS,
+        SILENCE_MS,
         LONG_WIRE_MS,
         COLLAPSE_MS,
         seam::policy::late::LATE_BY_MS,

@@ -52,7 +52,7 @@ impl Late {
         if self.said.is_none_or(|said| now.mono >= said.plus_ms(LATE_INTERVAL_MS)) {
             tracing::warn!(
                 times = self.times,
-                "this host is late itself most of the time: path states are frozen while it is (seam_node_frozen)"
+                "this host is late itself most of the time: path states are frozen, unless a path stops answering (seam_node_frozen)"
             );
             (self.said, self.times) = (Some(now.mono), 0);
         }

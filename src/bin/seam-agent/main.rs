@@ -104,7 +104,7 @@ fn run(config: Config, file: &Path) -> anyhow::Result<()> {
 
 /// A thread for each processor but the mesh's, unless `TOKIO_WORKER_THREADS` says how many. One alone hands nothing
 /// over to another, which is a quarter of what a request costs. Where Seam moves the bytes there are at least two: a
-/// transfer on the only one would make its host too late to judge any path.
+/// transfer on the only one would make its host too late to time any path.
 fn runtime(moves_bytes: bool) -> std::io::Result<Runtime> {
     let least = if moves_bytes { NonZero::<usize>::MIN.saturating_add(1) } else { NonZero::<usize>::MIN };
     let threads = match std::env::var("TOKIO_WORKER_THREADS") {

@@ -68,10 +68,26 @@ impl FreshWindow {
         }
     }
 
+    /// The latencies of the newest `candidate_window` samples that worked, however old, in milliseconds, without the
+    /// outliers: the slowest of them, one fewer than persist. At least one, unless none worked.
+    pub(super) fn usual_ms(&self, thresholds: &Thresholds) -> Vec<f64> {
+        let worked = self.points().rev().filter(|point| point.drop_rate < 1.0);
+        let mut usual: Vec<f64> =
+            worked.take(thresholds.candidate_window as usize).map(|point| point.latency_ms).collect();
+        usual.sort_by(f64::total_cmp);
+        usual.truncate(usual.len().saturating_sub(outliers(thresholds)).max(1));
+        usual
+    }
+
     /// The samples without their times, oldest first.
-    pub(super) fn points(&self) -> impl Iterator<Item = Point> {
+    pub(super) fn points(&self) -> impl DoubleEndedIterator<Item = Point> {
         self.samples.iter().map(|sample| sample.point)
     }
+}
+
+/// How many bad samples are no trend yet.
+fn outliers(thresholds: &Thresholds) -> usize {
+    usize::try_from(thresholds.persistence_to_escalate).unwrap_or(usize::MAX).saturating_sub(1)
 }
 
 fn severe(thresholds: &Thresholds, stats: &WindowStats) -> bool {
@@ -83,8 +99,7 @@ fn severe(thresholds: &Thresholds, stats: &WindowStats) -> bool {
 fn severe_without_worst(thresholds: &Thresholds, mut samples: Vec<(f64, f64)>) -> bool {
     let alone = |sample: &(f64, f64)| gfs(thresholds, &WindowStats::of(std::iter::once(*sample)));
     samples.sort_by(|left, right| alone(right).total_cmp(&alone(left)));
-    let outliers = usize::try_from(thresholds.persistence_to_escalate).unwrap_or(usize::MAX).saturating_sub(1);
-    severe(thresholds, &WindowStats::of(samples.iter().skip(outliers).copied()))
+    severe(thresholds, &WindowStats::of(samples.iter().skip(outliers(thresholds)).copied()))
 }
 
 impl From<FreshWindow> for Vec<Timed> {

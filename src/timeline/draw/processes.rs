@@ -182,7 +182,7 @@ fn over(sheet: &mut Sheet, life: &Life, middle: f64) {
         let Some(across) = across(sheet, from, to, LEAST) else { continue };
         let long = length(to.saturating_sub(from));
         let title =
-            format!("{} frozen from {} for {long}: it was late itself, so no state changed", life.node, clock(from));
+            format!("{} frozen from {} for {long}: it was late itself, so it timed no path", life.node, clock(from));
         draw_frozen(sheet, across, middle, &title);
     }
     for (from, to, what, least) in holes(life) {

@@ -109,6 +109,14 @@ fn a_path_that_is_cut_goes_down_on_a_busy_host_too() {
     assert_eq!(bench.states(0).last(), Some(&PathState::Quarantined), "{:?}", bench.transitions);
 }
 
+#[test]
+fn a_moments_stall_near_the_end_of_a_long_wait_does_not_excuse_a_lost_probe() {
+    let mut bench = Bench::new(Profile::Mesh, PATHS, 10.0);
+    run(&mut bench, 20_000, |ms| if ms == 19_900 { 8.0 } else { 0.0 });
+    assert_eq!(bench.sample(Sample { late_ms: 8.0, ..lost(0) }).state, PathState::DegradedRestricted);
+    assert_eq!(bench.discarded, [Discard::Late], "the probe that it did delay");
+}
+
 /// What the health core of a prefill host was told by an agent of the first release, as `seamctl journal cat --part
 /// health` shows it. The host stood still for 5 s while 50 requests waited; no other found its paths slow.
 #[test]
