@@ -169,7 +169,9 @@ impl MeshTrack {
             // Bandwidth is not settled: its samples would expire while no new one counts.
             judged = Ok(self.health(thresholds));
         }
-        if probe.outcome == SampleOutcome::Ok && self.latency.state() == PathState::Healthy {
+        // These two tracks need small samples to heal.
+        let is_healthy = worse(self.latency.state(), self.transfers.state()) == PathState::Healthy;
+        if probe.outcome == SampleOutcome::Ok && is_healthy {
             self.silence.end();
         }
         judged

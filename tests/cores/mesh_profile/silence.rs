@@ -88,8 +88,11 @@ fn a_path_that_went_down_before_its_host_froze_comes_back_all_the_same() {
     let mut bench = Bench::new(Profile::Mesh, PATHS, 10.0);
     run(&mut bench, 20_000, 0.0, |_| Some(probe(0, 2.0)));
     run(&mut bench, 40_000, 0.0, cut(0.0));
-    assert_eq!(bench.state(0), Quarantined);
+    bench.sample(stuck(0, SampleKind::Bulk, MIB, 2_000.0));
     run(&mut bench, 100_000, 30.0, |_| Some(answered(0, 2.0, 30.0)));
+    assert_eq!(bench.state(0), Quarantined, "until as many bytes arrive as were lost");
+    bench.sample(Sample { late_ms: 30.0, ..moved(0, SampleKind::Bulk, MIB, 90.0) });
+    run(&mut bench, 110_000, 30.0, |_| Some(answered(0, 2.0, 30.0)));
     assert_eq!((bench.state(0), &bench.frozen[..]), (Healthy, &[true][..]));
 }
 
