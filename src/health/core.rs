@@ -165,10 +165,10 @@ impl HealthCore {
             }
             Err(reason) => Err(reason),
         };
-        if let (ProfileTrack::Mesh(track), SampleKind::Probe) = (&mut known.track, sample.kind) {
+        if sample.kind == SampleKind::Probe {
             // Long waits overlap: held to each other's lateness, those for several silent paths would never add up.
             sample.late_ms = own_late_ms;
-            taken = track.heed_silence(&self.settings, now, &sample, self.stall.frozen(), taken);
+            taken = known.track.heed_silence(&self.settings, now, &sample, self.stall.frozen(), taken);
         }
         let health = match taken {
             Ok(health) => health,

@@ -93,6 +93,21 @@ impl ProfileTrack {
         }
     }
 
+    /// What is made of a small probe in the end, where a path's silence counts: `judged` is what was made of it so far.
+    pub(super) fn heed_silence(
+        &mut self,
+        settings: &Settings,
+        now: Mono,
+        probe: &Sample,
+        is_frozen: bool,
+        judged: Result<PathHealth, Discard>,
+    ) -> Result<PathHealth, Discard> {
+        match self {
+            Self::Reference(_) => judged,
+            Self::Mesh(track) => track.heed_silence(settings, now, probe, is_frozen, judged),
+        }
+    }
+
     /// Takes a handover between engines; the health that follows, where it says anything.
     pub(super) fn hand_over(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<PathHealth> {
         match self {
