@@ -56,6 +56,10 @@ pub(crate) struct Pace {
 
 impl Pace {
     pub(crate) const USUAL: Self = Self { size: "local", probe: "interval = \"50ms\"" };
+    /// A few small probes, for tests that need samples and no verdict.
+    pub(crate) const SPARSE: Self = Self { size: "local", probe: "interval = \"250ms\"\nbulk = \"0B\"" };
+    /// Too few probes for a host to find itself frozen. `stale_after_ms` and `fresh_ms` must be three hours.
+    pub(crate) const UNPROBED: Self = Self { size: "local", probe: "interval = \"1h\"\nbulk = \"0B\"" };
     /// On an emulated machine members would be taken for dead, and probes would be all that it does.
     pub(crate) const EMULATED: Self = Self { size: "wan", probe: "interval = \"250ms\"\nbulk = \"1MiB\"" };
     /// As [`EMULATED`](Self::EMULATED), for three hosts: more probes would keep a slow machine late all the time.

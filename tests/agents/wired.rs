@@ -1,19 +1,36 @@
 //! The journal of a live mesh, and what `seam::host` makes of it.
+//!
+//! An agent that is short of CPU discards its own measurements, so nothing here waits for a path to be measured. Each
+//! input is caused by the test: requests take any path, and the one verdict on a path comes from a reported sample.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use seam::api::{Done, PathLine};
+use seam::api::{Done, PathLine, RouteRequest, SampleVerdict, TransferResult};
 use seam::journal::Entry;
-use seam::model::{Extent, PathState};
+use seam::model::{Extent, LeaseId, PathState};
 use serde_json::json;
 
-use crate::process::{Process, Setup, Site, request, until};
+use crate::process::{Pace, Process, Setup, Site, request, until};
 use crate::tapes::{life, life_so_far};
 use crate::wiring::{Sender, follow};
 
 const MIB: u64 = 1 << 20;
+
+/// Batch work is routed whatever is known of the paths, and a failed path gets its canary soon.
+const POLICY: &str = r#"
+    [policy.thresholds]
+    stale_after_ms = 10800000
+    fresh_ms = 10800000
+    quarantine_hold_ms = 500
+    [[policy.workloads]]
+    name = "batch"
+    criticality = 0.2
+    latency_sla = "1m"
+    jitter_tolerance = 1.0
+    on_no_admissible = "least_bad"
+"#;
 
 /// All that an agent without an engine can tell its cores, while its name leads to the same address.
 const INPUTS: &[&str] = &[
@@ -75,85 +92,63 @@ async fn what_the_cores_of_six_hosts_were_told_is_what_the_wiring_makes_of_their
     let journal = |name: &str| site.path().join(format!("{name}-journal"));
     let mut hosts: Vec<Process> = Vec::new();
     for name in names {
-        let more = format!("[journal]\ndir = \"{}\"\nfsync = \"20ms\"\n", journal(name).display());
+        let more = format!("[journal]\ndir = \"{}\"\nfsync = \"20ms\"\n{POLICY}", journal(name).display());
         let kind = if name.starts_with('d') { Setup::DECODE } else { Setup::PREFILL };
-        hosts.push(site.start(name, Setup { first: name == "d0", more: &more, ..kind }).await);
+        let pace = if name == "p0" { Pace::UNPROBED } else { Pace::SPARSE };
+        hosts.push(site.start(name, Setup { first: name == "d0", more: &more, pace, ..kind }).await);
     }
     let [d0, d1, d2, p0, p1, p2] = &mut hosts[..] else { unreachable!() };
-    for host in [&*p0, &*p1, &*p2] {
-        host.settled(3).await;
-    }
+    let inputs_of = |names: &[&str]| -> BTreeSet<String> {
+        let incarnations = names.iter().flat_map(|name| lives(life_so_far(&journal(name))));
+        incarnations.flat_map(|(header, entries)| follow(&header.node, header.generation, &entries).inputs).collect()
+    };
 
-    // A caller hangs up while the only host that it would take stands still.
-    let impatient = json!({"workload": "batch", "kv_bytes": 1, "exclude": ["d0", "d2"]});
-    until("a lease was granted for nobody", async || {
+    // A caller disconnects while the only host that it would take is stopped.
+    let only_d1 = RouteRequest { exclude: vec!["d0".parse().unwrap(), "d2".parse().unwrap()], ..request("batch", 1) };
+    until("a lease is granted to a caller that has left", async || {
+        release(p2, &p2.leased(&only_d1).await).await;
         d1.stop().await;
-        let asking = p2.client.post::<serde_json::Value>("/v1/route", &impatient);
-        let _ = tokio::time::timeout(Duration::from_millis(30), asking).await;
+        let _ = tokio::time::timeout(Duration::from_millis(30), p2.route(&only_d1)).await;
         p2.status().await;
         d1.signal(Signal::CONT);
-        p2.settled(3).await;
-        let (header, entries) = lives(life_so_far(&journal("p2"))).remove(0);
-        follow(&header.node, header.generation, &entries).inputs.contains("policy Unheard")
+        inputs_of(&["p2"]).contains("policy Unheard")
     })
     .await;
 
-    // One path is gray, and others hear of it.
-    let gray = json!({"rail": "r0", "mode": "jitter", "base_ms": 20, "peers": ["d1"]});
-    let _: Done = p0.client.put("/v1/faults", &gray).await.unwrap();
-    until("p0 finds its path to d1 gray", async || {
+    // A path is quarantined, others hear of it, and its canary comes due.
+    let timeout = json!([{"destination": "d1", "duration_ms": 1.0, "bytes": MIB, "outcome": "timeout"}]);
+    until("p0 quarantines its path to d1", async || {
+        let _: Vec<SampleVerdict> = p0.client.post("/v1/samples", &timeout).await.unwrap();
         let paths: Vec<PathLine> = p0.client.get("/v1/paths").await.unwrap();
-        paths.iter().any(|line| line.path.destination.as_str() == "d1" && line.health.state != PathState::Healthy)
+        paths.iter().any(|line| line.path.destination.as_str() == "d1" && line.health.state == PathState::Quarantined)
     })
     .await;
 
-    for host in [&*p0, &*p1, &*p2] {
-        work(host).await;
-        fail(host).await;
-    }
-    // A host that is late itself holds no failure against a path, and then has none to try again.
-    until("a host that stays holds a failed transfer against a path", async || {
-        for host in [&*p0, &*p2] {
-            let paths: Vec<PathLine> = host.client.get("/v1/paths").await.unwrap();
-            if paths.iter().any(|line| line.health.failed_bytes > 0) {
-                return true;
-            }
-        }
-        fail(p0).await;
-        fail(p2).await;
-        false
-    })
-    .await;
-    speak_of(d1, p1).await;
+    work(p1).await;
+    work(p2).await;
+    // Not on p1, which is killed and may lose the end of its journal.
+    speak_of(d1, p2).await;
 
     // One host dies while it has granted leases, and comes back.
-    let held = p2.leased(&request("batch", MIB / 8)).await;
-    let _delivered = p2.transfer(&held, MIB / 8).await;
-    while !d2.leases().await.iter().any(|_| true) {
-        let lease = p2.leased(&request("batch", MIB / 8)).await;
-        let _delivered = p2.transfer(&lease, MIB / 8).await;
-    }
-    d2.kill();
-    until("the others have lost it", async || p0.alive("d2").await.is_none() && d0.alive("d2").await.is_none()).await;
-    d2.restart().await;
-    until("they know its next life", async || p0.alive("d2").await.is_some() && d0.alive("d2").await.is_some()).await;
+    let only_d2 = RouteRequest { exclude: vec!["d0".parse().unwrap(), "d1".parse().unwrap()], ..request("batch", MIB) };
+    p2.transfer(&p2.leased(&only_d2).await, MIB).await.unwrap();
+    fail(p2).await;
+    // An exchange fails only if it is with the dead host, and peers are drawn at random.
+    until("an exchange with a killed host has failed", async || {
+        d2.kill();
+        until("d2 is down", async || p0.alive("d2").await.is_none() && d0.alive("d2").await.is_none()).await;
+        d2.restart().await;
+        until("d2 is back", async || p0.alive("d2").await.is_some() && d0.alive("d2").await.is_some()).await;
+        inputs_of(&["d0", "d1", "p0", "p2"]).contains("mesh SyncFailed")
+    })
+    .await;
     p1.kill();
     until("d0 has lost a holder", async || d0.alive("p1").await.is_none()).await;
 
-    let inputs = || -> BTreeSet<String> {
-        let mut all = BTreeSet::new();
-        for name in names {
-            for (header, entries) in lives(life_so_far(&journal(name))) {
-                all.extend(follow(&header.node, header.generation, &entries).inputs);
-            }
-        }
-        all
-    };
-    // A path on which a transfer failed is tried again after ten seconds, and exchanges fail when chance has it.
-    until("all but the end of a life is on the tapes", async || {
-        let seen = inputs();
+    until("every input but the shutdown is in the journals", async || {
+        let seen = inputs_of(&names);
         let missing: Vec<_> = INPUTS.iter().filter(|input| !seen.contains(**input)).collect();
-        println!("not on the tapes: {missing:?}");
+        println!("not in the journals: {missing:?}");
         missing.iter().all(|input| **input == "mesh Leave")
     })
     .await;
@@ -198,7 +193,7 @@ async fn work(host: &Process) {
         let lease = host.leased(&request("batch", MIB / 8)).await;
         let _: Done = host.client.post(&format!("/v1/leases/{lease}/renew"), &json!({"ttl_ms": 20_000})).await.unwrap();
         assert!(host.transfer(&lease, MIB / 8).await.is_ok());
-        let _: Done = host.client.delete(&format!("/v1/leases/{lease}")).await.unwrap();
+        release(host, &lease).await;
     }
     // A transfer whose source is slow.
     let lease = host.leased(&request("batch", MIB / 8)).await;
@@ -215,16 +210,15 @@ async fn work(host: &Process) {
     let _: Done = host.client.delete(&format!("/v1/requests/{id}")).await.unwrap();
 }
 
-/// Nothing gets through for a while: attempts fail.
+async fn release(host: &Process, lease: &LeaseId) {
+    let _: Done = host.client.delete(&format!("/v1/leases/{lease}")).await.unwrap();
+}
+
+/// Every attempt of one transfer is refused.
 async fn fail(host: &Process) {
-    let _: Done = host.client.put("/v1/faults", &json!({"rail": "r0", "mode": "drops", "base_ms": 1})).await.unwrap();
-    until("an attempt has failed", async || {
-        let lease = host.leased(&request("batch", MIB / 8)).await;
-        let report = host.transfer(&lease, MIB / 8).await.unwrap();
-        let _: Done = host.client.delete(&format!("/v1/leases/{lease}")).await.unwrap();
-        report.attempts.len() > 1
-    })
-    .await;
+    let lease = host.leased(&request("batch", MIB / 8)).await;
+    let _: Done = host.client.put("/v1/faults", &json!({"rail": "r0", "mode": "refuse"})).await.unwrap();
+    assert_ne!(host.transfer(&lease, MIB / 8).await.unwrap().result, TransferResult::Delivered);
     let _: Done = host.client.put("/v1/faults", &json!({"rail": "r0"})).await.unwrap();
 }
 
@@ -238,7 +232,7 @@ async fn speak_of(decode: &Process, prefill: &Process) {
     let word = json!({"target": decode.name, "state": "quarantined", "ttl": "1m", "reason": "a test"});
     let _: serde_json::Value = prefill.client.put("/v1/overrides", &word).await.unwrap();
     let _: Done = prefill.client.delete(&format!("/v1/overrides?target={}", decode.name)).await.unwrap();
-    for (host, from, to) in [(decode, "max_sessions = 4", "max_sessions = 5"), (prefill, "50ms", "60ms")] {
+    for (host, from, to) in [(decode, "max_sessions = 4", "max_sessions = 5"), (prefill, "250ms", "260ms")] {
         let before = host.status().await.config_hash;
         host.rewrite(from, to);
         host.signal(Signal::HUP);
