@@ -23,6 +23,13 @@ fn a_third(seed: u64, prefill: usize, minutes: u64) -> (World, f64) {
 }
 
 #[test]
+fn arrivals_may_last_forever() {
+    let mut world = world(Settings { arrivals: Some(mixed(10.0, MIB, u64::MAX)), ..settings(1, 1, 1) });
+    world.run(10 * SECOND);
+    assert!(world.audit().requests.len() > 50, "{}", world.audit().requests.len());
+}
+
+#[test]
 fn a_sender_that_uses_a_third_of_its_rail_excludes_no_sound_path() {
     const MINUTES: u64 = 20;
     let (world, share) = a_third(1, 1, MINUTES);
@@ -37,7 +44,7 @@ fn a_sender_that_uses_a_third_of_its_rail_excludes_no_sound_path() {
 }
 
 #[test]
-#[ignore = "slow; .ci/run runs it"]
+#[ignore = "slow; .ci/run simulation runs it"]
 fn senders_that_meet_at_their_receivers_exclude_no_sound_path() {
     const MINUTES: u64 = 10;
     for seed in 2..5 {
