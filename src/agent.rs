@@ -32,7 +32,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use ractor::ActorRef;
 use ractor::concurrency::JoinHandle;
 use tokio::sync::{mpsc, watch};
@@ -164,16 +164,23 @@ impl Agent {
     /// # Errors
     /// [`StartError`] names the part of the configuration that is at fault.
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        let metrics = Arc::new(Metrics::new(config.policy.profile.as_str(), config.metrics.max_paths));
-        let links = Arc::new(Links::new(metrics));
-        let (supervisor, ended) = supervisor::start().await?;
-        match Self::assemble(Arc::new(config), links.clone(), supervisor.clone(), ended).await {
-            Ok(agent) => Ok(agent),
-            Err(error) => {
+        Self::start_boxed(config).await
+    }
+
+    /// An `async fn` is compiled into each crate that awaits it, with every task that it spawns. Behind a trait object
+    /// the agent is compiled once, and not again for each program and test.
+    #[inline(never)]
+    fn start_boxed(config: Config) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(async move {
+            let metrics = Arc::new(Metrics::new(config.policy.profile.as_str(), config.metrics.max_paths));
+            let links = Arc::new(Links::new(metrics));
+            let (supervisor, ended) = supervisor::start().await?;
+            let agent = Self::assemble(Arc::new(config), links.clone(), supervisor.clone(), ended).await;
+            if agent.is_err() {
                 take_down(&links, &supervisor).await;
-                Err(error)
             }
-        }
+            agent
+        })
     }
 
     async fn assemble(
