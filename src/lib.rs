@@ -21,6 +21,11 @@
 //! tape of inputs gives the same outputs again. `cargo check --lib --no-default-features` compiles
 //! the lower half alone, which keeps it honest.
 //!
+//! # Stability
+//!
+//! What a release documents here keeps compiling in later ones. The hidden module `unstable` is for Seam's own two
+//! programs, and may change in any commit.
+//!
 //! # Deliberately absent
 //!
 //! No central server, no consensus, no discovery service, no prefill scheduling and no eviction of
@@ -44,6 +49,10 @@ pub mod policy;
 pub mod rivals;
 pub mod sim;
 pub mod whatif;
+
+/// Re-exports of internal items that `seam-agent` and `seamctl` need. Not part of the public API.
+#[doc(hidden)]
+pub mod unstable {}
 
 /// This build: its version and the commit that it was made from, `0.2.0+57d8bda01234`. Two builds of one
 /// name decide alike. Sources that are no commit's are named by their hash, `0.2.0+src57d8bda01`.
