@@ -7,6 +7,7 @@
 //! Pure: whoever asks the engine (`agent/serve/engine`) brings each reading and the time.
 
 mod card;
+pub(crate) mod connector;
 mod histogram;
 mod judge;
 mod lately;

@@ -96,6 +96,21 @@ impl LocalEngineKind {
             Self::Sglang => "sglang",
         }
     }
+
+    /// The connector of a kind that has only one. Such an engine also reports its own priority order.
+    pub(crate) fn fixed_connector(self) -> Option<Connector> {
+        match self {
+            Self::Vllm => None,
+            Self::Sglang => Some(Connector::Sglang),
+        }
+    }
+}
+
+impl LocalEngineConfig {
+    /// The connector that the engine runs with: its kind's, the configured one, or the default.
+    pub(crate) fn effective_connector(&self) -> Connector {
+        self.kind.fixed_connector().or(self.connector).unwrap_or_default()
+    }
 }
 
 /// `http://host:port` or `https://host:port`, and a path where the engine is behind one. What clients write at the

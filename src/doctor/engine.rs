@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use http_body_util::Full;
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 
 use super::Finding;
-use crate::agent::engine::{Reach, Reader};
+use crate::agent::engine::{Reach, Reader, StatusClient, adapter};
 use crate::agent::gateway::{SIDE_CHANNEL, handed};
 use crate::agent::http::{self, Engines};
 use crate::config::{Config, EngineUrl, LocalEngineConfig, LocalEngineKind};
-use crate::engine::{Card, Health, Secret, sglang, vllm};
+use crate::engine::{Card, Health, Secret, vllm};
 use crate::gateway::{Ask, Errand, Failure, Route};
 use crate::model::Role;
 
@@ -38,14 +39,21 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
         return findings;
     }
     findings.push(look.models(&engine.url).await);
-    let is_vllm = engine.kind == LocalEngineKind::Vllm;
-    if is_vllm && look.ask(&engine.url, "/server_info").await.is_ok_and(|text| sglang::settings(&text).is_some()) {
-        findings.push(Finding::warn("engine kind", "it answers as SGLang does", "set kind = \"sglang\" in [engine]"));
+    if let Some(found) = adapter::detect(&look.client(&engine.url)).await.filter(|found| found.kind != engine.kind) {
+        let (found, configured) = (found.kind.as_str(), engine.kind.as_str());
+        let remedy = format!("set kind = \"{found}\" in [engine]");
+        findings.push(Finding::warn(
+            "engine kind",
+            format!("it is {found}, and is configured as {configured}"),
+            remedy,
+        ));
         return findings;
     }
-    let has_nixl = is_vllm && engine.connector.unwrap_or_default().is_nixl();
-    if is_vllm {
-        findings.push(look.metrics(&engine.url, has_nixl).await);
+    let has_nixl = engine.effective_connector().is_nixl();
+    match engine.kind {
+        LocalEngineKind::Vllm => findings.push(look.metrics(&engine.url, has_nixl).await),
+        // Its load is on a route of its own, which the pairing check reads.
+        LocalEngineKind::Sglang => {}
     }
     findings.push(look.pairing(config, engine).await);
     if address != engine.url {
@@ -114,16 +122,12 @@ impl Look {
         (&self.engines, self.reach.ca.as_ref())
     }
 
-    async fn ask(&self, url: &EngineUrl, path: &str) -> Result<Vec<u8>, String> {
-        // vLLM asks for its key on some routes only, and takes it on all.
-        let request =
-            http::request(Method::GET, &format!("{url}{path}"), self.reach.key.as_ref()).body(Full::default());
-        match http::ask(self.to_engine(), request, MAX_ANSWER, PATIENCE).await {
-            Ok((status, body)) if status.is_success() => Ok(body.to_vec()),
-            Ok((_, body)) if http::is_gateway(&body) => Err(http::NAMES_GATEWAY.to_owned()),
-            Ok((status, _)) => Err(format!("GET {url}{path}: {status}")),
-            Err(error) => Err(format!("GET {url}{path}: {error}")),
-        }
+    fn client(&self, url: &EngineUrl) -> StatusClient<'_> {
+        StatusClient { pool: &self.engines, reach: &self.reach, base_url: url.to_string(), timeout: PATIENCE }
+    }
+
+    async fn ask(&self, url: &EngineUrl, path: &str) -> Result<Bytes, String> {
+        self.client(url).get(path).await.map_err(|error| error.to_string())
     }
 
     async fn health(&self, url: &EngineUrl) -> Finding {
@@ -140,7 +144,7 @@ impl Look {
 
     async fn models(&self, url: &EngineUrl) -> Finding {
         const WHAT: &str = "engine models";
-        match self.ask(url, "/v1/models").await.and_then(|text| vllm::models(&text, 0)) {
+        match adapter::models(&self.client(url)).await {
             Ok(models) if !models.is_empty() => {
                 let names: Vec<&str> = models.iter().map(|model| model.id.as_str()).take(5).collect();
                 Finding::ok(WHAT, names.join(", "))
@@ -149,7 +153,7 @@ impl Look {
             Err(found) => Finding::warn(
                 WHAT,
                 found,
-                "with vLLM's --api-key the list needs that key: write it into a file, and name the file in engine.token_file",
+                "let this agent read /v1/models; an engine with --api-key needs engine.token_file",
             ),
         }
     }

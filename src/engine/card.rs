@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Connector, Pairing};
+use super::Pairing;
 use crate::model::Role;
 
 /// One engine, as its agent knows it.
@@ -53,7 +53,7 @@ impl Card {
     /// Whether it serves a request that no other engine has a part in.
     #[must_use]
     pub fn serves_alone(&self) -> bool {
-        self.keeps_kv || self.pairing.connector != Connector::Sglang
+        self.keeps_kv || self.pairing.connector.protocol().serves_aggregated
     }
 }
 

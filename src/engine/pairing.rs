@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::connector::Calls;
+
 /// What moves KV between two engines, which says how a gateway has to call them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -28,13 +30,13 @@ impl Connector {
     /// Whether the first leg's answer names the KV.
     #[must_use]
     pub fn is_nixl(self) -> bool {
-        matches!(self, Self::Nixl | Self::NixlPush)
+        matches!(self.protocol().calls, Calls::SequentialWithParameters)
     }
 
     /// Whether both legs are sent at once.
     #[must_use]
     pub fn is_together(self) -> bool {
-        matches!(self, Self::Mooncake | Self::Sglang)
+        matches!(self.protocol().calls, Calls::Concurrent(_))
     }
 }
 

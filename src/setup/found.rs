@@ -6,20 +6,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use http_body_util::Full;
-use hyper::Method;
 
-use crate::agent::http::{self, Engines};
+use crate::agent::engine::adapter::{self, Detected};
+use crate::agent::engine::{Reach, StatusClient};
+use crate::agent::http::Engines;
 use crate::config::{EngineUrl, LocalEngineKind};
-use crate::engine::{sglang, vllm};
 use crate::model::Role;
 use crate::net::{Advertised, DEFAULT_MESH_PORT};
 use crate::transport::verbs::sysfs::{self, Port};
 
 /// How long an engine may take to say what it is.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Bytes of an answer at most.
-const MAX_ANSWER: usize = 16 << 20;
 /// Addresses of no network in use (RFC 5737, RFC 3849), to which the default route leads.
 const ELSEWHERE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
@@ -122,20 +119,10 @@ pub async fn engine_for(roles: &[Role], urls: &[EngineUrl]) -> Option<Engine> {
     found.into_iter().flatten().find(|engine| engine.suits(roles))
 }
 
-async fn engine_at(engines: &Engines, url: &EngineUrl) -> Option<Engine> {
-    let ask = async |path: &str| {
-        let request = http::request(Method::GET, &format!("{url}{path}"), None).body(Full::default());
-        let (status, body) = http::ask((engines, None), request, MAX_ANSWER, PATIENCE).await.ok()?;
-        status.is_success().then_some(body)
-    };
-    // None of them needs vLLM's key.
-    let (info, metrics, version) = tokio::join!(ask("/server_info"), ask("/metrics"), ask("/version"));
-    if let Some(settings) = info.and_then(|text| sglang::settings(&text)) {
-        return Some(Engine { url: url.clone(), kind: LocalEngineKind::Sglang, role: settings.role });
-    }
-    let has_figures = metrics.is_some_and(|text| vllm::figures(&String::from_utf8_lossy(&text)).is_some());
-    let is_vllm = has_figures || version.and_then(|text| vllm::version(&text)).is_some();
-    is_vllm.then(|| Engine { url: url.clone(), kind: LocalEngineKind::Vllm, role: None })
+async fn engine_at(pool: &Engines, url: &EngineUrl) -> Option<Engine> {
+    let client = StatusClient { pool, reach: &Reach::default(), base_url: url.to_string(), timeout: PATIENCE };
+    let Detected { kind, role } = adapter::detect(&client).await?;
+    Some(Engine { url: url.clone(), kind, role })
 }
 
 #[cfg(test)]

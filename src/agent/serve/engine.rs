@@ -7,6 +7,8 @@
 //!                                   └────▶ card: whoever asks through the mesh
 //! ```
 
+pub(crate) mod adapter;
+mod client;
 mod link;
 mod reach;
 mod reader;
@@ -26,6 +28,7 @@ use crate::console::Kind;
 use crate::engine::{Card, Health, Judge, Reading, State, Terms};
 use crate::ledger::{EngineWord, Input};
 use crate::model::LeaseId;
+pub(crate) use client::StatusClient;
 pub(crate) use link::EngineLink;
 pub(crate) use reach::Reach;
 pub(crate) use reader::Reader;
@@ -101,7 +104,7 @@ fn terms(config: &Config, engine: &LocalEngineConfig, reader: &Reader) -> Terms 
         max_sessions: config
             .decode
             .as_ref()
-            .map_or(0, |decode| decode.max_sessions.min(reader.max_sessions.unwrap_or(u32::MAX))),
+            .map_or(0, |decode| decode.max_sessions.min(reader.max_sessions().unwrap_or(u32::MAX))),
     }
 }
 

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use super::{Checks, HOUR, SECOND};
-use crate::config::{Config, GatewayConfig, LocalEngineKind};
-use crate::engine::Connector;
+use crate::config::{Config, GatewayConfig};
 use crate::gateway::Route;
 use crate::model::{Mover, Role, Workload, WorkloadName};
 
@@ -17,13 +16,13 @@ const MAX_RESERVE: f64 = 0.9;
 
 pub(super) fn engine(checks: &mut Checks, config: &Config) {
     let Some(engine) = &config.engine else { return };
-    let is_sglang = engine.kind == LocalEngineKind::Sglang;
+    let is_self_describing = engine.kind.fixed_connector().is_some();
     for (key, is_named) in [("engine.connector", engine.connector.is_some()), ("engine.priority", engine.priority)] {
-        checks.require(!(is_sglang && is_named), key, || {
-            "found for sglang, which says it itself; allowed for vllm".to_owned()
+        checks.require(!(is_self_describing && is_named), key, || {
+            format!("found for {}, which says it itself; allowed for vllm", engine.kind.as_str())
         });
     }
-    let meets = is_sglang || engine.connector.is_some_and(Connector::is_together);
+    let meets = engine.effective_connector().is_together();
     checks.require(engine.bootstrap.is_none() || meets, "engine.bootstrap", || {
         "found for an engine that has no such port; allowed for sglang, and with the connector mooncake".to_owned()
     });

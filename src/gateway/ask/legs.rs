@@ -5,22 +5,9 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::{Ask, Field, Top};
+use crate::engine::connector::{LegFields, is_reserved_field, sglang};
 use crate::gateway::Pieces;
 
-/// Fields that say where KV is, name a request inside an engine, or choose a part of it. They are the
-/// gateway's alone: a wrong one ends an engine, or brings another request's text.
-const OURS: [&str; 10] = [
-    "kv_transfer_params",
-    "ec_transfer_params",
-    "request_id",
-    "rid",
-    "bootstrap_host",
-    "bootstrap_port",
-    "bootstrap_room",
-    "routed_dp_rank",
-    "data_parallel_rank",
-    "disagg_prefill_dp_rank",
-];
 /// A field with fields of its own, some of which vLLM takes for outermost ones.
 const EXTRA: &str = "vllm_xargs";
 /// What a leg that computes one token says in its own way, or not at all.
@@ -89,17 +76,22 @@ impl Ask {
             }
             Errand::Caching => self.one_token_with("", ""),
             Errand::Room { host, port, room } => {
-                let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-                let host = serde_json::Value::from(host);
-                let more = format!(r#""bootstrap_host":{host},"bootstrap_port":{port},"bootstrap_room":{room}"#);
-                self.with(|_| true, &[&more])
+                self.body_with(&LegFields::Whole(sglang::bootstrap_fields(host, port, room)))
             }
             Errand::OneToken(parameters) => self.one_token_with(r#","kv_transfer_params":"#, parameters),
             Errand::Alone => {
-                let is_ours = |field: &Field| OURS.contains(&&*field.name) || &*field.name == EXTRA;
+                let is_ours = |field: &Field| is_reserved_field(&field.name) || &*field.name == EXTRA;
                 let is_as_it_came = !self.is_changed && !self.fields.iter().any(is_ours);
                 if is_as_it_came { self.body.clone().into() } else { self.with(|_| true, &[]) }
             }
+        }
+    }
+
+    /// The body of a leg to which a connector adds these fields.
+    pub(crate) fn body_with(&self, fields: &LegFields) -> Pieces {
+        match fields {
+            LegFields::Whole(fields) => self.with(|_| true, &[fields]),
+            LegFields::OneToken(fields) => self.one_token_with(",", fields),
         }
     }
 
@@ -160,7 +152,7 @@ impl Ask {
         body.push(b'{');
         for Field { name, value } in &self.fields {
             // A name that was read can be written.
-            if OURS.contains(&&**name) || !kept(name) || serde_json::to_writer(&mut body, name).is_err() {
+            if is_reserved_field(name) || !kept(name) || serde_json::to_writer(&mut body, name).is_err() {
                 continue;
             }
             body.push(b':');
@@ -188,10 +180,10 @@ impl Ask {
 /// An object without the fields that are the gateway's.
 fn harmless(object: &[u8]) -> Cow<'_, [u8]> {
     let Ok(Top(fields)) = serde_json::from_slice(object) else { return Cow::Borrowed(object) };
-    if !fields.iter().any(|(name, _)| OURS.contains(&&**name)) {
+    if !fields.iter().any(|(name, _)| is_reserved_field(name)) {
         return Cow::Borrowed(object);
     }
-    let kept = fields.iter().filter(|(name, _)| !OURS.contains(&&**name));
+    let kept = fields.iter().filter(|(name, _)| !is_reserved_field(name));
     let kept = kept.filter_map(|(name, value)| Some(format!("{}:{}", serde_json::to_string(name).ok()?, value.get())));
     Cow::Owned(format!("{{{}}}", kept.collect::<Vec<_>>().join(",")).into_bytes())
 }

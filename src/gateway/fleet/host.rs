@@ -7,7 +7,7 @@ use super::super::prefix::Cache;
 use super::others::Work;
 use super::pace::Pace;
 use crate::core::Mono;
-use crate::engine::{Card, Connector, State};
+use crate::engine::{Card, State};
 use crate::model::{NodeName, Role};
 
 /// SGLang keeps a cancelled room for so long at most, until its prefill engine has stopped writing, in milliseconds.
@@ -57,9 +57,8 @@ pub(super) struct Host {
 impl Host {
     pub(super) fn hear(&mut self, now: Mono, card: Card) {
         let is_idle = card.load.is_read && card.load.running == 0 && card.load.waiting == 0;
-        // SGLang counts no request for a prompt that it is computing.
-        let is_idle =
-            is_idle && (card.pairing.connector != Connector::Sglang || card.load.kv_tokens_free == card.load.kv_tokens);
+        let counts_prefills = card.pairing.connector.protocol().counts_running_prefills;
+        let is_idle = is_idle && (counts_prefills || card.load.kv_tokens_free == card.load.kv_tokens);
         self.free_rooms(now);
         self.idle_since = is_idle.then(|| self.idle_since.unwrap_or(now));
         let is_ill = !matches!(card.state, State::Up | State::Unknown);

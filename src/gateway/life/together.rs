@@ -2,7 +2,6 @@
 
 use super::{Failure, Life, Stage};
 use crate::core::Mono;
-use crate::engine::Connector;
 use crate::gateway::{Chosen, Fleet};
 use crate::model::NodeName;
 
@@ -40,7 +39,7 @@ pub(super) fn ended(fleet: &mut Fleet, prefill: &Chosen, decode: &NodeName) {
 }
 
 fn keep_room(now: Mono, fleet: &mut Fleet, prefill: &Chosen, decode: &NodeName) {
-    if prefill.connector == Connector::Sglang {
+    if prefill.connector.protocol().holds_cancelled_slots {
         fleet.cancelled(now, &prefill.node, decode);
     }
 }

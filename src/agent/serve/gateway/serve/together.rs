@@ -2,14 +2,12 @@
 
 use axum::response::Response;
 use bytes::Bytes;
-use serde_json::json;
 
 use super::super::legs::{Answered, Failed, Leg};
 use super::super::places::Placed;
 use super::{Next, Serving};
-use crate::agent::serve::http;
-use crate::engine::Connector;
-use crate::gateway::{Chosen, Errand, Failure, Pieces, Standing, Told};
+use crate::engine::connector::Calls;
+use crate::gateway::{Chosen, Failure, Pieces, Standing, Told};
 use crate::model::NodeName;
 
 /// What both engines are sent.
@@ -66,24 +64,15 @@ impl Serving {
         }
     }
 
-    /// With a room that no other try of any gateway has. None where the prefill engine has not said where it is met.
+    /// `None` if the prefill engine has not reported where decode engines reach it, or no longer has such a connector.
     fn bodies(&self, prefill: &NodeName, decode: &NodeName) -> Option<Bodies> {
         let pairing = self.gateway.fleet.lock().pairing(prefill)?.clone();
-        let (host, port) = pairing.bootstrap?;
-        let (first, second) = (self.ask_of(prefill), self.ask_of(decode));
-        // To SGLang 0 is no room.
-        let room = (getrandom::u64().ok()? >> 1).max(1);
-        if pairing.connector == Connector::Sglang {
-            let [prefill, decode] = [first, second].map(|ask| ask.body(Errand::Room { host: &host, port, room }));
-            return Some(Bodies { prefill, decode, rank: None });
-        }
-        let (rank, engine) = pairing.ranks.get((room as usize).checked_rem(pairing.ranks.len())?)?;
-        let name = format!("seam-{room:016x}");
-        let offer = json!({"do_remote_decode": true, "transfer_id": name});
-        let fetch = json!({"do_remote_prefill": true, "transfer_id": name, "remote_engine_id": engine,
-            "remote_bootstrap_addr": http::origin(&host, port)});
-        let prefill = first.body(Errand::OneToken(&offer.to_string()));
-        let decode = second.body(Errand::Decode { parameters: &fetch.to_string(), tokens: None });
-        Some(Bodies { prefill, decode, rank: Some(*rank) })
+        let Calls::Concurrent(build_legs) = pairing.connector.protocol().calls else { return None };
+        let legs = build_legs(&pairing, getrandom::u64().ok()?)?;
+        Some(Bodies {
+            prefill: self.ask_of(prefill).body_with(&legs.prefill),
+            decode: self.ask_of(decode).body_with(&legs.decode),
+            rank: legs.prefill_rank,
+        })
     }
 }

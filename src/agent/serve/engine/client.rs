@@ -1,0 +1,66 @@
+//! GET requests to an engine's status routes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::{Method, StatusCode};
+
+use super::{MAX_ANSWER, Reach};
+use crate::agent::serve::http::{self, Engines, NoAnswer};
+use crate::engine::Health;
+
+/// One engine's address and credentials, and the connections to use.
+pub(crate) struct StatusClient<'a> {
+    pub(crate) pool: &'a Engines,
+    pub(crate) reach: &'a Reach,
+    /// Without a trailing slash.
+    pub(crate) base_url: String,
+    pub(crate) timeout: Duration,
+}
+
+/// Why a status route gave no usable response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StatusError {
+    #[error("{}", http::NAMES_GATEWAY)]
+    IsGateway,
+    #[error("GET {0}: 401 Unauthorized: write the engine's --api-key into a file, and name that in engine.token_file")]
+    Unauthorized(String),
+    #[error("GET {0}: {1}")]
+    Status(String, StatusCode),
+    #[error("GET {0}: {1}")]
+    NoResponse(String, NoAnswer),
+}
+
+impl StatusClient<'_> {
+    /// The body of a successful response. The key goes with every request: engines accept it on open routes too.
+    pub(crate) async fn get(&self, path: &str) -> Result<Bytes, StatusError> {
+        let url = format!("{}{path}", self.base_url);
+        let request = http::request(Method::GET, &url, self.reach.key.as_ref()).body(Full::default());
+        match http::ask((self.pool, self.reach.ca.as_ref()), request, MAX_ANSWER, self.timeout).await {
+            Ok((status, body)) if status.is_success() => Ok(body),
+            Ok((_, body)) if http::is_gateway(&body) => Err(StatusError::IsGateway),
+            Ok((StatusCode::UNAUTHORIZED, _)) => Err(StatusError::Unauthorized(url)),
+            Ok((status, _)) => Err(StatusError::Status(url, status)),
+            Err(cause) => Err(StatusError::NoResponse(url, cause)),
+        }
+    }
+}
+
+impl StatusError {
+    /// What this failure says about the engine. `note` is appended to the message.
+    pub(super) fn health(&self, note: &str) -> Health {
+        let message = format!("{self}{note}");
+        if matches!(self, Self::NoResponse(_, NoAnswer::Late(_))) {
+            Health::Late(message)
+        } else {
+            Health::Broken(message)
+        }
+    }
+}
+
+impl From<StatusError> for Health {
+    fn from(error: StatusError) -> Self {
+        error.health("")
+    }
+}
