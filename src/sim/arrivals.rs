@@ -73,7 +73,9 @@ impl World {
     /// The next request of a host's stream comes, and the one after it is drawn.
     pub(super) fn arrives(&mut self, node: usize, life: u32) {
         let Some(arrivals) = self.settings.arrivals.clone() else { return };
-        if self.now_ns > arrivals.until_ms.saturating_mul(1_000_000) || self.nodes.get(node).is_none_or(|node| node.life != life) {
+        if self.now_ns > arrivals.until_ms.saturating_mul(1_000_000)
+            || self.nodes.get(node).is_none_or(|node| node.life != life)
+        {
             return;
         }
         if let Some((class, bytes)) = arrivals.draw(&mut self.streams.0) {
