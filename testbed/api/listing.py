@@ -13,6 +13,7 @@ from typing import NamedTuple
 from render import Json, Renderer, number_parameters, tagged
 
 UNSTABLE_MODULE = "unstable"
+OLDEST_FORMAT = 57
 # Traits that the compiler implements and stable programs cannot name.
 COMPILER_TRAITS = ("Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin")
 
@@ -24,6 +25,8 @@ class Fact(NamedTuple):
 
 def facts_of(crate: Json, released: set[Fact]) -> set[Fact]:
     """Lists rustdoc's JSON of a crate. An item with several paths is described under the one it has in `released`."""
+    if crate["format_version"] < OLDEST_FORMAT:
+        raise SystemExit(f"found rustdoc's JSON format {crate['format_version']}; the API check needs Rust 1.95 or later")
     described = {fact.path for fact in released if not fact.text.startswith("same as ")}
     paths: dict[int, list[str]] = defaultdict(list)
     for path, item_id in exports(crate, crate["root"], "", ()):
@@ -45,32 +48,42 @@ def facts_of(crate: Json, released: set[Fact]) -> set[Fact]:
 
 def exports(crate: Json, module_id: int, prefix: str, outer: tuple[int, ...]) -> Iterator[tuple[str, int]]:
     """Yields every path that users can write below a module, with the id of its item."""
-    if module_id in outer:
-        return
-    kind, module = tagged(crate["index"][str(module_id)]["inner"])
-    for item_id in module["variants" if kind == "enum" else "items"]:
-        item = crate["index"][str(item_id)]
-        name = item["name"]
-        if use := item["inner"].get("use"):
-            name, item_id = use["name"], use["id"]
-            if use["is_glob"]:
-                yield from exports(crate, item_id, prefix, (*outer, module_id))
-                continue
-        if name is None or prefix + name == UNSTABLE_MODULE:
-            continue
-        if "module" in crate["index"].get(str(item_id), {}).get("inner", {}):
+    for (name, _), item_id in scope(crate, module_id, ()).items():
+        if "module" not in inner_of(crate, item_id):
+            yield prefix + name, aliased_struct(crate, item_id)
+        elif prefix + name != UNSTABLE_MODULE and item_id not in outer:
             # Only its items are facts, so that a module may be split or become a list of re-exports.
             yield from exports(crate, item_id, f"{prefix}{name}::", (*outer, module_id))
-        else:
-            yield prefix + name, aliased_struct(crate, item_id)
+
+
+def scope(crate: Json, module_id: int, importers: tuple[int, ...]) -> dict[tuple[str, bool], int]:
+    """A module's items by name and namespace (true for values). A name of its own shadows that of a glob import."""
+    own: dict[tuple[str, bool], int] = {}
+    imported: dict[tuple[str, bool], int] = {}
+    kind, module = tagged(inner_of(crate, module_id))
+    for item_id in module["variants" if kind == "enum" else "items"]:
+        use = inner_of(crate, item_id).get("use")
+        name, item_id = (use["name"], use["id"]) if use else (crate["index"][str(item_id)]["name"], item_id)
+        if use and use["is_glob"]:
+            imported |= {} if item_id in importers else scope(crate, item_id, (*importers, module_id))
+        elif name is not None:
+            own[name, bool({"function", "constant", "static"} & inner_of(crate, item_id).keys())] = item_id
+    return imported | own
+
+
+def inner_of(crate: Json, item_id: int) -> Json:
+    """What rustdoc says of an item; nothing if it is another crate's."""
+    return crate["index"].get(str(item_id), {}).get("inner", {})
 
 
 def aliased_struct(crate: Json, item_id: int) -> int:
     """An alias of a struct with named fields is that struct. Other aliases cannot be used in all of its places."""
-    alias = crate["index"].get(str(item_id), {}).get("inner", {}).get("type_alias")
-    target = alias and not alias["generics"]["params"] and alias["type"].get("resolved_path")
-    struct = target and crate["index"].get(str(target["id"]), {}).get("inner", {}).get("struct")
-    return int(target["id"]) if struct and "plain" in struct["kind"] and not struct["generics"]["params"] else item_id
+    alias = inner_of(crate, item_id).get("type_alias")
+    if not alias or alias["generics"]["params"] or "resolved_path" not in alias["type"]:
+        return item_id
+    target: int = alias["type"]["resolved_path"]["id"]
+    struct = inner_of(crate, target).get("struct")
+    return target if struct and "plain" in struct["kind"] and not struct["generics"]["params"] else item_id
 
 
 def describe(render: Renderer, path: str, item: Json) -> Iterator[Fact]:
@@ -165,23 +178,36 @@ def breaks(released: set[Fact], current: set[Fact]) -> list[str]:
     messages = []
     for path, texts in lost.items():
         if path in remaining:
-            lines = [f"\n    was: {text}" for text in texts] + [f"\n    now: {text}" for text in added.get(path, [])]
-            messages.append(f"{path} changed{''.join(lines)}")
+            messages.append(f"{path} {change(texts, added.get(path, []))}")
         elif (parent := path.rpartition("::")[0]) in remaining or parent not in lost:
-            messages.append(f"{path} was removed or renamed")
+            messages.append(f"{path} was removed, renamed or made private")
     return messages
+
+
+def change(lost: list[str], added: list[str]) -> str:
+    before, after = (
+        {name for text in texts if text.startswith("exhaustive") for name in re.findall(r"\w+", text)}
+        for texts in (lost, added)
+    )
+    if len(lost) == 1 and before and before < after:
+        return f"gained {', '.join(sorted(after - before))}, which breaks exhaustive patterns and literals"
+    return "changed" + "".join([f"\n    was: {text}" for text in lost] + [f"\n    now: {text}" for text in added])
 
 
 def unplanned(released: set[Fact], current: set[Fact], planned: set[str]) -> list[str]:
     """Says which new public items are not in `planned`, or are types that could never grow."""
     known = {fact.path for fact in released}
     new = by_path({fact for fact in current if fact.path not in known})
+    exhaustive = {fact.path for fact in released if fact.text.startswith("exhaustive")}
     messages = []
     for path, texts in new.items():
-        if path.rpartition("::")[0] in new:
+        parent = path.rpartition("::")[0]
+        # A new variant of an exhaustive enum is reported as a break.
+        if parent in new or ("variant" in texts and parent in exhaustive):
             continue
         if not any(path == each or path.startswith(f"{each}::") for each in planned):
-            messages.append(f"{path} is new: make it pub(crate), export it only from `unstable`, or add it to added.txt")
+            remedy = "make it pub(crate), export it only from `unstable`, or list it in testbed/api/added.txt"
+            messages.append(f"{path} is new: {remedy}")
         elif "variant" not in texts and any(text.startswith("exhaustive") for text in texts):
             messages.append(f"{path} is a new public type, and must be #[non_exhaustive]")
     return messages

@@ -4,6 +4,8 @@ import json
 import subprocess
 import tempfile
 import unittest
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache
 from pathlib import Path
 
 from listing import Fact, breaks, facts_of, read, unplanned, write
@@ -11,8 +13,17 @@ from listing import Fact, breaks, facts_of, read, unplanned, write
 POINT = "#[derive(Clone)] pub struct Point { pub x: u32 }"
 IN_MODULE = f"pub mod geometry {{ {POINT} pub fn origin() -> Point {{ todo!() }} }}"
 
+ENUM_AND_USER = "pub mod m { pub enum E { A } pub fn f(_: E) {} }"
+# The real enum has grown, and the released one shadows it at the old path. `TYPE` is the one that `f` takes.
+SHADOWED = """
+    mod real { pub enum E { A, B } pub fn f(_: TYPE) {} }
+    mod compat { pub enum E { A } }
+    pub mod m { pub use crate::real::*; pub use crate::compat::E; }
+"""
+
 # What happens, the released source, today's source, and the path that must be reported.
 BREAKING = [
+    ("function takes a shadowed type", ENUM_AND_USER, SHADOWED.replace("TYPE", "E"), "m::f"),
     ("function removed", "pub fn f() {}", "", "f"),
     ("function made private", "pub fn f() {}", "pub(crate) fn f() {}", "f"),
     ("hidden item removed", "#[doc(hidden)] pub fn f() {}", "", "f"),
@@ -65,6 +76,7 @@ COMPATIBLE = [
             "pub mod geometry { pub use crate::compat::*; pub fn origin() -> Point { todo!() } }"
         ),
     ),
+    ("released type shadows a glob", ENUM_AND_USER, SHADOWED.replace("TYPE", "crate::compat::E")),
     ("module moved and re-exported", IN_MODULE, f"mod base {{ {IN_MODULE} }} pub use base::geometry;"),
     ("shorter path added", IN_MODULE, f"{IN_MODULE} pub use geometry::Point;"),
     ("struct renamed with an alias", POINT, POINT.replace("Point", "Dot") + "#[deprecated] pub type Point = Dot;"),
@@ -80,11 +92,16 @@ COMPATIBLE = [
 ]
 
 
-def listed(source: str, released: set[Fact]) -> set[Fact]:
+@cache
+def documented(source: str) -> str:
     with tempfile.TemporaryDirectory() as folder:
         command = [Path(__file__).with_name("rustdoc"), "-", "--edition=2024", "--crate-name=seam", "--crate-type=lib"]
         subprocess.run([*command, "-o", folder], input=source, text=True, check=True)
-        return facts_of(json.loads(Path(folder, "seam.json").read_text()), released)
+        return Path(folder, "seam.json").read_text()
+
+
+def listed(source: str, released: set[Fact]) -> set[Fact]:
+    return facts_of(json.loads(documented(source)), released)
 
 
 def compared(before: str, after: str) -> tuple[set[Fact], set[Fact]]:
@@ -93,6 +110,11 @@ def compared(before: str, after: str) -> tuple[set[Fact], set[Fact]]:
 
 
 class ListingTest(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(documented, {source for case in BREAKING + COMPATIBLE for source in case[1:3]}))
+
     def test_breaking_changes_are_reported(self):
         for name, before, after, path in BREAKING:
             with self.subTest(name):
@@ -104,8 +126,13 @@ class ListingTest(unittest.TestCase):
                 self.assertEqual(breaks(*compared(before, after)), [])
 
     def test_a_change_shows_both_forms(self):
-        found = breaks(*compared("pub enum E { A }", "pub enum E { A, B }"))
-        self.assertEqual(found, ["E changed\n    was: exhaustive {A}\n    now: exhaustive {A, B}"])
+        found = breaks(*compared("pub const N: u32 = 1;", "pub const N: usize = 1;"))
+        self.assertEqual(found, ["N changed\n    was: const u32\n    now: const usize"])
+
+    def test_a_new_variant_is_one_problem(self):
+        released, current = compared("pub enum E { A }", "pub enum E { A, B }")
+        found = breaks(released, current) + unplanned(released, current, set())
+        self.assertEqual(found, ["E gained B, which breaks exhaustive patterns and literals"])
 
     def test_new_items_must_be_planned(self):
         released, current = compared(POINT, POINT + "impl Point { pub fn f() {} } #[doc(hidden)] pub fn g() {}")
