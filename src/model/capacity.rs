@@ -16,6 +16,7 @@ pub struct Capacity {
 impl Capacity {
     /// `max(1, max_capacity · soft_fraction rounded half to even)`.
     #[must_use]
+    #[inline]
     pub fn soft_limit(&self) -> u32 {
         // Doubles from here on have no fraction: adding it rounds, and leaves what was rounded in the lowest bits.
         const NO_FRACTION: f64 = (1_u64 << 52) as f64;
@@ -25,6 +26,7 @@ impl Capacity {
 
     /// Sessions in use as a share of those that fit.
     #[must_use]
+    #[inline]
     pub fn utilization(&self) -> f64 {
         f64::from(self.active_sessions) / f64::from(self.max_capacity.max(1))
     }

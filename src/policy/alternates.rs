@@ -65,6 +65,7 @@ impl WaysOut {
     }
 
     /// What the candidate at `index` could be replaced by. What fails together with it is no way out.
+    #[inline]
     pub(super) fn beside(&self, index: usize) -> Alternates {
         let first = self.members.get(index).and_then(|member| self.members.get(member.first as usize));
         Alternates { total: self.others, available: self.available - first.map_or(0, |first| first.available) }

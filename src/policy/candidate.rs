@@ -122,6 +122,7 @@ pub struct Load {
 impl Load {
     /// The load of `capacity`.
     #[must_use]
+    #[inline]
     pub fn of(capacity: &Capacity) -> Self {
         let soft_limit = capacity.soft_limit();
         Self {

@@ -33,5 +33,5 @@ pub(super) fn decide(terms: &Terms<'_>, is_first: bool, candidates: &mut [Candid
 
 /// Whether a host's word on its room is too old to refuse it for.
 pub(super) fn may_have_room(candidate: &Candidate, full_for_ms: Option<u64>) -> bool {
-    candidate.capacity_age_ms.zip(full_for_ms).is_some_and(|(age_ms, holds_ms)| age_ms >= holds_ms)
+    matches!((candidate.capacity_age_ms, full_for_ms), (Some(age_ms), Some(holds_ms)) if age_ms >= holds_ms)
 }

@@ -374,7 +374,7 @@ impl CandidateRecord {
                 evidence: candidate.evidence,
             },
             selection_policy: None,
-            selection_vector: SelectionVector::default(),
+            selection_vector: SelectionVector::EMPTY,
             chosen: false,
             detail: None,
             skipped_reason: None,

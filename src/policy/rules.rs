@@ -52,6 +52,7 @@ impl<'a> Rules<'a> {
 impl LiveRules<'_> {
     /// Why nobody can vouch for a candidate, if so. An operator's word needs no samples; another
     /// observer's is as fresh as its record.
+    #[inline]
     pub(super) fn unknown(&self, candidate: &Candidate) -> Option<Verdict> {
         if candidate.overridden {
             return None;
@@ -60,6 +61,7 @@ impl LiveRules<'_> {
     }
 
     /// The same of a path with so many samples, whose newest is so many milliseconds old.
+    #[inline]
     pub(super) fn doubt(&self, evidence: Evidence, age_ms: Option<u64>, samples: u32) -> Option<Verdict> {
         if evidence == Evidence::Observed {
             return None;

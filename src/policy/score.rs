@@ -23,6 +23,7 @@ pub const RELEASE_FACTOR: f64 = 2.0;
 
 /// Propagation Risk Score in [0, 1]: how likely a fault here spreads to what depends on it.
 #[must_use]
+#[inline]
 pub fn prs(effective_criticality: f64, severity: f64, load: &Load, alternates: &Alternates) -> f64 {
     let (exposure, dependence) = if alternates.sole_route() {
         (1.0, 1.0)
@@ -37,6 +38,7 @@ pub fn prs(effective_criticality: f64, severity: f64, load: &Load, alternates: &
 /// The reference says what would be lost per unit of visible fault, so it shrinks as the fault
 /// grows. The mesh profile says what is lost: it never shrinks with GFS, load or scarcity.
 #[must_use]
+#[inline]
 pub(super) fn fae(
     rules: &Rules<'_>,
     thresholds: &Thresholds,

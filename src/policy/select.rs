@@ -168,6 +168,7 @@ impl Rank {
 
     /// What this rank is worse in than `chosen`.
     #[must_use]
+    #[inline]
     pub fn behind(&self, chosen: &Self) -> Skipped {
         if self.last_resort && !chosen.last_resort {
             return Skipped::LastResort;
@@ -205,6 +206,7 @@ impl Rank {
         self
     }
 
+    #[inline]
     pub(super) fn compare(&self, other: &Self) -> Ordering {
         if self.last_resort != other.last_resort {
             return self.last_resort.cmp(&other.last_resort);
@@ -218,13 +220,9 @@ impl Rank {
 }
 
 /// Where two ranks' numbers differ first, and what each has there.
-// Spelt out: a build for size unrolls no loop, and this one would take twice the instructions.
-#[inline(always)]
+#[inline]
 fn first_difference(left: &[f64; MAX_VECTOR], right: &[f64; MAX_VECTOR]) -> Option<(usize, f64, f64)> {
-    const { assert!(MAX_VECTOR == 7) };
-    let at = |at: usize| Some((at, *left.get(at)?, *right.get(at)?)).filter(|(_, left, right)| left != right);
-    let first = at(0).or_else(|| at(1)).or_else(|| at(2)).or_else(|| at(3));
-    first.or_else(|| at(4)).or_else(|| at(5)).or_else(|| at(6))
+    (0..MAX_VECTOR).find_map(|at| Some((at, *left.get(at)?, *right.get(at)?)).filter(|(_, left, right)| left != right))
 }
 
 /// Compares number by number.
@@ -245,6 +243,8 @@ pub struct SelectionVector {
 }
 
 impl SelectionVector {
+    pub(super) const EMPTY: Self = Self { values: [0.0; MAX_VECTOR], len: 0 };
+
     /// The numbers.
     #[must_use]
     pub fn as_slice(&self) -> &[f64] {
