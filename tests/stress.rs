@@ -31,7 +31,7 @@ use world::{Terms, World};
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow; .ci/run runs it"]
+#[ignore = "slow; .ci/run stress runs it"]
 async fn ten_thousand_requests_that_nobody_releases_are_bounded_and_end_by_themselves() {
     const REQUESTS: usize = 10_000;
     const SESSIONS: usize = 4_000;

@@ -3,6 +3,7 @@ name: ci
 on:
   push:
     branches: [main]
+    tags: ["v*"]
   pull_request:
 
 permissions:
@@ -12,22 +13,72 @@ concurrency:
   group: ci-${{ github.ref }}
   cancel-in-progress: true
 
+env:
+  # Pinned, because clippy's lints, the instruction counts and rustdoc's JSON all change with the compiler.
+  RUSTUP_TOOLCHAIN: "1.95.0"
+
 jobs:
-  checks:
-    runs-on: ubuntu-latest
-    timeout-minutes: 100
+  stages:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt && rustup default stable
-      - uses: taiki-e/install-action@v2
+      - id: list
+        run: echo "names=$(.ci/run --list | jq --raw-input . | jq --slurp --compact-output .)" >>"$GITHUB_OUTPUT"
+
+  stage:
+    name: ${{ matrix.stage }}
+    needs: stages
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: ${{ fromJSON(needs.stages.outputs.names) }}
+    steps:
+      - uses: actions/checkout@v4
         with:
-          tool: cargo-deny
-      - run: .ci/run
+          # The API check compiles the programs of the last release.
+          fetch-depth: 0
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.stage }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - if: matrix.stage == 'lint'
+        uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-deny@0.19.0
+      - run: .ci/run ${{ matrix.stage }}
 
   oldest-rust:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 20
+    env:
+      RUSTUP_TOOLCHAIN: "1.88"
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.88 --profile minimal
-      - run: cargo +1.88 check --locked
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo check --locked
+
+  release-packages:
+    if: github.ref_type == 'tag'
+    needs: [stage, oldest-rust]
+    # The programs need a C library as new as the one they were linked with.
+    runs-on: ubuntu-22.04
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - name: The tag names the version in Cargo.toml
+        run: test "$GITHUB_REF_NAME" = "v$(cargo pkgid | sed 's/.*[#@]//')"
+      - run: sudo apt-get update && sudo apt-get install --yes dpkg-dev python3-venv
+      - run: testbed/packages/deb && testbed/packages/image && testbed/packages/wheel
+      - uses: actions/upload-artifact@v4
+        with:
+          name: seam-${{ github.ref_name }}
+          path: target/packages/
+          if-no-files-found: error

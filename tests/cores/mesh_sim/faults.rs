@@ -68,7 +68,7 @@ fn one_node_of_fifty_that_half_the_others_cannot_reach_takes_nobody_down() {
 }
 
 #[test]
-#[ignore = "slow; .ci/run runs it"]
+#[ignore = "slow; .ci/run simulation runs it"]
 fn one_node_of_a_hundred_that_loses_half_of_everything_takes_nobody_healthy_down() {
     let mut net = settled(100, 33);
     net.lose(7, 0.5);
@@ -100,7 +100,7 @@ fn two_halves_of_sixty_nodes_parted_for_two_minutes_are_whole_within_fifteen_sec
 }
 
 #[test]
-#[ignore = "slow; .ci/run runs it"]
+#[ignore = "slow; .ci/run simulation runs it"]
 fn two_hundred_nodes_that_start_at_once_and_start_again_at_once_are_whole_within_five_seconds() {
     let mut net = Net::of(200, 36);
     let took = net.run_until(5 * SECOND, Net::whole);
