@@ -37,6 +37,7 @@ pub mod codec;
 pub mod console;
 pub mod core;
 pub mod engine;
+mod engines;
 pub mod fault;
 pub mod gateway;
 pub mod health;
@@ -52,7 +53,10 @@ pub mod whatif;
 
 /// Re-exports of internal items that `seam-agent` and `seamctl` need. Not part of the public API.
 #[doc(hidden)]
-pub mod unstable {}
+pub mod unstable {
+    #[cfg(feature = "agent")]
+    pub use crate::engines::mock;
+}
 
 /// This build: its version and the commit that it was made from, `0.2.0+57d8bda01234`. Two builds of one
 /// name decide alike. Sources that are no commit's are named by their hash, `0.2.0+src57d8bda01`.

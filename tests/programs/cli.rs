@@ -50,6 +50,7 @@ fn every_command_explains_itself() {
     let commands: &[&[&str]] = &[
         &[],
         &["demo"],
+        &["mock-engine"],
         &["init"],
         &["files"],
         &["decide"],
@@ -93,7 +94,7 @@ fn every_command_explains_itself() {
 #[test]
 fn bad_usage_is_status_two_and_says_what_is_allowed() {
     let mut text = String::new();
-    let cases: [&[&str]; 29] = [
+    let cases: [&[&str]; 35] = [
         &["statsu"],
         &["status", "--agent", "127.0.0.1:7980"],
         &["status", "--agent", "ftp://127.0.0.1:7980"],
@@ -114,6 +115,12 @@ fn bad_usage_is_status_two_and_says_what_is_allowed() {
         &["demo", "--speedup", "-0.5"],
         &["demo", "--seed", "-1"],
         &["demo", "--model", "mistral-7b"],
+        &["mock-engine"],
+        &["mock-engine", "--port", "0", "--ranks", "0"],
+        &["mock-engine", "--port", "0", "--token-ms", "-1"],
+        &["mock-engine", "--port", "0", "--model", ""],
+        &["mock-engine", "--port", "0", "--kind", "sglang", "--connector", "mooncake"],
+        &["mock-engine", "--port", "0", "--faults", r#"{"slow": "very"}"#],
         &["simulate", "--seed", "1.5"],
         &["replay", "trace.csv", "--seed", "-1"],
         &["timeline", "dir", "--out", "x.svg", "--width", "-10"],

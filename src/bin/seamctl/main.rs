@@ -14,6 +14,7 @@ mod init;
 mod journal;
 mod load;
 mod mesh;
+mod mock_engine;
 mod number;
 mod orders;
 mod output;
@@ -44,6 +45,9 @@ struct Cli {
 enum Command {
     /// Run the main job on this machine: real agents, a request stream, one path turning gray.
     Demo(demo::Demo),
+    /// Run a mock vLLM or SGLang engine, to try or test a gateway without a GPU.
+    #[command(after_help = mock_engine::EXAMPLES)]
+    MockEngine(Box<mock_engine::MockEngine>),
     /// Write this host's configuration and systemd unit, or certificates for a list of hosts.
     #[command(after_help = init::EXAMPLES)]
     Init(init::Init),
@@ -120,6 +124,7 @@ fn main() -> ExitCode {
 fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Demo(demo) => on_runtime(demo.run()),
+        Command::MockEngine(engine) => on_runtime(engine.run()),
         Command::Init(init) => on_runtime(init.run()),
         Command::Files(files) => files.run(),
         Command::Decide(decide) => decide.run(),

@@ -1,0 +1,4 @@
+//! Inference engines.
+
+#[cfg(feature = "agent")]
+pub mod mock;

@@ -1,0 +1,152 @@
+//! What a request's routing fields mean to each engine and connector: its leg, its rank and its KV transfer.
+
+use hyper::{HeaderMap, Uri};
+use serde_json::Value;
+
+use super::error::ApiError;
+use super::prompt::hash_text;
+use super::rank::Rank;
+use super::request::{Request, Route, count};
+use super::transfer::{Query, Source};
+use super::{Connector, Kind, Options, Role, field};
+
+/// A request's part in prefill/decode disaggregation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leg {
+    /// Its KV is for another engine.
+    Prefill,
+    /// It starts from another engine's KV.
+    Decode,
+    /// It needs no other engine.
+    Aggregated,
+}
+
+impl Leg {
+    pub(super) fn of(body: &Value, options: &Options) -> Self {
+        let is_set = |name| field(field(body, "kv_transfer_params"), name) == true;
+        match (options.kind, options.role) {
+            (Kind::Vllm, _) if is_set("do_remote_decode") => Self::Prefill,
+            (Kind::Vllm, _) if is_set("do_remote_prefill") => Self::Decode,
+            (Kind::Vllm, _) | (Kind::Sglang, Role::Both) => Self::Aggregated,
+            (Kind::Sglang, Role::Prefill) => Self::Prefill,
+            (Kind::Sglang, Role::Decode) => Self::Decode,
+        }
+    }
+}
+
+/// The local rank that a request selects, which may be out of range. A header that is not a number is ignored.
+pub(super) fn named_rank(route: Route, headers: &HeaderMap, body: &Value, options: &Options) -> Option<i64> {
+    let header = || headers.get("x-data-parallel-rank")?.to_str().ok()?.trim().parse().ok();
+    let number = |name| field(body, name).as_i64();
+    let by_room = || Some(room(body).filter(|_| options.role == Role::Prefill)? as i64 % options.ranks as i64);
+    match options.kind {
+        Kind::Vllm if route == Route::Responses => None,
+        Kind::Vllm => header(),
+        Kind::Sglang => header().or(number("routed_dp_rank")).or(number("data_parallel_rank")).or_else(by_room),
+    }
+}
+
+/// What a request does about KV.
+#[derive(Clone)]
+pub(super) enum Plan {
+    /// Computes its own.
+    Aggregated,
+    /// NIXL's prefill leg: holds the KV, and responds with where to find it.
+    NixlPrefill,
+    /// Mooncake's prefill leg: holds the KV under the caller's transfer id.
+    MooncakePrefill { key: u64 },
+    /// SGLang's prefill leg: starts when its decode leg has arrived, and responds when that has the KV.
+    SglangPrefill { room: u64 },
+    /// A decode leg.
+    Fetch(Source),
+    /// A NIXL decode leg with fewer blocks than its prompt needs, which crashes vLLM.
+    Crash,
+    /// A NIXL decode leg without a source. vLLM never responds, and crashes when the client disconnects.
+    CrashOnDisconnect,
+}
+
+impl Plan {
+    pub(super) fn of(request: &Request, body: &Value, rank: &Rank, options: &Options) -> Result<Self, ApiError> {
+        let params = field(body, "kv_transfer_params");
+        match (options.kind, options.vllm_connector(), Leg::of(body, options)) {
+            (_, _, Leg::Aggregated) | (Kind::Vllm, None, _) => Ok(Self::Aggregated),
+            (Kind::Vllm, Some(Connector::Nixl), Leg::Prefill) => Ok(Self::NixlPrefill),
+            (Kind::Vllm, Some(Connector::Nixl), Leg::Decode) => Ok(nixl_decode(request, params, options)),
+            // In the real engines the sequences would share one transfer, and hang or get each other's KV.
+            _ if request.sequence_count() > 1 => Err(ApiError::bad_request(
+                "a KV transfer serves one prompt and one choice; send a pair of legs for each",
+            )),
+            (Kind::Vllm, Some(Connector::Mooncake), leg) => mooncake(leg, params),
+            (Kind::Sglang, _, leg) => sglang(leg, body, rank, options),
+        }
+    }
+}
+
+/// The source that NIXL's `kv_transfer_params` name.
+pub(super) fn nixl_source(params: &Value) -> Option<Source> {
+    let text = |name| field(params, name).as_str();
+    let engine_id = Some(text("remote_engine_id")?.to_owned());
+    Some(Source {
+        host: text("remote_host")?.to_owned(),
+        port: port(field(params, "remote_port"))?,
+        query: Query { key: hash_text(text("remote_request_id")?), engine_id, ..Query::default() },
+    })
+}
+
+fn nixl_decode(request: &Request, params: &Value, options: &Options) -> Plan {
+    let Some(groups) = field(params, "remote_block_ids").as_array() else { return Plan::Crash };
+    let blocks = groups.first().and_then(Value::as_array).map_or(groups.len(), Vec::len);
+    let tokens = field(params, "remote_num_tokens").as_u64().unwrap_or((blocks * options.block_tokens) as u64);
+    if request.prompts.first().is_some_and(|prompt| tokens < prompt.tokens.len() as u64) {
+        return Plan::Crash;
+    }
+    nixl_source(params).map_or(Plan::CrashOnDisconnect, Plan::Fetch)
+}
+
+fn mooncake(leg: Leg, params: &Value) -> Result<Plan, ApiError> {
+    let text = |name| field(params, name).as_str().ok_or_else(|| invalid(&format!("kv_transfer_params.{name}")));
+    let key = hash_text(text("transfer_id")?);
+    if leg == Leg::Prefill {
+        return Ok(Plan::MooncakePrefill { key });
+    }
+    let url = text("remote_bootstrap_addr")?.parse::<Uri>().ok().filter(|url| url.scheme_str() == Some("http"));
+    let address = url.as_ref().and_then(|url| url.host().zip(url.port_u16()));
+    let (host, port) = address.ok_or_else(|| invalid("kv_transfer_params.remote_bootstrap_addr"))?;
+    let query =
+        Query { key, engine_id: Some(text("remote_engine_id")?.to_owned()), concurrent: true, ..Query::default() };
+    Ok(Plan::Fetch(Source { host: host.to_owned(), port, query }))
+}
+
+fn sglang(leg: Leg, body: &Value, rank: &Rank, options: &Options) -> Result<Plan, ApiError> {
+    let room = room(body).ok_or_else(|| invalid("bootstrap_room"))?;
+    let prefill_rank = count(body, "disagg_prefill_dp_rank", 0)?;
+    if leg == Leg::Prefill {
+        let by_room = room % options.ranks as u64;
+        if prefill_rank.is_none() && by_room != rank.index as u64 {
+            return Err(ApiError::internal(format!(
+                "bootstrap_room selects rank {by_room}, but the request was routed to rank {} without \
+                 disagg_prefill_dp_rank",
+                rank.index
+            )));
+        }
+        return Ok(Plan::SglangPrefill { room });
+    }
+    Ok(Plan::Fetch(Source {
+        host: field(body, "bootstrap_host").as_str().ok_or_else(|| invalid("bootstrap_host"))?.to_owned(),
+        port: port(field(body, "bootstrap_port")).ok_or_else(|| invalid("bootstrap_port"))?,
+        query: Query { key: room, rank: prefill_rank, concurrent: true, ..Query::default() },
+    }))
+}
+
+/// A room is a positive signed 64-bit number.
+fn room(body: &Value) -> Option<u64> {
+    field(body, "bootstrap_room").as_i64().filter(|room| *room > 0).map(i64::unsigned_abs)
+}
+
+fn port(value: &Value) -> Option<u16> {
+    value.as_u64()?.try_into().ok()
+}
+
+fn invalid(name: &str) -> ApiError {
+    ApiError::bad_request(format!("{name} is missing or invalid, and a disaggregated request needs it"))
+}

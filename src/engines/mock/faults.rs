@@ -1,0 +1,95 @@
+//! Faults that can be switched on and off while an engine runs.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::options::MAX_TIME;
+
+const MAX_SLOW: f64 = 10_000.0;
+const MAX_SLOW_PEERS: usize = 256;
+
+/// The faults of one rank. The JSON form is the body of `PUT /mock/faults`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Faults {
+    /// Prefill and decode take this many times as long.
+    pub slow: f64,
+    /// Requests are admitted but produce no tokens. Health checks pass.
+    pub stall: bool,
+    /// Like SIGSTOP: requests get no response. If every rank hangs, so do health checks and metrics.
+    pub hang: bool,
+    /// New requests wait and running ones pause. vLLM shows it in its metrics, SGLang by a 503 from `/ready`.
+    pub sleep: bool,
+    /// Generation requests fail with this status. If every rank of vLLM has it, so does `/v1/models`.
+    pub error_status: Option<u16>,
+    /// The engine's health checks return 503, while it goes on serving.
+    pub unhealthy: bool,
+    /// The engine is still loading its model: all of its routes return 503.
+    pub loading: bool,
+    /// Milliseconds added to each KV fetch from the engines with these names.
+    pub slow_fetch_ms: BTreeMap<String, u64>,
+    /// A decode leg does not wait for its KV, and responds with wrong text and status 200.
+    pub skip_fetch: bool,
+    /// Reported as running in addition to the real requests, as if another gateway had sent them.
+    pub extra_running: u32,
+    /// Reported as waiting in addition to the real requests.
+    pub extra_waiting: u32,
+}
+
+impl Default for Faults {
+    fn default() -> Self {
+        Self {
+            slow: 1.0,
+            stall: false,
+            hang: false,
+            sleep: false,
+            error_status: None,
+            unhealthy: false,
+            loading: false,
+            slow_fetch_ms: BTreeMap::new(),
+            skip_fetch: false,
+            extra_running: 0,
+            extra_waiting: 0,
+        }
+    }
+}
+
+impl Faults {
+    /// Reads and validates the JSON form. The error names the field.
+    pub(super) fn from_json(json: Value) -> Result<Self, String> {
+        if !json.is_object() {
+            return Err(r#"expected a JSON object, such as {"slow": 4}"#.to_owned());
+        }
+        let faults: Self = serde_path_to_error::deserialize(json).map_err(|error| error.to_string())?;
+        faults.validate().map(|()| faults)
+    }
+
+    pub(super) fn validate(&self) -> Result<(), String> {
+        if !(0.0..=MAX_SLOW).contains(&self.slow) {
+            return Err(format!("slow: found {}, allowed 0 to {MAX_SLOW}", self.slow));
+        }
+        if let Some(status) = self.error_status.filter(|status| !(400..=599).contains(status)) {
+            return Err(format!("error_status: found {status}, allowed 400 to 599"));
+        }
+        let max_ms = MAX_TIME.as_secs() * 1_000;
+        if self.slow_fetch_ms.len() > MAX_SLOW_PEERS || self.slow_fetch_ms.values().any(|ms| *ms > max_ms) {
+            return Err(format!("slow_fetch_ms: allowed at most {MAX_SLOW_PEERS} engines, with 0 to {max_ms} ms each"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.stall || self.hang || self.sleep
+    }
+}
+
+impl FromStr for Faults {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Self::from_json(serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?)
+    }
+}

@@ -1,0 +1,311 @@
+//! One request on its rank: admission, prefill or KV fetch, decode, and the time that each takes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::connector::Plan;
+use super::error::ApiError;
+use super::options::scaled;
+use super::process::Connection;
+use super::prompt::{Prompt, Sequence, hash_text};
+use super::rank::{GaugeGuard, Rank};
+use super::request::Request;
+use super::store::{Kv, KvStore, TransferError};
+use super::transfer::{ReleaseGuard, Source};
+use super::{Faults, lock};
+
+/// Prompt tokens that share a step with the decode batch, which waits for them (chunked prefill).
+const PREFILL_CHUNK_TOKENS: usize = 1_024;
+/// How far decoding may catch up after a late timer, so that its average rate is right.
+const MAX_CATCH_UP: Duration = Duration::from_millis(5);
+/// How often a request that waits for KV blocks looks for expired KV.
+const EXPIRY_POLL: Duration = Duration::from_millis(100);
+/// Used only for the transfer metrics.
+const KV_BYTES_PER_TOKEN: usize = 36_864;
+
+/// A request in flight. Dropping it cancels the request and frees what it holds.
+pub(super) struct Generation {
+    pub(super) connection: Arc<Connection>,
+    pub(super) rank: Arc<Rank>,
+    pub(super) request: Request,
+    /// One for each choice of each prompt; empty until [`start`](Self::start) returns.
+    pub(super) sequences: Vec<Sequence>,
+    /// Tokens generated for each sequence.
+    pub(super) generated: usize,
+    /// For each prompt, the tokens that the engine which prefilled it found in its cache.
+    pub(super) cached_tokens: Vec<usize>,
+    /// The name of the engine whose KV it fetched.
+    pub(super) prefilled_by: Option<String>,
+    plan: Plan,
+    arrived: Instant,
+    /// When the last token was due.
+    due: Instant,
+    /// Counts its sequences as waiting or as running.
+    state: GaugeGuard,
+    slots: Option<OwnedSemaphorePermit>,
+    blocks: Option<OwnedSemaphorePermit>,
+    release: ReleaseGuard,
+    _guards: [GaugeGuard; 2],
+}
+
+impl Generation {
+    /// Accepts a request, which counts as waiting from now on. `guards` live as long as it does.
+    pub(super) fn new(
+        connection: Arc<Connection>,
+        rank: Arc<Rank>,
+        mut request: Request,
+        plan: Plan,
+        guards: [GaugeGuard; 2],
+    ) -> Self {
+        if matches!(plan, Plan::SglangPrefill { .. }) {
+            (request.output_tokens, request.is_capped) = (1, true);
+        }
+        lock(&rank.stats).counters.requests += 1;
+        let source = if let Plan::Fetch(source) = &plan { Some(source.clone()) } else { None };
+        let now = Instant::now();
+        Self {
+            state: rank.waiting.add(request.sequence_count()),
+            release: ReleaseGuard { process: Arc::clone(&connection.process), source },
+            sequences: Vec::new(),
+            generated: 0,
+            cached_tokens: Vec::new(),
+            prefilled_by: None,
+            arrived: now,
+            due: now,
+            slots: None,
+            blocks: None,
+            _guards: guards,
+            connection,
+            rank,
+            request,
+            plan,
+        }
+    }
+
+    /// Runs until the first token is ready.
+    pub(super) async fn start(&mut self) -> Result<(), ApiError> {
+        match self.plan.clone() {
+            Plan::Aggregated | Plan::NixlPrefill | Plan::MooncakePrefill { .. } => self.prefill().await,
+            Plan::SglangPrefill { room } => self.prefill_for_room(room).await?,
+            Plan::Fetch(source) => self.fetch(source).await?,
+            Plan::Crash => {
+                self.connection.exit_process().await;
+                return Err(ApiError::internal("the engine crashed: the remote blocks do not cover the prompt"));
+            }
+            Plan::CrashOnDisconnect => {
+                let _exit = self.connection.process.exit.clone().drop_guard();
+                std::future::pending::<()>().await;
+            }
+        }
+        let mut stats = lock(&self.rank.stats);
+        stats.histograms.first_token.observe(self.arrived.elapsed().as_secs_f64(), 1);
+        Ok(())
+    }
+
+    /// Generates the next tokens of every sequence: the first token alone, then a stream interval at a time.
+    pub(super) async fn advance(&mut self) {
+        let (is_first, began) = (self.generated == 0, Instant::now());
+        let interval = if is_first { 1 } else { self.connection.shared.options.stream_interval };
+        let count = interval.min(self.request.output_tokens - self.generated);
+        if !is_first {
+            self.decode_steps(count).await;
+        }
+        self.sequences.iter_mut().for_each(|sequence| sequence.generate(count));
+        self.generated += count;
+        let tokens = (count * self.sequences.len()) as u64;
+        let mut stats = lock(&self.rank.stats);
+        stats.counters.output_tokens += tokens;
+        if !is_first {
+            stats.histograms.inter_token.observe(began.elapsed().as_secs_f64() / count as f64, tokens);
+        }
+        if self.is_finished() {
+            stats.counters.finished += self.sequences.len() as u64;
+            stats.histograms.end_to_end.observe(self.arrived.elapsed().as_secs_f64(), 1);
+        }
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.generated == self.request.output_tokens
+    }
+
+    /// Keeps the KV of a finished vLLM prefill leg. Returns the JSON of the response's `kv_transfer_params`.
+    pub(super) fn hold_kv(&mut self, response_id: &str) -> Result<String, ApiError> {
+        let connection = Arc::clone(&self.connection);
+        let store = &connection.shared.store;
+        let mut params = None;
+        match self.plan {
+            // The connectors offer no KV after the finish reason `stop`.
+            _ if !self.request.is_capped => {}
+            Plan::MooncakePrefill { key } => match self.take_kv(0).map(|kv| store.hold(key, kv)) {
+                // If the decode leg has gone, the KV is freed and the prefill leg still succeeds.
+                None | Some(Ok(()) | Err(TransferError::Aborted)) => {}
+                Some(Err(error)) => return Err(error.into()),
+            },
+            Plan::NixlPrefill => {
+                for index in 0..self.request.sequence_count() {
+                    let Some(kv) = self.take_kv(index / self.request.choices) else { continue };
+                    let request_id = format!("{response_id}-{index}-{:08x}", connection.process.next_number());
+                    // The response names only the first sequence's KV. That of the others expires.
+                    params.get_or_insert_with(|| self.nixl_params(&request_id, &kv));
+                    store.hold(hash_text(&request_id), kv)?;
+                }
+            }
+            Plan::Aggregated | Plan::SglangPrefill { .. } | Plan::Fetch(_) | Plan::Crash | Plan::CrashOnDisconnect => {}
+        }
+        Ok(params.unwrap_or_else(|| "null".to_owned()))
+    }
+
+    fn nixl_params(&self, request_id: &str, kv: &Kv) -> String {
+        let shared = &self.connection.shared;
+        let tokens = self.request.prompts.first().map_or(0, |prompt| prompt.tokens.len());
+        let blocks: Vec<usize> = (1..=tokens.div_ceil(shared.options.block_tokens)).collect();
+        let params = serde_json::json!({
+            "do_remote_prefill": true, "do_remote_decode": false, "remote_block_ids": [blocks],
+            "remote_engine_id": self.rank.engine_id, "remote_request_id": request_id,
+            "remote_host": self.connection.local_ip.to_string(), "remote_port": shared.address.port(),
+            "tp_size": 1, "dcp_size": 1, "pp_size": 1, "remote_num_tokens": tokens, "remote_blocks_expiry_time": null,
+            "transfer_mode": "pull", "remote_prefill_cached_tokens": kv.cached_tokens
+        });
+        params.to_string()
+    }
+
+    /// Splits the blocks of one prompt off the request's own.
+    fn take_kv(&mut self, index: usize) -> Option<Kv> {
+        let prompt = self.request.prompts.get(index)?;
+        let blocks = prompt.tokens.len().div_ceil(self.connection.shared.options.block_tokens);
+        Some(Kv {
+            rank: Arc::clone(&self.rank),
+            prompt_hash: prompt.hash,
+            cached_tokens: *self.cached_tokens.get(index)?,
+            _blocks: self.blocks.as_mut()?.split(blocks),
+        })
+    }
+
+    /// Waits for a place in the batch and for all KV blocks that the request will need.
+    async fn admit(&mut self) {
+        let (shared, rank) = (&self.connection.shared, &self.rank);
+        let acquire = |permits: &Arc<Semaphore>, count: usize| Arc::clone(permits).acquire_many_owned(count as u32);
+        shared.wait_while(Some(rank), |faults| faults.sleep).await;
+        self.slots = acquire(&rank.slots, self.request.sequence_count().min(shared.options.max_seqs)).await.ok();
+        let mut blocks = std::pin::pin!(acquire(&rank.blocks, self.request.blocks(shared.options.block_tokens)));
+        self.blocks = loop {
+            tokio::select! {
+                biased;
+                blocks = &mut blocks => break blocks.ok(),
+                () = sleep(EXPIRY_POLL) => shared.store.expire(),
+            }
+        };
+    }
+
+    async fn prefill(&mut self) {
+        self.admit().await;
+        let (shared, rank, admitted) = (&self.connection.shared, &self.rank, Instant::now());
+        let options = &shared.options;
+        let mut queue = rank.prefill_queue.lock().await;
+        self.state = rank.running.add(self.request.sequence_count());
+        let began = Instant::now();
+        self.cached_tokens = self.request.prompts.iter().map(|prompt| rank.cached_tokens(prompt, options)).collect();
+        let (total, cached) = (self.request.prompt_tokens(), self.cached_tokens.iter().sum::<usize>());
+        let _prefilling = rank.prefilling.add(total - cached);
+        // Start when the last prefill was due to end, so that late timers do not add up along the queue.
+        let time = scaled(options.prefill_time, (total - cached) as f64 / 1_000.0 * shared.faults_of(rank).slow);
+        *queue = admitted.max(began.min(*queue)) + time;
+        *queue = self.work_until(*queue).await;
+        self.due = *queue;
+        for prompt in &self.request.prompts {
+            rank.cache(prompt, options);
+        }
+        self.sequences = self.request.sequences().map(|prompt| Sequence::new(prompt, false)).collect();
+        let mut stats = lock(&rank.stats);
+        stats.counters.prompt_tokens += total as u64;
+        stats.counters.cached_tokens += cached as u64;
+        stats.histograms.queue.observe((began - self.arrived).as_secs_f64(), 1);
+        stats.histograms.prefill.observe(began.elapsed().as_secs_f64(), 1);
+    }
+
+    async fn prefill_for_room(&mut self, room: u64) -> Result<(), TransferError> {
+        struct AbortOnDrop<'a>(&'a KvStore, u64);
+        impl Drop for AbortOnDrop<'_> {
+            fn drop(&mut self) {
+                self.0.abort(self.1);
+            }
+        }
+        let shared = Arc::clone(&self.connection.shared);
+        let mut progress = shared.store.join(room, |progress| &mut progress.prefill_arrived)?;
+        let _abort = AbortOnDrop(&shared.store, room);
+        shared.store.wait(&mut progress, |progress| progress.decode_arrived).await?;
+        self.prefill().await;
+        shared.store.hold(room, self.take_kv(0).ok_or(TransferError::Aborted)?)?;
+        (self.slots, self.state) = (None, self.rank.waiting.add(1));
+        shared.store.wait(&mut progress, |progress| progress.fetched).await
+    }
+
+    async fn fetch(&mut self, mut source: Source) -> Result<(), ApiError> {
+        self.admit().await;
+        let (options, rank) = (&self.connection.shared.options, &self.rank);
+        lock(&rank.stats).histograms.queue.observe(self.arrived.elapsed().as_secs_f64(), 1);
+        let faults = self.connection.shared.faults_of(rank);
+        source.query.slow_fetch_ms = faults.slow_fetch_ms;
+        // Every sequence reads the same remote blocks, and the first read frees them.
+        for (index, prompt) in self.request.sequences().enumerate() {
+            let local = rank.cached_tokens(prompt, options);
+            let missing = prompt.tokens.len() - local;
+            let time = options.fetch_latency + scaled(options.fetch_time, missing as f64 / 1_000.0);
+            source.query.time_us = time.as_micros() as u64;
+            let fetched = if faults.skip_fetch { Ok(Default::default()) } else { source.fetch().await };
+            let fetched = fetched.inspect_err(|_| lock(&rank.stats).counters.failed_fetches += 1)?;
+            self.release.source = None;
+            let is_right = fetched.prompt_hash == Some(prompt.hash);
+            self.sequences.push(Sequence::new(prompt, !is_right));
+            if is_right {
+                rank.cache(prompt, options);
+            }
+            if index % self.request.choices == 0 {
+                self.cached_tokens.push(fetched.cached_tokens.min(prompt.tokens.len()));
+            }
+            record_fetch(rank, prompt, local, Duration::from_micros(fetched.time_us));
+            self.prefilled_by = Some(fetched.from);
+        }
+        self.state = rank.running.add(self.sequences.len());
+        self.due = Instant::now();
+        self.decode_steps(1).await;
+        Ok(())
+    }
+
+    /// Takes the time of `count` decode steps at the current batch size.
+    async fn decode_steps(&mut self, count: usize) {
+        let (shared, rank) = (&self.connection.shared, &self.rank);
+        let chunk = rank.prefilling.get().min(PREFILL_CHUNK_TOKENS);
+        let step = shared.options.token_time
+            + scaled(shared.options.batch_time, rank.running.get().saturating_sub(1) as f64)
+            + scaled(shared.options.prefill_time, chunk as f64 / 1_000.0);
+        let behind = self.due.elapsed().saturating_sub(MAX_CATCH_UP);
+        let due = self.due + behind + scaled(step, count as f64 * shared.faults_of(rank).slow);
+        self.due = self.work_until(due).await;
+    }
+
+    /// Sleeps until `due`, and then for as long as the rank is paused. Returns when the work counts as done.
+    async fn work_until(&self, due: Instant) -> Instant {
+        if due > Instant::now() {
+            sleep_until(due).await;
+        } else {
+            // An instant engine must still let other tasks run.
+            tokio::task::coop::consume_budget().await;
+        }
+        let was_paused = self.connection.shared.wait_while(Some(&self.rank), Faults::is_paused).await;
+        if was_paused { Instant::now() } else { due }
+    }
+}
+
+fn record_fetch(rank: &Rank, prompt: &Prompt, cached: usize, time: Duration) {
+    let fetched = prompt.tokens.len() - cached;
+    let mut stats = lock(&rank.stats);
+    stats.counters.prompt_tokens += prompt.tokens.len() as u64;
+    stats.counters.cached_tokens += cached as u64;
+    stats.counters.fetched_tokens += fetched as u64;
+    stats.histograms.fetch_seconds.observe(time.as_secs_f64(), 1);
+    stats.histograms.fetch_bytes.observe((fetched * KV_BYTES_PER_TOKEN) as f64, 1);
+}

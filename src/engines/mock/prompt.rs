@@ -1,0 +1,161 @@
+//! The mock's tokenizer, chat template and model.
+//!
+//! A token is four bytes of text. Each output token is a function of everything before it, as with greedy sampling,
+//! so a prompt followed by the start of its output yields the rest of that output.
+
+use serde_json::Value;
+
+use super::field;
+
+const TOKEN_BYTES: usize = 4;
+const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
+const FNV_PRIME: u64 = 0x0100_0000_01b3;
+
+/// A tokenized prompt, never empty.
+pub(super) struct Prompt {
+    pub(super) tokens: Vec<u32>,
+    /// Identifies the prompt's KV: a hash of the model name and all tokens.
+    pub(super) hash: u64,
+    /// The same hash up to the end of each full block.
+    pub(super) blocks: Vec<u64>,
+}
+
+/// Turns the JSON forms of a prompt into tokens. Its methods return `None` for an empty or malformed prompt.
+pub(super) struct Tokenizer<'a> {
+    pub(super) model: &'a str,
+    pub(super) block_tokens: usize,
+}
+
+impl Tokenizer<'_> {
+    /// A text, a list of token ids, or a list of either.
+    pub(super) fn batch(&self, prompts: &Value) -> Option<Vec<Prompt>> {
+        match prompts {
+            Value::String(text) => Some(vec![self.text(text)?]),
+            Value::Array(list) => match list.first()? {
+                Value::String(_) => list.iter().map(|text| self.text(text.as_str()?)).collect(),
+                Value::Array(_) => list.iter().map(|ids| self.ids(ids)).collect(),
+                _ => Some(vec![self.ids(prompts)?]),
+            },
+            _ => None,
+        }
+    }
+
+    pub(super) fn ids(&self, ids: &Value) -> Option<Prompt> {
+        self.prompt(ids.as_array()?.iter().map(|id| u32::try_from(id.as_u64()?).ok()).collect::<Option<_>>()?)
+    }
+
+    /// Applies the chat template to `messages` and to the fields of `body` that a real template reads.
+    pub(super) fn chat(&self, body: &Value, messages: &[Value]) -> Option<Prompt> {
+        const END: &str = "<|end|>";
+        messages.first()?;
+        let mut text = String::new();
+        for name in ["instructions", "tools", "chat_template_kwargs"] {
+            push_json(&mut text, field(body, name));
+        }
+        for message in messages {
+            text.extend(["<|", field(message, "role").as_str().unwrap_or_default(), "|>"]);
+            push_json(&mut text, field(message, "content"));
+            let others = message.as_object()?.iter().filter(|(name, _)| !matches!(name.as_str(), "role" | "content"));
+            let others: serde_json::Map<_, _> = others.map(|(name, value)| (name.clone(), value.clone())).collect();
+            if !others.is_empty() {
+                push_json(&mut text, &others.into());
+            }
+            text += END;
+        }
+        if field(body, "continue_final_message") == true {
+            text.truncate(text.len() - END.len());
+        } else {
+            text += "<|assistant|>";
+        }
+        self.text(&text)
+    }
+
+    fn text(&self, text: &str) -> Option<Prompt> {
+        let token = |bytes: &[u8]| bytes.iter().rev().fold(0, |token, &byte| token << 8 | u32::from(byte));
+        self.prompt(text.as_bytes().chunks(TOKEN_BYTES).map(token).collect())
+    }
+
+    fn prompt(&self, tokens: Vec<u32>) -> Option<Prompt> {
+        let mut hash = hash_text(self.model).rotate_left(32);
+        let mut blocks = Vec::with_capacity(tokens.len() / self.block_tokens);
+        for block in tokens.chunks(self.block_tokens) {
+            hash = block.iter().fold(hash, |hash, &token| hash_token(hash, token));
+            if block.len() == self.block_tokens {
+                blocks.push(hash);
+            }
+        }
+        (!tokens.is_empty()).then_some(Prompt { tokens, hash, blocks })
+    }
+}
+
+/// Appends a string as it is, and any other value in a form that does not depend on the order of its keys.
+fn push_json(text: &mut String, value: &Value) {
+    match value {
+        Value::Null => {}
+        Value::String(string) => *text += string,
+        other => {
+            let mut sorted = other.clone();
+            sorted.sort_all_objects();
+            *text += &sorted.to_string();
+        }
+    }
+}
+
+/// The output of one choice so far. Each token is a space and three letters.
+pub(super) struct Sequence {
+    pub(super) tokens: Vec<u32>,
+    hash: u64,
+    /// It continues from KV that is not its prompt's. Its text is in capitals, so it is never right by chance.
+    corrupt: bool,
+}
+
+impl Sequence {
+    pub(super) fn new(prompt: &Prompt, corrupt: bool) -> Self {
+        Self { tokens: Vec::new(), hash: prompt.hash, corrupt }
+    }
+
+    pub(super) fn generate(&mut self, count: usize) {
+        const CONSONANTS: &[u8] = b"bdfgklmnprstvz";
+        const VOWELS: &[u8] = b"aeiou";
+        for _ in 0..count {
+            // The low bits of FNV hardly depend on early input, so mix first.
+            let mut random = (self.hash ^ self.hash >> 31).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
+            let mut draw = |letters: &[u8]| {
+                let letter = letters.get((random % letters.len() as u64) as usize).copied().unwrap_or(b'?');
+                random /= letters.len() as u64;
+                letter
+            };
+            let mut word = [b' ', draw(CONSONANTS), draw(VOWELS), draw(CONSONANTS)];
+            self.hash = hash_token(self.hash, u32::from_le_bytes(word));
+            if self.corrupt {
+                word.make_ascii_uppercase();
+            }
+            self.tokens.push(u32::from_le_bytes(word));
+        }
+    }
+
+    pub(super) fn tokens_from(&self, first: usize) -> &[u32] {
+        self.tokens.get(first..).unwrap_or_default()
+    }
+
+    /// The text needs no escaping in JSON.
+    pub(super) fn text_from(&self, first: usize) -> String {
+        self.tokens_from(first).iter().flat_map(|token| token.to_le_bytes()).map(char::from).collect()
+    }
+}
+
+/// FNV-1a.
+pub(super) fn hash_text(text: &str) -> u64 {
+    text.bytes().fold(FNV_OFFSET, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME))
+}
+
+/// Skips the padding of a short last token, so the hash of a text does not depend on where its tokens begin.
+fn hash_token(mut hash: u64, mut token: u32) -> u64 {
+    loop {
+        hash = (hash ^ u64::from(token & 0xff)).wrapping_mul(FNV_PRIME);
+        token >>= 8;
+        if token == 0 {
+            return hash;
+        }
+    }
+}

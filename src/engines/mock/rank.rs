@@ -1,0 +1,131 @@
+//! One data-parallel rank: its queues, KV blocks, prefix cache and statistics.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+use serde::Serialize;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::cache::PrefixCache;
+use super::metrics::Histograms;
+use super::prompt::Prompt;
+use super::{Options, lock};
+
+/// What a rank has done since its engine started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Counters {
+    /// Valid requests that it accepted.
+    pub requests: u64,
+    /// Prompt tokens of the requests that reached their first token, whether computed, cached or fetched.
+    pub prompt_tokens: u64,
+    /// Those of them that were in its prefix cache.
+    pub cached_tokens: u64,
+    /// Those of them that it fetched from another engine.
+    pub fetched_tokens: u64,
+    /// Tokens that it generated.
+    pub output_tokens: u64,
+    /// Sequences that ran to their end.
+    pub finished: u64,
+    /// KV fetches of its own that failed.
+    pub failed_fetches: u64,
+    /// Prompts whose KV it held until the timeout.
+    pub expired: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Stats {
+    pub(super) counters: Counters,
+    pub(super) histograms: Histograms,
+}
+
+pub(super) struct Rank {
+    /// Its position in this engine, which the rank header names.
+    pub(super) index: usize,
+    /// Its number in the whole deployment, which the metrics name.
+    pub(super) global: usize,
+    /// How decode engines address it. A restart changes it.
+    pub(super) engine_id: String,
+    /// One permit for each sequence of the batch.
+    pub(super) slots: Arc<Semaphore>,
+    /// One permit for each free KV block.
+    pub(super) blocks: Arc<Semaphore>,
+    /// Serialises prefills in order of arrival, and holds the time at which the last one was due to end.
+    pub(super) prefill_queue: tokio::sync::Mutex<Instant>,
+    /// Sequences that wait for capacity, for their turn to prefill, or for a KV transfer.
+    pub(super) waiting: Gauge,
+    pub(super) running: Gauge,
+    /// Uncached tokens of the prefill in progress.
+    pub(super) prefilling: Gauge,
+    pub(super) stats: Mutex<Stats>,
+    cache: Mutex<PrefixCache>,
+}
+
+impl Rank {
+    pub(super) fn new(index: usize, process_id: &str, options: &Options) -> Self {
+        let global = options.first_rank + index;
+        Self {
+            index,
+            global,
+            engine_id: format!("{process_id}_dp{global}"),
+            slots: Arc::new(Semaphore::new(options.max_seqs)),
+            blocks: Arc::new(Semaphore::new(options.blocks())),
+            prefill_queue: tokio::sync::Mutex::new(Instant::now()),
+            waiting: Gauge::default(),
+            running: Gauge::default(),
+            prefilling: Gauge::default(),
+            stats: Mutex::default(),
+            cache: Mutex::default(),
+        }
+    }
+
+    pub(super) fn cached_tokens(&self, prompt: &Prompt, options: &Options) -> usize {
+        // The last token is always computed, because the first output token is sampled from it.
+        let cacheable = prompt.tokens.len().saturating_sub(1) / options.block_tokens;
+        lock(&self.cache).hits(&prompt.blocks).min(cacheable) * options.block_tokens
+    }
+
+    pub(super) fn cache(&self, prompt: &Prompt, options: &Options) {
+        if options.prefix_cache {
+            lock(&self.cache).insert(&prompt.blocks, options.blocks());
+        }
+    }
+
+    pub(super) fn used_blocks(&self, options: &Options) -> usize {
+        options.blocks() - self.blocks.available_permits()
+    }
+}
+
+/// A count that stays right when a request is cancelled, because guards undo their additions.
+#[derive(Default)]
+pub(super) struct Gauge(Arc<AtomicUsize>);
+
+pub(super) struct GaugeGuard {
+    gauge: Arc<AtomicUsize>,
+    amount: usize,
+}
+
+impl Gauge {
+    pub(super) fn get(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn add(&self, amount: usize) -> GaugeGuard {
+        let mut guard = GaugeGuard { gauge: Arc::clone(&self.0), amount: 0 };
+        guard.grow(amount);
+        guard
+    }
+}
+
+impl GaugeGuard {
+    pub(super) fn grow(&mut self, amount: usize) {
+        self.gauge.fetch_add(amount, Ordering::Relaxed);
+        self.amount += amount;
+    }
+}
+
+impl Drop for GaugeGuard {
+    fn drop(&mut self) {
+        self.gauge.fetch_sub(self.amount, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,102 @@
+//! The routes on which an engine reports its health, settings and load.
+
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use super::metrics::{self, Snapshot};
+use super::process::Connection;
+use super::server::{JSON, Response, error_response, injected_error, response};
+use super::{Connector, Kind, Options, Role};
+
+/// Responds to anything but a generation request. `is_generation_path` is for one with the wrong method.
+pub(super) fn handle(connection: &Connection, head: &Parts, is_generation_path: bool) -> Response {
+    let detail = |status: StatusCode| response(status, JSON, json!({"detail": status.canonical_reason()}).to_string());
+    match get(connection, head.uri.path()) {
+        Some(response) if head.method == Method::GET => response,
+        None if !is_generation_path => detail(StatusCode::NOT_FOUND),
+        Some(_) | None => detail(StatusCode::METHOD_NOT_ALLOWED),
+    }
+}
+
+fn get(connection: &Connection, path: &str) -> Option<Response> {
+    let (shared, options) = (&connection.shared, &connection.shared.options);
+    let health = |is_down| {
+        let status = if is_down { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+        Some(response(status, "text/plain", String::new()))
+    };
+    let body = match (options.kind, path) {
+        (_, "/health") | (Kind::Sglang, "/health_generate") => {
+            return health(shared.any_rank(|faults| faults.unhealthy));
+        }
+        (Kind::Sglang, "/ready") => return health(shared.any_rank(|faults| faults.unhealthy || faults.sleep)),
+        (_, "/metrics") => return Some(response(StatusCode::OK, metrics::CONTENT_TYPE, metrics::text(connection))),
+        (Kind::Vllm, "/v1/models") if !shared.any_rank(|faults| faults.error_status.is_none()) => {
+            let faults = shared.faults_of(connection.process.ranks.first()?);
+            return Some(
+                injected_error(shared, &faults).map_or_else(|| ok(&models(connection)), |error| error_response(&error)),
+            );
+        }
+        (_, "/v1/models") => models(connection),
+        (Kind::Vllm, "/version") => json!({"version": options.version.as_deref().unwrap_or("0.32.0")}),
+        (Kind::Vllm, "/query") if options.vllm_connector() == Some(Connector::Mooncake) => {
+            let ranks = connection.process.ranks.iter();
+            ranks.map(|rank| (rank.global.to_string(), json!({"engine_id": rank.engine_id}))).collect()
+        }
+        (Kind::Sglang, "/server_info" | "/get_server_info" | "/model_info" | "/get_model_info") => {
+            server_info(options, shared.address.port())
+        }
+        (Kind::Sglang, "/v1/loads") => loads(connection),
+        _ => return None,
+    };
+    Some(ok(&body))
+}
+
+fn ok(body: &Value) -> Response {
+    response(StatusCode::OK, JSON, body.to_string())
+}
+
+fn models(connection: &Connection) -> Value {
+    let options = &connection.shared.options;
+    let owner = if options.kind == Kind::Vllm { "vllm" } else { "sglang" };
+    let models = options.models.iter().map(|id| (id, None));
+    let adapters = options.adapters.iter().map(|id| (id, Some(options.model())));
+    let data = models.chain(adapters).map(|(id, parent)| {
+        json!({
+            "id": id, "object": "model", "created": super::unix_time().as_secs(), "owned_by": owner,
+            "root": options.model(), "parent": parent, "max_model_len": options.context_tokens()
+        })
+    });
+    json!({"object": "list", "data": data.collect::<Value>()})
+}
+
+fn server_info(options: &Options, port: u16) -> Value {
+    let mode = match options.role {
+        Role::Prefill => "prefill",
+        Role::Decode => "decode",
+        Role::Both => "null",
+    };
+    json!({
+        "version": options.version.as_deref().unwrap_or("0.5.23"),
+        "model_path": options.model(), "served_model_name": options.model(), "is_generation": true,
+        "disaggregation_mode": mode, "disaggregation_bootstrap_port": port,
+        "disaggregation_transfer_backend": "mooncake", "dp_size": options.ranks,
+        "load_balance_method": if options.role == Role::Prefill { "follow_bootstrap_room" } else { "round_robin" },
+        "page_size": options.block_tokens, "kv_cache_dtype": "auto",
+        "max_total_num_tokens": options.kv_tokens, "max_req_input_len": options.context_tokens(),
+        // So that gateways send a priority, which tests can then read. The mock's queues ignore it.
+        "enable_priority_scheduling": true
+    })
+}
+
+fn loads(connection: &Connection) -> Value {
+    let options = &connection.shared.options;
+    let load = |rank: Snapshot| {
+        json!({
+            "dp_rank": rank.global, "num_running_reqs": rank.running, "num_waiting_reqs": rank.waiting,
+            "num_used_tokens": rank.used_tokens, "max_total_num_tokens": options.kv_tokens,
+            "token_usage": rank.kv_usage, "cache_hit_rate": rank.hit_rate(), "max_running_requests": options.max_seqs
+        })
+    };
+    json!({"loads": metrics::snapshots(connection).into_iter().map(load).collect::<Value>()})
+}

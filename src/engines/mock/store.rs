@@ -1,0 +1,233 @@
+//! The KV that a prefill engine holds for decode engines, and the rendezvous of concurrent legs.
+//!
+//! A transfer has a key: SGLang's room, or a hash of NIXL's request id or Mooncake's transfer id. It ends once, when
+//! its KV is fetched, when it expires or when a leg is aborted, and its key cannot be used again.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::Instant;
+
+use super::lock;
+use super::rank::Rank;
+
+/// Open transfers beyond which no leg may wait for another. Those that hold KV are bounded by the KV blocks.
+const MAX_OPEN: usize = 65_536;
+/// Keys of ended transfers that are remembered.
+const MAX_ENDED: usize = 65_536;
+
+/// What became of the KV that an engine computed for others, counted in prompts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct KvCounters {
+    /// Waiting to be fetched now.
+    pub held: u64,
+    /// Handed to a decode engine.
+    pub fetched: u64,
+    /// Freed by a decode engine whose request was rejected, was cancelled or failed.
+    pub released: u64,
+    /// Dropped at the timeout.
+    pub expired: u64,
+    /// Fetched after an earlier fetch or release, when its blocks may have held another prompt.
+    pub fetched_twice: u64,
+}
+
+/// The KV of one prompt.
+pub(super) struct Kv {
+    pub(super) rank: Arc<Rank>,
+    pub(super) prompt_hash: u64,
+    /// Tokens that the prefill found in its prefix cache.
+    pub(super) cached_tokens: usize,
+    pub(super) _blocks: Option<OwnedSemaphorePermit>,
+}
+
+/// What has happened to a transfer so far. Its sender is dropped when the transfer ends.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Progress {
+    pub(super) prefill_arrived: bool,
+    pub(super) decode_arrived: bool,
+    pub(super) computed: bool,
+    pub(super) fetched: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum TransferError {
+    #[error("its room or transfer id was used before")]
+    Reused,
+    #[error("the other leg was aborted, or did not arrive in time")]
+    Aborted,
+    #[error("the KV is on prefill rank {found}, but was requested from rank {requested}")]
+    WrongRank { found: usize, requested: usize },
+    #[error("the prefill engine has no rank with this engine id")]
+    UnknownEngine,
+    #[error("too many transfers are open")]
+    Full,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Fetched,
+    Released,
+    /// Expired, or aborted by the prefill leg.
+    Dropped,
+}
+
+struct Transfer {
+    deadline: Instant,
+    kv: Option<Kv>,
+    progress: watch::Sender<Progress>,
+}
+
+#[derive(Default)]
+struct State {
+    open: HashMap<u64, Transfer>,
+    /// No open transfer has an earlier deadline.
+    next_expiry: Option<Instant>,
+    /// For each ended transfer, whether a decode engine fetched or released its KV.
+    ended: HashMap<u64, bool>,
+    ended_order: VecDeque<u64>,
+    counters: KvCounters,
+}
+
+pub(super) struct KvStore {
+    timeout: Duration,
+    state: Mutex<State>,
+}
+
+impl KvStore {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self { timeout, state: Mutex::default() }
+    }
+
+    pub(super) fn counters(&self) -> KvCounters {
+        let state = self.state();
+        KvCounters { held: state.open.values().filter(|open| open.kv.is_some()).count() as u64, ..state.counters }
+    }
+
+    /// Frees the KV whose time is up. Expiry is lazy, because a paused clock would jump to a timer.
+    pub(super) fn expire(&self) {
+        drop(self.state());
+    }
+
+    /// Forgets all transfers, as the exit of a process does.
+    pub(super) fn clear(&self) {
+        let mut state = self.state();
+        *state = State { counters: state.counters, ..State::default() };
+    }
+
+    /// Registers one of two concurrent legs. `arrived` selects its flag, which must not be set yet.
+    pub(super) fn join(
+        &self,
+        key: u64,
+        arrived: fn(&mut Progress) -> &mut bool,
+    ) -> Result<watch::Receiver<Progress>, TransferError> {
+        let mut state = self.state();
+        if state.open.len() >= MAX_OPEN {
+            return Err(TransferError::Full);
+        }
+        let progress = &state.open_transfer(key, self.timeout)?.progress;
+        let is_first = progress.send_if_modified(|progress| !std::mem::replace(arrived(progress), true));
+        if is_first { Ok(progress.subscribe()) } else { Err(TransferError::Reused) }
+    }
+
+    /// Waits until a transfer gets that far; fails if it ends before, or at the timeout.
+    pub(super) async fn wait(
+        &self,
+        progress: &mut watch::Receiver<Progress>,
+        reached: fn(&Progress) -> bool,
+    ) -> Result<(), TransferError> {
+        match tokio::time::timeout(self.timeout, progress.wait_for(reached)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err(TransferError::Aborted),
+        }
+    }
+
+    /// Keeps KV until it is fetched or expires.
+    pub(super) fn hold(&self, key: u64, kv: Kv) -> Result<(), TransferError> {
+        let mut state = self.state();
+        let transfer = state.open_transfer(key, self.timeout)?;
+        if transfer.kv.is_some() {
+            return Err(TransferError::Reused);
+        }
+        transfer.kv = Some(kv);
+        transfer.progress.send_modify(|progress| progress.computed = true);
+        Ok(())
+    }
+
+    /// Hands over the KV that `rank` holds, once. `None` if it was fetched before, has expired or never existed.
+    pub(super) fn take(&self, key: u64, rank: usize) -> Result<Option<Kv>, TransferError> {
+        let mut state = self.state();
+        let Some(found) = state.open.get(&key).and_then(|open| open.kv.as_ref()).map(|kv| kv.rank.index) else {
+            state.counters.fetched_twice += u64::from(state.ended.get(&key) == Some(&true));
+            return Ok(None);
+        };
+        if found != rank {
+            return Err(TransferError::WrongRank { found, requested: rank });
+        }
+        state.counters.fetched += 1;
+        Ok(state.end(key, Outcome::Fetched))
+    }
+
+    /// Frees the KV of a decode leg that no longer needs it, now or as soon as it is computed.
+    pub(super) fn release(&self, key: u64) {
+        let mut state = self.state();
+        state.counters.released += u64::from(state.end(key, Outcome::Released).is_some());
+    }
+
+    /// Ends a transfer whose prefill leg has gone, unless it has ended already.
+    pub(super) fn abort(&self, key: u64) {
+        self.state().end(key, Outcome::Dropped);
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        let mut state = lock(&self.state);
+        let now = Instant::now();
+        if state.next_expiry.is_some_and(|expiry| expiry <= now) {
+            let due: Vec<u64> =
+                state.open.iter().filter(|(_, open)| open.deadline <= now).map(|(key, _)| *key).collect();
+            for key in due {
+                if let Some(kv) = state.end(key, Outcome::Dropped) {
+                    state.counters.expired += 1;
+                    lock(&kv.rank.stats).counters.expired += 1;
+                }
+            }
+            state.next_expiry = state.open.values().map(|open| open.deadline).min();
+        }
+        state
+    }
+}
+
+impl State {
+    /// Finds or opens a transfer, and restarts its timeout.
+    fn open_transfer(&mut self, key: u64, timeout: Duration) -> Result<&mut Transfer, TransferError> {
+        if let Some(&was_used) = self.ended.get(&key) {
+            return Err(if was_used { TransferError::Reused } else { TransferError::Aborted });
+        }
+        let deadline = Instant::now() + timeout;
+        self.next_expiry.get_or_insert(deadline);
+        let new = || Transfer { deadline, kv: None, progress: watch::Sender::default() };
+        let transfer = self.open.entry(key).or_insert_with(new);
+        transfer.deadline = deadline;
+        Ok(transfer)
+    }
+
+    fn end(&mut self, key: u64, outcome: Outcome) -> Option<Kv> {
+        if self.ended.contains_key(&key) {
+            return None;
+        }
+        let transfer = self.open.remove(&key);
+        let had_kv = transfer.as_ref().is_some_and(|transfer| transfer.kv.is_some());
+        self.ended.insert(key, had_kv && outcome != Outcome::Dropped);
+        self.ended_order.push_back(key);
+        if self.ended_order.len() > MAX_ENDED
+            && let Some(oldest) = self.ended_order.pop_front()
+        {
+            self.ended.remove(&oldest);
+        }
+        let transfer = transfer?;
+        transfer.progress.send_modify(|progress| progress.fetched = outcome == Outcome::Fetched);
+        transfer.kv
+    }
+}

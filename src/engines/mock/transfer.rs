@@ -1,0 +1,151 @@
+//! The KV transfer between two mocks: `POST /mock/kv` from the decode engine to the prefill engine.
+//!
+//! Only the prompt's hash moves. The prefill engine delays its response by the transfer time, so the KV stays
+//! allocated there for as long as it would on a real link.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::error::ApiError;
+use super::options::MAX_TIME;
+use super::process::{Connection, Process};
+use super::store::TransferError;
+
+pub(super) const PATH: &str = "/mock/kv";
+const MAX_RESPONSE_BYTES: u64 = 16 << 10;
+/// Releases in flight beyond which KV is left to expire.
+const MAX_RELEASES: usize = 1_024;
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Where a decode leg finds its KV.
+#[derive(Clone)]
+pub(super) struct Source {
+    pub(super) host: String,
+    pub(super) port: u16,
+    pub(super) query: Query,
+}
+
+/// The request body of a fetch.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Query {
+    pub(super) key: u64,
+    /// vLLM names the prefill rank by its engine id.
+    pub(super) engine_id: Option<String>,
+    /// SGLang names it by its index; the default is the room modulo the number of ranks.
+    pub(super) rank: Option<usize>,
+    /// Whether the prefill leg may still be running, so the fetch waits for it.
+    pub(super) concurrent: bool,
+    /// Frees the KV in place of fetching it.
+    pub(super) release: bool,
+    pub(super) time_us: u64,
+    /// The decode rank's fault of this name; the prefill engine looks itself up.
+    pub(super) slow_fetch_ms: BTreeMap<String, u64>,
+}
+
+/// The response body of a fetch.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Fetched {
+    /// `None` if the blocks no longer hold the requested KV, which NIXL does not notice.
+    pub(super) prompt_hash: Option<u64>,
+    pub(super) cached_tokens: usize,
+    /// The prefill engine's name.
+    pub(super) from: String,
+    /// The transfer time, without the wait for the prefill.
+    pub(super) time_us: u64,
+}
+
+impl From<TransferError> for ApiError {
+    fn from(error: TransferError) -> Self {
+        Self::internal(format!("KV transfer failed: {error}"))
+    }
+}
+
+/// The prefill engine's side of a fetch.
+pub(super) async fn serve(connection: &Connection, query: &Query) -> Result<Fetched, TransferError> {
+    let (shared, ranks) = (&connection.shared, &connection.process.ranks);
+    let rank = match &query.engine_id {
+        Some(id) => ranks.iter().position(|rank| rank.engine_id == *id).ok_or(TransferError::UnknownEngine)?,
+        None => query.rank.unwrap_or((query.key % ranks.len() as u64) as usize),
+    };
+    if query.release {
+        shared.store.release(query.key);
+        return Ok(Fetched::default());
+    }
+    if query.concurrent {
+        let mut progress = shared.store.join(query.key, |progress| &mut progress.decode_arrived)?;
+        shared.store.wait(&mut progress, |progress| progress.computed).await?;
+    }
+    let extra = Duration::from_millis(query.slow_fetch_ms.get(&shared.name).copied().unwrap_or_default());
+    let time = (Duration::from_micros(query.time_us) + extra).min(MAX_TIME);
+    if !time.is_zero() {
+        tokio::time::sleep(time).await;
+    }
+    let kv = shared.store.take(query.key, rank)?;
+    if query.concurrent && kv.is_none() {
+        return Err(TransferError::Aborted);
+    }
+    Ok(Fetched {
+        prompt_hash: kv.as_ref().map(|kv| kv.prompt_hash),
+        cached_tokens: kv.map_or(0, |kv| kv.cached_tokens),
+        from: shared.name.clone(),
+        time_us: time.as_micros() as u64,
+    })
+}
+
+impl Source {
+    pub(super) async fn fetch(&self) -> Result<Fetched, ApiError> {
+        let failed = |why: &str| ApiError::internal(format!("KV fetch from {}:{} failed: {why}", self.host, self.port));
+        let response = self.call().await.map_err(|error| failed(&error.to_string()))?;
+        let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+        match serde_json::from_str::<Result<Fetched, String>>(body) {
+            Ok(result) => result.map_err(|why| failed(&why)),
+            Err(_) => Err(failed("the peer has exited, or is not a mock engine")),
+        }
+    }
+
+    /// Tells the prefill engine that the KV will not be fetched. If that fails, the KV expires.
+    pub(super) async fn release(mut self) {
+        self.query.release = true;
+        _ = tokio::time::timeout(RELEASE_TIMEOUT, self.call()).await;
+    }
+
+    /// One HTTP exchange on its own connection, so that dropping the future cancels it at the peer.
+    async fn call(&self) -> io::Result<String> {
+        let body = serde_json::to_string(&self.query)?;
+        let head = format!("POST {PATH} HTTP/1.1\r\nhost: mock\r\nconnection: close\r\ncontent-length: {}", body.len());
+        let mut stream = TcpStream::connect((self.host.trim_matches(['[', ']']), self.port)).await?;
+        stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await?;
+        let mut response = String::new();
+        stream.take(MAX_RESPONSE_BYTES).read_to_string(&mut response).await?;
+        Ok(response)
+    }
+}
+
+/// Releases the KV of a decode leg that ends before it has fetched it, as the real engines do.
+pub(super) struct ReleaseGuard {
+    pub(super) process: Arc<Process>,
+    /// `None` once the KV is fetched.
+    pub(super) source: Option<Source>,
+}
+
+impl Drop for ReleaseGuard {
+    fn drop(&mut self) {
+        // A process that was killed notifies nobody.
+        if let Some(source) = self.source.take().filter(|_| !self.process.exit.is_cancelled())
+            && self.process.releases.get() < MAX_RELEASES
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let counted = self.process.releases.add(1);
+            runtime.spawn(async move {
+                source.release().await;
+                drop(counted);
+            });
+        }
+    }
+}
