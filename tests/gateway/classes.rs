@@ -3,17 +3,17 @@
 use serde_json::json;
 
 use crate::common::until;
+use crate::engines::{Leg, Options, options};
 use crate::mesh::{Mesh, chat, end, plain, with};
-use crate::vllm::{Engine, Leg, Options};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_class_comes_from_header_key_model_or_route_and_is_the_priority_of_engines_that_take_one() {
     let mut mesh = Mesh::new();
     let keys = mesh.dir.path().join("keys");
     std::fs::write(&keys, "web the-long-key-of-web\nnightly the-long-key-of-nightly\n").unwrap();
-    let options = Options { models: vec!["tiny".to_owned(), "judge".to_owned()], ..Options::default() };
+    let options = Options { models: vec!["tiny".to_owned(), "judge".to_owned()], ..options() };
     let p0 = mesh.host_with("p0", "prefill", options.clone(), "").await;
-    let engine = Engine::start(&mesh.fabric, options).await;
+    let engine = mesh.engines.start(options);
     let d0 = mesh.beside("d0", "decode", engine, "priority = true").await;
     let rules = r#"classes = [{model = "judge", workload = "release"}, {client = "nightly", workload = "batch"},
         {route = "/v1/chat/completions", workload = "strict-online"}]"#;
@@ -43,8 +43,8 @@ async fn a_class_comes_from_header_key_model_or_route_and_is_the_priority_of_eng
 async fn batch_waits_at_the_reserve_while_interactive_goes_on_and_a_deadline_ends_a_wait() {
     let mut mesh = Mesh::new();
     let p0 = mesh.host("p0", "prefill").await;
-    let engine = Engine::start(&mesh.fabric, Options::default()).await;
-    engine.busy(8, 0);
+    let engine = mesh.engines.start(options());
+    engine.set_faults(|faults| faults.extra_running = 8);
     let d0 = mesh.beside("d0", "decode", engine, "[decode]\nmax_sessions = 10\n").await;
     let (gateway, hasty) = (mesh.gateway().await, mesh.gateway_with("g1", "wait = \"0s\"").await);
     tokio::join!(gateway.knows(2), hasty.knows(2));
@@ -63,7 +63,7 @@ async fn batch_waits_at_the_reserve_while_interactive_goes_on_and_a_deadline_end
         }
         assert_eq!(p0.engine().legs(Leg::Prefill), computed, "nothing was begun");
         assert_eq!(gateway.ask_with(&[("x-seam-deadline-ms", "600000")], &body).await.status, 200);
-        d0.engine().busy(0, 0);
+        d0.engine().set_faults(|faults| faults.extra_running = 0);
     });
     assert_eq!(waited.status, 200);
     end([gateway, hasty, p0, d0]).await;

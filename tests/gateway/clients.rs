@@ -7,10 +7,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::client::{asks, open};
 use crate::common::until;
+use crate::engines::{Options, expected_text, options};
 use crate::mesh::{Host, Mesh, PLAIN, plain};
-use crate::vllm::client::{asks, open};
-use crate::vllm::{Options, expected_text};
 
 /// What a gateway says to bytes that no client of HTTP's would send, until it closes the connection.
 async fn says(gateway: &Host, head: &str, body: &[u8]) -> String {
@@ -62,7 +62,7 @@ async fn what_is_too_large_or_no_http_is_refused_and_others_notice_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reader_that_stands_still_holds_up_its_own_answer_alone() {
     let mut mesh = Mesh::new();
-    let options = Options { kv_tokens: 1 << 20, token: Duration::ZERO, ..Options::default() };
+    let options = Options { kv_tokens: 1 << 20, token_time: Duration::ZERO, ..options() };
     let d0 = mesh.host_with("d0", "decode", options, "").await;
     let gateway = mesh.gateway().await;
     gateway.knows(1).await;
@@ -71,16 +71,16 @@ async fn a_reader_that_stands_still_holds_up_its_own_answer_alone() {
     let mut slow = open(&gateway.url(), asks(PLAIN, &long)).await.unwrap();
     let first = slow.part().await.unwrap().unwrap();
     let said = async || {
-        let text = d0.engine().tokens_made();
+        let text = d0.engine().counters()[0].output_tokens;
         tokio::time::sleep(Duration::from_millis(300)).await;
-        (text, d0.engine().tokens_made())
+        (text, d0.engine().counters()[0].output_tokens)
     };
     until("the engine waits for its reader", async || {
         let (before, after) = said().await;
         before == after
     })
     .await;
-    assert!(d0.engine().tokens_made() < 200_000, "the gateway does not take what its client does not");
+    assert!(d0.engine().counters()[0].output_tokens < 200_000, "the gateway does not take what its client does not");
     for number in 0..8 {
         assert_eq!(gateway.ask(PLAIN, &plain(number)).await.choice(0), expected_text(&plain(number)));
     }

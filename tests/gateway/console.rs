@@ -7,8 +7,8 @@ use seam::policy::record::DecisionRecord;
 use serde_json::{Value, json};
 
 use crate::common::until;
+use crate::engines::Leg;
 use crate::mesh::{Host, Mesh, end, plain};
-use crate::vllm::Leg;
 
 /// `p0`, `d0`, `d1` and a gateway, which all know each other.
 async fn four(mesh: &mut Mesh) -> [Host; 4] {
@@ -134,11 +134,11 @@ async fn a_drained_host_gets_no_work_says_when_it_is_empty_and_takes_work_in_its
     let mut mesh = Mesh::new();
     let [p0, d0, d1, g0] = four(&mut mesh).await;
     let drain = json!({"action": "drain", "host": "d1", "ttl": "1h", "reason": "r"});
-    d1.engine().busy(2, 0);
+    d1.engine().set_faults(|faults| faults.extra_running = 2);
     until("its requests count", async || !d1.busy().await.is_empty()).await;
     p0.order(drain.clone()).await;
     g0.sees("what is left", |mesh| words(mesh)[1].contains("(requests in its engine: 2")).await;
-    d1.engine().busy(0, 0);
+    d1.engine().set_faults(|faults| faults.extra_running = 0);
     g0.sees("that it is empty", |mesh| words(mesh)[1] == "draining: empty now, you can stop it").await;
     until("p0 knows", async || {
         p0.decides("batch").await.candidates.iter().any(|one| one.code == Reason::RejectedDraining)

@@ -1,14 +1,14 @@
 //! One table of what clients send. An engine asked alone and the gateway in front of several answer alike, and
-//! stand-ins answer as vLLM does.
+//! the mock answers as vLLM does.
 
 mod table;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::client::{Reply, open};
+use crate::engines::options;
 use crate::mesh::Mesh;
-use crate::vllm::client::{Reply, open};
-use crate::vllm::{Engine, Options};
 use futures_util::{StreamExt, stream};
 use http_body_util::Full;
 use hyper::Request;
@@ -127,13 +127,13 @@ async fn all_compared(alone: &str, gateway: &str, model: &str, cases: impl Itera
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gateway_answers_as_one_engine_does() {
     let mut mesh = Mesh::new();
-    let alone = Engine::start(&mesh.fabric, Options::default()).await;
+    let alone = mesh.engines.start(options());
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
     let gateway = mesh.gateway().await;
     gateway.knows(2).await;
     all_compared(&alone.url(), &gateway.url(), "tiny", cases().filter(|case| case.is_common)).await;
-    assert!(mesh.fabric.fetched() > 10, "many were split");
-    assert_eq!(mesh.fabric.held(), 0);
+    assert!(mesh.engines.kv().fetched > 10, "many were split");
+    assert_eq!(mesh.engines.kv().held, 0);
     for host in [gateway, p0, d0] {
         host.ends().await;
     }

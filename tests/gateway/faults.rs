@@ -6,10 +6,10 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use crate::client::{Reply, asks, open};
 use crate::common::until;
+use crate::engines::{Engine, Leg, Options, expected_text, options};
 use crate::mesh::{Host, Mesh, chat, plain, route, text};
-use crate::vllm::client::{Reply, asks, open};
-use crate::vllm::{Engine, Leg, Options, expected_text};
 
 /// Seeds of one test; `SEAM_GATEWAY_RUNS` says another number.
 const RUNS: u64 = 20;
@@ -20,23 +20,19 @@ const REQUESTS: usize = 6;
 async fn trouble(engine: &Engine, rng: &mut ChaCha8Rng) {
     let while_it_lasts = Duration::from_millis(rng.random_range(0..300));
     match rng.random_range(0..8) {
-        0 => engine.hang(true),
-        1 => engine.refuse(Some(503)),
-        2 => engine.refuse(Some(500)),
-        3 => engine.refuse(Some(429)),
-        4 => engine.sick(true),
-        5 => engine.stall(true),
-        6 => engine.asleep(true),
+        0 => engine.set_faults(|faults| faults.hang = true),
+        1 => engine.set_faults(|faults| faults.error_status = Some(503)),
+        2 => engine.set_faults(|faults| faults.error_status = Some(500)),
+        3 => engine.set_faults(|faults| faults.error_status = Some(429)),
+        4 => engine.set_faults(|faults| faults.unhealthy = true),
+        5 => engine.set_faults(|faults| faults.stall = true),
+        6 => engine.set_faults(|faults| faults.sleep = true),
         _ => engine.kill().await,
     }
     tokio::time::sleep(while_it_lasts).await;
-    engine.hang(false);
-    engine.refuse(None);
-    engine.sick(false);
-    engine.stall(false);
-    engine.asleep(false);
-    if !engine.alive() {
-        engine.revive().await;
+    engine.clear_faults();
+    if !engine.is_alive() {
+        engine.restart().await.unwrap();
     }
 }
 
@@ -71,7 +67,7 @@ async fn client(gateway: &Host, number: usize, leaves_after: Option<Duration>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_answer_that_stands_still_in_a_frozen_engine_breaks_off() {
     let mut mesh = Mesh::new();
-    let slow = Options { token: Duration::from_millis(50), ..Options::default() };
+    let slow = Options { token_time: Duration::from_millis(50), ..options() };
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host_with("d0", "decode", slow, "").await);
     let gateway = mesh.gateway().await;
     gateway.knows(2).await;
@@ -79,9 +75,9 @@ async fn an_answer_that_stands_still_in_a_frozen_engine_breaks_off() {
     (body["stream"], body["max_tokens"]) = (true.into(), 100.into());
     let mut answer = open(&gateway.url(), asks(route(&body), &body)).await.unwrap();
     assert!(answer.part().await.unwrap().is_some());
-    d0.engine().hang(true);
+    d0.engine().set_faults(|faults| faults.hang = true);
     assert!(answer.whole().await.is_err(), "no client takes it for the end");
-    d0.engine().hang(false);
+    d0.engine().set_faults(|faults| faults.hang = false);
     for host in [gateway, p0, d0] {
         host.ends().await;
     }
@@ -114,8 +110,8 @@ async fn whatever_fails_no_answer_is_wrong_and_nothing_is_left_over() {
     }
     gateway.knows(4).await;
     until("every request has ended", async || gateway.busy().await.is_empty()).await;
-    until("no KV is held", async || mesh.fabric.held() == 0).await;
-    assert_eq!(mesh.fabric.fetched_twice(), 0, "it would have been another prompt's");
+    until("no KV is held", async || mesh.engines.kv().held == 0).await;
+    assert_eq!(mesh.engines.kv().fetched_twice, 0, "it would have been another prompt's");
     for host in &hosts {
         until("no lease is left", async || host.leases().await.is_empty()).await;
         until("no connection is left but its agent's", async || host.engine().connections() <= 3).await;

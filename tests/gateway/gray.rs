@@ -5,10 +5,10 @@ use std::time::Duration;
 use seam::policy::record::{CandidateRecord, DecisionRecord};
 use serde_json::json;
 
+use crate::client::post;
 use crate::common::until;
+use crate::engines::{Leg, Options, options};
 use crate::mesh::{Host, Mesh, PLAIN, plain};
-use crate::vllm::client::post;
-use crate::vllm::{Leg, Options};
 
 /// What a prefill host makes of a decode host now.
 async fn seen(prefill: &Host, decode: &str) -> Option<CandidateRecord> {
@@ -31,23 +31,23 @@ async fn ask(gateway: &Host, number: &mut usize, at_once: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_engine_is_tried_by_its_agent_and_known_to_be_well_again_without_a_client() {
     let mut mesh = Mesh::new();
-    let options = Options { token: Duration::from_millis(30), ..Options::default() };
+    let options = Options { token_time: Duration::from_millis(30), ..options() };
     let p0 = mesh.host("p0", "prefill").await;
     let d0 = mesh.host_with("d0", "decode", options.clone(), "").await;
     let d1 = mesh.host_with("d1", "decode", options, "").await;
     let works = async |host: &Host| post(&host.engine().url(), PLAIN, &plain(0)).await.unwrap();
     let ratio = async || seen(&p0, "d1").await.and_then(|line| line.capacity.token_time_ratio);
-    d1.engine().slow(10.0);
+    d1.engine().set_faults(|faults| faults.slow = 10.0);
     until("d1 is known to be slow", async || {
         tokio::join!(works(&d0), works(&d1));
         ratio().await.is_some_and(|ratio| ratio >= 4.0)
     })
     .await;
-    let asked = d1.engine().legs(Leg::Alone);
-    d1.engine().slow(1.0);
+    let asked = d1.engine().legs(Leg::Aggregated);
+    d1.engine().set_faults(|faults| faults.slow = 1.0);
     until("d1 was tried, and is known to be well", async || {
         works(&d0).await;
-        d1.engine().legs(Leg::Alone) > asked && ratio().await.is_some_and(|ratio| ratio < 2.0)
+        d1.engine().legs(Leg::Aggregated) > asked && ratio().await.is_some_and(|ratio| ratio < 2.0)
     })
     .await;
     let trial = d1.engine().newest().pop().unwrap();
@@ -62,20 +62,23 @@ async fn kv_that_is_slow_between_two_engines_is_held_against_their_path_alone() 
     let mut mesh = Mesh::new();
     // Without large probes only handovers say anything of bandwidth.
     let small = "[probe]\nbulk_interval = \"1h\"\n";
-    let p0 = mesh.host_with("p0", "prefill", Options::default(), small).await;
-    let p1 = mesh.host_with("p1", "prefill", Options::default(), small).await;
+    let p0 = mesh.host_with("p0", "prefill", options(), small).await;
+    let p1 = mesh.host_with("p1", "prefill", options(), small).await;
     let d0 = mesh.host("d0", "decode").await;
     let gateway = mesh.gateway().await;
     gateway.knows(3).await;
     let ratio = async |prefill| seen(prefill, "d0").await.and_then(|line| line.health.bandwidth_ratio);
     let mut number = 0;
-    d0.engine().fetches_from(p1.engine(), Duration::from_millis(200));
+    let slow_fetch = |from: &Host, ms| {
+        d0.engine().set_faults(|faults| _ = faults.slow_fetch_ms.insert(from.engine().name().to_owned(), ms));
+    };
+    slow_fetch(&p1, 200);
     until("what is usual is known of both paths", async || {
         ask(&gateway, &mut number, 1).await;
         ratio(&p0).await.is_some() && ratio(&p1).await.is_some()
     })
     .await;
-    d0.engine().fetches_from(p0.engine(), Duration::from_secs(2));
+    slow_fetch(&p0, 2_000);
     until("one path is slow, and the other is not", async || {
         ask(&gateway, &mut number, 2).await;
         ratio(&p0).await.is_some_and(|ratio| ratio < 0.4) && ratio(&p1).await.is_some_and(|ratio| ratio >= 0.6)

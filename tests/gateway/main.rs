@@ -1,4 +1,4 @@
-//! A gateway, agents and stand-ins for vLLM engines on loopback: what clients get, and what is left behind.
+//! A gateway, agents and mock engines on loopback: what clients get, and what is left behind.
 #![cfg(feature = "agent")]
 #![allow(
     clippy::unwrap_used,
@@ -9,17 +9,22 @@
 )]
 
 mod classes;
+mod client;
 mod clients;
 #[path = "../agents/common.rs"]
 #[allow(dead_code, reason = "each test file uses its own part")]
 mod common;
 mod console;
 mod engine_cases;
+mod engines;
 mod faults;
 mod front;
 mod gray;
 mod manual;
 mod mesh;
+mod mock_control;
+mod mock_ranks;
+mod mock_vllm;
 mod others;
 mod pairs;
 mod production;
@@ -30,8 +35,6 @@ mod tapes;
 mod tls;
 mod together;
 mod traces;
-mod vllm;
-mod vllm_stand_in;
 mod wired;
 #[path = "../agents/wiring.rs"]
 #[allow(dead_code, reason = "shared with the tests of agents")]
@@ -40,14 +43,14 @@ mod wiring;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use client::{asks, get, open, post};
 use common::until;
+use engines::{Leg, Options, expected_text, expected_texts, options};
 use mesh::{CHAT, GATEWAY, Mesh, PLAIN, chat, long, plain, route, text};
 use seam::api::MemberLine;
 use seam::gateway::{Way, Why};
 use seam::policy::record::DecisionRecord;
 use serde_json::{Value, json};
-use vllm::client::{asks, get, open, post};
-use vllm::{Leg, Options, expected_text, expected_texts};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_prompts_are_split_over_two_engines_and_answered_as_one_would() {
@@ -69,7 +72,7 @@ async fn long_prompts_are_split_over_two_engines_and_answered_as_one_would() {
     }
     assert_eq!(p0.engine().legs(Leg::Prefill), 24);
     assert_eq!(d0.engine().legs(Leg::Decode) + d1.engine().legs(Leg::Decode), 24);
-    assert_eq!((mesh.fabric.fetched(), mesh.fabric.held()), (24, 0), "no KV is left behind");
+    assert_eq!((mesh.engines.kv().fetched, mesh.engines.kv().held), (24, 0), "no KV is left behind");
     until("no lease is left", async || d0.leases().await.is_empty() && d1.leases().await.is_empty()).await;
     let metrics = gateway.client.text("/metrics").await.unwrap();
     let split = "seam_gateway_requests_total{workload=\"interactive\",code=\"200\",way=\"split\",why=\"\"} 24";
@@ -92,7 +95,7 @@ async fn what_is_short_or_cannot_be_split_is_one_engines() {
     assert_eq!(gateway.ask(PLAIN, &two).await.choice(1), expected_texts(&two)[1]);
     let short = json!({"model": "tiny", "prompt": "hello", "max_tokens": 3});
     assert_eq!(gateway.ask(PLAIN, &short).await.choice(0), expected_text(&short));
-    assert_eq!((p0.engine().legs(Leg::Prefill), d0.engine().legs(Leg::Alone)), (0, 3));
+    assert_eq!((p0.engine().legs(Leg::Prefill), d0.engine().legs(Leg::Aggregated)), (0, 3));
     for host in [gateway, p0, d0] {
         host.ends().await;
     }
@@ -101,7 +104,7 @@ async fn what_is_short_or_cannot_be_split_is_one_engines() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_decode_engine_that_dies_loses_only_the_streams_that_had_begun_on_it() {
     let mut mesh = Mesh::new();
-    let slow = Options { token: Duration::from_millis(20), ..Options::default() };
+    let slow = Options { token_time: Duration::from_millis(20), ..options() };
     let p0 = mesh.host("p0", "prefill").await;
     let d0 = mesh.host_with("d0", "decode", slow.clone(), "").await;
     let d1 = mesh.host_with("d1", "decode", slow, "").await;
@@ -143,7 +146,7 @@ async fn a_decode_engine_that_dies_loses_only_the_streams_that_had_begun_on_it()
     assert_eq!((gateway.unfinished("broken").await, gateway.unfinished("left").await), (broken, 0));
     gateway.knows(2).await;
     let before = d0.engine().legs(Leg::Decode);
-    d0.engine().revive().await;
+    d0.engine().restart().await.unwrap();
     gateway.knows(3).await;
     until("it is given requests again", async || {
         let body = plain(99);
@@ -159,7 +162,7 @@ async fn a_decode_engine_that_dies_loses_only_the_streams_that_had_begun_on_it()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_counts_twice_and_none_is_forgotten() {
     let mut mesh = Mesh::new();
-    let slow = Options { token: Duration::from_millis(150), ..Options::default() };
+    let slow = Options { token_time: Duration::from_millis(150), ..options() };
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host_with("d0", "decode", slow, "").await);
     let gateway = mesh.gateway().await;
     gateway.knows(2).await;
@@ -232,9 +235,9 @@ async fn a_request_is_explained_by_the_clients_name_of_it_from_any_agent() {
 async fn tagged_hosts_pair_behind_an_untagged_gateway_on_a_decode_host() {
     let mut mesh = Mesh::new();
     let tagged = "compat = \"v1\"\n";
-    let p0 = mesh.host_with("p0", "prefill", Options::default(), tagged).await;
-    let d0 = mesh.host_with("d0", "decode", Options::default(), tagged).await;
-    let gateway = mesh.host_with("d1", "decode", Options::default(), GATEWAY).await;
+    let p0 = mesh.host_with("p0", "prefill", options(), tagged).await;
+    let d0 = mesh.host_with("d0", "decode", options(), tagged).await;
+    let gateway = mesh.host_with("d1", "decode", options(), GATEWAY).await;
     gateway.knows(3).await;
     for number in 0..6 {
         let body = plain(number);
@@ -244,7 +247,7 @@ async fn tagged_hosts_pair_behind_an_untagged_gateway_on_a_decode_host() {
     let short = json!({"model": "tiny", "prompt": "hello", "max_tokens": 3});
     until("the gateway's own engine serves too", async || {
         assert_eq!(gateway.ask(PLAIN, &short).await.status, 200);
-        gateway.engine().legs(Leg::Alone) > 0
+        gateway.engine().legs(Leg::Aggregated) > 0
     })
     .await;
     for host in [gateway, p0, d0] {
@@ -348,7 +351,7 @@ async fn a_router_passes_questions_on_and_an_engine_that_is_read_needs_no_report
 async fn requests_shorter_than_a_reading_leave_their_places_when_they_end() {
     let mut mesh = Mesh::new();
     let few = "[decode]\nmax_sessions = 16\n";
-    let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host_with("d0", "decode", Options::default(), few).await);
+    let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host_with("d0", "decode", options(), few).await);
     let gateway = mesh.gateway().await;
     gateway.knows(2).await;
     for number in 0..80 {

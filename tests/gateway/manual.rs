@@ -6,23 +6,23 @@ use std::process::Command;
 use seam::agent::Agent;
 use seam::config::Config;
 
+use crate::client::post;
 use crate::common::until;
+use crate::engines::{Engines, expected_text, options};
 use crate::mesh::{PLAIN, plain};
-use crate::vllm::client::post;
-use crate::vllm::{Engine, Fabric, Options, expected_text};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_role_starts_from_its_shortest_file_and_together_they_split_a_request() {
     let files = include_str!("../../docs/engines.md").split("```toml\n").skip(1);
     let files: Vec<&str> = files.map(|rest| rest.split_once("```").unwrap().0).collect();
     let decode = files[0].replace("prefill", "decode");
-    let (dir, fabric) = (tempfile::tempdir().unwrap(), Fabric::new());
+    let (dir, mocks) = (tempfile::tempdir().unwrap(), Engines::default());
     seamctl(dir.path(), "certs init ca").await;
     let (mut agents, mut engines) = (Vec::<Agent>::new(), Vec::new());
     for (name, file) in [("prefill-0", files[0]), ("decode-0", &decode), ("gateway-0", files[2])] {
         seamctl(dir.path(), &format!("certs issue ca {name} --out {name}")).await;
         // Only folders and addresses are others here.
-        let (own, engine) = (dir.path().join(name), Engine::start(&fabric, Options::default()).await);
+        let (own, engine) = (dir.path().join(name), mocks.start(options()));
         let file = file.replace("/etc/seam", own.to_str().unwrap()).replace("http://127.0.0.1:8000", &engine.url());
         let here = |line| if str::starts_with(line, "bind") { "bind = \"127.0.0.1:0\"" } else { line };
         let mut config = Config::from_toml(&file.lines().map(here).collect::<Vec<_>>().join("\n"), name).unwrap();
@@ -32,16 +32,16 @@ async fn each_role_starts_from_its_shortest_file_and_together_they_split_a_reque
         agents.push(Agent::start(config).await.unwrap());
         engines.push(engine);
     }
-    split_a_request(agents, &fabric).await;
+    split_a_request(agents, &mocks).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hosts_that_init_has_given_certificates_and_configured_split_a_request() {
-    let (dir, fabric) = (tempfile::tempdir().unwrap(), Fabric::new());
+    let (dir, mocks) = (tempfile::tempdir().unwrap(), Engines::default());
     seamctl(dir.path(), "init --hosts prefill,decode,gateway --cluster prod").await;
     let (mut agents, mut engines) = (Vec::<Agent>::new(), Vec::new());
     for role in ["prefill", "decode", "gateway"] {
-        let engine = Engine::start(&fabric, Options::default()).await;
+        let engine = mocks.start(options());
         let mut words = format!("init --role {role} --name {role} --certs certs --address 127.0.0.1 --out {role}");
         words += " --set mesh.bind=127.0.0.1:0 --set api.bind=127.0.0.1:0";
         words.extend(agents.iter().map(|agent| format!(" --seed {}", agent.mesh_addr().unwrap())));
@@ -54,7 +54,7 @@ async fn hosts_that_init_has_given_certificates_and_configured_split_a_request()
         agents.push(Agent::start(Config::load(&dir.path().join(role).join("agent.toml")).unwrap()).await.unwrap());
         engines.push(engine);
     }
-    split_a_request(agents, &fabric).await;
+    split_a_request(agents, &mocks).await;
 }
 
 async fn seamctl(dir: &Path, words: &str) -> String {
@@ -66,11 +66,11 @@ async fn seamctl(dir: &Path, words: &str) -> String {
 }
 
 /// The third of the agents is the gateway.
-async fn split_a_request(agents: Vec<Agent>, fabric: &Fabric) {
+async fn split_a_request(agents: Vec<Agent>, mocks: &Engines) {
     let gateway = format!("http://{}", agents[2].gateway_addr().unwrap());
     until("a request is split", async || {
         let reply = post(&gateway, PLAIN, &plain(0)).await.unwrap();
-        fabric.fetched() > 0 && reply.status == 200 && reply.choice(0) == expected_text(&plain(0))
+        mocks.kv().fetched > 0 && reply.status == 200 && reply.choice(0) == expected_text(&plain(0))
     })
     .await;
     for agent in agents {

@@ -1,6 +1,7 @@
-//! A mesh of agents with stand-ins for engines, and what is asked of its gateway.
+//! A mesh of agents with mock engines, and what is asked of its gateway.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use seam::agent::Agent;
 use seam::api::{Found, LeaseLine, Status};
@@ -11,9 +12,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::client::{Reply, asks, open, post};
 use crate::common::until;
-use crate::vllm::client::{Reply, asks, open, post};
-use crate::vllm::{Engine, Fabric, Options};
+use crate::engines::{Engine, Engines, Options, options};
 
 pub(crate) const CHAT: &str = "/v1/chat/completions";
 /// Nothing has to hear that it ends.
@@ -23,19 +24,19 @@ pub(crate) const PLAIN: &str = "/v1/completions";
 /// A mesh of agents, most with an engine each.
 pub(crate) struct Mesh {
     pub(crate) dir: TempDir,
-    pub(crate) fabric: Fabric,
+    pub(crate) engines: Engines,
     pub(crate) seed: Option<SocketAddr>,
 }
 
 pub(crate) struct Host {
     pub(crate) agent: Agent,
-    pub(crate) engine: Option<Engine>,
+    pub(crate) engine: Option<Arc<Engine>>,
     pub(crate) client: Client,
 }
 
 impl Mesh {
     pub(crate) fn new() -> Self {
-        Self { dir: TempDir::new().unwrap(), fabric: Fabric::new(), seed: None }
+        Self { dir: TempDir::new().unwrap(), engines: Engines::default(), seed: None }
     }
 
     /// An agent of this mesh; one of the same name is its next life.
@@ -56,21 +57,21 @@ impl Mesh {
     }
 
     pub(crate) async fn host_with(&mut self, name: &str, role: &str, options: Options, more: &str) -> Host {
-        let engine = Engine::start(&self.fabric, options).await;
+        let engine = self.engines.start(options);
         let more = format!("{more}\n[engine]\nurl = \"{}\"\n", engine.url());
         let (agent, client) = self.agent(name, role, &more).await;
         Host { agent, engine: Some(engine), client }
     }
 
     /// An agent for an engine that runs; `more` is said of that.
-    pub(crate) async fn beside(&mut self, name: &str, role: &str, engine: Engine, more: &str) -> Host {
+    pub(crate) async fn beside(&mut self, name: &str, role: &str, engine: Arc<Engine>, more: &str) -> Host {
         let engine_section = format!("[engine]\nurl = \"{}\"\n{more}", engine.url());
         let (agent, client) = self.agent(name, role, &engine_section).await;
         Host { agent, engine: Some(engine), client }
     }
 
     pub(crate) async fn host(&mut self, name: &str, role: &str) -> Host {
-        self.host_with(name, role, Options::default(), "").await
+        self.host_with(name, role, options(), "").await
     }
 
     pub(crate) async fn gateway(&mut self) -> Host {

@@ -5,8 +5,8 @@ use seam::policy::record::DecisionRecord;
 use serde_json::{Value, json};
 
 use crate::common::until;
+use crate::engines::{Leg, Options, Role, expected_text, options};
 use crate::mesh::{Mesh, PLAIN, end, plain};
-use crate::vllm::{Engine, Leg, Options, expected_text};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_way_through_an_upgrade_old_goes_with_old_and_new_with_new() {
@@ -19,7 +19,8 @@ async fn half_way_through_an_upgrade_old_goes_with_old_and_new_with_new() {
         ("blocks", "prefill", "0.35.0", 32, ""),
         ("weights", "decode", "0.35.0", 16, "revision = 'b'"),
     ] {
-        let engine = Engine::start(&mesh.fabric, Options { version, block_tokens, ..Options::default() }).await;
+        let version = Some(version.to_owned());
+        let engine = mesh.engines.start(Options { version, block_tokens, ..options() });
         hosts.push(mesh.beside(name, role, engine, &format!("facts = {{{facts}}}")).await);
     }
     let gateway = mesh.gateway().await;
@@ -49,7 +50,8 @@ async fn engines_that_push_have_nixls_legs_and_those_that_share_a_cache_plain_on
     for (connector, names_kv) in [("NixlPushConnector", true), ("LMCacheConnectorV1", false)] {
         let (mut mesh, mut hosts) = (Mesh::new(), Vec::new());
         for role in ["prefill", "decode"] {
-            let engine = Engine::start(&mesh.fabric, Options { has_connector: names_kv, ..Options::default() }).await;
+            let engine_role = if names_kv { Role::Decode } else { Role::Both };
+            let engine = mesh.engines.start(Options { role: engine_role, ..options() });
             hosts.push(mesh.beside(role, role, engine, &format!("connector = {connector:?}")).await);
         }
         let gateway = mesh.gateway_with("g0", "local = false").await;
@@ -66,7 +68,7 @@ async fn engines_that_push_have_nixls_legs_and_those_that_share_a_cache_plain_on
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_an_engine_tells_its_own_agent_of_its_fetches_is_held_against_the_path_of_their_source() {
     let mut mesh = Mesh::new();
-    let p0 = mesh.host_with("p0", "prefill", Options::default(), "[probe]\nbulk = \"0B\"\n").await;
+    let p0 = mesh.host_with("p0", "prefill", options(), "[probe]\nbulk = \"0B\"\n").await;
     let d0 = mesh.host("d0", "decode").await;
     let pulls = async |source: &str, ms: f64, count| {
         let pull = json!({"source": source, "destination": "d0", "duration_ms": ms, "bytes": 1 << 30, "outcome": "ok"});

@@ -8,10 +8,10 @@ use seam::api::{PathLine, Status};
 use seam::model::PathState;
 use serde_json::{Value, json};
 
+use crate::client::{asks, get, open};
 use crate::common::until;
+use crate::engines::{Leg, Options, Role, expected_text, options};
 use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, plain};
-use crate::vllm::client::{asks, get, open};
-use crate::vllm::{Engine, Leg, Options, expected_text};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_keys_end_at_the_gateway_and_engines_see_their_own() {
@@ -20,9 +20,9 @@ async fn clients_keys_end_at_the_gateway_and_engines_see_their_own() {
     let (clients, engines) = (path("clients"), path("engines"));
     std::fs::write(&clients, "ann: the-first-key-of-ann\r\n").unwrap();
     std::fs::write(&engines, "engine-key\n").unwrap();
-    let options = Options { key: Some("engine-key".to_owned()), ..Options::default() };
+    let options = Options { api_key: Some("engine-key".to_owned()), ..options() };
     let (more, gateway) = (format!("token_file = \"{engines}\"\n"), format!("{GATEWAY}token_file = \"{clients}\"\n"));
-    let (one, other) = (Engine::start(&mesh.fabric, options.clone()).await, Engine::start(&mesh.fabric, options).await);
+    let (one, other) = (mesh.engines.start(options.clone()), mesh.engines.start(options));
     let (p0, d0) = (mesh.beside("p0", "prefill", one, &more).await, mesh.beside("d0", "decode", other, &more).await);
     let (agent, client) = mesh.agent("g0", "router", &gateway).await;
     let gateway = Host { agent, engine: None, client };
@@ -53,8 +53,8 @@ async fn clients_keys_end_at_the_gateway_and_engines_see_their_own() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_amiss_is_said_where_people_look() {
     let mut mesh = Mesh::new();
-    let locked = Options { key: Some("engine-key".to_owned()), ..Options::default() };
-    let engine = Engine::start(&mesh.fabric, Options::default()).await;
+    let locked = Options { api_key: Some("engine-key".to_owned()), ..options() };
+    let engine = mesh.engines.start(options());
     // As where a firewall lets the mesh through and not the port for measuring paths.
     let closed = "[[rails]]\nname = \"r0\"\nbackend = \"mock\"\nbind = \"127.0.0.1:0\"\n";
     let (p0, d0) = (
@@ -128,7 +128,7 @@ async fn a_drained_host_gets_no_requests_and_says_who_still_needs_it() {
     let (p0, p1) = (mesh.host("p0", "prefill").await, mesh.host("p1", "prefill").await);
     let (d0, gateway) = (mesh.host("d0", "decode").await, mesh.gateway().await);
     gateway.knows(3).await;
-    p0.engine().busy(1, 0);
+    p0.engine().set_faults(|faults| faults.extra_running = 1);
     until("it says what it has", async || p0.busy().await == ["requests in its engine: 1"]).await;
     let done: Value = p0.client.post("/v1/drain", &json!({})).await.unwrap();
     assert_eq!(done["changed"], true);
@@ -141,7 +141,7 @@ async fn a_drained_host_gets_no_requests_and_says_who_still_needs_it() {
         before().await == asked
     })
     .await;
-    p0.engine().busy(0, 0);
+    p0.engine().set_faults(|faults| faults.extra_running = 0);
     until("nobody needs it", async || p0.busy().await.is_empty()).await;
     let _: Value = gateway.client.post("/v1/drain", &json!({})).await.unwrap();
     assert_eq!(get(&gateway.url(), "/health").await.unwrap().status, 503);
@@ -201,13 +201,13 @@ async fn agents_restart_beside_living_engines_and_no_request_fails() {
 async fn an_engine_without_a_connector_computes_its_prompts_itself() {
     let mut mesh = Mesh::new();
     let p0 = mesh.host("p0", "prefill").await;
-    let without = Options { has_connector: false, ..Options::default() };
+    let without = Options { role: Role::Both, ..options() };
     let (d0, gateway) = (mesh.host_with("d0", "decode", without, "").await, mesh.gateway().await);
     gateway.knows(2).await;
     for number in 0..4 {
         assert_eq!(gateway.ask(PLAIN, &plain(number)).await.choice(0), expected_text(&plain(number)));
     }
-    assert_eq!((p0.engine().legs(Leg::Prefill), d0.engine().legs(Leg::Alone)), (0, 4));
+    assert_eq!((p0.engine().legs(Leg::Prefill), d0.engine().legs(Leg::Aggregated)), (0, 4));
     let status: Status = d0.client.get("/v1/status").await.unwrap();
     assert!(status.notes.iter().any(|note| note.contains("--kv-transfer-config")), "{:?}", status.notes);
     for host in [gateway, p0, d0] {

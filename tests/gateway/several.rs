@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::client::{asks, open, post};
 use crate::common::until;
+use crate::engines::{Leg, Options, expected_texts, options};
 use crate::mesh::{Mesh, PLAIN, chat, end, long, plain, route, with};
-use crate::vllm::client::{asks, open, post};
-use crate::vllm::{Leg, Options, expected_texts};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_choice_has_its_own_pair_of_legs_and_the_answer_is_that_of_one_engine() {
@@ -33,9 +33,12 @@ async fn every_choice_has_its_own_pair_of_legs_and_the_answer_is_that_of_one_eng
         assert!(gateway.record(&whole).await.tries.iter().all(|this| this.choice.is_some()));
     }
     // KV whose place came too late is fetched for nobody, and computed anew.
-    until("no KV is left behind", async || mesh.fabric.held() == 0).await;
-    assert!(mesh.fabric.fetched() >= choices);
-    assert_eq!((d0.engine().legs(Leg::Alone), mesh.fabric.expired(), mesh.fabric.fetched_twice()), (3, 0, 0));
+    until("no KV is left behind", async || mesh.engines.kv().held == 0).await;
+    assert!(mesh.engines.kv().fetched >= choices);
+    assert_eq!(
+        (d0.engine().legs(Leg::Aggregated), mesh.engines.kv().expired, mesh.engines.kv().fetched_twice),
+        (3, 0, 0)
+    );
     gateway.shows(r#"seam_gateway_requests_total{workload="interactive",code="200",way="split",why=""} 6"#).await;
     end([gateway, p0, d0]).await;
 }
@@ -43,7 +46,7 @@ async fn every_choice_has_its_own_pair_of_legs_and_the_answer_is_that_of_one_eng
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_part_at_fault_or_a_client_that_leaves_ends_all_parts() {
     let mut mesh = Mesh::new();
-    let slow = Options { token: Duration::from_millis(100), ..Options::default() };
+    let slow = Options { token_time: Duration::from_millis(100), ..options() };
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host_with("d0", "decode", slow, "").await);
     let gateway = mesh.gateway().await;
     gateway.knows(2).await;
@@ -63,7 +66,7 @@ async fn a_part_at_fault_or_a_client_that_leaves_ends_all_parts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn parts_that_wait_behind_their_own_request_run_out_of_neither_patience_nor_time() {
     let mut mesh = Mesh::new();
-    let slow = Options { token: Duration::from_secs(1), ..Options::default() };
+    let slow = Options { token_time: Duration::from_secs(1), ..options() };
     let p0 = mesh.host("p0", "prefill").await;
     let d0 = mesh.host_with("d0", "decode", slow, "[decode]\nmax_sessions = 1\n").await;
     let gateway = mesh.gateway_with("g0", "wait = '5s'").await;

@@ -4,13 +4,13 @@ use seam::api::Status;
 use seam::net::certs;
 
 use crate::common::until;
+use crate::engines::{expected_text, options};
 use crate::front::{Front, front};
 use crate::mesh::{Host, Mesh, PLAIN, plain};
-use crate::vllm::{Engine, Options, expected_text};
 
 impl Mesh {
     async fn behind_tls(&mut self, name: &str, role: &str, has_ca: bool) -> (Host, Front) {
-        let engine = Engine::start(&self.fabric, Options::default()).await;
+        let engine = self.engines.start(options());
         let dir = self.dir.path().join(format!("{name}-engine"));
         let front = front(&dir, engine.address()).await;
         let ca = if has_ca { format!("ca = \"{}\"", dir.join(certs::CA_CERT).display()) } else { String::new() };
@@ -32,7 +32,7 @@ async fn engines_behind_tls_serve_each_by_an_authority_of_its_own() {
         let reply = gateway.ask(PLAIN, &plain(number)).await;
         assert_eq!((reply.status, reply.choice(0)), (200, expected_text(&plain(number))), "{}", reply.text());
     }
-    assert_eq!((mesh.fabric.fetched(), mesh.fabric.held()), (8, 0), "all were split");
+    assert_eq!((mesh.engines.kv().fetched, mesh.engines.kv().held), (8, 0), "all were split");
     until("whoever is not trusted is named", async || {
         let status: Status = d1.client.get("/v1/status").await.unwrap();
         status.notes.iter().any(|note| note.contains("certificate"))

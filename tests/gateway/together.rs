@@ -1,17 +1,30 @@
 //! Engines that get both legs at once: SGLang, and vLLM with Mooncake.
 
-mod engine;
+use std::sync::Arc;
 
 use seam::api::Status;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::common::until;
-use crate::mesh::{Host, Mesh, PLAIN, end, long, plain, with};
-use engine::{Engine, Fault, MAX_INPUT, ROOMS, Rooms};
+use crate::engines::{Connector, Engine, Kind, Options, Role, expected_text, expected_texts, options};
+use crate::mesh::{Host, Mesh, PLAIN, end, plain, with};
+
+/// SGLang's `max_req_input_len`.
+const MAX_INPUT: usize = 500;
+/// SGLang's `max_running_requests`.
+const ROOMS: usize = 4;
+
+fn sglang(role: Role) -> Options {
+    let adapters = vec!["polite".to_owned()];
+    Options { kind: Kind::Sglang, role, adapters, max_model_len: Some(MAX_INPUT), max_seqs: ROOMS, ..options() }
+}
+
+fn bodies(engine: &Engine) -> Vec<Value> {
+    engine.newest().iter().map(|seen| seen.json()).collect()
+}
 
 struct Fleet {
     mesh: Mesh,
-    rooms: Rooms,
     hosts: Vec<Host>,
 }
 
@@ -19,21 +32,21 @@ impl Fleet {
     async fn new() -> (Self, Host) {
         let mut mesh = Mesh::new();
         let gateway = mesh.gateway().await;
-        (Self { mesh, rooms: Rooms::default(), hosts: Vec::new() }, gateway)
+        (Self { mesh, hosts: Vec::new() }, gateway)
     }
 
     /// `URL` in `more` stands for the engine's.
-    async fn add(&mut self, mode: &'static str, role: &str, more: &str) -> Engine {
-        let number = self.hosts.len() as u16;
-        let engine = Engine::start(&self.rooms, mode, 9_000 + number).await;
-        let section = format!("[engine]\nurl = 'URL'\n{more}").replace("URL", &format!("http://{}", engine.address));
+    async fn add(&mut self, options: Options, role: &str, more: &str) -> Arc<Engine> {
+        let number = self.hosts.len();
+        let engine = self.mesh.engines.start(options);
+        let section = format!("[engine]\nurl = 'URL'\n{more}").replace("URL", &engine.url());
         let (agent, client) = self.mesh.agent(&format!("{role}-{number}"), role, &section).await;
         self.hosts.push(Host { agent, engine: None, client });
         engine
     }
 
-    async fn sglang(&mut self, mode: &'static str) -> Engine {
-        self.add(mode, if mode == "null" { "decode" } else { mode }, "kind = 'sglang'").await
+    async fn sglang(&mut self, role: Role) -> Arc<Engine> {
+        self.add(sglang(role), if role == Role::Prefill { "prefill" } else { "decode" }, "kind = 'sglang'").await
     }
 
     async fn ends(self, gateway: Host) {
@@ -44,71 +57,73 @@ impl Fleet {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_engines_of_sglang_get_the_clients_body_and_a_room_of_the_gateways() {
     let (mut fleet, gateway) = Fleet::new().await;
-    let (prefill, decode) = (fleet.sglang("prefill").await, fleet.sglang("decode").await);
+    let (prefill, decode) = (fleet.sglang(Role::Prefill).await, fleet.sglang(Role::Decode).await);
     gateway.knows(2).await;
     for stream in [false, true] {
         let body = json!({"model": "tiny:polite", "prompt": "short", "max_tokens": 9, "stream": stream});
         let steers = json!({"bootstrap_host": "elsewhere", "bootstrap_room": 0, "rid": "r", "routed_dp_rank": 1});
-        assert_eq!(gateway.ask(PLAIN, &with(body.clone(), &steers)).await.choice(0), "short");
-        let (first, second) = (prefill.seen().pop().unwrap(), decode.seen().pop().unwrap());
-        let more = json!({"bootstrap_host": "127.0.0.1", "bootstrap_port": 9_000,
+        assert_eq!(gateway.ask(PLAIN, &with(body.clone(), &steers)).await.choice(0), expected_text(&body));
+        let (first, second) = (bodies(&prefill).pop().unwrap(), bodies(&decode).pop().unwrap());
+        let more = json!({"bootstrap_host": "127.0.0.1", "bootstrap_port": prefill.address().port(),
             "bootstrap_room": first["bootstrap_room"], "priority": 70});
         assert_eq!((&first, &second), (&with(body, &more), &first));
-        let several = gateway.ask(PLAIN, &json!({"prompt": ["a", "b", "c"], "n": 2, "stream": stream})).await;
-        assert_eq!((0..6).map(|index| several.choice(index)).collect::<String>(), "aabbcc", "{}", several.text());
+        let list = json!({"prompt": ["a", "b", "c"], "n": 2, "stream": stream});
+        let several = gateway.ask(PLAIN, &list).await;
+        let texts: Vec<String> = (0..6).map(|index| several.choice(index)).collect();
+        assert_eq!(texts, expected_texts(&list), "{}", several.text());
     }
-    let asked = prefill.seen().len();
+    let asked = prefill.requests(PLAIN);
     for prompt in [json!(vec![7; MAX_INPUT]), json!("a ".repeat(MAX_INPUT))] {
         let reply = gateway.ask(PLAIN, &json!({"prompt": prompt})).await;
         assert!(reply.status == 400 && reply.text().contains("at least 500 tokens, allowed at most 499"));
     }
     let beam = json!({"prompt": "a", "use_beam_search": true});
     assert!(gateway.ask(PLAIN, &beam).await.text().contains("no engine in SGLang's mode null"));
-    assert_eq!(prefill.seen().len(), asked);
-    assert_eq!(
-        gateway.ask(PLAIN, &json!({"prompt": "government ".repeat(400)})).await.status,
-        200,
-        "long by bytes alone"
-    );
+    assert_eq!(prefill.requests(PLAIN), asked);
+    // A real tokenizer makes 400 tokens of it, so only the engine can tell whether it fits. The mock's makes 1,100.
+    let reply = gateway.ask(PLAIN, &json!({"prompt": "government ".repeat(400)})).await;
+    assert!(reply.text().contains("1100 prompt and 16 output tokens"), "the gateway passes it on: {}", reply.text());
 
-    let alone = fleet.sglang("null").await;
+    let alone = fleet.sglang(Role::Both).await;
     gateway.knows(3).await;
-    assert_eq!(gateway.ask(PLAIN, &beam).await.choice(0), "a");
-    assert_eq!(alone.seen(), [with(beam, &json!({"priority": 70}))]);
+    assert_eq!(gateway.ask(PLAIN, &beam).await.choice(0), expected_text(&beam));
+    assert_eq!(bodies(&alone), [with(beam, &json!({"priority": 70}))]);
     fleet.ends(gateway).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leg_that_fails_closes_the_other_and_a_new_pair_has_a_new_room() {
     let (mut fleet, gateway) = Fleet::new().await;
-    let (prefill, decode) = (fleet.sglang("prefill").await, fleet.sglang("decode").await);
+    let (prefill, decode) = (fleet.sglang(Role::Prefill).await, fleet.sglang(Role::Decode).await);
     gateway.knows(2).await;
-    let bad = Fault::Says(400);
-    for (first, second, who) in
-        [(bad, Fault::None, "prefill"), (bad, Fault::Babbles, "prefill"), (Fault::None, bad, "decode")]
-    {
-        prefill.fault(first);
-        decode.fault(second);
+    for (failing, skip_fetch) in [(&prefill, false), (&prefill, true), (&decode, false)] {
+        failing.set_faults(|faults| faults.error_status = Some(400));
+        decode.set_faults(|faults| faults.skip_fetch = skip_fetch);
         for stream in [false, true] {
             let reply = gateway.ask(PLAIN, &with(plain(0), &json!({"stream": stream}))).await;
-            assert_eq!((reply.status, &reply.json()["error"]["message"]), (400, &json!(format!("{who} refuses"))));
-            until("the other leg is closed", async || prefill.open() + decode.open() == 0).await;
+            // SGLang nests an error only in a stream.
+            let error = if stream { reply.json()["error"].clone() } else { reply.json() };
+            assert_eq!(
+                (reply.status, &error["message"]),
+                (400, &json!(format!("injected fault in {}", failing.name())))
+            );
+            until("the other leg is closed", async || prefill.in_flight() + decode.in_flight() == 0).await;
         }
+        failing.clear_faults();
     }
-    let _sound = (fleet.sglang("prefill").await, fleet.sglang("decode").await);
+    let _sound = (fleet.sglang(Role::Prefill).await, fleet.sglang(Role::Decode).await);
     gateway.knows(4).await;
-    decode.fault(Fault::None);
     let mut number = 0;
     for failing in [&decode, &prefill] {
-        failing.fault(Fault::Says(500));
-        let before = failing.seen().len();
+        failing.set_faults(|faults| faults.error_status = Some(500));
+        let before = failing.requests(PLAIN);
         until("the engine that fails was tried", async || {
             number += 1;
-            assert_eq!(gateway.ask(PLAIN, &plain(number)).await.choice(0), long(number));
-            failing.seen().len() > before
+            assert_eq!(gateway.ask(PLAIN, &plain(number)).await.choice(0), expected_text(&plain(number)));
+            failing.requests(PLAIN) > before
         })
         .await;
-        failing.fault(Fault::None);
+        failing.clear_faults();
     }
     fleet.ends(gateway).await;
 }
@@ -116,25 +131,25 @@ async fn a_leg_that_fails_closes_the_other_and_a_new_pair_has_a_new_room() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_leave_close_both_legs_and_their_rooms_are_not_given_away() {
     let (mut fleet, gateway) = Fleet::new().await;
-    let (prefill, decode) = (fleet.sglang("prefill").await, fleet.sglang("decode").await);
+    let (prefill, decode) = (fleet.sglang(Role::Prefill).await, fleet.sglang(Role::Decode).await);
     gateway.knows(2).await;
-    prefill.fault(Fault::Hangs);
+    prefill.set_faults(|faults| faults.stall = true);
     let body = plain(0);
     tokio::select! {
         replies = futures_util::future::join_all((0..ROOMS).map(|_| gateway.ask(PLAIN, &body))) => panic!("{replies:?}"),
-        () = until("all rooms are taken", async || decode.open() == ROOMS) => {}
+        () = until("all rooms are taken", async || decode.in_flight() == ROOMS) => {}
     }
-    until("both legs are closed", async || prefill.open() + decode.open() == 0).await;
-    prefill.fault(Fault::None);
+    until("both legs are closed", async || prefill.in_flight() + decode.in_flight() == 0).await;
+    prefill.clear_faults();
     assert_eq!(gateway.ask_with(&[("x-seam-deadline-ms", "2000")], &body).await.status, 504);
-    assert_eq!(decode.seen().len(), ROOMS);
+    assert_eq!(decode.requests(PLAIN), ROOMS as u64);
     fleet.ends(gateway).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_engine_in_the_other_mode_than_its_agent_says_so() {
     let (mut fleet, gateway) = Fleet::new().await;
-    let _engine = fleet.add("prefill", "decode", "kind = 'sglang'").await;
+    let _engine = fleet.add(sglang(Role::Prefill), "decode", "kind = 'sglang'").await;
     let notes = async || fleet.hosts[0].client.get::<Status>("/v1/status").await.unwrap().notes.concat();
     until("it is named", async || notes().await.contains("the mode prefill, which node.roles does not name")).await;
     fleet.ends(gateway).await;
@@ -143,14 +158,17 @@ async fn an_engine_in_the_other_mode_than_its_agent_says_so() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mooncakes_legs_meet_by_one_name_at_the_rank_that_computes() {
     let (mut fleet, gateway) = Fleet::new().await;
-    let prefill = fleet.add("prefill", "prefill", "connector = 'mooncake'\nbootstrap = 'URL'").await;
-    let _decode = fleet.add("decode", "decode", "connector = 'MooncakeConnector'").await;
+    let mooncake = |role| Options { role, connector: Connector::Mooncake, ranks: 2, ..options() };
+    let prefill = fleet.add(mooncake(Role::Prefill), "prefill", "connector = 'mooncake'\nbootstrap = 'URL'").await;
+    let decode = fleet.add(mooncake(Role::Decode), "decode", "connector = 'MooncakeConnector'").await;
     until("both ranks have served", async || {
         let reply = gateway.ask(PLAIN, &with(plain(0), &json!({"stream": true}))).await;
-        let has_served = |rank| fleet.rooms.borrow().iter().any(|(room, (_, fetched))| room.contains(rank) && *fetched);
-        reply.choice(0) == long(0) && has_served("rank-0") && has_served("rank-1")
+        let ranks = prefill.counters();
+        let all_fetched = prefill.kv().fetched == ranks.iter().map(|rank| rank.finished).sum::<u64>();
+        reply.choice(0) == expected_text(&plain(0)) && all_fetched && ranks.iter().all(|rank| rank.finished > 0)
     })
     .await;
-    assert!(prefill.seen().iter().all(|leg| leg["max_tokens"] == 1 && leg["stream"] == false));
+    assert!(decode.counters().iter().all(|rank| rank.failed_fetches == 0), "decode was told the right rank");
+    assert!(bodies(&prefill).iter().all(|leg| leg["max_tokens"] == 1 && leg["stream"] == false));
     fleet.ends(gateway).await;
 }

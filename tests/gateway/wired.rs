@@ -11,7 +11,7 @@ async fn what_the_cores_beside_engines_were_told_is_what_the_wiring_makes_of_the
     let mut hosts = Vec::new();
     for ((name, role), folder) in [("p0", "prefill"), ("d0", "decode")].into_iter().zip(&folders) {
         let journal = format!("[journal]\ndir = \"{}\"\n", folder.display());
-        hosts.push(mesh.host_with(name, role, crate::vllm::Options::default(), &journal).await);
+        hosts.push(mesh.host_with(name, role, crate::engines::options(), &journal).await);
     }
     let gateway = mesh.gateway().await;
     gateway.knows(2).await;

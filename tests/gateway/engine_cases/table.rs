@@ -23,7 +23,7 @@ pub(crate) struct Case {
     pub(crate) body: String,
     /// What vLLM answers.
     pub(crate) status: u16,
-    /// Stand-ins have this route too.
+    /// The mock engine supports this case too.
     pub(crate) is_common: bool,
     pub(crate) sameness: Sameness,
 }
@@ -236,7 +236,7 @@ fn odd() -> impl Iterator<Item = Case> {
     taken.into_iter().chain(known.map(|case| case.same(Sameness::Status)))
 }
 
-/// Of vLLM alone, or with more of it than stand-ins have.
+/// Of vLLM alone, or with more of it than the mock engine has.
 fn of_other_routes() -> impl Iterator<Item = Case> {
     let answer =
         |more| with(json!({"model": "MODEL", "input": long("Why?"), "max_output_tokens": 8, "temperature": 0}), more);

@@ -1,10 +1,11 @@
-//! The stand-in for vLLM engines behaves as they were seen to, so that what passes with it means something.
+//! The mock engine behaves as real vLLM with NIXL was seen to, so that tests which pass with it mean something.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use crate::client::{Reply, asks, get, open, post};
 use crate::common::until;
-use crate::vllm::client::{Reply, asks, get, open, post};
-use crate::vllm::{Engine, Fabric, HELD_FOR, Leg, Options, expected_text, expected_texts};
+use crate::engines::{Engine, Engines, Leg, Options, expected_text, expected_texts, options};
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -14,11 +15,11 @@ const CHAT: &str = "/v1/chat/completions";
 const PLAIN: &str = "/v1/completions";
 
 /// Prefill and decode.
-async fn two() -> (Fabric, Engine, Engine) {
-    let fabric = Fabric::new();
-    let prefill = Engine::start(&fabric, Options::default()).await;
-    let decode = Engine::start(&fabric, Options::default()).await;
-    (fabric, prefill, decode)
+fn two() -> (Engines, Arc<Engine>, Arc<Engine>) {
+    let mocks = Engines::default();
+    let prefill = mocks.start(options());
+    let decode = mocks.start(options());
+    (mocks, prefill, decode)
 }
 
 fn prompt(text: &str) -> Value {
@@ -59,7 +60,7 @@ async fn metric(engine: &Engine, name: &str) -> f64 {
 
 #[tokio::test]
 async fn two_legs_give_the_text_that_one_engine_gives() {
-    let (fabric, prefill, decode) = two().await;
+    let (mocks, prefill, decode) = two();
     let chat = json!({
         "model": "tiny", "max_tokens": 7, "tools": [{"type": "function", "function": {"name": "f"}}],
         "messages": [{"role": "system", "content": "Be brief."}, {"role": "user", "content": "Why?"}]
@@ -73,21 +74,21 @@ async fn two_legs_give_the_text_that_one_engine_gives() {
         }
         for more in [json!({}), json!({"stream": true, "stream_options": {"include_usage": true}})] {
             let object = prefilled(&prefill, &body).await;
-            assert_eq!((&object["do_remote_prefill"], fabric.held()), (&json!(true), 1));
+            assert_eq!((&object["do_remote_prefill"], mocks.kv().held), (&json!(true), 1));
             let reply = decoded(&decode, &with(&body, more), &object).await;
-            assert_eq!((reply.status, reply.choice(0), fabric.held()), (200, expected.clone(), 0));
+            assert_eq!((reply.status, reply.choice(0), mocks.kv().held), (200, expected.clone(), 0));
         }
     }
-    assert_eq!((fabric.fetched(), fabric.expired()), (4, 0));
-    assert_eq!([Leg::Prefill, Leg::Decode, Leg::Alone].map(|leg| prefill.legs(leg)), [4, 0, 2]);
-    assert_eq!([Leg::Prefill, Leg::Decode, Leg::Alone].map(|leg| decode.legs(leg)), [0, 4, 2]);
+    assert_eq!((mocks.kv().fetched, mocks.kv().expired), (4, 0));
+    assert_eq!([Leg::Prefill, Leg::Decode, Leg::Aggregated].map(|leg| prefill.legs(leg)), [4, 0, 2]);
+    assert_eq!([Leg::Prefill, Leg::Decode, Leg::Aggregated].map(|leg| decode.legs(leg)), [0, 4, 2]);
     assert_eq!((prefill.requests(CHAT), decode.requests(PLAIN)), (3, 3));
     assert_eq!(decode.newest().last().unwrap().json()["kv_transfer_params"]["tp_size"], 1);
 }
 
 #[tokio::test]
 async fn decode_takes_a_prompt_as_the_tokens_that_prefill_made_of_it() {
-    let (fabric, prefill, decode) = two().await;
+    let (mocks, prefill, decode) = two();
     let chat = json!({"model": "tiny", "max_tokens": 3, "messages": [{"role": "user", "content": "Why?"}]});
     let ask = json!({"max_tokens": 1, "return_token_ids": true, "kv_transfer_params": {"do_remote_decode": true}});
     let leg = answered(&prefill, &with(&chat, ask)).await.json();
@@ -97,7 +98,7 @@ async fn decode_takes_a_prompt_as_the_tokens_that_prefill_made_of_it() {
 
     let object = prefilled(&prefill, &chat).await;
     let refused = decoded(&decode, &with(&chat, json!({"model": "else"})), &object).await;
-    assert_eq!((refused.status, fabric.held()), (404, 0), "what is refused is given back");
+    assert_eq!((refused.status, mocks.kv().held), (404, 0), "what is refused is given back");
 }
 
 #[tokio::test]
@@ -119,7 +120,7 @@ async fn the_text_follows_from_the_whole_prompt_and_goes_on_where_it_was_broken_
 
 #[tokio::test]
 async fn a_decode_engine_dies_of_what_real_ones_die_of() {
-    let (_fabric, prefill, decode) = two().await;
+    let (_mocks, prefill, decode) = two();
     let body = prompt("A long prompt that needs more than one token");
     let shorter = prefilled(&prefill, &prompt("A")).await;
     let mut blockless = prefilled(&prefill, &body).await;
@@ -128,9 +129,9 @@ async fn a_decode_engine_dies_of_what_real_ones_die_of() {
         let reply = decoded(&decode, &with(&body, json!({"stream": stream})), object).await;
         let error = if stream { reply.events().remove(0) } else { reply.json() };
         assert_eq!((reply.status, &error["error"]["code"]), (if stream { 200 } else { 500 }, &json!(500)));
-        assert!(!decode.alive());
+        assert!(!decode.is_alive());
         assert!(get(&decode.url(), "/health").await.is_err(), "the port refuses");
-        decode.revive().await;
+        decode.restart().await.unwrap();
         assert_eq!(get(&decode.url(), "/health").await.unwrap().status, 200);
     }
 
@@ -139,12 +140,12 @@ async fn a_decode_engine_dies_of_what_real_ones_die_of() {
     let request = with(&body, json!({"kv_transfer_params": nameless}));
     let url = decode.url();
     assert!(timeout(Duration::from_millis(100), post(&url, PLAIN, &request)).await.is_err());
-    timeout(Duration::from_secs(10), decode.ended()).await.expect("it ends when the client leaves");
+    timeout(Duration::from_secs(10), decode.exited()).await.expect("it ends when the client leaves");
 }
 
 #[tokio::test]
 async fn wrong_text_comes_with_status_200_where_kv_is_read_that_is_not_the_prompts() {
-    let (fabric, prefill, decode) = two().await;
+    let (mocks, prefill, decode) = two();
     let body = prompt("Once upon a time");
     let right = expected_text(&body);
     let object = prefilled(&prefill, &body).await;
@@ -160,10 +161,10 @@ async fn wrong_text_comes_with_status_200_where_kv_is_read_that_is_not_the_promp
     assert_eq!((reply.choice(0), reply.choice(1)), (right.clone(), right.to_uppercase()));
     let list = with(&body, json!({"prompt": ["one", "two"]}));
     let object = prefilled(&prefill, &list).await;
-    assert_eq!(fabric.held(), 2, "one object for both");
+    assert_eq!(mocks.kv().held, 2, "one object for both");
     let reply = decoded(&decode, &list, &object).await;
     let [one, two] = <[String; 2]>::try_from(expected_texts(&list)).unwrap();
-    assert_eq!((reply.choice(0), reply.choice(1), fabric.held()), (one, two.to_uppercase(), 1));
+    assert_eq!((reply.choice(0), reply.choice(1), mocks.kv().held), (one, two.to_uppercase(), 1));
 
     for unread in [json!(null), json!({}), json!({"remote_engine_id": "x"})] {
         assert_eq!(decoded(&decode, &body, &unread).await.choice(0), right);
@@ -172,26 +173,26 @@ async fn wrong_text_comes_with_status_200_where_kv_is_read_that_is_not_the_promp
 
 #[tokio::test]
 async fn kv_that_nobody_fetches_fills_its_holder_until_it_expires() {
-    let fabric = Fabric::new();
-    let prefill = Engine::start(&fabric, Options { kv_tokens: 64, ..Options::default() }).await;
+    let mocks = Engines::default();
+    let prefill = mocks.start(Options { kv_tokens: 64, ..options() });
     let text = "x".repeat(40 * 4);
     let stream = json!({"stream": true, "max_tokens": 1, "kv_transfer_params": {"do_remote_decode": true}});
     let reply = answered(&prefill, &with(&prompt(&text), stream)).await;
     assert!(!reply.text().contains("kv_transfer_params"), "{}", reply.text());
-    assert_eq!((fabric.held(), metric(&prefill, "vllm:kv_cache_usage_perc").await), (1, 0.75));
+    assert_eq!((mocks.kv().held, metric(&prefill, "vllm:kv_cache_usage_perc").await), (1, 0.75));
     let url = prefill.url();
     let waits = tokio::spawn(async move { post(&url, PLAIN, &prompt(&text)).await.unwrap().status });
     until("it waits", async || metric(&prefill, "vllm:num_requests_waiting").await > 0.0).await;
     tokio::time::pause();
-    tokio::time::advance(HELD_FOR).await;
+    tokio::time::advance(Duration::from_secs(30)).await;
     tokio::time::resume();
     assert_eq!(waits.await.unwrap(), 200);
-    assert_eq!((fabric.held(), fabric.expired(), fabric.fetched()), (0, 1, 0));
+    assert_eq!((mocks.kv().held, mocks.kv().expired, mocks.kv().fetched), (0, 1, 0));
 }
 
 #[tokio::test]
 async fn choices_and_prompts_have_a_text_each() {
-    let engine = Engine::start(&Fabric::new(), Options::default()).await;
+    let engine = Engine::start(options()).unwrap();
     let lists = [json!(["one", "two"]), json!([[1, 2], [3, 4]]), json!([1, 2, 3]), json!(["one"])];
     for (list, prompts) in lists.into_iter().zip([2, 2, 1, 1]) {
         for stream in [false, true] {
@@ -206,7 +207,7 @@ async fn choices_and_prompts_have_a_text_each() {
 
 #[tokio::test]
 async fn what_real_engines_refuse_is_refused() {
-    let engine = Engine::start(&Fabric::new(), Options::default()).await;
+    let engine = Engine::start(options()).unwrap();
     let cases = [
         (json!({"model": "else"}), 404),
         (json!({"stream_options": {"include_usage": true}}), 400),
@@ -224,11 +225,11 @@ async fn what_real_engines_refuse_is_refused() {
 
 #[tokio::test]
 async fn metrics_have_the_names_and_the_form_of_vllm() {
-    let (_fabric, prefill, decode) = two().await;
+    let (_mocks, prefill, decode) = two();
     let body = prompt(&"x".repeat(400));
     let object = prefilled(&prefill, &body).await;
     decoded(&decode, &body, &object).await;
-    decode.busy(3, 4);
+    decode.set_faults(|faults| (faults.extra_running, faults.extra_waiting) = (3, 4));
     let text = get(&decode.url(), "/metrics").await.unwrap();
     let labels = "{engine=\"0\",model_name=\"tiny\"}";
     for (name, value) in [
@@ -250,35 +251,35 @@ async fn metrics_have_the_names_and_the_form_of_vllm() {
         assert!(config.contains(part) && config.ends_with("} 1.0"), "{config}");
     }
     let started = metric(&decode, "process_start_time_seconds").await;
-    decode.revive().await;
+    decode.restart().await.unwrap();
     assert!(metric(&decode, "process_start_time_seconds").await > started);
     assert_eq!(metric(&decode, "vllm:prompt_tokens_total").await, 0.0);
 }
 
 #[tokio::test]
 async fn an_engine_can_be_killed_and_made_to_hang_refuse_stall_and_sleep() {
-    let (_fabric, prefill, decode) = two().await;
+    let (_mocks, prefill, decode) = two();
     let body = prompt("Once upon a time");
     let health = async || get(&prefill.url(), "/health").await.unwrap().status;
     let silent = async |route: &str| timeout(Duration::from_millis(100), get(&prefill.url(), route)).await.is_err();
 
-    prefill.refuse(Some(503));
+    prefill.set_faults(|faults| faults.error_status = Some(503));
     let reply = answered(&prefill, &body).await;
     assert_eq!((reply.status, &reply.json()["error"]["code"], health().await), (503, &json!(503), 200));
-    prefill.refuse(None);
-    prefill.sick(true);
+    prefill.set_faults(|faults| faults.error_status = None);
+    prefill.set_faults(|faults| faults.unhealthy = true);
     assert_eq!((health().await, answered(&prefill, &body).await.status), (503, 200));
-    prefill.sick(false);
-    prefill.hang(true);
+    prefill.set_faults(|faults| faults.unhealthy = false);
+    prefill.set_faults(|faults| faults.hang = true);
     assert!(silent("/health").await && silent("/metrics").await);
-    prefill.hang(false);
+    prefill.set_faults(|faults| faults.hang = false);
 
     // One that is asleep, and then one that is stuck.
     let sleeps = async |asleep, series: &str| {
         if asleep {
-            prefill.asleep(true)
+            prefill.set_faults(|faults| faults.sleep = true)
         } else {
-            prefill.stall(true)
+            prefill.set_faults(|faults| faults.stall = true)
         }
         let tokens = metric(&prefill, "vllm:prompt_tokens_total").await;
         let request = answered(&prefill, &body);
@@ -288,8 +289,8 @@ async fn an_engine_can_be_killed_and_made_to_hang_refuse_stall_and_sleep() {
             let awake =
                 metric(&prefill, "vllm:engine_sleep_state{engine=\"0\",model_name=\"tiny\",sleep_state=\"awake\"}");
             assert_eq!(awake.await, if asleep { 0.0 } else { 1.0 });
-            prefill.asleep(false);
-            prefill.stall(false);
+            prefill.set_faults(|faults| faults.sleep = false);
+            prefill.set_faults(|faults| faults.stall = false);
         };
         let (reply, ()) = tokio::join!(request, watched);
         assert_eq!(reply.choice(0), expected_text(&body));
@@ -309,14 +310,14 @@ async fn an_engine_can_be_killed_and_made_to_hang_refuse_stall_and_sleep() {
     }
     assert!(get(&prefill.url(), "/health").await.is_err());
     let reply = decoded(&decode, &body, &object).await;
-    assert_eq!((reply.status, decode.alive()), (500, true), "the KV is gone with its holder");
-    prefill.revive().await;
+    assert_eq!((reply.status, decode.is_alive()), (500, true), "the KV is gone with its holder");
+    prefill.restart().await.unwrap();
     assert_eq!((health().await, answered(&prefill, &body).await.status), (200, 200));
 }
 
 #[tokio::test]
 async fn a_client_that_leaves_ends_its_request() {
-    let engine = Engine::start(&Fabric::new(), Options::default()).await;
+    let engine = Engine::start(options()).unwrap();
     for stream in [true, false] {
         let long = with(&prompt("x"), json!({"stream": stream, "max_tokens": 60_000}));
         let url = engine.url();
@@ -330,10 +331,10 @@ async fn a_client_that_leaves_ends_its_request() {
 
 #[tokio::test(start_paused = true)]
 async fn work_takes_the_time_of_a_clock_that_can_be_paused() {
-    let fabric = Fabric::new();
-    let [prefill, token] = [10, 1].map(Duration::from_secs);
-    let options = Options { prefill, token, prefix_cache: true, ..Options::default() };
-    let (first, second) = (Engine::start(&fabric, options.clone()).await, Engine::start(&fabric, options).await);
+    let mocks = Engines::default();
+    let [prefill_time, token_time] = [40, 1].map(Duration::from_secs);
+    let options = Options { prefill_time, token_time, prefix_cache: true, ..options() };
+    let (first, second) = (mocks.start(options.clone()), mocks.start(options));
     let body = prompt(&"x".repeat(2_000));
     let took = async |engine: &Engine, body: &Value| {
         let start = Instant::now();
@@ -343,7 +344,7 @@ async fn work_takes_the_time_of_a_clock_that_can_be_paused() {
     };
     assert_eq!(took(&first, &body).await, 24.0);
     assert_eq!(took(&first, &body).await, 4.0, "all but the last block is cached");
-    second.slow(2.0);
+    second.set_faults(|faults| faults.slow = 2.0);
     assert_eq!(took(&second, &body).await, 48.0);
     let object = prefilled(&first, &body).await;
     assert_eq!(object["remote_prefill_cached_tokens"], 496);
@@ -353,7 +354,7 @@ async fn work_takes_the_time_of_a_clock_that_can_be_paused() {
 #[tokio::test]
 async fn an_engine_ends_with_its_value_and_closes_what_is_idle() {
     let keep_alive = Some(Duration::from_millis(50));
-    let engine = Engine::start(&Fabric::new(), Options { keep_alive, ..Options::default() }).await;
+    let engine = Engine::start(Options { keep_alive, ..options() }).unwrap();
     let mut idle = TcpStream::connect(engine.address()).await.unwrap();
     assert_eq!(timeout(Duration::from_secs(10), idle.read(&mut [0])).await.expect("it is closed").unwrap(), 0);
     let url = engine.url();
