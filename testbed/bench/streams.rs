@@ -1,4 +1,4 @@
-//! What a gateway adds to very many slow streams: an engine that says a word a second to each client, and how late
+//! What a gateway adds to very many slow streams: a mock engine sends a word a second to each client, and how late
 //! each word comes.
 //!
 //! `cargo bench --bench streams -- [--streams N] [--seconds S] [--direct]`
@@ -6,31 +6,23 @@
 
 mod agents;
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::{Duration, UNIX_EPOCH};
 
 use agents::{Agent, Mesh, load, until};
 use bytes::Bytes;
-use futures_util::stream;
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::{Frame, Incoming};
-use hyper::{Request, Response};
+use http_body_util::{BodyExt, Full};
+use hyper::Request;
 use hyper_util::rt::TokioIo;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{interval_at, sleep};
+use seam::unstable::mock::{Engine, Options, Role};
+use tokio::net::TcpStream;
+use tokio::time::sleep;
 
 /// Streams that begin in a second.
 const RATE: u64 = 500;
 const WORD_EVERY: Duration = Duration::from_secs(1);
-const METRICS: &str = "vllm:num_requests_running{engine=\"0\"} 0\nvllm:num_requests_waiting{engine=\"0\"} 0\n\
-    vllm:nixl_bytes_transferred_sum{engine=\"0\"} 0\n";
-const MODELS: &str = r#"{"object": "list", "data": [{"id": "m", "object": "model", "owned_by": "bench"}]}"#;
-
-type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
 /// What the streams share.
 #[derive(Default)]
@@ -52,8 +44,8 @@ fn main() {
     let is_direct = arguments.iter().any(|argument| argument == "--direct");
 
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let start = Instant::now();
-    let engine = runtime.block_on(engine(start));
+    let mock = runtime.block_on(async { engine() });
+    let engine = mock.address();
     let (mesh, gateway) = (Mesh::new("local"), agents::ports::free());
     let more = format!(
         "[engine]\nurl = \"http://{engine}\"\n[decode]\nmax_sessions = 60000\n[gateway]\nbind = \"{gateway}\"\n"
@@ -70,7 +62,7 @@ fn main() {
             begin.tick().await;
             let shared = shared.clone();
             tokio::spawn(async move {
-                if listen(target, start, &shared).await.is_none() {
+                if listen(target, &shared).await.is_none() {
                     shared.broken.fetch_add(1, Ordering::Relaxed);
                 }
             });
@@ -109,12 +101,12 @@ fn megabytes(agent: &Agent) -> f64 {
 }
 
 /// Reads a stream for as long as it goes on; none where it breaks off.
-async fn listen(target: SocketAddr, start: Instant, shared: &Shared) -> Option<()> {
+async fn listen(target: SocketAddr, shared: &Shared) -> Option<()> {
     let stream = TcpStream::connect(target).await.ok()?;
     let handshake = hyper::client::conn::http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.ok()?;
     tokio::spawn(connection);
-    let body = br#"{"model": "m", "prompt": "Once", "stream": true}"#;
+    let body = br#"{"model": "tiny", "prompt": "Once", "stream": true}"#;
     let request = Request::post("/v1/completions").header("host", "gateway");
     let request = request.header("content-type", "application/json").body(Full::from(Bytes::from_static(body)));
     let mut answer = sender.send_request(request.unwrap()).await.ok()?;
@@ -124,48 +116,27 @@ async fn listen(target: SocketAddr, start: Instant, shared: &Shared) -> Option<(
     shared.open.fetch_add(1, Ordering::Relaxed);
     while let Some(frame) = answer.frame().await {
         let data = frame.ok()?.into_data().ok()?;
-        let now = start.elapsed().as_micros() as u64;
+        let now = UNIX_EPOCH.elapsed().ok()?.as_micros() as u64;
         if shared.counts.load(Ordering::Relaxed) {
             let text = std::str::from_utf8(&data).unwrap();
-            let said: u64 = text.split("\"text\":\"").nth(1)?.split('"').next()?.parse().ok()?;
-            shared.delays.lock().unwrap().push((now - said) as u32);
+            let sent: u64 = text.split_once("\"sent_us\":")?.1.split_once('}')?.0.parse().ok()?;
+            shared.delays.lock().unwrap().push(now.saturating_sub(sent) as u32);
         }
     }
     None
 }
 
-/// Says the time, in microseconds since `start`, to each client once a second.
-async fn engine(start: Instant) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            stream.set_nodelay(true).unwrap();
-            let service =
-                hyper::service::service_fn(move |request| async move { Ok::<_, Infallible>(answer(start, &request)) });
-            tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
-        }
-    });
-    address
-}
-
-fn answer(start: Instant, request: &Request<Incoming>) -> Answer {
-    let whole = |text: &'static str| Response::new(Full::from(text).boxed_unsync());
-    match request.uri().path() {
-        "/metrics" => whole(METRICS),
-        "/v1/models" => whole(MODELS),
-        "/v1/completions" => {
-            let words = interval_at(tokio::time::Instant::now(), WORD_EVERY);
-            let words = stream::unfold(words, move |mut words| async move {
-                words.tick().await;
-                let now = start.elapsed().as_micros();
-                let event = format!("data: {{\"choices\":[{{\"index\":0,\"text\":\"{now}\"}}]}}\n\n");
-                Some((Ok(Frame::data(Bytes::from(event))), words))
-            });
-            let mut answer = Response::new(StreamBody::new(words).boxed_unsync());
-            answer.headers_mut().insert("content-type", "text/event-stream".parse().unwrap());
-            answer
-        }
-        _ => whole(""),
-    }
+/// A mock engine with capacity for all streams, which stamps each token with the time at which it was sent.
+fn engine() -> Engine {
+    let options = Options {
+        role: Role::Decode,
+        token_time: WORD_EVERY,
+        // Longer than any run.
+        output_tokens: 4_000,
+        max_seqs: 65_536,
+        kv_tokens: 1 << 28,
+        timestamps: true,
+        ..Options::default().scale_time(0.0)
+    };
+    Engine::start(options).unwrap()
 }

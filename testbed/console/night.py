@@ -8,8 +8,6 @@ import time
 import urllib.request
 from typing import Any
 
-from idle_engine import engine
-
 from agents import Mesh, free_port, open_url, this_release, until
 
 PREFILL = ["prefill-0", "prefill-1", "prefill-2"]
@@ -36,7 +34,7 @@ class Night(Mesh):
     def begin(self) -> None:
         """Starts all agents; nothing is wrong yet."""
         for name in PREFILL + DECODE:
-            self.beside(name, engine())
+            self.beside(name, self.start_engine(name.split("-")[0]))
         # Without an engine that reports, it recovers for as long as its leases could last.
         alone = '[transfer]\nmover = "engine"\nlease_ttl = "10m"'
         room = '[decode]\npool = "default"\nmax_sessions = 8\nkv_bytes = "1GiB"'

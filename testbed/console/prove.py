@@ -8,7 +8,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-from idle_engine import engine
 from night import DEAD, DRAINED, PREFILL, RECOVERING, SLOW, TOKEN, Night
 from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
@@ -156,9 +155,9 @@ def lets_in_whom_it_should(night: Night, browser: Browser) -> None:
         expect(page.get_by_role("heading", level=1)).to_contain_text(said)
     page.close()
 
-    # The stand-in for an engine is as foreign a site as any.
+    # A mock engine is as foreign a site as any.
     page = browser.new_page()
-    page.goto(engine())
+    page.goto(night.start_engine("both") + "/version")
     api = night.api["decode-0"]
     read = "url => fetch(url).then(() => true, () => false)"
     act = (

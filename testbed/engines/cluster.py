@@ -22,7 +22,7 @@ ROLES: dict[str, Role] = {
     "decode-0": "decode",
     "decode-1": "decode",
 }
-STAND_INS: dict[str, Role] = {
+MOCKS: dict[str, Role] = {
     "prefill-0": "prefill",
     "prefill-1": "prefill",
     "decode-0": "decode",
@@ -39,7 +39,7 @@ class Cluster:
         installed: Path,
         programs: Path,
         state: Path,
-        stand_ins: dict[str, Role] | None,
+        mocks: dict[str, Role] | None,
     ) -> None:
         self.engines: dict[str, Engine] = {}
         self.processes: list[Started] = []
@@ -47,8 +47,8 @@ class Cluster:
         self.installed = installed
         self.state = state
         self._programs = programs
-        self._roles = stand_ins or ROLES
-        self._is_real = not stand_ins
+        self._roles = mocks or ROLES
+        self._is_real = not mocks
         self.reporting: str | None = None
         """The engine that tells its agent of each fetch."""
         self.more: dict[Role, str] = {"prefill": "", "decode": ""}
@@ -68,14 +68,13 @@ class Cluster:
 
     def start_engine(self, name: str) -> Engine:
         """Starts it, or starts it again at the same address."""
-        where = self._roles[name], self._engine_ports[name], self.installed, self.state
+        where = self._roles[name], self._engine_ports[name]
         agent = f"http://{HOST}:{self._agent_ports[name]}"
         if self._is_real:
-            engine = engines.start(
-                name, *where, agent if name == self.reporting else None
-            )
+            reports_to = agent if name == self.reporting else None
+            engine = engines.start(name, *where, self.installed, self.state, reports_to)
         else:
-            engine = engines.start_stand_in(name, *where)
+            engine = engines.start_mock(name, *where, self._programs, self.state)
         self.engines[name] = engine
         self.processes.append(engine.process)
         return engine
@@ -139,14 +138,14 @@ class Cluster:
 
 @contextmanager
 def running(
-    installed: Path, programs: Path, stand_ins: dict[str, Role] | None = None
+    installed: Path, programs: Path, mocks: dict[str, Role] | None = None
 ) -> Iterator[Cluster]:
     """A cluster of which nothing is left afterwards. A failure ends the program."""
     # Both end all that was started.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="seam-engines-") as state:
-        cluster = Cluster(installed, programs, Path(state), stand_ins)
+        cluster = Cluster(installed, programs, Path(state), mocks)
         try:
             yield cluster
         except KeyboardInterrupt:

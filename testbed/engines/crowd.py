@@ -1,4 +1,4 @@
-"""Streams through Seam to stand-ins for two prefill and two decode engines.
+"""Streams through Seam to two prefill and two decode engines, all mocks.
 
 overload  batch work makes the load four times what the engines bear, and ends
 gateways  conversations go through three gateways in turn, and one is killed
@@ -7,9 +7,9 @@ gateways  conversations go through three gateways in turn, and one is killed
 import argparse
 import asyncio
 import itertools
-import json
 import math
 import random
+import re
 import resource
 import signal
 import time
@@ -19,13 +19,12 @@ from pathlib import Path
 
 import aiohttp
 
-from cluster import STAND_INS, Cluster, running
-from engines import MODEL
-from stand_in import SESSIONS, TOKEN_S
+from cluster import MOCKS, Cluster, running
+from engines import MOCK_SEQS, MOCK_TOKEN_S, MODEL
 
 TOKENS = 150
 # Requests a second.
-BORNE = 2 * SESSIONS / (TOKENS * TOKEN_S)
+BORNE = 2 * MOCK_SEQS / (TOKENS * MOCK_TOKEN_S)
 # The share of it that each class asks for before and after an overload.
 USUAL = 0.25
 CALM_S = 15
@@ -55,17 +54,19 @@ class Clients:
         await asyncio.sleep(self._began + at_s - time.monotonic())
         prompt = f"{topic} " + "word " * 300
         body = {"model": MODEL, "prompt": prompt, "max_tokens": tokens, "stream": True}
+        body["stream_options"] = {"include_usage": True}
         seen, sent = Seen(at_s), time.monotonic()
         headers = {"x-seam-workload": workload}
         try:
             async with self._session.post(
                 f"{url}/v1/completions", json=body, headers=headers
             ) as reply:
-                first = await reply.content.readline()
+                await reply.content.readline()
                 seen.first_s = time.monotonic() - sent
-                if b"[DONE]" in await reply.read() or "retry-after" in reply.headers:
+                rest = await reply.read()
+                if b"[DONE]" in rest or "retry-after" in reply.headers:
                     seen.status = reply.status
-                    seen.hit = bool(json.loads(first.removeprefix(b"data:")).get("hit"))
+                    seen.hit = re.search(rb'"cached_tokens": ?[1-9]', rest) is not None
         except (aiohttp.ClientError, TimeoutError):
             seen.status = 0
         return seen
@@ -164,8 +165,8 @@ def main() -> None:
     # Thousands wait, each on a connection of its own.
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    with running(args.installed, args.programs, STAND_INS) as cluster:
-        cluster.more["decode"] = f"[decode]\nmax_sessions = {SESSIONS}"
+    with running(args.installed, args.programs, MOCKS) as cluster:
+        cluster.more["decode"] = f"[decode]\nmax_sessions = {MOCK_SEQS}"
         cluster.start_engines()
         cluster.start_agents(gateways=3 if args.what == "gateways" else 1)
         if not asyncio.run(play(cluster, args.what, args.seconds)):

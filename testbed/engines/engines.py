@@ -19,6 +19,10 @@ CLIENT = ROOT / "testbed" / "packages" / "python"
 KV_ROLES = {"prefill": "kv_producer", "decode": "kv_consumer"}
 # So little that a prompt is forgotten before it comes again.
 KV_MIB = 128
+# A mock engine's streams at once, time between tokens, and time to fetch KV.
+MOCK_SEQS = 32
+MOCK_TOKEN_S = 0.02
+MOCK_FETCH_MS = 40
 # The model brings none.
 CHAT_TEMPLATE = (
     "{% for m in messages %}{{ m['role'] }}: {{ m['content'] }}\n{% endfor %}assistant:"
@@ -107,12 +111,14 @@ def start(
     return Engine(name, role, port, process)
 
 
-def start_stand_in(
-    name: str, role: Role, port: int, installed: Path, state: Path
-) -> Engine:
-    """Starts one that only takes its time."""
-    python = installed / "bin" / "python"
-    command: list[str | Path] = [python, HERE / "stand_in.py", name, str(port)]
+def start_mock(name: str, role: Role, port: int, programs: Path, state: Path) -> Engine:
+    """Starts a mock engine whose token and fetch times do not depend on its load."""
+    command: list[str | Path] = [
+        programs / "seamctl", "mock-engine", "--host", HOST, "--port", str(port),
+        "--name", name, "--role", role, "--model", MODEL,
+        "--max-seqs", str(MOCK_SEQS), "--token-ms", str(MOCK_TOKEN_S * 1000),
+        "--batch-ms", "0", "--fetch-latency-ms", str(MOCK_FETCH_MS), "--fetch-ms", "0",
+    ]  # fmt: skip
     return Engine(name, role, port, Started(name, command, state / f"{name}.log"))
 
 

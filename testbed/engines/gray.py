@@ -1,7 +1,7 @@
 """The same requests through Seam and vllm-router; half way something becomes slow.
 
 engine   real vLLM, one prefill and two decode engines: one runs a fifth of the time
-path     stand-ins, two of each: KV takes twenty times as long between one pair
+path     mock engines, two of each: KV takes twenty times as long between one pair
 nothing  real vLLM, and nothing becomes slow
 """
 
@@ -17,9 +17,9 @@ from pathlib import Path
 import gateways
 import report
 import stream
-from cluster import STAND_INS, Cluster, running
-from engines import Engine
-from loopback import post
+from cluster import MOCKS, Cluster, running
+from engines import MOCK_FETCH_MS, Engine
+from loopback import put
 
 SLOW = "decode-1"
 # What a gateway could reach at best: Seam, which is not given that engine at all.
@@ -43,11 +43,12 @@ async def narrow(engine: Engine) -> None:
 
     From the one of its own number: a round robin uses no other pairs.
     """
+    faults = f"{engine.url}/mock/faults"
     try:
-        post(f"{engine.url}/slow", {"from": "prefill-1"})
+        put(faults, {"slow_fetch_ms": {"prefill-1": 19 * MOCK_FETCH_MS}})
         await asyncio.Future()
     finally:
-        post(f"{engine.url}/slow", {"from": None})
+        put(faults, {})
 
 
 def play(
@@ -141,8 +142,8 @@ def main() -> None:
     args = arguments()
     if args.out:
         args.out.mkdir(parents=True, exist_ok=True)
-    stand_ins = STAND_INS if args.slow == "path" else None
-    with running(args.installed, args.programs, stand_ins) as cluster:
+    mocks = MOCKS if args.slow == "path" else None
+    with running(args.installed, args.programs, mocks) as cluster:
         compare(cluster, args)
 
 

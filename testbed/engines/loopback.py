@@ -58,3 +58,11 @@ def post(url: str, body: Mapping[str, Any], timeout: float = 60) -> tuple[int, A
             return answer.status, json.load(answer)
     except urllib.error.HTTPError as error:
         return error.code, json.load(error)
+
+
+def put(url: str, body: Mapping[str, Any], timeout: float = 5) -> None:
+    """Sends JSON. An error status raises `OSError`."""
+    headers = {"content-type": "application/json"}
+    data = json.dumps(body).encode()
+    request = urllib.request.Request(url, data, headers, method="PUT")
+    _open(request, timeout=timeout).close()

@@ -17,7 +17,7 @@ Rounds = dict[str, Played]
 
 TITLES = {
     "engine": "One of two vLLM decode engines becomes slow, and stays up",
-    "path": "One of four paths between stand-in engines becomes slow, and stays up",
+    "path": "One of four paths between mock engines becomes slow, and stays up",
     "nothing": "Nothing becomes slow",
 }
 # Label, colour and dashes.

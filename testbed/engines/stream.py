@@ -31,7 +31,7 @@ class Answer:
     first_s: float = 0
     """Until its first token; likewise."""
     way: str = ""
-    """Both engines, where they are stand-ins."""
+    """`PREFILL>DECODE`, which mock engines report as their fingerprint."""
     error: str | None = None
 
 
@@ -87,7 +87,7 @@ async def ask(
             answer.error = f"{reply.status}: {text[-200:]}"
         else:
             first = text.partition("\n")[0].removeprefix("data:")
-            answer.way = json.loads(first).get("way", "")
+            answer.way = json.loads(first).get("system_fingerprint") or ""
     except (aiohttp.ClientError, TimeoutError) as error:
         answer.error = repr(error)
     answer.took_s = round(time.monotonic() - began, 3)

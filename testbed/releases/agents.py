@@ -85,6 +85,7 @@ class Mesh:
             for name in self.seeds
         }
         self.agents: dict[str, subprocess.Popen[bytes]] = {}
+        self.engines: list[subprocess.Popen[bytes]] = []
 
     def __enter__(self) -> Self:
         return self
@@ -93,9 +94,9 @@ class Mesh:
         if error is not None:
             for log in sorted(self.state.glob("*.log")):
                 print(f"== {log.name}", *log.read_text().splitlines()[-15:], sep="\n")
-        for agent in self.agents.values():
-            agent.kill()
-            agent.wait()
+        for process in (*self.agents.values(), *self.engines):
+            process.kill()
+            process.wait()
         self.folder.cleanup()
 
     def configure(self, name: str, role: str, more: str) -> None:
@@ -121,6 +122,17 @@ class Mesh:
             config = self.state / f"{name}.toml"
             command = [str(programs / "seam-agent"), f"--config={config}"]
             self.agents[name] = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def start_engine(self, role: str) -> str:
+        """Starts a mock engine that responds at once, and returns its URL."""
+        flags = ["--port=0", f"--role={role}", "--time-scale=0"]
+        command = [str(this_release() / "seamctl"), "mock-engine", *flags]
+        engine = subprocess.Popen(command, stdout=subprocess.PIPE)
+        self.engines.append(engine)
+        line = engine.stdout.readline().decode() if engine.stdout else ""
+        if not line:
+            sys.exit("FAILED: the mock engine did not start")
+        return line.split()[-1]
 
     def end(self, name: str, how: signal.Signals = signal.SIGTERM) -> None:
         agent = self.agents.pop(name)
