@@ -20,6 +20,7 @@ mod clock;
 mod cores;
 mod exit;
 pub(crate) mod folder;
+pub(crate) mod launch;
 mod links;
 pub mod reload;
 mod serve;
@@ -28,7 +29,7 @@ mod supervisor;
 mod traffic;
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
 use crate::arena::{Arena, ArenaError};
-use crate::config::{ArenaConfig, Config, Credentials};
+use crate::config::{AgentConfig, ApiConfig, ArenaConfig, Config, Credentials};
 use crate::console::Kind;
 use crate::core::Core as _;
 use crate::health::HealthCore;
@@ -150,10 +151,10 @@ pub struct Agent {
     supervisor: ActorRef<supervisor::Message>,
     tasks: JoinSet<()>,
     watch: AbortHandle,
-    config: watch::Sender<Arc<Config>>,
+    config: watch::Sender<Arc<AgentConfig>>,
     reloads: Arc<AtomicU64>,
     /// Held until the agent has ended.
-    _data_dir: Folder,
+    _data_dir: Option<Folder>,
     _arena: Option<HeldFile>,
 }
 
@@ -164,13 +165,15 @@ impl Agent {
     /// # Errors
     /// [`StartError`] names the part of the configuration that is at fault.
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        Self::start_boxed(config).await
+        let agent = Self::start_boxed(config.into()).await?;
+        agent.links.direct.logs_first_status.store(true, Ordering::Relaxed);
+        Ok(agent)
     }
 
     /// An `async fn` is compiled into each crate that awaits it, with every task that it spawns. Behind a trait object
     /// the agent is compiled once, and not again for each program and test.
     #[inline(never)]
-    fn start_boxed(config: Config) -> BoxFuture<'static, Result<Self, StartError>> {
+    fn start_boxed(config: AgentConfig) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             let metrics = Arc::new(Metrics::new(config.policy.profile.as_str(), config.metrics.max_paths));
             let links = Arc::new(Links::new(metrics));
@@ -184,13 +187,15 @@ impl Agent {
     }
 
     async fn assemble(
-        config: Arc<Config>,
+        config: Arc<AgentConfig>,
         links: Arc<Links>,
         supervisor: ActorRef<supervisor::Message>,
         supervisor_ended: JoinHandle<()>,
     ) -> Result<Self, StartError> {
         let node = config.node.name.clone();
-        let data_dir = Folder::hold("node.data_dir", &config.node.data_dir, &node)?;
+        config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        let hold = || Folder::hold("node.data_dir", &config.node.data_dir, &node);
+        let data_dir = (!config.fallbacks.no_data_dir).then(hold).transpose()?;
         let identity = Arc::new(identity(&config)?);
         // Two ledgers would hand out the same pages.
         let held = |arena: &ArenaConfig| HeldFile::hold("arena.path", &arena.path, &node);
@@ -206,16 +211,15 @@ impl Agent {
         tasks.spawn(supervisor::vital("lateness", links.lateness.clone().watch(!config.rails.is_empty())));
 
         let (events, heard) = mpsc::channel(MAX_EVENTS);
-        let kept = prepare_journal(&config, current.clone(), &links, &data_dir)?;
+        let kept = prepare_journal(&config, current.clone(), &links, data_dir.as_ref())?;
         let told = Addresses::of(&config, &addresses::System).await?;
         let mesh = start_mesh(&config, told.mesh, &identity, &links, events, kept).await?;
         let generation = mesh.generation();
         let _ = links.mesh.set(mesh);
         let rails = rails::start(&config, &identity, &arena, &links)?;
         let _ = links.rails.set(rails.clone());
-        if let Some(engine) = engine::EngineLink::new(&config) {
-            engine.reach_by(engine::Reach::load(&config)?);
-            let _ = links.engine.set(engine);
+        if let Some(hosted) = engine::HostedEngines::new(&config)? {
+            let _ = links.hosted.set(hosted);
         }
         let records = rails::records(&config, &rails, &told);
         let own_record = node_record(&config, &identity, records.clone());
@@ -231,7 +235,7 @@ impl Agent {
         keep(&supervisor, "probe", probe::starter(links.clone(), prober))?;
         tasks.spawn(supervisor::vital("gauges", gauges::keep(links.clone(), node.clone())));
         let moved = moved(links.clone(), config.clone(), own_record.clone());
-        let follow = addresses::follow(config.clone(), told, addresses::System, moved);
+        let follow = addresses::follow(Arc::new(config.base.clone()), told, addresses::System, moved);
         tasks.spawn(supervisor::vital("addresses", follow));
         if let Some(mesh) = links.mesh.get() {
             mesh.publish_node(own_record.clone());
@@ -261,21 +265,31 @@ impl Agent {
         links.console.memory.note(&node, Kind::Start, format!("{node} started"));
         tasks.spawn(supervisor::vital("console", console::keep(agency.clone())));
         let service = Service::of(agency);
-        if links.engine.get().is_some() {
-            tasks.spawn(supervisor::vital("engine", engine::keep(links.clone(), current.clone())));
+        links.router.configure(&config);
+        if links.hosted.get().is_some() {
+            tasks.spawn(supervisor::vital("engine", engine::hosted::watch(links.clone(), current.clone())));
+        }
+        if config.gateway.is_some() {
+            links.direct.configure(&links, engine::direct::load(&config)?);
+            tasks.spawn(supervisor::vital("direct engines", engine::direct::watch(links.clone())));
+        }
+        if links.hosted.get().is_some() || config.gateway.is_some() {
+            tasks.spawn(supervisor::vital("trials", engine::trial::run(links.clone(), current.clone())));
         }
         if config.gateway.is_some() || config.has_role(Role::Router) {
             tasks.spawn(supervisor::vital("hosts", gateway::follow(links.clone(), node.clone())));
         }
         let gateway = match &config.gateway {
-            Some(gateway) => Some(gateway::start(gateway, current, &links, (node.clone(), generation)).await?),
+            Some(gateway) => {
+                Some(gateway::start(gateway, current, (&links, service.clone()), (node.clone(), generation)).await?)
+            }
             None => None,
         };
         let metrics = match config.metrics.bind {
             Some(bind) => Some(api::serve_metrics(bind, links.metrics.clone()).await?),
             None => None,
         };
-        let api = api::serve(&config.api, service.clone(), links.metrics.clone(), Limits::default()).await?;
+        let api = serve_api(&config, &service, &links.metrics).await?;
         let watch = tasks.spawn(supervisor::watch(supervisor_ended, links.clone()));
         tracing::info!(%node, generation, api = %api.address(), config = %config.hash(), "started");
         Ok(Self {
@@ -341,7 +355,7 @@ impl Agent {
     pub async fn shutdown(mut self) {
         if let Some(gateway) = self.gateway.take() {
             if let Some(link) = self.links.gateway.get() {
-                link.leave();
+                link.mark_stopping();
             }
             // It serves for as long as whoever sends requests may need to hear of it.
             let notice = self.config.borrow().gateway.as_ref().map(|gateway| gateway.notice);
@@ -418,9 +432,9 @@ async fn take_down(links: &Links, supervisor: &ActorRef<supervisor::Message>) {
 
 fn prepare_journal(
     config: &Config,
-    current: watch::Receiver<Arc<Config>>,
+    current: watch::Receiver<Arc<AgentConfig>>,
     links: &Links,
-    data_dir: &Folder,
+    data_dir: Option<&Folder>,
 ) -> Result<Option<Prepared>, FolderError> {
     let settings = journal::Settings {
         node: config.node.name.clone(),
@@ -428,7 +442,7 @@ fn prepare_journal(
         records: config.records.clone(),
         config_hash: Box::new(move || current.borrow().hash()),
     };
-    journal::prepare_with(settings, links.metrics.clone(), links.clock, Some(data_dir))
+    journal::prepare_with(settings, links.metrics.clone(), links.clock, data_dir)
 }
 
 /// Releases every lease that this node holds on others, all at once.
@@ -439,17 +453,31 @@ async fn hand_back(links: &Arc<Links>, service: &Service, node: &NodeName) {
     futures_util::future::join_all(each).await;
 }
 
-fn identity(config: &Config) -> Result<NodeIdentity, TlsError> {
+/// Without a configured address, a second gateway on one machine takes any free port.
+async fn serve_api(config: &AgentConfig, service: &Service, metrics: &Arc<Metrics>) -> Result<ApiServer, ApiError> {
+    let serve = async |api| api::serve(api, service.clone(), metrics.clone(), Limits::default()).await;
+    let any_port = ApiConfig { bind: SocketAddr::new(config.api.bind.ip(), 0), ..config.api.clone() };
+    match serve(&config.api).await {
+        Err(ApiError::Bind { .. }) if config.fallbacks.any_api_port => serve(&any_port).await,
+        served => served,
+    }
+}
+
+fn identity(config: &AgentConfig) -> Result<NodeIdentity, TlsError> {
     let (cluster, node) = (config.node.cluster.as_str(), &config.node.name);
     let identity = match config.credentials() {
         Credentials::Files { ca, cert, key } => NodeIdentity::load(cluster, node, &ca, &cert, &key),
+        Credentials::Dev { .. } if config.fallbacks.private_ca => NodeIdentity::private(cluster, node),
         Credentials::Dev { dir } => NodeIdentity::dev(cluster, node, &dir),
     };
+    if config.fallbacks.no_data_dir {
+        return identity;
+    }
     Ok(identity?.with_reset_secret(ResetSecret::load_or_create(&config.node.data_dir)?))
 }
 
 async fn start_mesh(
-    config: &Config,
+    config: &AgentConfig,
     advertise: Option<SocketAddr>,
     identity: &Arc<NodeIdentity>,
     links: &Arc<Links>,
@@ -482,7 +510,7 @@ async fn start_mesh(
         let _ = shared.journal.set(journal);
         Ok(tape)
     };
-    let life = Life { clock: links.clock, tape: Box::new(tape) };
+    let life = Life { clock: links.clock, is_stored: !config.fallbacks.no_data_dir, tape: Box::new(tape) };
     Ok(MeshHandle::start_life(settings, identity.clone(), Arc::new(hear), door, life).await?)
 }
 
@@ -501,7 +529,7 @@ fn node_record(config: &Config, identity: &NodeIdentity, rails: Vec<RailRecord>)
 }
 
 /// Tells the others where this host is from now on.
-fn moved(links: Arc<Links>, config: Arc<Config>, record: NodeRecord) -> impl Fn(&Addresses) {
+fn moved(links: Arc<Links>, config: Arc<AgentConfig>, record: NodeRecord) -> impl Fn(&Addresses) {
     move |told| {
         let (Some(mesh), Some(rails)) = (links.mesh.get(), links.rails.get()) else { return };
         if let Some(addr) = told.mesh {
@@ -513,15 +541,15 @@ fn moved(links: Arc<Links>, config: Arc<Config>, record: NodeRecord) -> impl Fn(
 
 /// What this host says of itself beyond its record as a node.
 fn host_record(links: &Links) -> HostRecord {
-    let engine = links.engine.get().map(|engine| {
-        let card = engine.card().borrow().clone();
-        HostEngine { kind: card.kind.clone(), url: card.url.clone() }
+    let engine = links.hosted.get().map(|hosted| {
+        let status = &hosted.report().status;
+        HostEngine { kind: status.kind.clone(), url: status.url.clone() }
     });
     HostRecord { build: crate::BUILD.to_owned(), engine, ..HostRecord::default() }
 }
 
 async fn start_cores(
-    config: &Config,
+    config: &AgentConfig,
     links: &Arc<Links>,
     generation: Generation,
     own: &NodeRecord,

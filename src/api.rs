@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::gateway::RequestRecord;
 use crate::model::{Extent, Lease, LeaseId, ModelName, NodeName, PathId, PathState, RailName, RequestId, WorkloadName};
 use crate::policy::record::DecisionRecord;
+use crate::routing::RequestRecord;
 
 pub use status::{EngineLine, LeaseLine, MemberLine, PathLine, Status};
 

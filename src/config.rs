@@ -3,13 +3,16 @@
 //! what is allowed.
 
 mod address;
+pub(crate) mod agent;
 mod check;
 mod engine;
+mod engines;
 mod gateway;
 pub mod plan;
 mod policy_file;
 mod reader;
 mod sections;
+pub(crate) mod source;
 mod suggest;
 mod thresholds;
 mod units;
@@ -21,17 +24,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Role, Workload};
 
-pub(crate) use engine::probe_port;
+pub(crate) use agent::AgentConfig;
 pub use engine::{EngineUrl, LocalEngineConfig, LocalEngineKind};
+pub(crate) use engine::{MAX_SESSIONS as DEFAULT_SESSIONS_PER_RANK, probe_port};
+pub(crate) use engines::{EngineEntry, EngineSpec};
 pub use gateway::{ClassRule, GatewayConfig};
 pub use policy_file::{PolicyText, Said};
 pub use sections::{
     ApiConfig, ApiTls, ArenaConfig, DecodeConfig, EngineConfig, EngineKind, JournalConfig, MeshConfig, MetricsConfig,
     NodeConfig, PolicyConfig, ProbeConfig, RailConfig, RecordsConfig, TlsConfig, TransferConfig, WorkloadConfig,
 };
+pub(crate) use source::ConfigSource;
 pub(crate) use suggest::unknown_key;
 pub use units::{format_size, parse_duration, parse_size};
 
+/// The engines that one agent watches.
+pub(crate) const MAX_ENGINES: usize = 4_096;
 /// A configuration file is no larger than this many bytes.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
@@ -111,14 +119,19 @@ impl Config {
     /// Every problem found. Keys that are unknown or cannot be read come first; ranges and rules
     /// across keys are checked once every key can be read.
     pub fn from_toml(text: &str, origin: &str) -> Result<Self, ConfigError> {
-        let mut document = reader::read::<Self>(text, origin)?;
-        let names_limit = document.names(policy_file::PRS_LIMIT);
-        document.value.policy.settle(names_limit);
+        let document = reader::read::<Self>(text, origin)?;
+        let (config, problems) = Self::settle(&document);
+        if problems.is_empty() { Ok(config) } else { Err(document.refuse(problems)) }
+    }
+
+    /// Fills in the defaults that depend on other keys, and checks the result.
+    fn settle(document: &reader::Document<'_, Self>) -> (Self, Vec<Problem>) {
         let mut config = document.value.clone();
+        config.policy.settle(document.names(policy_file::PRS_LIMIT));
         let missing = config.settle_engine(|key| document.names(key));
         // What is missing would be out of its range, too.
         let problems = if missing.is_empty() { check::check(&config) } else { missing };
-        if problems.is_empty() { Ok(config) } else { Err(document.refuse(problems)) }
+        (config, problems)
     }
 
     /// Reads a file.
@@ -160,7 +173,7 @@ impl Config {
     /// A short fingerprint of the effective configuration, 16 hexadecimal digits.
     #[must_use]
     pub fn hash(&self) -> String {
-        blake3::hash(self.to_toml().as_bytes()).to_hex().chars().take(16).collect()
+        fingerprint(&self.to_toml())
     }
 
     /// Whether this agent has a role.
@@ -190,13 +203,14 @@ impl Config {
     }
 }
 
+fn fingerprint(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_hex().chars().take(16).collect()
+}
+
 /// The text of a file, and its name.
 fn read_file(path: &Path) -> Result<(String, String), ConfigError> {
     let origin = path.display().to_string();
-    let unreadable = |detail: String| ConfigError {
-        origin: origin.clone(),
-        problems: vec![Problem { line: None, key: String::new(), detail }],
-    };
+    let unreadable = |detail: String| ConfigError::of(&origin, "", detail);
     let size = std::fs::metadata(path).map_err(|error| unreadable(format!("cannot be read: {error}")))?.len();
     if size > MAX_FILE_BYTES {
         return Err(unreadable(format!("found {size} bytes, allowed at most {MAX_FILE_BYTES}")));
@@ -223,6 +237,24 @@ pub struct ConfigError {
     pub origin: String,
     /// Every problem found, at least one.
     pub problems: Vec<Problem>,
+}
+
+impl ConfigError {
+    fn of(origin: &str, key: &str, detail: String) -> Self {
+        Self { origin: origin.to_owned(), problems: vec![Problem { line: None, key: key.to_owned(), detail }] }
+    }
+
+    /// The problems of several passes over one text, each once, in the order of their lines.
+    fn merge(origin: &str, errors: impl Iterator<Item = Self>) -> Self {
+        let mut problems: Vec<Problem> = Vec::new();
+        for problem in errors.flat_map(|error| error.problems) {
+            if !problems.contains(&problem) {
+                problems.push(problem);
+            }
+        }
+        problems.sort_by_key(|problem| (problem.line.is_none(), problem.line));
+        Self { origin: origin.to_owned(), problems }
+    }
 }
 
 impl fmt::Display for ConfigError {

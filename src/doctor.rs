@@ -2,7 +2,7 @@
 //! with its remedy. Nothing is changed, and nothing stays open.
 
 mod configured;
-mod engine;
+pub(crate) mod engine;
 mod host;
 
 use std::path::{Path, PathBuf};

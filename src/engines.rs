@@ -1,4 +1,35 @@
-//! Inference engines.
+//! Inference engines: what each kind reports, how its KV connector is called, and the status that follows.
+//!
+//! ```text
+//! status routes ──▶ adapter ──▶ Poll ──▶ StatusTracker ──▶ EngineStatus ──▶ the router, the host's ledger
+//! ```
+//!
+//! There is no I/O here: `agent/serve/engine` fetches the routes and supplies the time. Only [`adapter`] names engine
+//! kinds, and only [`connector`] names connectors.
+#![cfg_attr(not(feature = "agent"), allow(dead_code, unused_imports, reason = "only the agent polls engines"))]
 
+pub(crate) mod adapter;
+pub(crate) mod connector;
+mod histogram;
+mod metrics;
 #[cfg(feature = "agent")]
 pub mod mock;
+mod pairing;
+mod rates;
+mod series;
+mod status;
+mod tracker;
+
+pub use adapter::EngineKind;
+pub use connector::Connector;
+pub use histogram::Histogram;
+pub use metrics::EngineMetrics;
+pub use pairing::{Facts, Pairing};
+pub use rates::TOKEN_TIME_HOLDS_MS;
+pub(crate) use status::parse_models;
+pub use status::{Credentials, EngineStatus, Load, Model, Priority, RankStatus, Secret, State};
+pub use tracker::{Health, Limits};
+pub(crate) use tracker::{Poll, StatusTracker};
+
+/// The most data-parallel ranks that one engine may report. The largest published deployments have 64.
+pub(crate) const MAX_RANKS: usize = 1_024;

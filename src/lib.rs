@@ -1,4 +1,6 @@
-//! Seam decides, on every prefill host, whether *this path* should carry *this workload* right now.
+//! Seam is an OpenAI-compatible gateway for fleets of vLLM and SGLang engines, disaggregated or not. It routes around
+//! gray failures and explains every choice. With an agent on each host it also measures the network, and decides
+//! whether *this path* should carry *this workload* right now.
 //!
 //! # Layers
 //!
@@ -11,7 +13,9 @@
 //! ------------------------------------------------------------------------
 //! whatif, sim, rivals             one line decided; whole meshes in virtual time; other policies
 //! host                            how the cores of one host are wired
-//! health, policy, ledger, mesh    cores: pure state machines
+//! routing                         the gateway's core: which endpoint serves a request
+//! health, policy, ledger, mesh    the cores of an agent; all cores are pure state machines
+//! engines                         adapters for engine kinds and KV connectors
 //! codec, api                      bytes and JSON on the wire
 //! model, core, fault, causes      words, the `Core` trait, what a faulty path draws, errors as text
 //! ```
@@ -28,18 +32,17 @@
 //!
 //! # Deliberately absent
 //!
-//! No central server, no consensus, no discovery service, no prefill scheduling and no eviction of
-//! KV blocks: Seam chooses paths, and leaves the rest to the engine.
+//! No central server, no consensus, no batching and no eviction of KV blocks: Seam chooses endpoints and paths,
+//! and leaves the rest to the engine.
 
 pub mod api;
 pub mod causes;
 pub mod codec;
+mod compat;
 pub mod console;
 pub mod core;
-pub mod engine;
 mod engines;
 pub mod fault;
-pub mod gateway;
 pub mod health;
 pub mod host;
 pub mod ledger;
@@ -48,14 +51,35 @@ pub mod model;
 mod page;
 pub mod policy;
 pub mod rivals;
+mod routing;
 pub mod sim;
 pub mod whatif;
 
-/// Re-exports of internal items that `seam-agent` and `seamctl` need. Not part of the public API.
+pub use compat::{engine, gateway};
+
+/// Internal items that Seam's own programs, tests and benchmarks need. Not part of the public API.
 #[doc(hidden)]
 pub mod unstable {
     #[cfg(feature = "agent")]
+    pub use crate::agent::launch::{first_statuses, reload, start};
+    #[cfg(feature = "agent")]
+    pub use crate::agent::service::engines::NewEngine;
+    #[cfg(feature = "agent")]
+    pub use crate::config::agent::AgentConfig;
+    #[cfg(feature = "agent")]
+    pub use crate::config::source::ConfigSource;
+    #[cfg(feature = "agent")]
+    pub use crate::doctor::engine::examine_all as examine_engines;
+    #[cfg(feature = "agent")]
     pub use crate::engines::mock;
+
+    pub mod engines {
+        pub use crate::engines::*;
+    }
+
+    pub mod routing {
+        pub use crate::routing::*;
+    }
 }
 
 /// This build: its version and the commit that it was made from, `0.2.0+57d8bda01234`. Two builds of one

@@ -30,7 +30,8 @@ metadata:
 data:
   # For a gated one: kubectl -n seam create secret generic huggingface --from-literal=token=…
   MODEL: Qwen/Qwen3-0.6B
-  # Requests that a decode engine runs at once. Its agent knows the same number, so that no line forms in the engine.
+  # Requests that a decode engine runs at once. Its agent gets the same number, so that no queue forms in the engine.
+  # That holds for one rank: --max-num-seqs is per rank, and decode.max_sessions is the total of all ranks.
   MAX_SESSIONS: "256"
   # Where a pod's first address is of IPv6: "::" and "[::]:7986".
   ENGINE_HOST: 0.0.0.0

@@ -18,8 +18,8 @@ use crate::agent::cores::owner::{Owned, Owner};
 use crate::agent::cores::policy::Answer as PolicyAnswer;
 use crate::agent::serve::arrivals::Arrivals;
 use crate::agent::serve::console::Console;
-use crate::agent::serve::engine::EngineLink;
-use crate::agent::serve::gateway::{FleetLink, GatewayLink, Log};
+use crate::agent::serve::engine::{DirectEngines, HostedEngines};
+use crate::agent::serve::gateway::{GatewayHandle, Log, RouterHandle};
 use crate::agent::serve::store::Store;
 use crate::agent::traffic::lateness::Lateness;
 use crate::agent::traffic::probe::ClosedPorts;
@@ -65,11 +65,13 @@ pub(crate) struct Links {
     /// The other members that are alive, and the paths to them.
     pub(crate) directory: OnceLock<RwLock<Directory>>,
     pub(crate) doors: Doors,
-    /// The engine beside this agent, where there is one.
-    pub(crate) engine: OnceLock<Arc<EngineLink>>,
-    /// Every engine of the mesh, as far as anybody here asks for them.
-    pub(crate) fleet: Arc<FleetLink>,
-    pub(crate) gateway: OnceLock<Arc<GatewayLink>>,
+    /// The engines that this agent reports to the mesh, if it has any.
+    pub(crate) hosted: OnceLock<Arc<HostedEngines>>,
+    /// The engines that its gateway watches itself.
+    pub(crate) direct: DirectEngines,
+    /// Knows no engine unless this agent has a gateway or the role router.
+    pub(crate) router: RouterHandle,
+    pub(crate) gateway: OnceLock<Arc<GatewayHandle>>,
     pub(crate) gateway_log: Log,
     /// Who answers the questions of other agents.
     pub(crate) answering: OnceLock<Weak<dyn Answering>>,
@@ -88,9 +90,10 @@ pub(crate) struct Links {
 
 impl Links {
     pub(crate) fn new(metrics: Arc<Metrics>) -> Self {
+        let clock = Clock::start();
         Self {
             runtime: Handle::current(),
-            clock: Clock::start(),
+            clock,
             metrics,
             store: Store::default(),
             console: Console::default(),
@@ -100,8 +103,9 @@ impl Links {
             arrivals: Arrivals::default(),
             directory: OnceLock::new(),
             doors: Doors::default(),
-            engine: OnceLock::new(),
-            fleet: Arc::default(),
+            hosted: OnceLock::new(),
+            direct: DirectEngines::default(),
+            router: RouterHandle::new(clock),
             gateway: OnceLock::new(),
             gateway_log: Log::default(),
             answering: OnceLock::new(),

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::{Agent, engine, gateway, identity, settings};
 use crate::agent::serve::api::{Access, ApiError};
-use crate::config::{Config, ConfigError, GatewayConfig, TransferConfig};
+use crate::config::{AgentConfig, ConfigError, ConfigSource, GatewayConfig, TransferConfig};
 use crate::console::{Kind, names};
 use crate::net::{RenewError, TlsError};
 use crate::{health, ledger, policy};
@@ -45,14 +45,18 @@ impl Agent {
     /// # Errors
     /// [`ReloadError`]; everything is as it was.
     pub async fn reload(&self, file: &Path) -> Result<Reloaded, ReloadError> {
-        let result = self.take(file).await;
+        self.reload_from(ConfigSource::file(file)).await
+    }
+
+    pub(super) async fn reload_from(&self, source: ConfigSource) -> Result<Reloaded, ReloadError> {
+        let result = self.take(source).await;
         match &result {
             Ok(reloaded) => {
                 for key in &reloaded.at_next_start {
-                    tracing::warn!(%key, "changed in the configuration file: holds from the next start on");
+                    tracing::warn!(%key, "this change takes effect at the next start");
                 }
                 let config = self.config.borrow().hash();
-                tracing::info!(changed = ?reloaded.changed, %config, "the configuration was read anew, and so were the files that it names");
+                tracing::info!(changed = ?reloaded.changed, %config, "reloaded the configuration and the files that it names");
                 self.links.metrics.reloaded("ok");
                 let changed = if reloaded.changed.is_empty() { "no key".to_owned() } else { names(&reloaded.changed) };
                 self.links.console.memory.note(
@@ -62,7 +66,7 @@ impl Agent {
                 );
             }
             Err(error) => {
-                tracing::error!(%error, "the configuration was read anew and is not taken: the old one holds");
+                tracing::error!(%error, "reload failed; keeping the old configuration");
                 self.links.metrics.reloaded("refused");
                 self.links.console.memory.note(&self.node, Kind::Reload, format!("{} refused a reload", self.node));
             }
@@ -70,23 +74,23 @@ impl Agent {
         result
     }
 
-    async fn take(&self, file: &Path) -> Result<Reloaded, ReloadError> {
+    async fn take(&self, source: ConfigSource) -> Result<Reloaded, ReloadError> {
         let old = self.config.borrow().clone();
-        let (was, file) = (old.clone(), file.to_owned());
+        let was = old.clone();
         // A disk that hangs must not stop the runtime, which may have one thread.
         let read = tokio::task::spawn_blocking(move || {
-            let new = Config::load(&file)?;
+            let new = source.load()?;
             let config = running(&was, &new);
             config.validate()?;
             let access = Access::load(&config.api)?;
-            let keys = config.gateway.as_ref().map_or(Ok(None), gateway::Keys::of)?;
-            let reach = engine::Reach::load(&config)?;
+            let clients = gateway::ClientAccess::load(&config)?;
+            let engines = (engine::credentials::load_all(&config.hosted_engines())?, engine::direct::load(&config)?);
             // A throw-away identity is made at the start and kept.
             let identity = (!config.tls.dev).then(|| identity(&config)).transpose()?;
-            Ok::<_, ReloadError>((new, config, access, keys, reach, identity))
+            Ok::<_, ReloadError>((new, config, access, clients, engines, identity))
         });
         let read = read.await.unwrap_or_else(|ended| std::panic::resume_unwind(ended.into_panic()));
-        let (new, config, access, keys, reach, identity) = read?;
+        let (new, config, access, clients, (hosted_credentials, direct), identity) = read?;
         // An order that is carried out meanwhile would tell the policy the old configuration.
         let _paused = self.links.console.orders.paused().await;
         if let Some(identity) = identity {
@@ -99,14 +103,18 @@ impl Agent {
         }
         self.api.set_access(access);
         if let Some(gateway) = self.links.gateway.get() {
-            gateway.let_in(keys);
+            gateway.set_access(clients);
+            self.links.direct.configure(&self.links, direct);
         }
-        if let Some(engine) = self.links.engine.get() {
-            engine.reach_by(reach);
+        let hosted = self.links.hosted.get();
+        if let Some(hosted) = hosted {
+            hosted.set_credentials(hosted_credentials);
         }
+        config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        self.links.router.configure(&config);
         self.links.tell_health(health::Input::Configure(settings::health(&config)));
         self.links.tell_policy(policy::Input::Configure(Box::new(self.links.policy_settings(&config))));
-        if let Some(terms) = settings::ledger(&config, self.links.engine.get().and_then(|engine| engine.kv_bytes())) {
+        if let Some(terms) = hosted.map_or_else(|| settings::ledger(&config, None), |it| it.ledger_settings(&config)) {
             self.links.tell_ledger(ledger::Input::Configure(Box::new(terms)));
         }
         self.links.metrics.configured(config.policy.profile.as_str(), &config.hash());
@@ -118,14 +126,16 @@ impl Agent {
 }
 
 /// What holds in an agent that was started with `old` once it has read `new`.
-fn running(old: &Config, new: &Config) -> Config {
-    let mut config = old.clone();
+fn running(old: &AgentConfig, new: &AgentConfig) -> AgentConfig {
+    let mut whole = old.clone();
+    whole.reload_added(new);
+    let config = &mut whole.base;
     config.policy = new.policy.clone();
     config.probe = new.probe.clone();
     config.transfer = TransferConfig { mover: old.transfer.mover, ..new.transfer.clone() };
     config.api.token_file.clone_from(&new.api.token_file);
     config.api.tls.clone_from(&new.api.tls);
-    if let (Some(engine), Some(new)) = (&mut config.engine, &new.engine) {
+    if let (Some(engine), Some(new)) = (&mut config.engine, new.engine.as_ref().filter(|_| !new.has_implied_engine)) {
         engine.priority = new.priority;
         engine.connector = new.connector;
         engine.bootstrap.clone_from(&new.bootstrap);
@@ -146,18 +156,18 @@ fn running(old: &Config, new: &Config) -> Config {
         decode.soft_fraction = new.soft_fraction;
         decode.kv_bytes = new.kv_bytes;
     }
-    config
+    whole
 }
 
 /// The keys in which two configurations differ.
-fn differences(one: &Config, other: &Config) -> Vec<String> {
+fn differences(one: &AgentConfig, other: &AgentConfig) -> Vec<String> {
     let (one, other) = (leaves(one), leaves(other));
     let keys: std::collections::BTreeSet<_> = one.keys().chain(other.keys()).collect();
     keys.into_iter().filter(|key| one.get(*key) != other.get(*key)).cloned().collect()
 }
 
 /// Every value of a configuration by its key; entries of a list by their place.
-fn leaves(config: &Config) -> BTreeMap<String, toml::Value> {
+fn leaves(config: &AgentConfig) -> BTreeMap<String, toml::Value> {
     fn walk(key: String, value: toml::Value, found: &mut BTreeMap<String, toml::Value>) {
         let below = |name: &str| if key.is_empty() { name.to_owned() } else { format!("{key}.{name}") };
         match value {
@@ -169,9 +179,8 @@ fn leaves(config: &Config) -> BTreeMap<String, toml::Value> {
         }
     }
     let mut found = BTreeMap::new();
-    // As `Config::to_toml`: it can be written.
-    if let Ok(value) = toml::Value::try_from(config) {
-        walk(String::new(), value, &mut found);
+    if let Ok(table) = config.to_toml().parse() {
+        walk(String::new(), toml::Value::Table(table), &mut found);
     }
     found
 }
@@ -198,10 +207,10 @@ mod tests {
         bind = "127.0.0.1:0"
     "#;
 
-    fn read(from: &str, to: &str) -> (Config, Config) {
+    fn read(from: &str, to: &str) -> (AgentConfig, AgentConfig) {
         let (old, new) = (OLD.to_owned(), OLD.replace(from, to));
         assert_ne!(old, new);
-        (Config::from_toml(&old, "old").unwrap(), Config::from_toml(&new, "new").unwrap())
+        (AgentConfig::from_toml(&old, "old").unwrap(), AgentConfig::from_toml(&new, "new").unwrap())
     }
 
     #[test]
@@ -221,7 +230,7 @@ mod tests {
             let (old, new) = read(from, to);
             let running = running(&old, &new);
             assert_eq!(differences(&old, &running), [key]);
-            assert_eq!(running, new);
+            assert_eq!(running.base, new.base);
         }
     }
 
@@ -238,9 +247,18 @@ mod tests {
         ] {
             let (old, new) = read(from, to);
             let running = running(&old, &new);
-            assert_eq!(running, old);
+            assert_eq!(running.base, old.base);
             assert_eq!(differences(&running, &new), [key]);
         }
+    }
+
+    #[test]
+    fn a_section_that_became_a_list_entry_keeps_its_key_until_the_next_start() {
+        let node = "[node]\nname = 'd0'\nroles = ['decode']\n[tls]\ndev = true\n";
+        let engine = "url = 'http://127.0.0.1:8000'\ntoken_file = '/key'";
+        let [old, new] = ["[engine]", "[[engines]]\nrole = 'decode'"]
+            .map(|header| AgentConfig::from_toml(&format!("{node}{header}\n{engine}"), "d0").unwrap());
+        assert_eq!(running(&old, &new).hosted_engines(), old.hosted_engines());
     }
 
     #[test]
@@ -248,7 +266,7 @@ mod tests {
         let (old, _) = read("name", "name ");
         let grown =
             OLD.replace("kv_bytes = \"1MiB\"", "kv_bytes = \"2MiB\"").replace("size = \"1MiB\"", "size = \"2MiB\"");
-        let new = Config::from_toml(&grown, "new").unwrap();
+        let new = AgentConfig::from_toml(&grown, "new").unwrap();
         let error = running(&old, &new).validate().unwrap_err().to_string();
         assert!(error.contains("kv_bytes"), "{error}");
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::Config;
+use crate::config::{AgentConfig, Config};
 use crate::host::probes::Rates;
 use crate::model::{Mover, Profile, RailRecord, Role};
 use crate::policy::view::Own;
@@ -69,7 +69,7 @@ pub(crate) fn own(config: &Config, rails: &[RailRecord]) -> Own {
     }
 }
 
-pub(crate) fn policy(config: &Config) -> policy::Settings {
+pub(crate) fn policy(config: &AgentConfig) -> policy::Settings {
     policy::Settings {
         profile: config.policy.profile,
         thresholds: config.policy.thresholds.clone(),

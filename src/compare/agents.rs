@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::run::{ATTEMPTS, Router, Run, Script};
 use crate::config::ProbeConfig;
 use crate::config::plan::Contender;
-use crate::engine::TOKEN_TIME_HOLDS_MS;
+use crate::engines::TOKEN_TIME_HOLDS_MS;
 use crate::model::{LeaseId, OnNoAdmissible, Profile, RequestId};
 use crate::sim::{Notice, Settings, Then};
 

@@ -8,7 +8,7 @@ use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Config, EngineKind, PolicyConfig, Problem, RailConfig, format_size};
+use super::{AgentConfig, Config, EngineEntry, EngineKind, PolicyConfig, Problem, RailConfig, format_size};
 use crate::health::Thresholds;
 use crate::health::score::ThresholdField;
 use crate::model::{BackendKind, Mover, NodeName, PAGE_BYTES, Profile, Role};
@@ -47,6 +47,20 @@ pub(super) fn check(config: &Config) -> Vec<Problem> {
     checks.between("metrics.max_paths", config.metrics.max_paths, 0, 100_000);
     journal(&mut checks, config);
     records(&mut checks, config);
+    checks.0
+}
+
+/// Everything that is wrong with the keys that [`Config`] does not have.
+pub(super) fn check_added(config: &AgentConfig) -> Vec<Problem> {
+    let mut checks = Checks::default();
+    serving::added(&mut checks, config);
+    checks.0
+}
+
+/// Everything that is wrong with an engine that is added at run time.
+pub(super) fn check_entry(entry: &EngineEntry) -> Vec<Problem> {
+    let mut checks = Checks::default();
+    serving::entry(&mut checks, "engine", entry);
     checks.0
 }
 

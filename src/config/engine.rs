@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use super::units::{duration, size};
 use super::{Config, DecodeConfig, Problem, RailConfig};
-use crate::engine::{Connector, Facts};
+use crate::engine::Connector;
+use crate::engines::{EngineKind, Facts};
 use crate::model::{BackendKind, Mover, PoolName, RailName, Role};
 
-/// Requests that an engine has at once, those that wait in it included, unless `decode.max_sessions` says so:
-/// what vLLM runs at once on large GPUs.
-const MAX_SESSIONS: u32 = 1_024;
+/// The limit on running and waiting requests per rank, unless `decode.max_sessions` is set: what vLLM runs at once on
+/// large GPUs.
+pub(crate) const MAX_SESSIONS: u32 = 1_024;
 /// The KV bytes that an engine may say it has, unless `decode.kv_bytes` says less.
 const KV_BYTES: u64 = 64 << 40;
 /// The port of a rail that is not configured is so far above that of the mesh: agents that share a host
@@ -52,7 +53,7 @@ pub struct LocalEngineConfig {
     #[serde(default)]
     pub priority: bool,
     /// What moves vLLM's KV, which none of its routes tells either; NIXL unless said.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "connector")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "super::engines::connector")]
     pub connector: Option<Connector>,
     /// Where decode engines meet this prefill engine of SGLang or with Mooncake, if not at the host of `advertise` and
     /// the usual port.
@@ -61,19 +62,6 @@ pub struct LocalEngineConfig {
     /// What it is paired by, beside and in place of what it says itself. An empty value leaves that fact out.
     #[serde(default, skip_serializing_if = "Facts::is_empty")]
     pub facts: Facts,
-}
-
-/// By Seam's name of it, or by vLLM's.
-fn connector<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Connector>, D::Error> {
-    let found = String::deserialize(deserializer)?;
-    match found.trim().to_ascii_lowercase().replace(['_', '-'], "").trim_end_matches("v1").trim_end_matches("connector")
-    {
-        "nixl" | "nixlpull" => Ok(Some(Connector::Nixl)),
-        "nixlpush" => Ok(Some(Connector::NixlPush)),
-        "mooncake" => Ok(Some(Connector::Mooncake)),
-        "sharedcache" | "lmcache" => Ok(Some(Connector::SharedCache)),
-        _ => Err(serde::de::Error::custom(format!("found {found:?}, allowed nixl, nixl_push, mooncake, shared_cache"))),
-    }
 }
 
 /// `engine.kind`.
@@ -91,25 +79,23 @@ impl LocalEngineKind {
     /// The name in configuration and metrics.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Vllm => "vllm",
-            Self::Sglang => "sglang",
-        }
+        EngineKind::from(self).as_str()
     }
+}
 
-    /// The connector of a kind that has only one. Such an engine also reports its own priority order.
-    pub(crate) fn fixed_connector(self) -> Option<Connector> {
-        match self {
-            Self::Vllm => None,
-            Self::Sglang => Some(Connector::Sglang),
+impl From<LocalEngineKind> for EngineKind {
+    fn from(kind: LocalEngineKind) -> Self {
+        match kind {
+            LocalEngineKind::Vllm => Self::Vllm,
+            LocalEngineKind::Sglang => Self::Sglang,
         }
     }
 }
 
-impl LocalEngineConfig {
-    /// The connector that the engine runs with: its kind's, the configured one, or the default.
-    pub(crate) fn effective_connector(&self) -> Connector {
-        self.kind.fixed_connector().or(self.connector).unwrap_or_default()
+impl LocalEngineKind {
+    /// `None` for the kinds that only `[[engines]]` can name.
+    pub(crate) fn of(kind: EngineKind) -> Option<Self> {
+        [Self::Vllm, Self::Sglang].into_iter().find(|known| EngineKind::from(*known) == kind)
     }
 }
 
@@ -135,6 +121,11 @@ impl EngineUrl {
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port
+    }
+
+    /// Its path prefix, without a trailing slash.
+    pub(crate) fn path(&self) -> &str {
+        &self.path
     }
 
     /// Whether it is spoken to over TLS.
@@ -272,12 +263,15 @@ impl Config {
     /// Where others reach this host's engine.
     #[must_use]
     pub fn engine_address(&self) -> Option<EngineUrl> {
-        let engine = self.engine.as_ref()?;
+        self.engine.as_ref().map(|engine| self.advertised(&engine.url, engine.advertise.as_ref()))
+    }
+
+    /// Where others reach an engine that this agent reaches at `url`.
+    pub(crate) fn advertised(&self, url: &EngineUrl, configured: Option<&EngineUrl>) -> EngineUrl {
         let mesh = self.mesh_host();
-        let is_here = engine.url.is_unspecified() || engine.url.is_loopback() && !mesh.is_loopback();
+        let is_here = url.is_unspecified() || url.is_loopback() && !mesh.is_loopback();
         let by_mesh = is_here && !mesh.ip().is_some_and(|ip| ip.is_unspecified());
-        let derived = || if by_mesh { engine.url.at(&mesh.host) } else { engine.url.clone() };
-        Some(engine.advertise.clone().unwrap_or_else(derived))
+        configured.cloned().unwrap_or_else(|| if by_mesh { url.at(&mesh.host) } else { url.clone() })
     }
 }
 
@@ -309,11 +303,11 @@ pub(super) fn default_pool() -> PoolName {
     PoolName::new("default").unwrap_or_else(|_| unreachable!("a valid literal"))
 }
 
-fn default_stuck_after() -> Duration {
+pub(super) fn default_stuck_after() -> Duration {
     Duration::from_secs(30)
 }
 
-fn default_bytes_per_token() -> u64 {
+pub(super) fn default_bytes_per_token() -> u64 {
     128 << 10
 }
 

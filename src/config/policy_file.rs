@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::{Config, ConfigError, PolicyConfig, ProbeConfig, Problem, WorkloadConfig, check, read_file, reader};
+use super::{ConfigError, PolicyConfig, ProbeConfig, Problem, WorkloadConfig, check, read_file, reader};
 use crate::health::Thresholds;
 use crate::health::score::ThresholdField;
 use crate::model::{Profile, Workload, builtin_workloads};
@@ -79,8 +79,8 @@ impl PolicyConfig {
                 Err(ConfigError { origin: origin.to_owned(), problems })
             }
             _ => {
-                let policy = Config::from_toml(text, origin)?.policy;
-                let names_limit = reader::read::<Config>(text, origin)?.names(PRS_LIMIT);
+                let policy = super::AgentConfig::from_toml(text, origin)?.base.policy;
+                let names_limit = reader::read::<toml::Table>(text, origin)?.names(PRS_LIMIT);
                 Ok(PolicyText { policy, said: None, names_limit })
             }
         }

@@ -51,6 +51,15 @@ pub(super) fn tables(text: &str) -> Option<Vec<String>> {
 
 /// Reads `text` as a `T`.
 pub(super) fn read<'t, T: DeserializeOwned>(text: &'t str, origin: &'t str) -> Result<Document<'t, T>, ConfigError> {
+    read_without(text, origin, [])
+}
+
+/// As [`read`], skipping these keys. Each is a top-level key or `section.key`.
+pub(super) fn read_without<'t, T: DeserializeOwned>(
+    text: &'t str,
+    origin: &'t str,
+    skipped: impl IntoIterator<Item = &'static str>,
+) -> Result<Document<'t, T>, ConfigError> {
     let (root, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
         let problems = errors
@@ -66,6 +75,16 @@ pub(super) fn read<'t, T: DeserializeOwned>(text: &'t str, origin: &'t str) -> R
     }
 
     let mut rest = root.clone();
+    for key in skipped {
+        match key.split_once('.') {
+            None => _ = rest.get_mut().remove(key),
+            Some((section, key)) => {
+                if let Some(DeValue::Table(section)) = rest.get_mut().get_mut(section).map(Spanned::get_mut) {
+                    section.remove(key);
+                }
+            }
+        }
+    }
     let mut problems = Vec::new();
     loop {
         let error = match T::deserialize(toml::Deserializer::from(rest.clone())) {
@@ -178,7 +197,11 @@ fn explain(message: &str, key: &str, found: &str) -> String {
     if let Some(rest) = message.strip_prefix("unknown field ") {
         let mut quoted = rest.split('`').skip(1).step_by(2);
         let unknown = quoted.next().unwrap_or(leaf);
-        let known: Vec<&str> = quoted.collect();
+        let section = key.strip_suffix(leaf).unwrap_or_default();
+        let added = super::agent::ADDED_KEYS.into_iter().filter_map(|added| added.strip_prefix(section));
+        let is_agents = section == "gateway." || message.contains("`gateway`");
+        let known: Vec<&str> =
+            quoted.chain(added.filter(|name| is_agents && !name.contains('.') && *name != unknown)).collect();
         return unknown_key(unknown, &known);
     }
     if let Some(rest) = message.strip_prefix("unknown variant ") {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::refusals::passed_over;
 use super::words::names;
 use crate::api::Found;
-use crate::{gateway, policy};
+use crate::{policy, routing};
 
 /// `GET /v1/mesh/why`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +26,7 @@ impl Why {
             [] => String::new(),
             hosts => format!("; not asked, since they do not answer or are older: {}", names(hosts)),
         };
-        let request = found.requests.first().map(gateway::in_short);
+        let request = found.requests.first().map(routing::summarize);
         let decision = found.decisions.last().map(|record| {
             let others = Some(passed_over(record)).filter(|others| !others.is_empty());
             let others = others.map(|others| format!("; not {others}")).unwrap_or_default();
@@ -39,7 +39,7 @@ impl Why {
                  request goes by the header x-request-id of its answer"
             ));
         }
-        let requests = found.requests.iter().map(gateway::explain);
+        let requests = found.requests.iter().map(routing::explain);
         let all = requests.chain(found.decisions.iter().map(|record| policy::explain::explain(record)));
         Ok(Self { line: said.join("; ") + &not_asked, text: all.map(|text| text + "\n").collect() })
     }

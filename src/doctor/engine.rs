@@ -3,18 +3,20 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http_body_util::Full;
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 
 use super::Finding;
-use crate::agent::engine::{Reach, Reader, StatusClient, adapter};
-use crate::agent::gateway::{SIDE_CHANNEL, handed};
+use crate::agent::engine::{Poller, StatusClient, credentials, detect, list_models};
+use crate::agent::gateway::{KvOffer, SIDE_CHANNEL};
 use crate::agent::http::{self, Engines};
-use crate::config::{Config, EngineUrl, LocalEngineConfig, LocalEngineKind};
-use crate::engine::{Card, Health, Secret, vllm};
-use crate::gateway::{Ask, Errand, Failure, Route};
+use crate::config::{AgentConfig, Config, EngineSpec, EngineUrl};
+use crate::core::Now;
+use crate::engines::{Credentials, EngineStatus, Health, Secret};
 use crate::model::Role;
+use crate::routing::{Additions, Cause, EngineRole, Leg, Request, Route};
 
 /// How long it may take to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -28,46 +30,85 @@ const CERTIFICATE: &str = "set engine.ca to the authority that the engine's cert
 
 /// Looks at the engine beside an agent; nothing where none is configured.
 pub async fn examine(config: &Config) -> Vec<Finding> {
-    let (Some(engine), Some(address)) = (&config.engine, config.engine_address()) else { return Vec::new() };
-    let reach = match Reach::load(config) {
-        Ok(reach) => reach,
+    examine_all(&config.clone().into()).await
+}
+
+/// Looks at every engine that a configuration names.
+pub async fn examine_all(config: &AgentConfig) -> Vec<Finding> {
+    let specs = [config.hosted_engines(), config.direct_engines()].concat();
+    join_all(specs.iter().map(examine_one)).await.into_iter().flatten().collect()
+}
+
+async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
+    let (url, address) = (&spec.entry.url, &spec.address);
+    let credentials = match credentials::load(&spec.entry) {
+        Ok(credentials) => credentials,
         Err(error) => return vec![Finding::warn("engine", error.to_string(), "mend that file, or name another")],
     };
-    let look = Look { engines: Engines::default(), reach };
-    let mut findings = vec![look.health(&engine.url).await];
+    let look = Look { engines: Engines::default(), credentials };
+    let mut findings = vec![look.health(url).await];
     if findings.iter().any(|finding| finding.remedy.is_some()) {
         return findings;
     }
-    findings.push(look.models(&engine.url).await);
-    if let Some(found) = adapter::detect(&look.client(&engine.url)).await.filter(|found| found.kind != engine.kind) {
-        let (found, configured) = (found.kind.as_str(), engine.kind.as_str());
-        let remedy = format!("set kind = \"{found}\" in [engine]");
-        findings.push(Finding::warn(
-            "engine kind",
+    findings.push(look.models(url).await);
+    let detected = detect(&look.client(url)).await.ok().map(|(kind, _)| kind);
+    if let Some((found, configured)) = detected.zip(spec.entry.kind).filter(|(found, configured)| found != configured) {
+        let (found, configured) = (found.as_str(), configured.as_str());
+        let (problem, remedy) = (
             format!("it is {found}, and is configured as {configured}"),
-            remedy,
-        ));
+            format!("set kind = \"{found}\" in [engine]"),
+        );
+        findings.push(Finding::warn("engine kind", problem, remedy));
         return findings;
     }
-    let has_nixl = engine.effective_connector().is_nixl();
-    match engine.kind {
-        LocalEngineKind::Vllm => findings.push(look.metrics(&engine.url, has_nixl).await),
-        // Its load is on a route of its own, which the pairing check reads.
-        LocalEngineKind::Sglang => {}
+    let polled = Poller::new(spec).poll(spec, &look.credentials, Now::default).await;
+    let expects_nixl = polled.status.pairing.connector.returns_parameters() && spec.entry.role != EngineRole::Both;
+    match polled.health {
+        Health::Well => findings.extend([metrics(&polled.status, expects_nixl), pairing(&polled.status)]),
+        Health::Broken(error) | Health::Late(error) => {
+            let remedy = "compare [engine] and node.roles with the flags that it was started with";
+            findings.push(Finding::warn("engine pairing", error, remedy));
+        }
     }
-    findings.push(look.pairing(config, engine).await);
-    if address != engine.url {
-        findings.push(look.outside(&address).await);
+    if address != url {
+        findings.push(look.outside(address).await);
     }
-    if has_nixl && config.has_role(Role::Prefill) {
-        findings.push(look.hands_over(&engine.url, &address).await);
+    if expects_nixl && spec.roles.contains(&Role::Prefill) {
+        findings.push(look.hands_over(url, address).await);
     }
     findings
 }
 
+fn metrics(status: &EngineStatus, expects_nixl: bool) -> Finding {
+    const WHAT: &str = "engine metrics";
+    if !status.load.is_read {
+        let remedy =
+            "start vLLM without --disable-log-stats, and let this agent reach /metrics: its host never counts as full";
+        return Finding::warn(WHAT, "they say nothing of requests", remedy);
+    }
+    if expects_nixl && status.aggregated_only {
+        let remedy = "start vLLM with --kv-transfer-config: without it no request is split over this engine";
+        return Finding::warn(WHAT, "they know no NixlConnector", remedy);
+    }
+    match (status.load.kv_tokens, status.ranks.len()) {
+        (0, _) => Finding::ok(WHAT, "they do not say how large its KV cache is"),
+        (tokens, 1) => Finding::ok(WHAT, format!("its KV cache holds {tokens} tokens")),
+        (tokens, ranks) => Finding::ok(WHAT, format!("its KV cache holds {tokens} tokens in {ranks} ranks")),
+    }
+}
+
+fn pairing(status: &EngineStatus) -> Finding {
+    const WHAT: &str = "engine pairing";
+    if status.aggregated_only {
+        return Finding::ok(WHAT, "none: it serves requests alone");
+    }
+    let facts: String = status.pairing.facts.iter().map(|(name, value)| format!(", {name} {value:?}")).collect();
+    Finding::ok(WHAT, format!("by connector {:?}{facts}", status.pairing.connector))
+}
+
 struct Look {
     engines: Engines,
-    reach: Reach,
+    credentials: Credentials,
 }
 
 impl Look {
@@ -76,18 +117,21 @@ impl Look {
         const WHAT: &str = "engine KV";
         let answer = async {
             let prompt = br#"{"prompt":"Seam looks whether this engine hands over its KV.","temperature":0}"#;
-            let ask = Ask::read(Route::Completions, prompt.as_slice().into()).map_err(|error| error.to_string())?;
-            let request = http::request(Method::POST, &format!("{url}/v1/completions"), self.reach.key.as_ref());
-            let request = request.header(CONTENT_TYPE, "application/json").body(Full::new(ask.body(Errand::Prefill)));
+            let prompt =
+                Request::parse(Route::Completions, prompt.as_slice().into()).map_err(|error| error.to_string())?;
+            let request = http::request(Method::POST, &format!("{url}/v1/completions"), self.credentials.key.as_ref());
+            let request = request
+                .header(CONTENT_TYPE, "application/json")
+                .body(Full::new(prompt.body(Leg::Prefill, Additions::default())));
             match http::ask(self.to_engine(), request, MAX_ANSWER, FIRST_TOKEN).await {
-                Ok((status, body)) if status.is_success() => Ok(handed(&body)),
+                Ok((status, body)) if status.is_success() => Ok(KvOffer::parse(&body)),
                 Ok((status, _)) => Err(format!("POST {url}/v1/completions: {status}")),
                 Err(error) => Err(format!("POST {url}/v1/completions: {error}")),
             }
         };
         match answer.await {
             // Any other host will do: this one asks for the eyes of all.
-            Ok(Ok(handed)) => match handed.hidden_at(&address.to_string(), "http://another-host") {
+            Ok(Ok(offer)) => match offer.unreachable_address(&address.to_string(), "http://another-host") {
                 Some(at) if !address.is_loopback() => Finding::warn(
                     WHAT,
                     format!("it is offered at {at}, where no other host can fetch it"),
@@ -95,7 +139,7 @@ impl Look {
                 ),
                 _ => Finding::ok(WHAT, "decode engines can be told where to fetch it"),
             },
-            Ok(Err(failure @ Failure::NoKv)) => {
+            Ok(Err(failure)) if failure.cause == Cause::NoKv => {
                 Finding::warn(WHAT, failure.to_string(), "without it no request is split: see docs/engines.md")
             }
             Ok(Err(failure)) => Finding::ok(WHAT, format!("not known: {failure}")),
@@ -103,27 +147,17 @@ impl Look {
         }
     }
 
-    /// Reads it as its agent will.
-    async fn pairing(&self, config: &Config, engine: &LocalEngineConfig) -> Finding {
-        const WHAT: &str = "engine pairing";
-        let (mut reader, mut card) = (Reader::default(), Card::default());
-        if let Health::Broken(how) | Health::Late(how) = reader.read(config, engine, &self.reach).await.health {
-            return Finding::warn(WHAT, how, "hold [engine] and node.roles against the flags that it was started with");
-        }
-        reader.describe(config, engine, &mut card);
-        if card.keeps_kv {
-            return Finding::ok(WHAT, "none: it serves requests alone");
-        }
-        let facts: String = card.pairing.facts.iter().map(|(name, value)| format!(", {name} {value:?}")).collect();
-        Finding::ok(WHAT, format!("by connector {:?}{facts}", card.pairing.connector))
-    }
-
     fn to_engine(&self) -> (&Engines, Option<&Secret>) {
-        (&self.engines, self.reach.ca.as_ref())
+        (&self.engines, self.credentials.ca.as_ref())
     }
 
     fn client(&self, url: &EngineUrl) -> StatusClient<'_> {
-        StatusClient { pool: &self.engines, reach: &self.reach, base_url: url.to_string(), timeout: PATIENCE }
+        StatusClient {
+            pool: &self.engines,
+            credentials: &self.credentials,
+            base_url: url.to_string(),
+            timeout: PATIENCE,
+        }
     }
 
     async fn ask(&self, url: &EngineUrl, path: &str) -> Result<Bytes, String> {
@@ -144,7 +178,7 @@ impl Look {
 
     async fn models(&self, url: &EngineUrl) -> Finding {
         const WHAT: &str = "engine models";
-        match adapter::models(&self.client(url)).await {
+        match list_models(&self.client(url)).await {
             Ok(models) if !models.is_empty() => {
                 let names: Vec<&str> = models.iter().map(|model| model.id.as_str()).take(5).collect();
                 Finding::ok(WHAT, names.join(", "))
@@ -155,28 +189,6 @@ impl Look {
                 found,
                 "let this agent read /v1/models; an engine with --api-key needs engine.token_file",
             ),
-        }
-    }
-
-    async fn metrics(&self, url: &EngineUrl, has_nixl: bool) -> Finding {
-        const WHAT: &str = "engine metrics";
-        let read = self.ask(url, "/metrics").await.map(|text| vllm::figures(&String::from_utf8_lossy(&text)));
-        match read {
-            Ok(Some(figures)) if has_nixl && figures.keeps_kv => Finding::warn(
-                WHAT,
-                "they know no NixlConnector",
-                "start vLLM with --kv-transfer-config: without it no request is split over this engine",
-            ),
-            Ok(Some(figures)) if figures.kv_tokens == 0 => {
-                Finding::ok(WHAT, "they do not say how large its KV cache is")
-            }
-            Ok(Some(figures)) => Finding::ok(WHAT, format!("its KV cache holds {} tokens", figures.kv_tokens)),
-            Ok(None) => Finding::warn(
-                WHAT,
-                "they say nothing of requests",
-                "start vLLM without --disable-log-stats: its host never counts as full",
-            ),
-            Err(found) => Finding::warn(WHAT, found, "let this agent reach /metrics"),
         }
     }
 

@@ -178,11 +178,17 @@ impl MeshTrack {
     }
 
     /// Takes a handover between engines; the health that follows, where it says anything.
-    pub(super) fn hand_over(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<PathHealth> {
+    pub(crate) fn hand_over(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<PathHealth> {
         self.handovers.add(now, self.usual.judge(thresholds, now, handover)?);
         self.handovers.expect(Some(1.0));
         self.handovers.settle(thresholds, now);
         Some(self.health(thresholds))
+    }
+
+    /// The state that follows from handovers alone, after dropping those that are too old by `now`.
+    pub(crate) fn settle_handovers(&mut self, thresholds: &Thresholds, now: Mono) -> PathState {
+        self.handovers.settle(thresholds, now);
+        self.handovers.state()
     }
 
     /// The health after the last sample; [`PathHealth::UNKNOWN`] before the first.

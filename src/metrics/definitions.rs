@@ -168,13 +168,19 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_engine_up",
         None,
         &["kind"],
-        "1 while the engine beside this agent takes requests; 0 while it is dead, asleep or stuck.",
+        "1 while all engines of a kind that this agent watches take requests; 0 while one is dead, asleep or stuck.",
     ),
     gauge(
         "seam_gateway_engines",
         None,
         &["state"],
         "Engines that the gateway knows, by state: up, dead, asleep, stuck, or unknown.",
+    ),
+    gauge(
+        "seam_gateway_endpoints",
+        None,
+        &["state"],
+        "Data-parallel ranks of all engines, by how routing treats them: up, slow, ejected (after failed requests), or down.",
     ),
     counter(
         "seam_gateway_requests_total",

@@ -7,11 +7,11 @@ use std::time::Duration;
 use metrics::{Counter, Histogram, Label};
 
 use super::Metrics;
-use crate::gateway::{Way, Why};
 use crate::model::WorkloadName;
+use crate::routing::{NotSplit, ServingMode};
 
 /// A status, and how the request was answered.
-type Answered = (u16, Option<Way>, Option<Why>);
+type Answered = (u16, Option<ServingMode>, Option<NotSplit>);
 
 /// The series of one class, each from its first use on.
 pub(super) struct Requests {
@@ -29,7 +29,13 @@ impl Requests {
 
 impl Metrics {
     /// The gateway began to answer a request.
-    pub fn gateway_answered(&self, workload: &WorkloadName, code: u16, way: Option<Way>, why: Option<Why>) {
+    pub fn gateway_answered(
+        &self,
+        workload: &WorkloadName,
+        code: u16,
+        way: Option<ServingMode>,
+        why: Option<NotSplit>,
+    ) {
         self.totals.answered(code);
         let Requests { class, answered, .. } = &self.workload(workload).requests;
         if let Some(counter) = answered.read().unwrap_or_else(PoisonError::into_inner).get(&(code, way, why)) {
@@ -38,8 +44,8 @@ impl Metrics {
         let labels = vec![
             class.clone(),
             Label::new("code", code.to_string()),
-            Label::new("way", way.map_or("", Way::as_str)),
-            Label::new("why", why.map_or("", Why::as_str)),
+            Label::new("way", way.map_or("", ServingMode::as_str)),
+            Label::new("why", why.map_or("", NotSplit::as_str)),
         ];
         let counter = self.registry.counter("seam_gateway_requests_total", labels);
         counter.increment(1);

@@ -142,6 +142,15 @@ impl FromStr for NodeName {
     }
 }
 
+impl NodeName {
+    /// A name made from any text: characters that names cannot have become `-`, and a long one is shortened.
+    #[cfg(feature = "agent")]
+    pub(crate) fn sanitized(text: &str) -> Self {
+        let name: String = text.bytes().map(|byte| if word(byte) { byte.into() } else { '-' }).collect();
+        Self(stand_in(if name.is_empty() { "-" } else { &name }, MAX_NODE_NAME).into())
+    }
+}
+
 /// Agents say each other's names as they are: none is longer there.
 impl<'de> Deserialize<'de> for NodeName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

@@ -104,14 +104,18 @@ fn make_ca(dir: &Path, cluster: &str, uri: &str) -> Result<Issued, CertsError> {
     let cert = dir.join(CA_CERT);
     let issued = Issued { ca: cert.clone(), cert, key: dir.join(CA_KEY) };
     refuse_existing(&issued)?;
-    let key = KeyPair::generate_for(&PKCS_ED25519)?;
-    let mut params = ca_params(cluster);
-    params.subject_alt_names.push(SanType::URI(uri.try_into()?));
-    let cert = params.self_signed(&key)?;
+    let (cert, key) = generate_ca(cluster, uri)?;
     create_dir(dir)?;
     write_new(&issued.key, &key.serialize_pem(), 0o600)?;
     write_new(&issued.cert, &cert.pem(), 0o644)?;
     Ok(issued)
+}
+
+fn generate_ca(cluster: &str, uri: &str) -> Result<(rcgen::Certificate, KeyPair), CertsError> {
+    let key = KeyPair::generate_for(&PKCS_ED25519)?;
+    let mut params = ca_params(cluster);
+    params.subject_alt_names.push(SanType::URI(uri.try_into()?));
+    Ok((params.self_signed(&key)?, key))
 }
 
 /// Makes a certificate for `node`, valid for a year as server and client, signed by the CA in
@@ -170,6 +174,13 @@ pub(crate) struct Ca {
 }
 
 impl Ca {
+    /// A CA that is never stored.
+    pub(crate) fn in_memory(cluster: &str) -> Result<Self, CertsError> {
+        check_cluster(cluster)?;
+        let (cert, key) = generate_ca(cluster, CA_URI)?;
+        Ok(Self { cluster: cluster.to_owned(), cert: cert.der().clone(), issuer: Issuer::new(ca_params(cluster), key) })
+    }
+
     pub(crate) fn load(dir: &Path) -> Result<Self, CertsError> {
         let (cert, cluster) = read_ca(&dir.join(CA_CERT))?;
         let path = dir.join(CA_KEY);

@@ -154,7 +154,16 @@ impl NodeIdentity {
         if !ca_dir.exists() {
             make_dev_ca(cluster, dir, &ca_dir)?;
         }
-        let ca = Ca::load(&ca_dir)?;
+        Self::minted_by(&Ca::load(&ca_dir)?, node, &ca_dir)
+    }
+
+    /// An identity from a CA of its own, which no other node can share.
+    pub(crate) fn private(cluster: &str, node: &NodeName) -> Result<Self, TlsError> {
+        Self::minted_by(&Ca::in_memory(cluster)?, node, Path::new(""))
+    }
+
+    /// `ca_dir` is for errors.
+    fn minted_by(ca: &Ca, node: &NodeName, ca_dir: &Path) -> Result<Self, TlsError> {
         let minted = ca.mint(node, &["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()])?;
         let ca_path = ca_dir.join(certs::CA_CERT);
         let trust = Trust::new(&ca.cluster, ca.cert.clone()).map_err(|error| content(&ca_path, error))?;
@@ -165,7 +174,7 @@ impl NodeIdentity {
             trust: Arc::new(trust),
             reset: None,
         };
-        identity.check(&ca_path, &ca_dir, &ca_dir)?;
+        identity.check(&ca_path, ca_dir, ca_dir)?;
         Ok(identity)
     }
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::agent::engine::adapter::{self, Detected};
-use crate::agent::engine::{Reach, StatusClient};
+use crate::agent::engine::{StatusClient, detect};
 use crate::agent::http::Engines;
 use crate::config::{EngineUrl, LocalEngineKind};
+use crate::engines::Credentials;
 use crate::model::Role;
 use crate::net::{Advertised, DEFAULT_MESH_PORT};
 use crate::transport::verbs::sysfs::{self, Port};
@@ -120,9 +120,10 @@ pub async fn engine_for(roles: &[Role], urls: &[EngineUrl]) -> Option<Engine> {
 }
 
 async fn engine_at(pool: &Engines, url: &EngineUrl) -> Option<Engine> {
-    let client = StatusClient { pool, reach: &Reach::default(), base_url: url.to_string(), timeout: PATIENCE };
-    let Detected { kind, role } = adapter::detect(&client).await?;
-    Some(Engine { url: url.clone(), kind, role })
+    let client =
+        StatusClient { pool, credentials: &Credentials::default(), base_url: url.to_string(), timeout: PATIENCE };
+    let (kind, mode) = detect(&client).await.ok()?;
+    Some(Engine { url: url.clone(), kind: LocalEngineKind::of(kind)?, role: mode.role() })
 }
 
 #[cfg(test)]

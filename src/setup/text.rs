@@ -6,7 +6,7 @@ use std::path::Path;
 use toml::{Table, Value, toml};
 
 use super::{CONFIG_FILE, Setup};
-use crate::config::{Config, ConfigError, LocalEngineKind, Problem, probe_port};
+use crate::config::{AgentConfig, Config, ConfigError, LocalEngineKind, Problem, probe_port};
 use crate::model::Role;
 use crate::net::certs::{CA_CERT, file_names};
 
@@ -44,8 +44,8 @@ impl Setup {
             })?;
         }
         let text = written(table);
-        match Config::from_toml(&text, &origin) {
-            Ok(config) => Ok((text, config)),
+        match AgentConfig::from_toml(&text, &origin) {
+            Ok(config) => Ok((text, config.base)),
             Err(mut error) => {
                 // They would be lines of a file that nobody gets to see.
                 error.problems.iter_mut().for_each(|problem| problem.line = None);

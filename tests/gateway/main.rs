@@ -15,6 +15,7 @@ mod clients;
 #[allow(dead_code, reason = "each test file uses its own part")]
 mod common;
 mod console;
+mod direct;
 mod engine_cases;
 mod engines;
 mod faults;
@@ -28,6 +29,7 @@ mod mock_vllm;
 mod others;
 mod pairs;
 mod production;
+mod ranks;
 mod several;
 #[path = "../agents/tapes.rs"]
 #[allow(dead_code, reason = "shared with the tests of agents")]
@@ -39,6 +41,7 @@ mod wired;
 #[path = "../agents/wiring.rs"]
 #[allow(dead_code, reason = "shared with the tests of agents")]
 mod wiring;
+mod workers;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

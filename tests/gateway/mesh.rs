@@ -2,12 +2,14 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use seam::agent::Agent;
 use seam::api::{Found, LeaseLine, Status};
 use seam::client::Client;
-use seam::config::Config;
 use seam::gateway::RequestRecord;
+use seam::unstable::routing::{EngineRole, EngineView};
+use seam::unstable::{AgentConfig, ConfigSource, first_statuses, start};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio_util::task::AbortOnDropHandle;
@@ -50,7 +52,7 @@ impl Mesh {
             if more.starts_with("compat") { more.lines().next().unwrap() } else { "" },
             more = more.strip_prefix("compat").map_or(more, |rest| rest.split_once('\n').unwrap().1),
         );
-        let agent = Agent::start(Config::from_toml(&text, name).unwrap()).await.unwrap();
+        let agent = start(AgentConfig::from_toml(&text, name).unwrap()).await.unwrap();
         self.seed = self.seed.or(agent.mesh_addr());
         let client = Client::new(&format!("http://{}", agent.api_addr()), None).unwrap();
         (agent, client)
@@ -86,6 +88,25 @@ impl Mesh {
 }
 
 impl Host {
+    /// A gateway without a file or agents, once it has polled its engines. `settings` are as for `--set`.
+    pub(crate) async fn direct(engines: &[(&Engine, EngineRole)], settings: &[&str]) -> Self {
+        let mut source = ConfigSource::default();
+        source.port = Some(0);
+        for (engine, role) in engines {
+            let bootstrap_port = (*role == EngineRole::Prefill).then(|| engine.address().port());
+            source.add_engine(&engine.url().parse().unwrap(), *role, None, bootstrap_port);
+        }
+        settings.iter().chain(&["api.bind=127.0.0.1:0"]).for_each(|setting| source.set(setting).unwrap());
+        let agent = start(source.load().unwrap()).await.unwrap();
+        first_statuses(&agent, Duration::from_secs(60)).await;
+        let client = Client::new(&format!("http://{}", agent.api_addr()), None).unwrap();
+        Self { agent, engine: None, client }
+    }
+
+    pub(crate) async fn engines(&self) -> Vec<EngineView> {
+        self.client.get("/v1/engines").await.unwrap()
+    }
+
     pub(crate) fn engine(&self) -> &Engine {
         self.engine.as_ref().unwrap()
     }

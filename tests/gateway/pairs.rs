@@ -39,7 +39,7 @@ async fn half_way_through_an_upgrade_old_goes_with_old_and_new_with_new() {
     assert_eq!(hosts[4].engine().legs(Leg::Prefill), 0);
     let notes = gateway.client.get::<Status>("/v1/status").await.unwrap().notes.join("\n");
     assert!(
-        notes.contains(r#"over blocks: its engine fits no other. It and new-d have block_size "32" and "16""#),
+        notes.contains("over blocks, which has no compatible partner") && notes.contains(r#"block_size "32" and "16""#),
         "{notes}"
     );
     end(hosts.into_iter().chain([gateway])).await;

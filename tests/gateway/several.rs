@@ -20,7 +20,8 @@ async fn every_choice_has_its_own_pair_of_legs_and_the_answer_is_that_of_one_eng
     for body in [list(3), list(34), with(chat(0), &json!({"n": 3}))] {
         let usage = post(&d0.engine().url(), route(&body), &body).await.unwrap().json()["usage"].clone();
         let whole = gateway.ask(route(&body), &body).await;
-        assert_eq!(whole.status, 200, "{}: {:#?}", whole.text(), gateway.record(&whole).await);
+        let last_decision = p0.client.text("/v1/decisions?limit=1").await.unwrap();
+        assert_eq!(whole.status, 200, "{}\n{last_decision}", whole.text());
         let streamed = with(body.clone(), &json!({"stream": true, "stream_options": {"include_usage": true}}));
         let streamed = gateway.ask(route(&body), &streamed).await;
         for (index, text) in expected_texts(&body).into_iter().enumerate() {

@@ -78,7 +78,7 @@ async fn both_engines_of_sglang_get_the_clients_body_and_a_room_of_the_gateways(
         assert!(reply.status == 400 && reply.text().contains("at least 500 tokens, allowed at most 499"));
     }
     let beam = json!({"prompt": "a", "use_beam_search": true});
-    assert!(gateway.ask(PLAIN, &beam).await.text().contains("no engine in SGLang's mode null"));
+    assert!(gateway.ask(PLAIN, &beam).await.text().contains("no engine that serves aggregated requests is up"));
     assert_eq!(prefill.requests(PLAIN), asked);
     // A real tokenizer makes 400 tokens of it, so only the engine can tell whether it fits. The mock's makes 1,100.
     let reply = gateway.ask(PLAIN, &json!({"prompt": "government ".repeat(400)})).await;
@@ -161,11 +161,14 @@ async fn mooncakes_legs_meet_by_one_name_at_the_rank_that_computes() {
     let mooncake = |role| Options { role, connector: Connector::Mooncake, ranks: 2, ..options() };
     let prefill = fleet.add(mooncake(Role::Prefill), "prefill", "connector = 'mooncake'\nbootstrap = 'URL'").await;
     let decode = fleet.add(mooncake(Role::Decode), "decode", "connector = 'MooncakeConnector'").await;
+    gateway.knows(2).await;
+    let mut number = 0;
     until("both ranks have served", async || {
-        let reply = gateway.ask(PLAIN, &with(plain(0), &json!({"stream": true}))).await;
+        number += 1;
+        let reply = gateway.ask(PLAIN, &with(plain(number), &json!({"stream": true}))).await;
         let ranks = prefill.counters();
         let all_fetched = prefill.kv().fetched == ranks.iter().map(|rank| rank.finished).sum::<u64>();
-        reply.choice(0) == expected_text(&plain(0)) && all_fetched && ranks.iter().all(|rank| rank.finished > 0)
+        reply.choice(0) == expected_text(&plain(number)) && all_fetched && ranks.iter().all(|rank| rank.finished > 0)
     })
     .await;
     assert!(decode.counters().iter().all(|rank| rank.failed_fetches == 0), "decode was told the right rank");

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use seam::config::{Config, Credentials};
 use seam::model::Mover;
+use seam::unstable::AgentConfig;
 
 const MINIMAL: &str = r#"
 [node]
@@ -357,7 +358,7 @@ fn a_decode_host_whose_rails_keep_nobody_out_fences_for_longer_than_its_senders_
 /// Every key of every section, taken from the error that an unknown key gets.
 fn schema() -> BTreeMap<&'static str, Vec<String>> {
     let known = |text: String| -> Vec<String> {
-        let error = refusal(&text);
+        let error = AgentConfig::from_toml(&text, "schema").unwrap_err().to_string();
         let line = error.lines().find(|line| line.contains("unknown key `zzz`")).unwrap_or_else(|| panic!("{error}"));
         let list = line.split_once("(known: ").unwrap().1.trim_end_matches(')');
         list.split(", ").map(str::to_owned).collect()
@@ -390,6 +391,11 @@ fn schema() -> BTreeMap<&'static str, Vec<String>> {
     sections.insert("rails.verbs", known("[[rails]]\nverbs = {zzz = 1}\n".to_owned()));
     sections.insert("decode.engine", known("[decode]\nengine = {zzz = 1}\n".to_owned()));
     sections.insert("api.tls", known("[api]\ntls = {zzz = 1}\n".to_owned()));
+    // An entry takes the keys of `[engine]` too, which are documented once.
+    let mut own = known("[[engines]]\nzzz = 1\n".to_owned());
+    assert!(sections["engine"].iter().all(|key| own.contains(key)), "{own:?}");
+    own.retain(|key| !sections["engine"].contains(key));
+    sections.insert("engines", own);
     let mut top = known("zzz = 1\n".to_owned());
     top.retain(|section| !sections.contains_key(section.as_str()));
     assert!(top.is_empty(), "sections without a place in this test: {top:?}");
@@ -454,7 +460,7 @@ fn the_default_file_has_every_key_and_says_the_defaults() {
         .map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with([' ', '#'])).unwrap_or(line))
         .flat_map(|line| [line, "\n"])
         .collect();
-    if let Err(error) = Config::from_toml(&uncommented, "uncommented") {
+    if let Err(error) = AgentConfig::from_toml(&uncommented, "uncommented") {
         let text = error.to_string();
         assert!(!text.contains("unknown key") && !text.contains("allowed a "), "{text}");
     }

@@ -162,6 +162,8 @@ pub enum MeshStartError {
 /// What the mesh core shares with the other cores of one life.
 pub(crate) struct Life {
     pub(crate) clock: Clock,
+    /// Whether its generation is stored in `data_dir`. If not, it follows from the clock and from what members know.
+    pub(crate) is_stored: bool,
     /// Called once, when the number of the life is known, before the core's first turn.
     pub(crate) tape: Box<dyn FnOnce(Generation) -> std::io::Result<TapeOf<MeshCore>> + Send>,
 }
@@ -198,7 +200,7 @@ impl MeshHandle {
         events: EventSink,
         leases: Arc<dyn LeaseServer>,
     ) -> Result<Self, MeshStartError> {
-        let life = Life { clock: Clock::start(), tape: Box::new(|_| Ok(None)) };
+        let life = Life { clock: Clock::start(), is_stored: true, tape: Box::new(|_| Ok(None)) };
         Self::start_life(settings, identity, events, leases, life).await
     }
 

@@ -31,6 +31,7 @@ use crate::metrics::Metrics;
 
 pub use access::Access;
 pub use error::ApiError;
+pub(in crate::agent) use guard::refuse_foreign_pages;
 pub use routes::route_list;
 pub(in crate::agent) use token::bearer;
 

@@ -1,5 +1,6 @@
 //! What changes without an event: read off once a second and set as gauges.
 
+mod engines;
 mod mesh;
 mod rails;
 
@@ -22,18 +23,17 @@ pub(crate) async fn keep(links: Arc<Links>, node: NodeName) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut counted, mut told) = (Counted::default(), rails::Told::default());
     let mut refused_paths = 0;
+    let mut avoided = engines::Avoided::default();
     let mut beyond = BTreeSet::new();
     for round in 0u32.. {
         interval.tick().await;
         paths_and_pools(&links, &node, &mut refused_paths, &mut beyond).await;
         leases(&links).await;
         mesh::keep(&links, &mut counted).await;
+        engines::update(&links, &mut avoided);
         if let Some(gateway) = links.gateway.get() {
-            for (state, engines) in links.fleet.engines() {
-                links.metrics.set("seam_gateway_engines", &[state.as_str()], engines as f64);
-            }
-            for (standing, requests) in gateway.standing() {
-                links.metrics.set("seam_gateway_requests", &[standing.as_str()], requests as f64);
+            for (phase, requests) in gateway.requests_by_phase() {
+                links.metrics.set("seam_gateway_requests", &[phase.as_str()], requests as f64);
             }
         }
         rails::keep(&links, &mut told);

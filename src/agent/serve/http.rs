@@ -17,8 +17,8 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::engine::Secret;
-use crate::gateway::Pieces;
+use crate::engines::Secret;
+use crate::routing::Pieces;
 pub(crate) use pool::Answer;
 use pool::Pool;
 

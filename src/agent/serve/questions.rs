@@ -20,7 +20,7 @@ pub(crate) use answer::{HEARTBEAT, say};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]
 pub(crate) enum Question {
-    /// How the engine beside the agent is: [`Card`](crate::engine::Card), at once and at each change.
+    /// The status of the agent's engines: an [`EngineReport`](super::engine::EngineReport), at once and at each change.
     Engine,
     /// Where a request of this prefill host may decode: [`Routed`].
     Route(RouteQuestion),
@@ -37,10 +37,12 @@ pub(crate) enum Question {
     /// What an engine whose steps take `step_ms` says of its fetches from this prefill host: a
     /// [`SampleVerdict`](crate::api::SampleVerdict) for each.
     Pulls { reports: Vec<SampleReport>, step_ms: f64 },
-    /// What this gateway sends where: [`News`](crate::gateway::News), again and again; null where there is none.
+    /// What this gateway sends where: a [`PeerUpdate`](crate::routing::PeerUpdate), again and again; null where there is none.
     News,
-    /// What this gateway takes a host to have cached: [`Fleet::cached`](crate::gateway::Fleet::cached).
+    /// This gateway's prefix index of the engine named `node`, which has one rank: each block with its tokens.
     Cached { node: NodeName },
+    /// The same for one of several ranks. Gateways of 0.2 have no such index, and do not know this question.
+    CachedOnRank { node: NodeName, rank: u16 },
     /// What is known of requests, by any of their names: [`Found`](crate::api::Found).
     Requests { names: Vec<String> },
     /// How this host is: a [`Report`](crate::console::Report).
@@ -69,6 +71,7 @@ impl Question {
             | Self::Pulls { .. }
             | Self::News
             | Self::Cached { .. }
+            | Self::CachedOnRank { .. }
             | Self::Requests { .. }
             | Self::Report
             | Self::Paths { .. }

@@ -1,6 +1,7 @@
 //! What an agent can be asked to do: the use cases behind the HTTP API, one method each.
 
 mod elsewhere;
+pub(crate) mod engines;
 mod error;
 mod knowledge;
 mod mesh;
@@ -25,7 +26,7 @@ use crate::agent::serve::questions::Question;
 use crate::agent::traffic::transfer::check_blocks;
 use crate::api::{Arrival, CapacityReport, Chunk, Done, RouteRequest, TransferAnswer, TransferReport, TransferRequest};
 use crate::codec::whole_numbers;
-use crate::config::{Config, EngineKind};
+use crate::config::{AgentConfig, EngineKind};
 use crate::console::{Kind, OrderRequest};
 use crate::ledger::{self, EngineWord};
 use crate::model::{Action, Generation, LeaseCall, LeaseCallReply, LeaseId, NodeName, NodeRecord, RailName, RequestId};
@@ -33,6 +34,7 @@ use crate::policy::record::DecisionRecord;
 use crate::policy::{self, RouteProblem};
 use crate::transport::mock::Faults;
 pub(crate) use elsewhere::Holders;
+pub(crate) use engines::NewEngine;
 pub use error::ServiceError;
 
 pub use crate::agent::serve::console::Seen;
@@ -49,7 +51,7 @@ pub struct Service(Option<Arc<Agency>>);
 pub(crate) struct Agency {
     pub(crate) links: Arc<Links>,
     /// What is configured now.
-    pub(crate) config: watch::Receiver<Arc<Config>>,
+    pub(crate) config: watch::Receiver<Arc<AgentConfig>>,
     /// How often that was read anew in this life.
     pub(crate) reloads: Arc<AtomicU64>,
     pub(crate) node: NodeName,
@@ -295,7 +297,7 @@ impl Service {
     /// Bad input, or this node is no decode host.
     pub async fn capacity(&self, report: CapacityReport) -> Result<Done, ServiceError> {
         let agency = self.agency()?;
-        if agency.links.engine.get().is_some() {
+        if agency.links.hosted.get().is_some() {
             let why = "[engine] is configured: this agent reads the engine itself, no reading is taken";
             return Err(ServiceError::Conflict(why.to_owned()));
         }
@@ -344,7 +346,7 @@ impl Service {
     pub async fn drain(&self, on: bool) -> Result<Done, ServiceError> {
         let Agency { links, node, generation, .. } = self.agency()?;
         let is_decode = links.ledger.get().is_some();
-        if !is_decode && links.engine.get().is_none() && links.gateway.get().is_none() {
+        if !is_decode && links.hosted.get().is_none() && links.gateway.get().is_none() {
             return Err(not_decode());
         }
         let mut changed = links.doors.operator(on, |word| links.tell_own_ledger(word));
@@ -364,7 +366,13 @@ impl Service {
             }
             (false, false) => "requests are taken again",
         };
-        Ok(Done { changed, detail: detail.to_owned() })
+        let engines = self.agency()?.engine_views();
+        let drained = engines.iter().find(|it| !on && it.draining && it.agent.is_none());
+        let detail = match drained.map(|engine| &engine.name) {
+            Some(first) => format!("{detail}, except on drained engines: name each, as in `seamctl undrain {first}`"),
+            None => detail.to_owned(),
+        };
+        Ok(Done { changed, detail })
     }
 
     /// Takes no new routes from now on.

@@ -14,7 +14,7 @@ use crate::agent::links::Links;
 use crate::agent::settings;
 use crate::agent::supervisor::Starter;
 use crate::agent::traffic::rails::peer;
-use crate::config::Config;
+use crate::config::AgentConfig;
 use crate::health::{Input, SampleKind, SampleOutcome};
 use crate::host::Heard;
 use crate::host::probes::{Probe, Prober};
@@ -27,7 +27,7 @@ pub(crate) use closed::ClosedPorts;
 /// What the prober is configured with, whatever that is now, and what seeds its chance.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
-    pub(crate) config: watch::Receiver<Arc<Config>>,
+    pub(crate) config: watch::Receiver<Arc<AgentConfig>>,
     pub(crate) seed: u64,
 }
 
@@ -193,7 +193,7 @@ async fn measure(links: &Links, probe: &Probe) -> Seen {
     // Only where no probe has ever been answered: what is lost later is lost on the way.
     if small && !probe.warm && result == ProbeResult::Lost {
         // Where Seam itself moves the bytes they need that port.
-        if let Some(mesh) = links.mesh.get().filter(|_| links.engine.get().is_some())
+        if let Some(mesh) = links.mesh.get().filter(|_| links.hosted.get().is_some())
             && let Some(round_trip) = links.closed_ports.round_trip(mesh, &probe.path).await
         {
             return Seen::ByMesh(round_trip);

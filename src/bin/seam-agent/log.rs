@@ -21,17 +21,40 @@ static LINES: LazyLock<Lines<Stderr>> = LazyLock::new(|| Lines::to(io::stderr())
 /// How often lost lines are counted.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, ValueEnum)]
+#[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Format {
     Text,
     Json,
 }
 
-/// Starts to log what `RUST_LOG` asks for.
-pub(crate) fn start(format: Format) -> anyhow::Result<()> {
-    let filter = match std::env::var("RUST_LOG") {
-        Ok(text) => EnvFilter::try_new(&text).with_context(|| format!("RUST_LOG: found {text:?}"))?,
-        Err(_) => EnvFilter::new("info"),
+/// The aliases are Python's names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Level {
+    Debug,
+    Info,
+    #[value(alias = "warning")]
+    Warn,
+    #[value(alias = "critical")]
+    Error,
+}
+
+impl Level {
+    fn filter(self) -> &'static str {
+        match self {
+            // The debug lines of the HTTP and QUIC libraries would bury Seam's own.
+            Self::Debug => "info,seam=debug",
+            Self::Info => "info",
+            Self::Warn => "warn",
+            Self::Error => "error",
+        }
+    }
+}
+
+/// Starts logging at `level`, or else as `RUST_LOG` says.
+pub(crate) fn start(format: Format, level: Option<Level>) -> anyhow::Result<()> {
+    let filter = match (level, std::env::var("RUST_LOG")) {
+        (None, Ok(text)) => EnvFilter::try_new(&text).with_context(|| format!("RUST_LOG: found {text:?}"))?,
+        (level, _) => EnvFilter::new(level.unwrap_or(Level::Info).filter()),
     };
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(&*LINES);
     match format {

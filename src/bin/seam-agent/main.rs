@@ -1,5 +1,7 @@
-//! The daemon: one agent, from one configuration file, until it is told to stop.
+//! The daemon: a gateway, a mesh agent or both, configured by flags, a file or both. It runs until a signal stops it.
 
+mod banner;
+mod cli;
 #[cfg(any(feature = "nixl", feature = "ucx"))]
 mod foreign;
 mod log;
@@ -7,62 +9,51 @@ mod notify;
 
 use std::io::Write;
 use std::num::NonZero;
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
 use anyhow::Context;
-use clap::Parser;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use seam::agent::Agent;
 use seam::causes::with_causes;
-use seam::config::Config;
+use seam::unstable::{self, AgentConfig};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use banner::Banner;
 use notify::ServiceManager;
 
 /// The C library's takes a sixth of a request's time, and gives a transfer's buffers back to the system after each use.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Decides, on this host, which KV-cache transfer path carries which request, and moves the bytes.
-#[derive(Parser)]
-#[command(name = "seam-agent", version = seam::BUILD, max_term_width = 100)]
-struct Cli {
-    /// The configuration file (TOML).
-    #[arg(long, value_name = "FILE")]
-    config: PathBuf,
-    /// Validate the configuration, print the effective one, and exit.
-    #[arg(long)]
-    check: bool,
-    /// How log lines are written to standard error; RUST_LOG says which (default: info).
-    #[arg(long, value_enum, default_value_t = log::Format::Text)]
-    log_format: log::Format,
-}
-
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let launch = cli::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
     #[cfg(any(feature = "nixl", feature = "ucx"))]
     foreign::keep_hangup();
-    let config = match Config::load(&cli.config) {
+    let config = match launch.source.load() {
         Ok(config) => config,
         Err(error) => {
             log::say(&error.to_string());
             return ExitCode::from(2);
         }
     };
-    if cli.check {
+    if launch.check {
+        launch.warnings.iter().chain(&config.warnings).for_each(|warning| log::say(&format!("warning: {warning}")));
         // A reader that has seen enough is no failure.
         let _ = std::io::stdout().write_all(config.to_toml().as_bytes());
         return ExitCode::SUCCESS;
     }
-    if let Err(error) = log::start(cli.log_format) {
+    if let Err(error) = log::start(launch.log_format, launch.log_level) {
         log::say(&format!("seam-agent: {}", with_causes(error.as_ref())));
         return ExitCode::from(2);
     }
+    for warning in &launch.warnings {
+        tracing::warn!("{warning}");
+    }
     allow_descriptors();
-    let status = match run(config, &cli.config) {
+    let banner = Banner::new(&launch.source, &config);
+    let status = match run(config, &banner) {
         Ok(()) => 0,
         Err(error) => {
             tracing::error!("{}", with_causes(error.as_ref()));
@@ -73,7 +64,7 @@ fn main() -> ExitCode {
     seam::agent::exit(status)
 }
 
-fn run(config: Config, file: &Path) -> anyhow::Result<()> {
+fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
     let runtime = runtime(config.arena.is_some()).context("cannot start threads")?;
     runtime.block_on(async {
         // All are caught before the agent starts, so that a signal during the start is not lost.
@@ -82,14 +73,15 @@ fn run(config: Config, file: &Path) -> anyhow::Result<()> {
         let manager = ServiceManager::from_env();
         let name = config.node.name.clone();
         let agent = tokio::select! {
-            agent = Agent::start(config) => agent.context("the agent cannot start")?,
+            agent = unstable::start(config) => agent.context("the agent cannot start")?,
             () = stop.asked() => return Ok(()),
         };
         tracing::info!(node = %name, api = %agent.api_addr(), "the agent runs");
         manager.ready();
         tokio::select! {
             () = stop.asked() => {}
-            () = reload_when_told(&mut hangup, &agent, file, &manager) => {}
+            () = print_banner(banner, &agent) => {}
+            () = reload_on_hangup(&mut hangup, &agent, &manager) => {}
             () = beat(&agent, &manager) => {}
             () = log::count_lost(agent.metrics()) => {}
         }
@@ -142,12 +134,18 @@ impl Stop {
     }
 }
 
-/// Reads the configuration anew at every SIGHUP; never ends.
-async fn reload_when_told(hangup: &mut Signal, agent: &Agent, file: &Path, manager: &ServiceManager) {
+/// Prints the banner once the engines have been polled; never returns.
+async fn print_banner(banner: &Banner, agent: &Agent) {
+    banner.print(agent).await;
+    std::future::pending().await
+}
+
+/// Reloads the configuration at every SIGHUP; never returns.
+async fn reload_on_hangup(hangup: &mut Signal, agent: &Agent, manager: &ServiceManager) {
     while hangup.recv().await.is_some() {
         manager.reloading();
-        // The agent has logged what came of it, and counted it.
-        let _ = agent.reload(file).await;
+        // The agent logs and counts the result.
+        let _ = unstable::reload(agent).await;
         manager.ready();
     }
     std::future::pending().await

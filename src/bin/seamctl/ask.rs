@@ -7,9 +7,11 @@ use clap::{Args, Subcommand};
 use seam::api::{Done, LeaseLine, MemberLine, PathLine, Status};
 use seam::client::{Client, segment};
 use seam::model::LeaseId;
+use seam::unstable::routing::EngineView;
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};
+use crate::paint::{one_line, printable};
 use crate::table::{bytes, count, or_dash, pairs, paragraph, span, table};
 
 /// Which agent.
@@ -76,7 +78,10 @@ pub(crate) async fn status(plain: Plain) -> Result<(), Failure> {
         (true, false) => "ready",
         (false, false) => "not ready: has not joined its mesh yet",
     };
-    let text = pairs([
+    // Older agents respond with 404, and agents without a gateway with 409.
+    let engines: Vec<EngineView> = client.get(crate::engines::PATH).await.unwrap_or_default();
+    let has_own_engines = engines.iter().any(|engine| engine.agent.is_none());
+    let rows = [
         ("node", format!("{} (cluster {}, generation {})", status.node, status.cluster, status.generation)),
         ("state", format!("{work}; up {}", span(status.uptime_ms))),
         ("roles", roles.join(", ")),
@@ -88,9 +93,15 @@ pub(crate) async fn status(plain: Plain) -> Result<(), Failure> {
         ("paths", if paths.is_empty() { "none".to_owned() } else { paths.join(", ") }),
         ("leases", format!("{} granted, {} held", status.leases_granted, status.leases_held)),
         ("decisions", status.decisions.to_string()),
-    ]);
-    let notes: String = status.notes.iter().map(|note| format!("{}\n", paragraph(note, 0))).collect();
-    print(&format!("{text}\n{notes}Next: seamctl members, seamctl paths, seamctl decisions\n"))
+    ];
+    let text = pairs(rows.into_iter().chain(has_own_engines.then(|| ("gateway", crate::engines::summary(&engines)))));
+    let next = if has_own_engines {
+        "seamctl engines, seamctl status --all"
+    } else {
+        "seamctl members, seamctl paths, seamctl decisions"
+    };
+    let notes: String = status.notes.iter().map(|note| format!("{}\n", paragraph(&printable(note), 0))).collect();
+    print(&format!("{text}\n{notes}Next: {next}\n"))
 }
 
 pub(crate) async fn members(plain: Plain) -> Result<(), Failure> {
@@ -148,6 +159,7 @@ fn engines(members: &[MemberLine]) -> String {
                 detail => format!("{}: {detail}", engine.state),
             };
             [node.to_string(), engine.requests.to_string(), engine.url.clone(), engine.models.join(", "), state]
+                .map(|cell| one_line(&cell))
         })
         .collect();
     if rows.is_empty() {

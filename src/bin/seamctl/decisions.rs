@@ -13,6 +13,7 @@ use serde_json::Value;
 use crate::ask::Agent;
 use crate::exit::{Failure, print, print_json};
 use crate::number::whole;
+use crate::paint::printable;
 use crate::table::{count, or_dash, table};
 
 /// What it decided.
@@ -191,7 +192,7 @@ impl Explain {
         if self.json {
             return print_json(&found);
         }
-        print(&format!("{}Next: seamctl paths, seamctl members\n", why.text))
+        print(&format!("{}Next: seamctl engines, seamctl paths\n", printable(&why.text)))
     }
 
     fn show(&self, record: Value) -> Result<(), Failure> {

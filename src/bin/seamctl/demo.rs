@@ -1,5 +1,8 @@
-//! `seamctl demo`: the main job on one machine.
+//! `seamctl demo`: path selection on one machine, or with `--gateway` the gateway in front of mock engines.
 
+mod gateway;
+
+use std::fmt::Display;
 use std::io::Write;
 use std::path::PathBuf;
 
@@ -16,6 +19,9 @@ use crate::signals::stop_on_signals;
 /// What to run.
 #[derive(Args)]
 pub(crate) struct Demo {
+    /// Show the gateway instead: mock engines, conversations and faults, with Seam and with round robin.
+    #[arg(long, conflicts_with_all = ["prefill", "decode", "trace", "model", "requests", "speedup", "journal_dir"])]
+    gateway: bool,
     /// Prefill hosts, 1 to 8.
     #[arg(long, value_name = "N", default_value_t = Options::default().prefill, allow_negative_numbers = true, value_parser = whole(PREFILL))]
     prefill: usize,
@@ -56,6 +62,9 @@ impl Demo {
             tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
         }
         let stop = stop_on_signals()?;
+        if self.gateway {
+            return gateway::run(gateway::Options { seed: self.seed, keep: self.keep, json: self.json }, &stop).await;
+        }
         let options = Options {
             prefill: self.prefill,
             decode: self.decode,
@@ -105,11 +114,15 @@ fn end_passing_line() {
     }
 }
 
-/// On a terminal a passing line is overwritten by the next.
-fn say(progress: &Progress) {
+fn say(step: &Progress) {
+    progress(step, step.is_passing());
+}
+
+/// Writes a line to standard error. On a terminal, a transient line is overwritten by the next.
+fn progress(progress: &impl Display, is_transient: bool) {
     let mut out = std::io::stderr().lock();
     // Progress that nobody can read is no reason to stop.
-    let _ = match (paint::rewrites(), progress.is_passing()) {
+    let _ = match (paint::rewrites(), is_transient) {
         (true, true) => write!(out, "\r\x1b[K{progress}"),
         (true, false) => writeln!(out, "\r\x1b[K{progress}"),
         (false, _) => writeln!(out, "{progress}"),

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use seam::config::Config;
-use seam::doctor::{Finding, Verdict, examine, examine_engine};
+use seam::doctor::{Finding, Verdict, examine};
+use seam::unstable::{AgentConfig, examine_engines};
 
 use crate::exit::{Failure, print, print_json};
 use crate::paint;
@@ -23,10 +23,10 @@ pub(crate) struct Doctor {
 
 impl Doctor {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let config = self.config.as_deref().map(Config::load).transpose().map_err(Failure::usage)?;
-        let mut findings = examine(config.as_ref());
+        let config = self.config.as_deref().map(AgentConfig::load).transpose().map_err(Failure::usage)?;
+        let mut findings = examine(config.as_ref().map(AgentConfig::base));
         if let Some(config) = &config {
-            findings.extend(examine_engine(config).await);
+            findings.extend(examine_engines(config).await);
         }
         if self.json {
             print_json(&findings)?;

@@ -7,6 +7,7 @@ mod decide;
 mod decisions;
 mod demo;
 mod doctor;
+mod engines;
 mod exit;
 mod experiments;
 mod files;
@@ -33,8 +34,10 @@ use clap_complete::Shell;
 
 use exit::Failure;
 
-/// Asks and steers Seam agents, and decides offline.
+/// Inspects and controls Seam, an OpenAI-compatible gateway for vLLM and SGLang fleets.
+/// Try it without a GPU: seamctl demo --gateway
 #[derive(Parser)]
+#[command(verbatim_doc_comment)]
 #[command(name = "seamctl", version = seam::BUILD, max_term_width = 100, arg_required_else_help = true, after_help = exit::STATUSES)]
 struct Cli {
     #[command(subcommand)]
@@ -43,7 +46,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run the main job on this machine: real agents, a request stream, one path turning gray.
+    /// Run a demo on this machine: a KV transfer path turning gray, or with --gateway the gateway in front of mock engines.
     Demo(demo::Demo),
     /// Run a mock vLLM or SGLang engine, to try or test a gateway without a GPU.
     #[command(after_help = mock_engine::EXAMPLES)]
@@ -74,6 +77,9 @@ enum Command {
     Status(mesh::Scope),
     /// The same as `status --all`, kept up to date until interrupted.
     Top(ask::Agent),
+    /// List the engines that a gateway routes to, or add or remove one.
+    #[command(after_help = engines::EXAMPLES)]
+    Engines(engines::Engines),
     /// The members of its mesh.
     Members(ask::Plain),
     /// The paths that it knows, and how well they do.
@@ -138,6 +144,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Status(mesh::Scope { plain, all: false }) => on_runtime(ask::status(plain)),
         Command::Status(mesh::Scope { plain, all: true }) => on_runtime(mesh::status(plain)),
         Command::Top(agent) => on_runtime(mesh::top(agent)),
+        Command::Engines(engines) => on_runtime(engines.run()),
         Command::Members(plain) => on_runtime(ask::members(plain)),
         Command::Paths(mesh::Scope { plain, all: false }) => on_runtime(ask::paths(plain)),
         Command::Paths(mesh::Scope { plain, all: true }) => on_runtime(mesh::paths(plain)),

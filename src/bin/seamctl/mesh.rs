@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::ask::{Agent, Plain};
 use crate::exit::{Failure, print, print_json};
+use crate::paint::printable;
 use crate::table::{count, or_dash, paragraph, span, table};
 use crate::{paint, signals};
 
@@ -32,9 +33,7 @@ pub(crate) struct Scope {
 pub(crate) async fn answered<T>(answer: impl Future<Output = Result<T, ClientError>>) -> Result<T, Failure> {
     let another = |why: &str| Failure::failed(anyhow::anyhow!("{why}: name another member with --agent"));
     match tokio::time::timeout(PATIENCE, answer).await {
-        Ok(Err(ClientError::Refused { problem, .. })) if problem.detail.ends_with("openapi.json lists the paths") => {
-            Err(another("this agent is of a release without a console"))
-        }
+        Ok(Err(error)) if is_unknown_route(&error) => Err(another("this agent is of a release without a console")),
         Ok(answer) => Ok(answer?),
         Err(_) => Err(another(&format!("the agent has not answered in {} s", PATIENCE.as_secs()))),
     }
@@ -189,9 +188,9 @@ pub(crate) async fn why(client: &Client, id: &str, json: bool) -> Result<(), Fai
     print(&format!("{}\nNext: seamctl explain with the same id, for every try and candidate\n", printable(&line)))
 }
 
-/// Reasons, and what engines say, must not steer a terminal.
-fn printable(text: &str) -> String {
-    text.replace(|letter: char| letter.is_control() && letter != '\n', " ")
+/// Whether the agent is of a release that lacks the route, rather than the thing that the path names.
+pub(crate) fn is_unknown_route(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused { problem, .. } if problem.detail.ends_with("openapi.json lists the paths"))
 }
 
 fn silent(hosts: &[NodeName]) -> String {

@@ -26,6 +26,17 @@ fn obeys(term: Option<&OsStr>) -> bool {
     term.is_none_or(|term| term != "dumb")
 }
 
+/// Replaces what could control a terminal, except line breaks. For text that comes from engines, clients or operators.
+pub(crate) fn printable(text: &str) -> String {
+    let is_bidi_control = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    text.replace(|c: char| c.is_control() && c != '\n' || is_bidi_control(c), " ")
+}
+
+/// Like [`printable`], and replaces line breaks too.
+pub(crate) fn one_line(text: &str) -> String {
+    printable(text).replace('\n', " ")
+}
+
 /// Paints the states and verdicts in `text`, word by word, so that no column moves.
 pub(crate) fn states(text: &str) -> String {
     let mut painted = String::with_capacity(text.len() * 2);

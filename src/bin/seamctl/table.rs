@@ -1,4 +1,4 @@
-//! Tables of at most 100 columns.
+//! Tables, as a rule of at most 100 columns.
 
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, Width, presets};
 use seam::model::{Outcome, PathState, Reason};
@@ -12,7 +12,14 @@ pub(crate) fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Ite
     lines(&arranged(&head, rows.into_iter().map(Vec::from)))
 }
 
-/// The same with numbers in all columns but the first, one below the other.
+/// Like [`table`], but each row stays on one line however wide it gets, so that names can be copied.
+pub(crate) fn unwrapped<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    let mut table = Table::new();
+    table.load_preset(presets::NOTHING).set_header(head).add_rows(rows);
+    lines(&table)
+}
+
+/// Like [`table`], with numbers in all columns but the first, one below the other.
 pub(crate) fn numbers<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let mut table = arranged(&head, rows.into_iter().map(Vec::from));
     for column in table.column_iter_mut().skip(1) {

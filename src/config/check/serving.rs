@@ -1,14 +1,19 @@
-//! Ranges and rules of `[engine]` and `[gateway]`.
+//! Ranges and rules of `[engine]`, `[[engines]]` and `[gateway]`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Checks, HOUR, SECOND};
-use crate::config::{Config, GatewayConfig};
-use crate::gateway::Route;
+use crate::config::{AgentConfig, Config, EngineEntry, GatewayConfig, MAX_ENGINES};
 use crate::model::{Mover, Role, Workload, WorkloadName};
+use crate::routing::Route;
 
 /// Bytes of `engine.facts`, which go to every gateway with each word on the engine.
 const MAX_FACTS: usize = 4_096;
+/// The engines that one agent reports to the mesh, all in one message.
+const MAX_HOSTED: usize = 64;
+/// A request's record keeps eight attempts.
+const MAX_RETRIES: u32 = 7;
 /// Rules in `gateway.classes`: each request is held against them.
 const MAX_RULES: usize = 10_000;
 /// Something is left for the least critical class.
@@ -16,31 +21,63 @@ const MAX_RESERVE: f64 = 0.9;
 
 pub(super) fn engine(checks: &mut Checks, config: &Config) {
     let Some(engine) = &config.engine else { return };
-    let is_self_describing = engine.kind.fixed_connector().is_some();
-    for (key, is_named) in [("engine.connector", engine.connector.is_some()), ("engine.priority", engine.priority)] {
-        checks.require(!(is_self_describing && is_named), key, || {
-            format!("found for {}, which says it itself; allowed for vllm", engine.kind.as_str())
-        });
-    }
-    let meets = engine.effective_connector().is_together();
-    checks.require(engine.bootstrap.is_none() || meets, "engine.bootstrap", || {
-        "found for an engine that has no such port; allowed for sglang, and with the connector mooncake".to_owned()
-    });
-    let bytes: usize = engine.facts.iter().map(|(name, value)| name.len() + value.len()).sum();
-    checks.require(bytes <= MAX_FACTS, "engine.facts", || format!("found {bytes} bytes, allowed at most {MAX_FACTS}"));
+    entry(checks, "engine", &EngineEntry::from_section(engine));
     checks.require(config.has_role(Role::Prefill) || config.has_role(Role::Decode), "engine", || {
         "found the section, but node.roles names neither prefill nor decode".to_owned()
     });
     checks.require(config.transfer.mover == Mover::Engine, "transfer.mover", || {
         "found seam beside [engine]; allowed engine, which it is without the key: vLLM moves its KV itself".to_owned()
     });
-    checks.require(
-        engine.ca.is_none() || engine.url.is_tls() || config.engine_address().is_some_and(|url| url.is_tls()),
-        "engine.ca",
-        || format!("found beside {}, which has no certificate; allowed for an engine at https://", engine.url),
-    );
-    checks.lasts("engine.stuck_after", engine.stuck_after, SECOND, HOUR);
-    checks.measures("engine.kv_bytes_per_token", engine.kv_bytes_per_token, 1, 1 << 30);
+}
+
+/// The keys that `[engine]` and `[[engines]]` share. Those that depend on the kind are checked only if it is set.
+pub(super) fn entry(checks: &mut Checks, section: &str, engine: &EngineEntry) {
+    let key = |name: &str| format!("{section}.{name}");
+    if let Some(kind) = engine.kind {
+        let is_self_describing = kind.adapter().fixed_connector.is_some();
+        for (name, is_set) in [("connector", engine.connector.is_some()), ("priority", engine.priority)] {
+            checks.require(!(is_self_describing && is_set), &key(name), || {
+                format!("found for {}, which says it itself; allowed for vllm", kind.as_str())
+            });
+        }
+        let has_bootstrap_server = engine.connector_for(Some(kind)).is_concurrent();
+        checks.require(engine.bootstrap.is_none() || has_bootstrap_server, &key("bootstrap"), || {
+            "found for an engine that has no such port; allowed for sglang, and with the connector mooncake".to_owned()
+        });
+    }
+    let bytes: usize = engine.facts.iter().map(|(name, value)| name.len() + value.len()).sum();
+    checks.require(bytes <= MAX_FACTS, &key("facts"), || format!("found {bytes} bytes, allowed at most {MAX_FACTS}"));
+    let is_tls = engine.url.is_tls() || engine.advertise.as_ref().is_some_and(|url| url.is_tls());
+    checks.require(engine.ca.is_none() || is_tls, &key("ca"), || {
+        format!("found beside {}, which has no certificate; allowed for an engine at https://", engine.url)
+    });
+    checks.lasts(&key("stuck_after"), engine.stuck_after, SECOND, HOUR);
+    checks.measures(&key("kv_bytes_per_token"), engine.kv_bytes_per_token, 1, 1 << 30);
+}
+
+pub(super) fn added(checks: &mut Checks, config: &AgentConfig) {
+    checks.at_most("engines", config.engines.len(), MAX_ENGINES);
+    for (index, engine) in config.engines.iter().enumerate() {
+        entry(checks, &format!("engines[{index}]"), engine);
+        checks.require(config.hosts(engine) || config.gateway.is_some(), &format!("engines[{index}].role"), || {
+            format!("found {}, which node.roles does not cover; add that role, or a section [gateway]", engine.role)
+        });
+    }
+    let (hosted, mut urls) = (config.hosted_engines(), BTreeMap::new());
+    checks.require(hosted.len() <= MAX_HOSTED, "engines", || {
+        format!("found {} with a role of node.roles, allowed at most {MAX_HOSTED}", hosted.len())
+    });
+    for spec in hosted.into_iter().chain(config.direct_engines()) {
+        let is_unique = *urls.entry(spec.name.clone()).or_insert_with(|| spec.entry.url.clone()) == spec.entry.url;
+        checks
+            .require(is_unique, "engines", || format!("found {} a second time; give each engine a `name`", spec.name));
+    }
+    if let Some(retries) = config.gateway_options.retries {
+        checks.between("gateway.retries", retries, 0, MAX_RETRIES);
+    }
+    if let Some(sessions) = config.max_sessions.filter(|_| config.decode.is_none()) {
+        checks.between("decode.max_sessions", sessions, 1, 1_000_000);
+    }
 }
 
 pub(super) fn gateway(checks: &mut Checks, config: &Config) {

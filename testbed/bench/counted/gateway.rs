@@ -1,17 +1,17 @@
-//! A chat through the gateway's core, from its body to its end: read, a prefill host chosen, both legs written.
+//! A chat through the router, from its body to its end: parsed, both endpoints chosen, both legs written.
 
 use std::hint::black_box;
-use std::sync::Arc;
 
-use seam::core::Mono;
-use seam::engine::{Card, Load, Served, State};
-use seam::gateway::{Ask, Errand, Fleet, Life, Place, Route, Rules, Step, Told};
+use seam::core::{Core, Mono, Now};
 use seam::model::{NodeName, Role};
+use seam::unstable::engines::{EngineStatus, Load, Model, RankStatus, State};
+use seam::unstable::routing::{
+    Additions, Class, Input, Leg, Output, Placement, Request, Route, Router, Rules, StatusUpdate, Step, StepResult,
+};
 
 use super::Work;
 
-const NOW: Mono = Mono(1);
-const RULES: Rules = Rules { local: true, local_below_tokens: 0, wait_ms: 30_000 };
+const NOW: Now = Now { mono: Mono(1), wall_ms: 1 };
 /// Tokens of one of the blocks by which a short prompt is remembered.
 const BLOCK_TOKENS: usize = 64;
 const SENTENCE: &str = r#"Say in one \"short\" line what this page is about, and nothing else.\n"#;
@@ -19,66 +19,85 @@ const SENTENCE: &str = r#"Say in one \"short\" line what this page is about, and
 pub struct Sizes {
     /// Half of them compute prompts.
     pub engines: usize,
+    /// Of each engine.
+    pub ranks: u32,
+    /// If not, the router chooses the decode endpoint too.
+    pub has_agents: bool,
     pub under_way: usize,
     pub prompt_bytes: usize,
     /// Those that each engine's cache holds; it is full.
     pub blocks: usize,
 }
 
-pub const USUAL: Sizes = Sizes { engines: 2, under_way: 0, prompt_bytes: 1_024, blocks: 0 };
+pub const USUAL: Sizes = Sizes { engines: 2, ranks: 1, has_agents: true, under_way: 0, prompt_bytes: 1_024, blocks: 0 };
 
 pub fn requests(sizes: Sizes) -> Work {
-    let mut fleet = Fleet::default();
+    let mut router = Router::new(0);
+    step(&mut router, Input::Configure(Rules { local_below_tokens: 0, ..Rules::default() }, Box::default()));
     for number in 0..sizes.engines / 2 {
         for (role, name) in [(Role::Prefill, "prefill"), (Role::Decode, "decode")] {
-            fleet.card(NOW, &format!("{name}-{number:04}").parse().unwrap(), card(role, sizes.blocks));
+            let name: NodeName = format!("{name}-{number:04}").parse().unwrap();
+            let (agent, status) = (sizes.has_agents.then(|| name.clone()), status(role, &sizes));
+            let update =
+                StatusUpdate { name, agent, address: Default::default(), status, credentials: Default::default() };
+            step(&mut router, Input::Status(Box::new(update)));
         }
     }
     let words = SENTENCE.repeat(sizes.prompt_bytes.div_ceil(SENTENCE.len()));
     let decode: NodeName = "decode-0000".parse().unwrap();
-    let begin = move |fleet: &mut Fleet, name: String| {
+    let mut requests = 0;
+    let mut begin = move |router: &mut Router| {
+        requests += 1;
+        let name = format!("request-{requests}");
         let body = [r#"{"model":"m","stream":true,"messages":[{"role":"user","content":""#, &name, &words, r#""}]}"#];
-        answering(fleet, body.concat(), name, &decode)
+        let body = body.concat();
+        start_response(router, (requests, name), body, &decode);
+        requests
     };
-    for number in 0..sizes.blocks * BLOCK_TOKENS * 4 / sizes.prompt_bytes {
-        begin(&mut fleet, format!("earlier-{number}")).leave(&mut fleet);
+    for _ in 0..sizes.blocks * BLOCK_TOKENS * 4 / sizes.prompt_bytes {
+        let request = begin(&mut router);
+        step(&mut router, Input::End(request));
     }
-    let under_way: Vec<Life> =
-        (0..sizes.under_way).map(|number| begin(&mut fleet, format!("other-{number}"))).collect();
-    Box::new(move |round| {
-        black_box(&under_way);
-        begin(&mut fleet, format!("request-{round}")).leave(&mut fleet);
+    for _ in 0..sizes.under_way {
+        begin(&mut router);
+    }
+    Box::new(move |_| {
+        let request = begin(&mut router);
+        step(&mut router, Input::End(request));
     })
 }
 
-/// A request whose answer has begun.
-fn answering(fleet: &mut Fleet, body: String, name: String, decode: &NodeName) -> Life {
-    let mut life = Life::new(Arc::new(Ask::read(Route::Chat, body.into()).unwrap()), RULES, name);
-    let Step::Prefill { prefill, .. } = life.begin(NOW, fleet) else { panic!("it is not split") };
-    black_box((life.demand(NOW, fleet, &prefill.node), life.ask().body(Errand::Prefill)));
-    let place = Place { node: decode.clone(), lease: None, decision: None, why: "admitted".to_owned() };
-    let step = life.next(NOW, fleet, Told::Computed(Ok(()), Some(Ok(place))));
-    assert!(matches!(step, Step::Decode { .. }), "{step:?}");
-    black_box(life.ask().body(Errand::Decode { parameters: r#"{"remote_port":1}"#, tokens: None }));
-    life.answered(fleet);
-    life.forget_prompt();
-    life
+fn step(router: &mut Router, input: Input) -> Option<Output> {
+    let mut outputs = Vec::new();
+    router.step(NOW, input, &mut outputs);
+    outputs.pop()
 }
 
-fn card(role: Role, blocks: usize) -> Card {
-    let kv_tokens = (blocks * BLOCK_TOKENS) as u64;
-    Card {
+fn start_response(router: &mut Router, (request, name): (u64, String), body: String, decode: &NodeName) {
+    let parsed = Request::parse(Route::Chat, body.into()).unwrap();
+    let begin = Input::Begin { request, name, demand: parsed.demand.clone(), class: Class::FIRST, deadline: None };
+    let Some(Output::Step { step: Step::Prefill { query, .. }, .. }) = step(router, begin) else { panic!("not split") };
+    black_box(parsed.body(Leg::Prefill, Additions::default()));
+    let placed =
+        query.map(|_| Ok(Placement { node: decode.clone(), lease: None, decision: None, why: "admitted".into() }));
+    let next = step(router, Input::Result(request, StepResult::Prefilled(placed)));
+    assert!(matches!(next, Some(Output::Step { step: Step::Decode { .. }, .. })), "{next:?}");
+    black_box(parsed.body(Leg::Decode { parameters: r#"{"remote_port":1}"#, tokens: None }, Additions::default()));
+    black_box(step(router, Input::FirstByte(request)));
+}
+
+fn status(role: Role, sizes: &Sizes) -> EngineStatus {
+    let kv_tokens = (sizes.blocks * BLOCK_TOKENS) as u64;
+    let load =
+        Load { max_sessions: 60_000, kv_tokens, kv_tokens_free: kv_tokens, bytes_per_token: 10, ..Load::default() };
+    EngineStatus {
+        kind: "vllm".to_owned(),
         url: "http://127.0.0.1:8000".to_owned(),
         roles: vec![role],
         state: State::Up,
-        models: vec![Served { id: "m".to_owned(), ..Served::default() }],
-        load: Load {
-            max_sessions: 60_000,
-            kv_tokens,
-            kv_tokens_free: kv_tokens,
-            bytes_per_token: 10,
-            ..Load::default()
-        },
-        ..Card::default()
+        models: vec![Model { id: "m".to_owned(), ..Model::default() }],
+        ranks: (0..sizes.ranks).map(|id| RankStatus { id, state: State::Up, load: load.clone() }).collect(),
+        load,
+        ..EngineStatus::default()
     }
 }

@@ -31,6 +31,13 @@ fn main() {
         "route-leases" => routes::among(16, size),
         "complaint-members" => routes::complaints(size),
         "gateway-engines" => gateway::requests(gateway::Sizes { engines: size, ..gateway::USUAL }),
+        "gateway-ranks" => gateway::requests(gateway::Sizes {
+            engines: 100,
+            ranks: size as u32,
+            has_agents: false,
+            blocks: 65_536,
+            ..gateway::USUAL
+        }),
         "gateway-requests" => gateway::requests(gateway::Sizes { under_way: size, ..gateway::USUAL }),
         "gateway-prompt" => gateway::requests(gateway::Sizes { prompt_bytes: size, ..gateway::USUAL }),
         "gateway-prefixes" => gateway::requests(gateway::Sizes { blocks: size, ..gateway::USUAL }),
@@ -39,7 +46,9 @@ fn main() {
     let kib = anonymous_kib().saturating_sub(before_kib);
     // What is done once in a life is done by then.
     (0..ROUNDS / 10).for_each(&mut work);
+    let started = std::time::Instant::now();
     counted(&mut work);
+    eprintln!("{:.1?} each", started.elapsed() / ROUNDS as u32);
     println!("{ROUNDS} {kib}");
 }
 

@@ -1,9 +1,11 @@
 //! What clients ask of a gateway, and what engines say of themselves.
+#![allow(deprecated, reason = "the released functions are the public way to the parsers")]
 
 use std::collections::BTreeMap;
 
 use seam::engine::{sglang, vllm};
 use seam::gateway::{Ask, Fleet, Join, Route, Span};
+use seam::unstable::routing::{self, Additions, Leg, Request};
 use serde_json::value::RawValue;
 
 /// A body that is taken makes legs that are JSON, and none lets a client name KV of others.
@@ -23,6 +25,17 @@ pub fn run(data: &[u8]) {
             fleet.member(&node, &[]);
             fleet.hear(&node, &serde_json::from_slice(rest).unwrap_or_default());
             fleet.inherit(&node, &serde_json::from_slice::<Vec<_>>(rest).unwrap_or_default());
+        }
+        9 => {
+            for route in [routing::Route::Generate, routing::Route::GenerateTokens] {
+                let Ok(request) = Request::parse(route, rest.to_vec().into()) else { continue };
+                for leg in [Leg::Prefill, Leg::Aggregated] {
+                    let body = request.body(leg, Additions { priority: None, rank: Some(("routed_dp_rank", 1)) });
+                    let fields: BTreeMap<String, Box<RawValue>> =
+                        serde_json::from_slice(&body.joined()).expect("a leg is a JSON object");
+                    assert_eq!(fields["routed_dp_rank"].get(), "1");
+                }
+            }
         }
         choice => {
             let route = Route::SPLIT[usize::from(choice) % Route::SPLIT.len()];
@@ -72,5 +85,6 @@ pub fn seeds() -> Vec<Vec<u8>> {
         &[br#"{"choices":[{}],"usage":{"a":1}}"#, b"data: {\"usage\":{}}\n\ndata: [DONE]\n\n"],
     ));
     seeds.extend(crate::chosen(8, &[br#"{"sent":[["p",[1,2]]],"work":{"p":{"tokens":3}}}"#, b"[[1,64]]"]));
+    seeds.extend(crate::chosen(9, &[br#"{"text":"a","token_ids":[1],"sampling_params":{"max_tokens":3}}"#]));
     seeds
 }

@@ -13,9 +13,10 @@ const FILE: &str = "generation";
 /// `max(persisted + 1, now, highest seen + 1)`, written down before it is used. Now is the later of
 /// this node's clock and those of the others. What others say counts only as far as they would
 /// believe it themselves: a single one that lies must not push this life out of reach.
-pub(super) fn next(data_dir: &Path, now_ms: u64, seen: Seen) -> Result<Generation, MeshStartError> {
+pub(super) fn next(data_dir: Option<&Path>, now_ms: u64, seen: Seen) -> Result<Generation, MeshStartError> {
     let above = |number: Option<Generation>| number.map_or(0, |number| number.saturating_add(1));
     let told = seen.wall_ms.max(above(seen.life)).min(now_ms.saturating_add(MAX_AHEAD_MS));
+    let Some(data_dir) = data_dir else { return Ok(now_ms.max(told)) };
     let generation = now_ms.max(above(read(data_dir)?)).max(told);
     write(data_dir, generation)?;
     Ok(generation)
@@ -52,7 +53,7 @@ mod tests {
     #[test]
     fn a_life_is_later_than_the_clock_the_last_one_and_what_others_saw() {
         let dir = tempfile::tempdir().unwrap();
-        let next = |now_ms, life, wall_ms| next(dir.path(), now_ms, Seen { life, wall_ms }).unwrap();
+        let next = |now_ms, life, wall_ms| next(Some(dir.path()), now_ms, Seen { life, wall_ms }).unwrap();
         assert_eq!(next(100, None, 0), 100);
         assert_eq!(next(50, None, 0), 101);
         assert_eq!(next(50, Some(700), 0), 701);
@@ -64,7 +65,7 @@ mod tests {
     fn what_others_say_counts_as_far_as_it_can_be_true() {
         for lie in [Seen { life: Some(u64::MAX), wall_ms: 0 }, Seen { life: None, wall_ms: u64::MAX }] {
             let dir = tempfile::tempdir().unwrap();
-            assert_eq!(next(dir.path(), 100, lie).unwrap(), 100 + MAX_AHEAD_MS);
+            assert_eq!(next(Some(dir.path()), 100, lie).unwrap(), 100 + MAX_AHEAD_MS);
         }
     }
 
@@ -75,7 +76,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::copy(&stored, dir.path().join(FILE)).unwrap();
         let life = read(dir.path()).unwrap().unwrap();
-        assert_eq!(next(dir.path(), 100, Seen::default()).unwrap(), life + 1);
+        assert_eq!(next(Some(dir.path()), 100, Seen::default()).unwrap(), life + 1);
         write(dir.path(), life).unwrap();
         assert_eq!(std::fs::read(dir.path().join(FILE)).unwrap(), std::fs::read(&stored).unwrap());
     }
@@ -84,6 +85,8 @@ mod tests {
     fn a_file_that_holds_no_number_is_named() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), "x").unwrap();
-        assert!(next(dir.path(), 1, Seen::default()).unwrap_err().to_string().contains("generation holds no number"));
+        assert!(
+            next(Some(dir.path()), 1, Seen::default()).unwrap_err().to_string().contains("generation holds no number")
+        );
     }
 }

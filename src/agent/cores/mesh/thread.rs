@@ -131,7 +131,8 @@ impl Mesh {
         let starting = Starting { me, own, endpoint: &endpoint, seeds: &seeds };
         let (seen, alone) = tokio::join!(starting.seen(), starting.alone());
         let seen = seen?;
-        let generation = generation::next(&settings.data_dir, wall_ms(), seen)?;
+        let data_dir = life.is_stored.then(|| settings.data_dir.clone());
+        let generation = generation::next(data_dir.as_deref(), wall_ms(), seen)?;
         let tape = (life.tape)(generation).map_err(MeshStartError::Journal)?;
 
         let stats = Arc::new(MeshStats::default());
@@ -150,9 +151,8 @@ impl Mesh {
             size: settings.size,
             seed: settings.seed,
         });
-        let data_dir = settings.data_dir.clone();
         let persist = move |generation| {
-            if let Err(error) = generation::write(&data_dir, generation) {
+            if let Some(Err(error)) = data_dir.as_ref().map(|dir| generation::write(dir, generation)) {
                 tracing::error!(%error, "the new generation is not kept");
             }
         };

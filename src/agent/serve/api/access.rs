@@ -28,6 +28,11 @@ impl Access {
         let tls = config.tls.as_ref().map(acceptor).transpose()?;
         Ok(Self { token, tls })
     }
+
+    /// Whether a token is configured, and the request has it.
+    pub(crate) fn has_token_in(&self, headers: &axum::http::HeaderMap) -> bool {
+        self.token.as_ref().is_some_and(|token| token.is_in(headers))
+    }
 }
 
 /// The server's side of TLS.

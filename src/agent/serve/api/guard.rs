@@ -26,7 +26,7 @@ pub(super) async fn guard(
 /// A request's place among those under way.
 pub(super) fn let_in<'a>(shared: &'a Shared, headers: &HeaderMap) -> Result<SemaphorePermit<'a>, Refusal> {
     let access = shared.access();
-    own_page(headers, access.token.is_some()).map_err(Refusal::forbidden)?;
+    refuse_foreign_pages(headers, access.token.is_some()).map_err(Refusal::forbidden)?;
     if access.token.as_ref().is_some_and(|token| !token.is_in(headers)) {
         return Err(Refusal::unauthorized());
     }
@@ -38,7 +38,7 @@ pub(super) fn let_in<'a>(shared: &'a Shared, headers: &HeaderMap) -> Result<Sema
 
 /// Of browsers only the console's own page is let in: one that somebody happens to have open must neither read the mesh
 /// nor drain a host.
-fn own_page(headers: &HeaderMap, has_token: bool) -> Result<(), &'static str> {
+pub(in crate::agent) fn refuse_foreign_pages(headers: &HeaderMap, has_token: bool) -> Result<(), &'static str> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let (origin, site) = (text(ORIGIN.as_str()), text("sec-fetch-site"));
     // To a name over plain HTTP browsers say no more than their language. Node says one too, and a mode, which they
@@ -76,8 +76,11 @@ mod tests {
 
     fn is_let_in(headers: &str, has_token: bool) -> bool {
         let pairs = headers.split(", ").map(|pair| pair.split_once(' ').unwrap());
-        own_page(&pairs.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect(), has_token)
-            .is_ok()
+        refuse_foreign_pages(
+            &pairs.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect(),
+            has_token,
+        )
+        .is_ok()
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::Shared;
 use super::body::{at_most, json, large_json, optional_json, query, segment};
 use super::problem::Refusal;
 use crate::agent::serve::service::DecisionFilter;
-use crate::api::{CapacityReport, OverrideRequest, RouteBody, SampleReport, TransferAnswer, TransferRequest};
+use crate::api::{CapacityReport, Done, OverrideRequest, RouteBody, SampleReport, TransferAnswer, TransferRequest};
 use crate::model::{DecisionId, Outcome, WorkloadName};
 
 type Api = State<Arc<Shared>>;
@@ -172,6 +172,19 @@ pub(super) async fn status(State(api): Api) -> Answer<impl Serialize> {
 
 pub(super) async fn members(State(api): Api) -> Answer<impl Serialize> {
     Ok(Json(api.service.members().await?))
+}
+
+pub(super) async fn engines(State(api): Api) -> Answer<impl Serialize> {
+    Ok(Json(api.service.engines()?))
+}
+
+pub(super) async fn add_engine(State(api): Api, request: Request) -> Answer<impl Serialize> {
+    Ok(Json(api.service.add_engine(json(&api, request).await?).await?))
+}
+
+pub(super) async fn remove_engine(State(api): Api, Path(name): Path<String>) -> Answer<impl Serialize> {
+    let name = api.service.remove_engine(&name)?;
+    Ok(Json(Done { changed: true, detail: format!("engine {name} gets no new requests") }))
 }
 
 pub(super) async fn paths(State(api): Api) -> Answer<impl Serialize> {

@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use super::obey::Done;
 use crate::agent::links::Links;
 use crate::agent::settings;
-use crate::config::Config;
+use crate::config::AgentConfig;
 use crate::console::{Book, Kind, OrderLine, Taken};
 use crate::model::{NodeName, Order};
 use crate::policy;
@@ -76,7 +76,7 @@ impl Links {
     }
 
     /// The policy's settings: what is configured, with the modes that are ordered.
-    pub(crate) fn policy_settings(&self, config: &Config) -> policy::Settings {
+    pub(crate) fn policy_settings(&self, config: &AgentConfig) -> policy::Settings {
         let (mut settings, now) = (settings::policy(config), self.clock.now().mono);
         let book = self.console.orders.book();
         for class in &mut settings.workloads {

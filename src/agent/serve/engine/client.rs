@@ -6,14 +6,14 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Method, StatusCode};
 
-use super::{MAX_ANSWER, Reach};
+use super::MAX_RESPONSE_BYTES;
 use crate::agent::serve::http::{self, Engines, NoAnswer};
-use crate::engine::Health;
+use crate::engines::{Credentials, Health};
 
 /// One engine's address and credentials, and the connections to use.
 pub(crate) struct StatusClient<'a> {
     pub(crate) pool: &'a Engines,
-    pub(crate) reach: &'a Reach,
+    pub(crate) credentials: &'a Credentials,
     /// Without a trailing slash.
     pub(crate) base_url: String,
     pub(crate) timeout: Duration,
@@ -26,6 +26,8 @@ pub(crate) enum StatusError {
     IsGateway,
     #[error("GET {0}: 401 Unauthorized: write the engine's --api-key into a file, and name that in engine.token_file")]
     Unauthorized(String),
+    #[error("GET {0}: 401 Unauthorized: the engine rejects its key; correct engine.token_file")]
+    WrongKey(String),
     #[error("GET {0}: {1}")]
     Status(String, StatusCode),
     #[error("GET {0}: {1}")]
@@ -36,10 +38,11 @@ impl StatusClient<'_> {
     /// The body of a successful response. The key goes with every request: engines accept it on open routes too.
     pub(crate) async fn get(&self, path: &str) -> Result<Bytes, StatusError> {
         let url = format!("{}{path}", self.base_url);
-        let request = http::request(Method::GET, &url, self.reach.key.as_ref()).body(Full::default());
-        match http::ask((self.pool, self.reach.ca.as_ref()), request, MAX_ANSWER, self.timeout).await {
+        let request = http::request(Method::GET, &url, self.credentials.key.as_ref()).body(Full::default());
+        match http::ask((self.pool, self.credentials.ca.as_ref()), request, MAX_RESPONSE_BYTES, self.timeout).await {
             Ok((status, body)) if status.is_success() => Ok(body),
             Ok((_, body)) if http::is_gateway(&body) => Err(StatusError::IsGateway),
+            Ok((StatusCode::UNAUTHORIZED, _)) if self.credentials.key.is_some() => Err(StatusError::WrongKey(url)),
             Ok((StatusCode::UNAUTHORIZED, _)) => Err(StatusError::Unauthorized(url)),
             Ok((status, _)) => Err(StatusError::Status(url, status)),
             Err(cause) => Err(StatusError::NoResponse(url, cause)),
@@ -56,11 +59,5 @@ impl StatusError {
         } else {
             Health::Broken(message)
         }
-    }
-}
-
-impl From<StatusError> for Health {
-    fn from(error: StatusError) -> Self {
-        error.health("")
     }
 }

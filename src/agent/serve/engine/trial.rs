@@ -1,55 +1,94 @@
-//! A few tokens of the agent's own from an engine that is passed over for its pace. It gets no requests, so that nothing
-//! else would show whether it is still slow, and clients would have to find that out.
+//! Sends a few tokens of Seam's own to an engine that is avoided as slow. It gets no requests, so without these only a
+//! client could find out that it has recovered.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use http_body_util::Full;
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use tokio::sync::watch;
 
-use super::MAX_ANSWER;
+use super::MAX_RESPONSE_BYTES;
 use crate::agent::links::Links;
 use crate::agent::serve::http::{self, Engines};
-use crate::config::Config;
-use crate::engine::State;
-use crate::gateway::Route;
+use crate::config::AgentConfig;
+use crate::engines::adapter::RankSelector;
+use crate::engines::{Credentials, EngineKind, State};
+use crate::routing::Route;
 
-/// The pause between two trials: well within the time for which a token's time holds.
-const PAUSE: Duration = Duration::from_secs(5);
-/// How long one may take.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Tokens of one: enough for a time of their own.
+/// Well below the time for which a token time stays valid.
+const INTERVAL: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// Enough for a token time of their own.
 const TOKENS: u32 = 8;
 
-/// Tries the engine whenever it is slow and idle, for as long as it is polled. Its metrics have the result.
-pub(super) async fn keep(links: &Links, config: &watch::Receiver<Arc<Config>>) {
-    let engines = Engines::default();
+struct Trial {
+    url: String,
+    credentials: Credentials,
+    model: String,
+    rank: Option<(RankSelector, u32)>,
+}
+
+/// Tries the idle endpoints that this agent's policy or its router counts as slow; never returns. The result shows in
+/// the engines' metrics.
+pub(crate) async fn run(links: Arc<Links>, config: watch::Receiver<Arc<AgentConfig>>) {
+    let pool = Engines::default();
     loop {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(INTERVAL).await;
         let config = config.borrow().clone();
-        let (Some(link), Some(engine), Some(policy)) = (links.engine.get(), &config.engine, links.policy.get()) else {
-            continue;
-        };
-        let card = link.card.borrow().clone();
-        let is_idle = card.state == State::Up && !card.draining && card.load.running == 0 && card.load.waiting == 0;
-        let Some(model) =
-            card.models.first().filter(|_| is_idle && card.serves_alone() && card.load.token_time_ms.is_some())
-        else {
-            continue;
-        };
-        if !matches!(policy.read(|core, _| core.own_engine_is_slow()).await, Ok(Some(true))) {
-            continue;
+        let mut trials = hosted(&links, &config).await;
+        if links.gateway.get().is_some() {
+            trials.extend(links.router.read(|fleet, _| fleet.idle_slow_ranks()).into_iter().map(
+                |(engine, rank, model)| {
+                    let rank = engine.kind.map(|kind: EngineKind| kind.adapter().rank_selector).zip(rank);
+                    Trial { url: engine.url.clone(), credentials: engine.credentials.clone(), model, rank }
+                },
+            ));
         }
-        let body = serde_json::json!({"model": model.id, "prompt": "1 2 3", "max_tokens": TOKENS, "ignore_eos": true});
-        let url = format!("{}{}", engine.url, Route::Completions.path());
-        let request = http::request(Method::POST, &url, card.key.as_ref())
+        join_all(trials.into_iter().map(|trial| trial.send(&pool, links.clock.now().wall_ms))).await;
+    }
+}
+
+async fn hosted(links: &Links, config: &AgentConfig) -> Vec<Trial> {
+    let (Some(hosted), Some(policy)) = (links.hosted.get(), links.policy.get()) else { return Vec::new() };
+    let report = hosted.report();
+    let idle = config.hosted_engines().into_iter().zip(report.engines()).filter_map(|(spec, engine)| {
+        let status = &engine.status;
+        let is_idle = status.state == State::Up && !status.draining && status.load.requests() == 0;
+        let model = status
+            .models
+            .first()
+            .filter(|_| is_idle && status.serves_aggregated() && status.load.token_time_ms.is_some())?;
+        Some(Trial {
+            url: spec.entry.url.to_string(),
+            credentials: engine.credentials.clone(),
+            model: model.id.clone(),
+            rank: None,
+        })
+    });
+    let idle: Vec<Trial> = idle.collect();
+    let is_slow = !idle.is_empty() && matches!(policy.read(|core, _| core.own_engine_is_slow()).await, Ok(Some(true)));
+    if is_slow { idle } else { Vec::new() }
+}
+
+impl Trial {
+    async fn send(self, pool: &Engines, wall_ms: u64) {
+        let url = format!("{}{}", self.url, Route::Completions.path());
+        let mut request = http::request(Method::POST, &url, self.credentials.key.as_ref())
             .header(CONTENT_TYPE, "application/json")
-            .header("x-request-id", format!("seam-trial-{}", links.clock.now().wall_ms))
-            .body(Full::from(body.to_string().into_bytes()));
-        let answer = http::ask((&engines, card.ca.as_ref()), request, MAX_ANSWER, PATIENCE).await;
-        let answer = answer.map_or_else(|error| error.to_string(), |(status, _)| status.to_string());
-        tracing::debug!(answer, "the engine is slower than its pool, and was tried");
+            .header("x-request-id", format!("seam-trial-{wall_ms}-{}", self.rank.map_or(0, |(_, rank)| rank)));
+        let mut body =
+            serde_json::json!({"model": self.model, "prompt": "1 2 3", "max_tokens": TOKENS, "ignore_eos": true});
+        match (self.rank, body.as_object_mut()) {
+            (Some((RankSelector::Header(name), rank)), _) => request = request.header(name, rank),
+            (Some((RankSelector::BodyField(name), rank)), Some(body)) => _ = body.insert(name.to_owned(), rank.into()),
+            _ => {}
+        }
+        let request = request.body(Full::from(body.to_string().into_bytes()));
+        let response = http::ask((pool, self.credentials.ca.as_ref()), request, MAX_RESPONSE_BYTES, TIMEOUT).await;
+        let result = response.map_or_else(|error| error.to_string(), |(status, _)| status.to_string());
+        tracing::debug!(url, result, "sent a trial request to a slow engine");
     }
 }

@@ -1,16 +1,19 @@
-//! Which headers go on, in both directions.
+//! Which headers are forwarded, in both directions.
 
 use axum::http::header::{
-    ACCEPT_ENCODING, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HOST, PROXY_AUTHENTICATE,
-    PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
+    ACCEPT_ENCODING, AUTHORIZATION, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HOST,
+    PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 
+use super::keys::API_KEY;
+use crate::agent::serve::api::bearer;
+use crate::engines::{Credentials, Secret};
 use crate::model::NodeName;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
-pub(super) const RANK: HeaderName = HeaderName::from_static("x-data-parallel-rank");
-/// What concerns one connection, and not the request.
+const RANK: HeaderName = HeaderName::from_static("x-data-parallel-rank");
+/// Headers of one connection, not of the request.
 static HOP_BY_HOP: [HeaderName; 9] = [
     CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -22,15 +25,15 @@ static HOP_BY_HOP: [HeaderName; 9] = [
     UPGRADE,
     HeaderName::from_static("proxy-connection"),
 ];
-/// What the gateway says anew, or what steers an engine past it.
-static OURS: [HeaderName; 6] =
+/// Headers that the gateway sets itself, or with which a client could bypass its routing.
+static RESERVED: [HeaderName; 6] =
     [HOST, CONTENT_LENGTH, EXPECT, REQUEST_ID, RANK, HeaderName::from_static("x-vllm-priority")];
-/// Names the gateways that a request has passed, so that one that comes back is known.
+/// Lists the gateways that a request has passed, to detect loops.
 const PASSED: HeaderName = HeaderName::from_static("x-seam-gateways");
-/// A client's name of a request is remembered up to so many bytes; a longer one is no name.
+/// A longer request id is ignored.
 const MAX_ID: usize = 1_024;
 
-/// The client's name of a request.
+/// The client's id for a request.
 pub(super) fn request_id(headers: &HeaderMap) -> Option<String> {
     let id = headers.get(REQUEST_ID)?.to_str().ok()?.trim();
     (!id.is_empty() && id.len() <= MAX_ID).then(|| id.to_owned())
@@ -42,21 +45,20 @@ pub(super) fn has_passed(headers: &HeaderMap, node: &NodeName) -> bool {
     passed.flat_map(|value| value.split(',')).any(|passed| passed.trim() == node.as_str())
 }
 
-/// Puts a request's name on its answer.
-pub(super) fn name(headers: &mut HeaderMap, id: &str) {
-    // It was a header's value, or is made of names.
+pub(super) fn set_request_id(headers: &mut HeaderMap, id: &str) {
+    // It came from a header, or is generated, so it is valid.
     if let Ok(id) = HeaderValue::from_str(id) {
         headers.insert(REQUEST_ID, id);
     }
 }
 
-/// The client's headers for an engine that calls the request `name`.
+/// The client's headers for an engine, with `name` as the request id.
 pub(super) fn to_engine(client: &HeaderMap, name: &str, node: &NodeName, is_read_here: bool) -> HeaderMap {
     let passes = |name: &HeaderName| {
-        let is_ours = OURS.contains(name) || name.as_str().starts_with("x-override-");
-        !(is_ours || is_hop(client, name) || is_read_here && name == ACCEPT_ENCODING)
+        let is_reserved = RESERVED.contains(name) || name.as_str().starts_with("x-override-");
+        !(is_reserved || is_hop(client, name) || is_read_here && name == ACCEPT_ENCODING)
     };
-    // With room for the two that are added here, and no more: the engine's connection keeps it for as long as it lasts.
+    // No larger than needed, because the connection to the engine keeps this allocation.
     let mut headers = HeaderMap::with_capacity(client.len() + 2);
     for (name, value) in client.iter().filter(|(name, _)| passes(name)) {
         headers.append(name, value.clone());
@@ -64,25 +66,46 @@ pub(super) fn to_engine(client: &HeaderMap, name: &str, node: &NodeName, is_read
     if let Ok(node) = HeaderValue::from_str(node.as_str()) {
         headers.append(PASSED, node);
     }
-    self::name(&mut headers, name);
+    set_request_id(&mut headers, name);
     headers
 }
 
-/// Makes an engine's headers the client's.
+/// Decides which key an engine gets. `is_authenticated`: the gateway has checked and removed the client's key.
+pub(super) fn authorize(headers: &mut HeaderMap, engine: &Credentials, is_authenticated: bool) {
+    let key = engine.key.as_ref().map(|Secret(key)| key);
+    if is_authenticated {
+        headers.extend(
+            key.and_then(|key| HeaderValue::try_from(format!("Bearer {key}")).ok()).map(|it| (AUTHORIZATION, it)),
+        );
+    } else if engine.is_untrusted {
+        // The client's key is that of the other engines. Hashes compare in constant time.
+        let is_own =
+            |shown: &str| key.is_some_and(|key| blake3::hash(key.as_bytes()) == blake3::hash(shown.as_bytes()));
+        if !bearer(headers).is_some_and(is_own) {
+            headers.remove(AUTHORIZATION);
+        }
+        if !headers.get(API_KEY).and_then(|shown| shown.to_str().ok()).is_some_and(is_own) {
+            headers.remove(API_KEY);
+        }
+    }
+}
+
+/// Removes the headers of an engine's response that the client must not get.
 pub(super) fn to_client(headers: &mut HeaderMap) {
-    let stay: Vec<_> = headers.keys().filter(|name| **name == REQUEST_ID || is_hop(headers, name)).cloned().collect();
-    for name in stay {
+    let dropped: Vec<_> =
+        headers.keys().filter(|name| **name == REQUEST_ID || is_hop(headers, name)).cloned().collect();
+    for name in dropped {
         headers.remove(name);
     }
 }
 
-/// Whether an answer is a stream of events that can be read as it is.
-pub(super) fn is_stream(answer: &HeaderMap) -> bool {
-    let is_events = answer.get(CONTENT_TYPE).is_some_and(|form| form.as_bytes().starts_with(b"text/event-stream"));
-    is_events && !answer.contains_key(CONTENT_ENCODING)
+/// Whether a response is an uncompressed event stream.
+pub(super) fn is_stream(response: &HeaderMap) -> bool {
+    let is_events = response.get(CONTENT_TYPE).is_some_and(|form| form.as_bytes().starts_with(b"text/event-stream"));
+    is_events && !response.contains_key(CONTENT_ENCODING)
 }
 
-/// Whether one of these headers concerns their connection alone, which may name more that are its own.
+/// Whether a header is hop-by-hop, by definition or because `Connection` lists it.
 fn is_hop(headers: &HeaderMap, name: &HeaderName) -> bool {
     let named = headers.get_all(CONNECTION).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     HOP_BY_HOP.contains(name) || named.map(<[u8]>::trim_ascii).any(|named| named.eq_ignore_ascii_case(name.as_ref()))
@@ -97,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_of_one_connection_stays_and_all_else_passes() {
+    fn hop_by_hop_and_reserved_headers_are_dropped() {
         let client = headers(&[
             ("authorization", "Bearer x"),
             ("connection", "close, x-hop"),

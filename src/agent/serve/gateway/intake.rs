@@ -1,11 +1,11 @@
-//! A client's request as it comes: its body, its class and its deadline.
+//! Reads a client's request: its body, its class and its deadline.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::BoxError;
 use axum::body::Body;
-use axum::extract::Request;
+use axum::extract::Request as HttpRequest;
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -14,93 +14,99 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Body as _;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::account::Account;
-use super::answer::Fault;
-use super::serve::Serving;
-use super::{Gateway, MAX_BODY, several, traces};
+use super::accounting::Accounting;
+use super::error::GatewayError;
+use super::proxy::Proxy;
+use super::{Gateway, MAX_BODY, choices, traces};
 use crate::core::{Mono, Now};
-use crate::gateway::{Ask, Class, Route};
 use crate::model::{Workload, WorkloadName};
+use crate::routing::{Class, Demand, Request, Route};
 
 /// How long a client may take to send a body.
-const BODY_LIMIT: Duration = Duration::from_secs(60);
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 const WORKLOAD: &str = "x-seam-workload";
 const DEADLINE: &str = "x-seam-deadline-ms";
-/// A day. What is beyond is rather a date.
+/// A day. A larger value is probably a timestamp.
 const MAX_DEADLINE_MS: f64 = 86_400_000.0;
 
-/// Who asks, and on which terms.
+/// The client of a request, and its priority.
 #[derive(Clone)]
 pub(super) struct Caller {
     pub(super) headers: HeaderMap,
-    /// Whose key of this gateway's it showed. That key has ended here.
+    /// The name of its key, if the gateway has keys. That key is not in `headers`.
     pub(super) name: Option<String>,
     pub(super) workload: WorkloadName,
     pub(super) class: Class,
-    pub(super) came: Now,
+    pub(super) arrived: Now,
     pub(super) deadline: Option<Mono>,
 }
 
-/// Serves a request whose client calls it `id`.
+/// Serves a request with the id `id`, from the owner of the key `client`.
 pub(super) async fn serve(
     gateway: Arc<Gateway>,
     route: Route,
     id: &str,
     client: Option<String>,
-    request: Request,
+    request: HttpRequest,
 ) -> Response {
-    let (mut caller, ask, room) = match take(&gateway, route, client, request).await {
-        Ok(taken) => taken,
-        Err(fault) => {
-            gateway.links.metrics.gateway_answered(&gateway.workload(), fault.status.as_u16(), None, None);
-            tracing::info!(request_id = id, status = fault.status.as_u16(), why = fault.message, "request refused");
-            return fault.into_response();
+    let (mut caller, request, permit) = match accept(&gateway, route, client, request).await {
+        Ok(accepted) => accepted,
+        Err(error) => {
+            gateway.links.metrics.gateway_answered(&gateway.default_workload(), error.status.as_u16(), None, None);
+            tracing::info!(request_id = id, status = error.status.as_u16(), why = error.message, "request refused");
+            return error.into_response();
         }
     };
     let span = traces::begin(&gateway, &mut caller.headers);
-    let account = Account::open(&gateway, id, &caller, &ask, span);
-    match ask.parts().filter(|parts| gateway.rules().takes_apart(&gateway.fleet.lock(), &ask, parts)) {
+    let accounting = Accounting::open(&gateway, id, &caller, &request.demand, span);
+    let parts = request.parts().filter(|parts| {
+        gateway
+            .links
+            .router
+            .read_router(|router| router.rules().serves_in_parts(router.fleet(), &request.demand, parts))
+    });
+    match parts {
         Some(parts) => {
-            // The answers are read here.
+            // The gateway parses the responses.
             caller.headers.remove(ACCEPT_ENCODING);
-            Box::pin(several::serve(gateway, Arc::new(caller), parts, account, room)).await
+            Box::pin(choices::serve(gateway, Arc::new(caller), parts, accounting, permit)).await
         }
-        None => Serving::new(gateway, Arc::new(caller), ask, account, room).run().await,
+        None => Proxy::serve(gateway, Arc::new(caller), request, accounting, permit).await,
     }
 }
 
-async fn take(
+async fn accept(
     gateway: &Gateway,
     route: Route,
     name: Option<String>,
-    request: Request,
-) -> Result<(Caller, Ask, OwnedSemaphorePermit), Fault> {
-    let came = gateway.links.clock.now();
+    request: HttpRequest,
+) -> Result<(Caller, Request, OwnedSemaphorePermit), GatewayError> {
+    let arrived = gateway.links.clock.now();
     let (head, body) = request.into_parts();
     let headers = head.headers;
-    let (body, room) = read(gateway, &headers, body).await?;
-    let ask = match Ask::read(route, body.clone()) {
-        // Sound, for one, comes in parts that are no JSON.
-        Err(_) if route.is_whole() && is_in_parts(&headers) => Ask::opaque(route, body),
-        read => read?,
+    let (body, permit) = read(gateway, &headers, body).await?;
+    let request = match Request::parse(route, body.clone()) {
+        // Audio uploads are multipart, not JSON.
+        Err(_) if route.is_auxiliary() && is_multipart(&headers) => Request::opaque(route, body),
+        parsed => parsed?,
     };
-    let (workload, class) = class(gateway, headers.get(WORKLOAD), name.as_deref(), &ask)?;
-    let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| came.mono.plus_ms(ms));
-    Ok((Caller { headers, name, workload, class, came, deadline }, ask, room))
+    let (workload, class) = class(gateway, headers.get(WORKLOAD), name.as_deref(), &request.demand)?;
+    let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));
+    Ok((Caller { headers, name, workload, class, arrived, deadline }, request, permit))
 }
 
-fn is_in_parts(headers: &HeaderMap) -> bool {
+fn is_multipart(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     kind.trim_start().to_ascii_lowercase().starts_with("multipart/")
 }
 
-/// The class that a client names, or that of the first rule that meets its request, or the configured one.
+/// The class that the client names, or that of the first matching rule, or the default.
 fn class(
     gateway: &Gateway,
     named: Option<&HeaderValue>,
     client: Option<&str>,
-    ask: &Ask,
-) -> Result<(WorkloadName, Class), Fault> {
+    demand: &Demand,
+) -> Result<(WorkloadName, Class), GatewayError> {
     let all = gateway.classes();
     let find = |name: &[u8]| {
         let is_named = |class: &&Workload| name == class.name.as_str().as_bytes();
@@ -111,7 +117,8 @@ fn class(
         })
     };
     gateway.configured(|config| {
-        let rules = || config.classes.iter().filter(|rule| rule.meets(client, ask.model.as_deref(), ask.route.path()));
+        let rules =
+            || config.classes.iter().filter(|rule| rule.meets(client, demand.model.as_deref(), demand.route.path()));
         let usual = rules().next().map_or(&config.workload, |rule| &rule.workload);
         let mut class = find(named.map_or(usual.as_str().as_bytes(), HeaderValue::as_bytes))?;
         if let Some(rule) = rules().find(|rule| rule.client.is_some()) {
@@ -124,73 +131,75 @@ fn class(
     })
 }
 
-fn deadline_ms(said: &HeaderValue) -> Result<u64, Fault> {
-    let ms = said.to_str().ok().and_then(|text| text.trim_end_matches("ms").trim().parse::<f64>().ok());
+fn deadline_ms(declared: &HeaderValue) -> Result<u64, GatewayError> {
+    let ms = declared.to_str().ok().and_then(|text| text.trim_end_matches("ms").trim().parse::<f64>().ok());
     ms.filter(|ms| (0.0..=MAX_DEADLINE_MS).contains(ms)).map(|ms| ms as u64).ok_or_else(|| {
         let allowed = format!("allowed the milliseconds from now until the first token, 0 to {MAX_DEADLINE_MS}");
-        bad_header(DEADLINE, "invalid_deadline", said.as_bytes(), &allowed)
+        bad_header(DEADLINE, "invalid_deadline", declared.as_bytes(), &allowed)
     })
 }
 
-fn bad_header(name: &'static str, code: &'static str, found: &[u8], allowed: &str) -> Fault {
+fn bad_header(name: &'static str, code: &'static str, found: &[u8], allowed: &str) -> GatewayError {
     let found: String = String::from_utf8_lossy(found).chars().take(80).collect();
-    let fault = Fault::new(StatusCode::BAD_REQUEST, code, format!("{name}: found {found:?}, {allowed}"));
-    Fault { param: Some(name), ..fault }
+    GatewayError::new(StatusCode::BAD_REQUEST, code, format!("{name}: found {found:?}, {allowed}")).in_param(Some(name))
 }
 
-/// A body, and the room that it takes among all.
-async fn read(gateway: &Gateway, headers: &HeaderMap, body: Body) -> Result<(Bytes, OwnedSemaphorePermit), Fault> {
-    let refuse = |status, code, message: &str| Err(Fault::new(status, code, message));
+/// Reads a body, and returns it with the permit for its memory.
+async fn read(
+    gateway: &Gateway,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<(Bytes, OwnedSemaphorePermit), GatewayError> {
+    let refuse = |status, code, message: &str| Err(GatewayError::new(status, code, message));
     let too_large = || {
         let message = format!("the body is too large: allowed at most {MAX_BODY} bytes");
         refuse(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", &message)
     };
-    let said = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-    let length: usize = said.unwrap_or(MAX_BODY);
+    let declared = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+    let length: usize = declared.unwrap_or(MAX_BODY);
     if length > MAX_BODY {
         return too_large();
     }
-    let mut room = room(gateway, length)?;
-    match tokio::time::timeout(BODY_LIMIT, in_one_piece(body, said)).await {
+    let mut permit = body_permit(gateway, length)?;
+    match tokio::time::timeout(BODY_TIMEOUT, collect(body, declared)).await {
         Ok(Ok(body)) => {
-            // One that came without its length had room for the largest.
-            drop(room.split((kib(length) as usize).saturating_sub(kib(body.len()) as usize)));
-            Ok((body, room))
+            // A body of unknown length took a permit for the largest.
+            drop(permit.split((kib(length) as usize).saturating_sub(kib(body.len()) as usize)));
+            Ok((body, permit))
         }
         Ok(Err(error)) if error.is::<LengthLimitError>() => too_large(),
-        Ok(Err(error)) => refuse(StatusCode::BAD_REQUEST, "broken_body", &format!("the body broke off: {error}")),
+        Ok(Err(error)) => refuse(StatusCode::BAD_REQUEST, "broken_body", &format!("reading the body failed: {error}")),
         Err(_) => {
-            let message = format!("the body was not complete within {} s", BODY_LIMIT.as_secs());
+            let message = format!("the body was not complete within {} s", BODY_TIMEOUT.as_secs());
             refuse(StatusCode::REQUEST_TIMEOUT, "slow_body", &message)
         }
     }
 }
 
-/// A body that may be said to have so many bytes. Then each piece is let go as it comes, so that none is held twice and
-/// the connection reads the next into the same buffer.
-async fn in_one_piece(body: Body, said: Option<usize>) -> Result<Bytes, BoxError> {
+/// Collects a body. If its length is declared, each frame is dropped as it arrives, so that nothing is held twice and the
+/// connection reuses its buffer.
+async fn collect(body: Body, declared: Option<usize>) -> Result<Bytes, BoxError> {
     let (mut body, mut all) = (Limited::new(body, MAX_BODY), Vec::new());
-    // To grow by doubling would take more than to hold it twice.
-    let Some(said) = said else { return Ok(body.collect().await?.to_bytes()) };
+    // Growing by doubling would take more memory than holding it twice.
+    let Some(declared) = declared else { return Ok(body.collect().await?.to_bytes()) };
     while let Some(frame) = body.frame().await {
         let Ok(piece) = frame?.into_data() else { continue };
         if all.is_empty() && body.is_end_stream() {
             return Ok(piece);
         }
-        // Where the system will not promise so much, it grows with what really comes.
-        let _ = all.try_reserve_exact(said.saturating_sub(all.len()));
+        // If the reservation fails, the buffer grows with what arrives.
+        let _ = all.try_reserve_exact(declared.saturating_sub(all.len()));
         all.extend_from_slice(&piece);
     }
     Ok(all.into())
 }
 
-/// Room for a body among all.
-pub(super) fn room(gateway: &Gateway, bytes: usize) -> Result<OwnedSemaphorePermit, Fault> {
-    gateway.bodies.clone().try_acquire_many_owned(kib(bytes)).map_err(|_| {
+/// Reserves memory for a body.
+pub(super) fn body_permit(gateway: &Gateway, bytes: usize) -> Result<OwnedSemaphorePermit, GatewayError> {
+    gateway.body_permits.clone().try_acquire_many_owned(kib(bytes)).map_err(|_| {
         gateway.links.metrics.dropped("gateway_bodies");
-        let message = "the requests under way are too large together: come again, or add a gateway";
-        let fault = Fault::new(StatusCode::SERVICE_UNAVAILABLE, "bodies_full", message);
-        Fault { retry_after_s: Some(5), ..fault }
+        let message = "the request bodies in flight exceed the memory limit; retry later, or add a gateway";
+        GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "bodies_full", message).retry_later()
     })
 }
 
@@ -209,20 +218,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_is_whole_however_it_comes_and_whatever_length_was_said() {
-        for said in [None, Some(2), Some(5), Some(100)] {
+    async fn a_body_is_collected_whatever_length_was_declared() {
+        for declared in [None, Some(2), Some(5), Some(100)] {
             let body = in_pieces(["", "ab", "c", "de"].map(Bytes::from).into());
-            assert_eq!(in_one_piece(body, said).await.unwrap(), "abcde", "{said:?}");
+            assert_eq!(collect(body, declared).await.unwrap(), "abcde", "{declared:?}");
         }
         let one = Bytes::from(vec![7; 100]);
-        assert_eq!(
-            in_one_piece(one.clone().into(), Some(100)).await.unwrap().as_ptr(),
-            one.as_ptr(),
-            "it is not copied"
-        );
-        for said in [None, Some(MAX_BODY)] {
+        assert_eq!(collect(one.clone().into(), Some(100)).await.unwrap().as_ptr(), one.as_ptr(), "it is not copied");
+        for declared in [None, Some(MAX_BODY)] {
             let long = in_pieces(vec![vec![0; MAX_BODY].into(), "x".into()]);
-            assert!(in_one_piece(long, said).await.unwrap_err().is::<LengthLimitError>());
+            assert!(collect(long, declared).await.unwrap_err().is::<LengthLimitError>());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The keys that clients show: a file with a name and a key a line.
+//! Clients' API keys, from a file with a name and a key on each line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -10,7 +10,7 @@ use ring::rand::SystemRandom;
 use crate::agent::serve::api::{ApiError, bearer};
 use crate::config::GatewayConfig;
 
-/// Anthropic's clients show their key here.
+/// Anthropic's clients send their key in this header.
 pub(super) const API_KEY: &str = "x-api-key";
 /// A key has at least so many characters.
 const MIN_KEY: usize = 16;
@@ -19,8 +19,7 @@ const MAX_NAME: usize = 100;
 /// Bytes of a file at most.
 const MAX_FILE: u64 = 16 << 20;
 
-/// Keys and whose they are. They are kept as tags under a random key, so that the time a search takes says
-/// nothing of them.
+/// Keys and their owners. They are stored as HMAC tags under a random key, so that lookup times reveal nothing.
 pub(crate) struct Keys {
     key: hmac::Key,
     names: BTreeMap<Vec<u8>, String>,
@@ -104,7 +103,7 @@ impl Keys {
         hmac::sign(&self.key, secret.as_bytes()).as_ref().to_vec()
     }
 
-    /// Whose key a request shows.
+    /// The owner of a request's key.
     pub(super) fn owner(&self, headers: &HeaderMap) -> Option<&str> {
         let shown = bearer(headers).or_else(|| headers.get(API_KEY)?.to_str().ok());
         self.names.get(&self.tag(shown?)).map(String::as_str)

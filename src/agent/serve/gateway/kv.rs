@@ -1,78 +1,170 @@
-//! KV that a prefill engine holds for a request. Unless another engine fetches it, it is held for half a minute:
-//! dropped unused it is fetched for nobody.
+//! The KV cache that a prefill engine holds for a request until a decode engine fetches it.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
 use super::Gateway;
+use super::call::Call;
 use super::intake::Caller;
-use super::legs::{Handed, Leg};
-use crate::gateway::{Ask, Chosen};
+use super::stream_start::{ABORTED, was_aborted};
+use crate::routing::{Cause, Failure, Leg, Outline, Request, Target};
 
-/// What is not fetched by then has expired.
-const HELD_FOR: Duration = Duration::from_secs(30);
+/// An engine frees a KV cache that was not fetched after this long.
+const KV_EXPIRY: Duration = Duration::from_secs(30);
 
-pub(super) struct Kv {
-    handed: Option<Handed>,
-    request: Arc<Request>,
+/// The remedy for a KV cache that other hosts cannot fetch.
+pub(crate) const SIDE_CHANNEL: &str =
+    "start it with VLLM_NIXL_SIDE_CHANNEL_HOST set to the address at which other hosts reach this one";
+
+/// What a prefill response has for the decode leg. It may be used only once.
+pub(crate) struct KvOffer {
+    pub(super) parameters: String,
+    /// The prompt's token ids, if the engine returned them.
+    pub(super) tokens: Option<String>,
 }
 
-/// What it takes to fetch it.
-struct Request {
-    gateway: Arc<Gateway>,
-    prefill: Chosen,
-    ask: Arc<Ask>,
-    caller: Arc<Caller>,
-    name: String,
-}
-
-impl Kv {
-    /// That of a request which `prefill` is about to compute.
-    pub(super) fn new(
-        gateway: &Arc<Gateway>,
-        prefill: &Chosen,
-        ask: &Arc<Ask>,
-        caller: &Arc<Caller>,
-        name: &str,
-    ) -> Self {
-        let (gateway, prefill, ask) = (gateway.clone(), prefill.clone(), ask.clone());
-        let request = Request { gateway, prefill, ask, caller: caller.clone(), name: [name, ".0"].concat() };
-        Self { handed: None, request: Arc::new(request) }
-    }
-
-    /// It is there.
-    pub(super) fn with(self, handed: Handed) -> Self {
-        Self { handed: Some(handed), request: self.request.clone() }
-    }
-
-    pub(super) fn handed(&self) -> Option<&Handed> {
-        self.handed.as_ref()
-    }
-
-    /// An engine is told of it: it is not to be fetched again, unless that engine is not reached.
-    pub(super) fn tell(&mut self) -> Option<Handed> {
-        self.handed.take()
-    }
-}
-
-impl Drop for Kv {
-    fn drop(&mut self) {
-        let Some(handed) = self.handed.take() else { return };
-        let request = self.request.clone();
-        self.request.gateway.links.runtime.spawn(async move { request.fetch_for_nobody(handed).await });
-    }
-}
-
-impl Request {
-    async fn fetch_for_nobody(&self, handed: Handed) {
-        let Self { gateway, prefill, ask, caller, name } = self;
-        let now = gateway.links.clock.now().mono;
-        let Some((host, url)) = gateway.fleet.lock().fetcher(now, ask, &prefill.node) else { return };
-        if handed.hidden_at(&prefill.url, &url).is_some() {
-            return;
+impl KvOffer {
+    pub(crate) fn parse(response: &Bytes) -> Result<Self, Failure> {
+        #[derive(Deserialize)]
+        struct Prefilled<'a> {
+            #[serde(borrow, default)]
+            kv_transfer_params: Option<&'a RawValue>,
+            #[serde(borrow, default)]
+            prompt_token_ids: Option<&'a RawValue>,
+            #[serde(borrow, default)]
+            choices: Vec<Choice<'a>>,
+            /// Of `/v1/messages`.
+            #[serde(default)]
+            stop_reason: Option<String>,
+            /// Of `/v1/responses`.
+            #[serde(default)]
+            status: Option<String>,
         }
-        let leg = Leg { gateway, host: &host, url: &url, route: ask.route, caller, name, fetches: false, rank: None };
-        let last = leg.drop_answer(ask.last_leg(&handed.parameters, handed.tokens.as_deref()).into());
-        let _ = tokio::time::timeout(HELD_FOR, last).await;
+        #[derive(Deserialize)]
+        struct Choice<'a> {
+            #[serde(borrow, default)]
+            prompt_token_ids: Option<&'a RawValue>,
+            #[serde(default)]
+            finish_reason: Option<String>,
+        }
+        if was_aborted(response) {
+            return Err(Cause::Lost.because(ABORTED));
+        }
+        // Its one token may be half a character.
+        let text = std::str::from_utf8(response).map_or_else(|_| String::from_utf8_lossy(response), Into::into);
+        let outline = Outline::of(&text);
+        let response: Prefilled<'_> = outline
+            .parse()
+            .map_err(|error| Cause::ServerError.because(format!("the response is not JSON: {error}")))?;
+        let has_ended = response.choices.iter().any(|choice| choice.finish_reason.as_deref() == Some("stop"))
+            || matches!(response.stop_reason.as_deref(), Some("end_turn" | "stop_sequence"))
+            || response.status.as_deref() == Some("completed");
+        if response.kv_transfer_params.is_none() && has_ended {
+            return Err(Cause::Unsupported.because("the first token ended the response, so no KV cache was offered"));
+        }
+        let of_choice = || response.choices.into_iter().next().and_then(|choice| choice.prompt_token_ids);
+        let tokens = response.prompt_token_ids.or_else(of_choice).filter(|tokens| tokens.get().starts_with('['));
+        let original = |value| outline.original(value).to_owned();
+        let parameters = response.kv_transfer_params.map(original).ok_or_else(Failure::no_kv)?;
+        Ok(Self { parameters, tokens: tokens.map(original) })
+    }
+
+    /// The offer's address, if it is a loopback one and the engines at these URLs are on different hosts.
+    pub(crate) fn unreachable_address(&self, prefill: &str, decode: &str) -> Option<String> {
+        #[derive(Deserialize)]
+        struct Remote {
+            remote_host: String,
+        }
+        let is_local = |host: &str| {
+            let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+            host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
+        };
+        let (prefill, decode) = (host(prefill)?, host(decode)?);
+        if prefill == decode || (is_local(prefill) && is_local(decode)) {
+            return None;
+        }
+        let Remote { remote_host } = Outline::of(&self.parameters).parse().ok()?;
+        is_local(&remote_host).then_some(remote_host)
+    }
+}
+
+/// The host of an engine's URL.
+fn host(url: &str) -> Option<&str> {
+    let authority = url.split_once(':')?.1.strip_prefix("//")?.split('/').next()?;
+    Some(authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(authority, |(host, _)| host))
+}
+
+/// Owns an offer. If it is dropped with the offer unused, a decode engine fetches the KV cache only to free it.
+pub(super) struct HeldKv {
+    pub(super) offer: Option<KvOffer>,
+    pub(super) gateway: Arc<Gateway>,
+    pub(super) prefill: Target,
+    pub(super) request: Arc<Request>,
+    pub(super) caller: Arc<Caller>,
+    /// The attempt that computed it.
+    pub(super) attempt: String,
+}
+
+impl Drop for HeldKv {
+    fn drop(&mut self) {
+        let Some(offer) = self.offer.take() else { return };
+        let (gateway, request, caller) = (self.gateway.clone(), self.request.clone(), self.caller.clone());
+        let (prefill, attempt) = (self.prefill.clone(), format!("{}.0", self.attempt));
+        self.gateway.links.runtime.spawn(async move {
+            let target =
+                gateway.links.router.read(|fleet, now| fleet.discarder(now, &request.demand, prefill.endpoint.engine));
+            let is_reachable =
+                |target: &Target| offer.unreachable_address(&prefill.engine.url, &target.engine.url).is_none();
+            let Some(target) = target.filter(is_reachable) else { return };
+            let call = Call::new(&gateway, &target, &request, &caller, &attempt);
+            let leg = Leg::Discard { parameters: &offer.parameters, tokens: offer.tokens.as_deref() };
+            let _ = tokio::time::timeout(KV_EXPIRY, call.read_whole(leg)).await;
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_offer_keeps_its_parameters_as_they_came() {
+        let response = br#"{"choices": [{"prompt_token_ids": [1, 2]}], "kv_transfer_params": {"remote_port":  7}}"#;
+        let found = KvOffer::parse(&Bytes::from_static(response)).unwrap();
+        assert_eq!(found.parameters, r#"{"remote_port":  7}"#);
+        assert_eq!(found.tokens.unwrap(), "[1, 2]");
+        let none =
+            |text: &'static str| KvOffer::parse(&Bytes::from_static(text.as_bytes())).err().unwrap().cause.label();
+        assert_eq!(none(r#"{"choices": [], "kv_transfer_params": null}"#), "no_kv");
+        assert_eq!(none(r#"{"choices": [{"finish_reason": "stop"}]}"#), "absent", "no fault of its host");
+        let half = b"{\"choices\": [{\"text\": \"\xe2\x82\"}], \"kv_transfer_params\": {}}";
+        assert_eq!(KvOffer::parse(&Bytes::from_static(half)).unwrap().parameters, "{}", "half a character");
+        let chat = br#"{"prompt_token_ids": [3], "choices": [{}], "kv_transfer_params": {}}"#;
+        assert_eq!(KvOffer::parse(&Bytes::from_static(chat)).unwrap().tokens.unwrap(), "[3]");
+    }
+
+    #[test]
+    fn an_offer_on_loopback_is_unreachable_from_other_hosts() {
+        let at = |remote: &str, prefill: &str, decode: &str| {
+            let parameters = format!(r#"{{"remote_host": "{remote}"}}"#);
+            KvOffer { parameters, tokens: None }.unreachable_address(prefill, decode)
+        };
+        let (one, other) = ("http://10.0.0.1:8000", "http://10.0.0.2:8000");
+        assert_eq!(at("127.0.0.1", one, other).as_deref(), Some("127.0.0.1"));
+        assert_eq!(at("localhost", one, other).as_deref(), Some("localhost"));
+        for (remote, prefill, decode) in [
+            ("10.0.0.1", one, other),
+            ("127.0.0.1", one, "http://10.0.0.1:8001"),
+            ("127.0.0.1", "http://127.0.0.1:1", "http://localhost:2"),
+            ("127.0.0.1", "http://[fd00::1]", "https://[fd00::1]:2/a:b"),
+            ("127.0.0.1", "http://[::1]:1", "http://localhost"),
+        ] {
+            assert_eq!(at(remote, prefill, decode), None, "{remote} {prefill} {decode}");
+        }
     }
 }

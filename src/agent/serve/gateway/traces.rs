@@ -10,20 +10,20 @@ use tokio::sync::mpsc;
 
 use super::Gateway;
 use crate::agent::serve::http;
-use crate::gateway::{RequestRecord, Span};
+use crate::routing::{RequestRecord, Span};
 
 /// Spans that wait to be sent.
 pub(super) const MAX_UNSENT: usize = 16_384;
 /// Spans in one message at most.
-const AT_ONCE: usize = 512;
+const MAX_BATCH: usize = 512;
 /// The pause after a message with fewer.
-const SPACING: Duration = Duration::from_millis(200);
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Bytes of the collector's answer at most.
-const MAX_ANSWER: usize = 1 << 20;
+const BATCH_WINDOW: Duration = Duration::from_millis(200);
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes of the collector's response at most.
+const MAX_RESPONSE: usize = 1 << 20;
 const TRACEPARENT: &str = "traceparent";
 
-/// A request's span, if it is to have one. Its headers name that from now on.
+/// Starts a request's span if it is to have one, and puts it into the headers.
 pub(super) fn begin(gateway: &Gateway, headers: &mut HeaderMap) -> Option<Span> {
     if gateway.configured(|config| config.otlp.is_none()) {
         return None;
@@ -43,24 +43,27 @@ pub(super) fn end(gateway: &Gateway, span: Span, request: &RequestRecord) {
     }
 }
 
-/// Sends for as long as the gateway is there.
-pub(super) async fn send(gateway: Weak<Gateway>, mut unsent: mpsc::Receiver<(Span, RequestRecord)>) {
+/// Exports spans until the gateway is dropped.
+pub(super) async fn export(gateway: Weak<Gateway>, mut unsent: mpsc::Receiver<(Span, RequestRecord)>) {
     let mut has_warned = false;
     loop {
         let mut spans = Vec::new();
-        let count = unsent.recv_many(&mut spans, AT_ONCE).await;
+        let count = unsent.recv_many(&mut spans, MAX_BATCH).await;
         let Some(gateway) = gateway.upgrade() else { return };
         let sent = post(&gateway, &spans).await;
         if let Err(error) = &sent {
             gateway.links.metrics.dropped_many("gateway_spans", count as u64);
             if !has_warned {
-                tracing::warn!(error, "gateway.otlp takes no spans: is a collector there, for HTTP (4318, not 4317)?");
+                tracing::warn!(
+                    error,
+                    "span export to gateway.otlp failed: is a collector there, for HTTP (4318, not 4317)?"
+                );
             }
         }
         has_warned = sent.is_err();
         drop(gateway);
-        if count < AT_ONCE {
-            tokio::time::sleep(SPACING).await;
+        if count < MAX_BATCH {
+            tokio::time::sleep(BATCH_WINDOW).await;
         }
     }
 }
@@ -70,7 +73,7 @@ async fn post(gateway: &Gateway, spans: &[(Span, RequestRecord)]) -> Result<(), 
     let request = http::request(Method::POST, &format!("{url}/v1/traces"), None)
         .header(CONTENT_TYPE, "application/json")
         .body(Full::from(Span::export(&gateway.node, spans).into_bytes()));
-    let answer = http::ask((&gateway.engines, None), request, MAX_ANSWER, PATIENCE).await;
-    let (status, _) = answer.map_err(|error| error.to_string())?;
+    let response = http::ask((&gateway.pool, None), request, MAX_RESPONSE, TIMEOUT).await;
+    let (status, _) = response.map_err(|error| error.to_string())?;
     if status.is_success() { Ok(()) } else { Err(status.to_string()) }
 }

@@ -21,7 +21,7 @@ use tower::ServiceExt as _;
 
 use super::Unanswered;
 use crate::causes::with_causes;
-use crate::gateway::Pieces;
+use crate::routing::Pieces;
 
 /// vLLM and SGLang close an idle connection after 5 s: a request on one that is about to go would fail.
 const KEPT_IDLE: Duration = Duration::from_secs(3);

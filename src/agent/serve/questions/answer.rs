@@ -35,8 +35,9 @@ async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<
     let Ok(question) = serde_json::from_slice::<Question>(question) else { return };
     let has_gateway = agency.config.borrow().gateway.is_some();
     let (links, service) = (&agency.links, Service::of(agency.clone()));
+    let prefixes = |engine: &NodeName, rank| links.router.read(|fleet, _| fleet.prefixes(engine, rank));
     match question {
-        Question::Engine => tell_of_engine(links, answers).await,
+        Question::Engine => stream_engine_reports(links, answers).await,
         Question::Route(question) => _ = say(&answers, &route(&service, question).await).await,
         Question::Renew { leases, ttl_ms } => {
             let mut changed = 0;
@@ -70,12 +71,10 @@ async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<
                 let _ = say(&answers, &verdicts).await;
             }
         }
-        Question::News if has_gateway => gateway::tell_news(links, answers).await,
+        Question::News if has_gateway => gateway::stream_updates(links, answers).await,
         Question::News => _ = say(&answers, &()).await,
-        Question::Cached { node } => {
-            let cached = links.fleet.lock().cached(&node);
-            let _ = say(&answers, &cached).await;
-        }
+        Question::Cached { node } => _ = say(&answers, &prefixes(&node, 0)).await,
+        Question::CachedOnRank { node, rank } => _ = say(&answers, &prefixes(&node, rank)).await,
         Question::Requests { names } => _ = say(&answers, &links.find_requests(&names)).await,
         // Boxed, as few questions come here and all would be as large.
         Question::Report => {
@@ -111,12 +110,9 @@ pub(crate) async fn say(answers: &mpsc::Sender<Vec<u8>>, answer: &impl Serialize
 
 /// The requests of these leases are with this host's engine.
 fn begun(links: &Links, leases: Vec<LeaseId>) {
-    let Some(engine) = links.engine.get() else { return };
+    let Some(hosted) = links.hosted.get() else { return };
     links.tell_ledger(ledger::Input::Begun(leases.clone()));
-    let refused = engine.begun(leases);
-    if refused > 0 {
-        links.metrics.dropped_many("engine_leases", refused as u64);
-    }
+    hosted.add_unpolled(links, leases);
 }
 
 /// Engines choose their rail themselves: what they took counts for every path to that host.
@@ -128,16 +124,16 @@ fn handed_over(links: &Links, decode: &NodeName, handover: Handover) {
     });
 }
 
-async fn tell_of_engine(links: &Links, answers: mpsc::Sender<Vec<u8>>) {
-    let Some(mut card) = links.engine.get().map(|engine| engine.card()) else { return };
+async fn stream_engine_reports(links: &Links, answers: mpsc::Sender<Vec<u8>>) {
+    let Some(mut reports) = links.hosted.get().map(|hosted| hosted.subscribe()) else { return };
     loop {
-        let now = card.borrow_and_update().clone();
+        let now = reports.borrow_and_update().clone();
         if !say(&answers, &*now).await {
             return;
         }
         sleep(SPACING).await;
         tokio::select! {
-            changed = card.changed() => if changed.is_err() { return },
+            changed = reports.changed() => if changed.is_err() { return },
             () = sleep(HEARTBEAT - SPACING) => {}
         }
     }

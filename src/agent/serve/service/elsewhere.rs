@@ -9,7 +9,6 @@ use super::{Agency, Service, ServiceError, not_decode, overloaded};
 use crate::agent::serve::gateway::ask;
 use crate::agent::serve::questions::{Heard, Question, RouteQuestion, Routed};
 use crate::api::RouteRequest;
-use crate::engine::State;
 use crate::model::{LeaseId, NodeName, RequestId, Role};
 use crate::policy::record::DecisionRecord;
 
@@ -100,8 +99,8 @@ impl Agency {
             let turn = turn.finish() % hosts.len() as u64;
             hosts.rotate_left(usize::try_from(turn).unwrap_or_default());
         }
-        let fleet = self.links.fleet.lock();
-        hosts.sort_by_key(|host| fleet.state(host) != State::Up);
+        let hosts_up = self.links.router.read(|fleet, _| fleet.hosts_up());
+        hosts.sort_by_key(|host| !hosts_up.contains(host));
         hosts
     }
 

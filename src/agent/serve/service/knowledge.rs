@@ -1,11 +1,11 @@
 //! What an agent knows, as it tells it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use super::{Agency, DecisionFilter, Service, ServiceError, json, millis};
 use crate::api::{EngineLine, LeaseLine, MemberLine, PathLine, Status};
-use crate::engine::{Card, State};
+use crate::engines::State;
 use crate::model::{DecisionId, NodeName, PathState};
 
 /// So many probes that were all lost say that a path is closed.
@@ -165,52 +165,34 @@ fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-impl From<&Card> for EngineLine {
-    fn from(card: &Card) -> Self {
-        Self {
-            state: card.state.as_str().to_owned(),
-            url: card.url.clone(),
-            detail: card.detail.clone(),
-            models: card.models.iter().map(|model| model.id.clone()).collect(),
-            requests: card.load.running.saturating_add(card.load.waiting),
-        }
-    }
-}
-
 impl Agency {
-    /// The engines that this agent follows.
+    /// The engine of each member, as far as this agent knows. Of several it is one that is up, with all their requests.
     fn engines(&self) -> BTreeMap<NodeName, EngineLine> {
-        let fleet = self.links.fleet.lock();
-        let known = fleet.cards().filter(|(_, card)| !card.url.is_empty());
-        let mut engines: BTreeMap<_, _> = known
-            .map(|(node, card)| {
-                let mut line = EngineLine::from(card);
-                if fleet.has_left(node) {
-                    line.detail = format!("its agent is gone, its last word was {}", line.state);
-                    line.state = State::Unknown.as_str().to_owned();
-                }
-                (node.clone(), line)
-            })
-            .collect();
-        if let Some(engine) = self.links.engine.get() {
-            engines.insert(self.node.clone(), (&**engine.card().borrow()).into());
+        let mut views = self.engine_views();
+        views.sort_by_key(|engine| engine.state != State::Up);
+        let mut engines = BTreeMap::<NodeName, EngineLine>::new();
+        for (host, engine) in views.iter().filter_map(|engine| Some((engine.agent.clone()?, engine))) {
+            let add = |line: &mut EngineLine| line.requests = line.requests.saturating_add(engine.requests());
+            engines.entry(host).and_modify(add).or_insert_with(|| engine.into());
         }
+        engines.extend(self.links.hosted.get().map(|hosted| (self.node.clone(), (&hosted.summary()).into())));
         engines
     }
 
     /// Hosts whose agents name one engine: it would count twice.
     fn named_twice(&self) -> Vec<String> {
-        let mut at: BTreeMap<String, Vec<NodeName>> = BTreeMap::new();
+        let mut at: BTreeMap<String, BTreeSet<NodeName>> = BTreeMap::new();
         // The engine of a host that has left may have another agent now.
         let members = self.links.hosts(|_| true);
-        for (node, engine) in self.engines() {
-            if node != self.node && !members.contains_key(&node) {
-                continue;
-            }
-            at.entry(engine.url).or_default().push(node);
+        for engine in self.engine_views() {
+            at.entry(engine.url).or_default().extend(engine.agent.filter(|host| members.contains_key(host)));
+        }
+        let own = self.links.hosted.get().map(|hosted| hosted.report());
+        for engine in own.iter().flat_map(|report| report.engines()) {
+            at.entry(engine.status.url.clone()).or_default().insert(self.node.clone());
         }
         let twice = at.into_iter().filter(|(_, nodes)| nodes.len() > 1);
-        let note = |(url, nodes): (String, Vec<NodeName>)| {
+        let note = |(url, nodes): (String, BTreeSet<NodeName>)| {
             let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
             format!(
                 "{} name one engine, {url}: each engine has one agent (`engine.url` and `engine.advertise` there)",
@@ -223,7 +205,7 @@ impl Agency {
     /// What is amiss with how hosts are set up, in words.
     pub(super) fn setup_notes(&self) -> Vec<String> {
         let mut notes = self.named_twice();
-        notes.extend(self.links.fleet.lock().misfits());
+        notes.extend(self.routing_notes());
         notes.extend(self.links.closed_ports.lately().into_iter().map(|(node, at)| {
             format!(
                 "no probe reaches {node} at {at}, though the mesh does: that port seems closed, and its paths are \
@@ -236,20 +218,23 @@ impl Agency {
     /// What is amiss with this host's engine and its paths, in words.
     async fn notes(&self) -> Result<Vec<String>, ServiceError> {
         let mut notes = Vec::new();
-        if let Some(card) = self.links.engine.get().map(|engine| engine.card().borrow().clone())
-            && !card.detail.is_empty()
+        if let Some(status) = self.links.hosted.get().map(|hosted| hosted.summary())
+            && !status.detail.is_empty()
         {
-            notes.push(format!("the engine is {}: {}", card.state.as_str(), card.detail));
+            notes.push(format!("the engine is {}: {}", status.state.as_str(), status.detail));
         }
         if let Some(ledger) = self.links.ledger.get()
             && let Ok(Some(Some(silent_ms))) = ledger.read(|core, now| core.engine_silent_ms(now)).await
         {
-            let how = if self.links.engine.get().is_some() { "its GET /metrics" } else { "PUT /v1/capacity" };
+            let how = if self.links.hosted.get().is_some() { "its GET /metrics" } else { "PUT /v1/capacity" };
             notes.push(format!(
                 "the engine has not reported for {} s, though it used to: requests go to other hosts while those have \
                  room. Is it alive? ({how})",
                 silent_ms / 1_000
             ));
+        }
+        for engine in self.engine_views().iter().filter(|engine| engine.agent.is_none() && engine.state.is_down()) {
+            notes.push(format!("the engine {} is {}: {}", engine.name, engine.state.as_str(), engine.detail));
         }
         notes.extend(self.setup_notes());
         let Some(policy) = self.links.policy.get() else { return Ok(notes) };
@@ -281,15 +266,15 @@ impl Agency {
         };
         note(leases.iter().filter(|lease| lease.id.node == self.node).count() as u64, "leases granted");
         note(self.links.transfers.get().map_or(0, |transfers| transfers.running() as u64), "transfers under way");
-        if let Some(card) = self.links.engine.get().map(|engine| engine.card().borrow().clone())
-            && card.state == State::Up
+        if let Some(status) = self.links.hosted.get().map(|hosted| hosted.summary())
+            && status.state == State::Up
         {
-            note(u64::from(card.load.running) + u64::from(card.load.waiting), "requests in its engine");
-            let held = card.load.kv_tokens.saturating_sub(card.load.kv_tokens_free);
+            note(u64::from(status.load.running) + u64::from(status.load.waiting), "requests in its engine");
+            let held = status.load.kv_tokens.saturating_sub(status.load.kv_tokens_free);
             note(held, "tokens of KV in use, which other engines may still fetch");
         }
         if let Some(gateway) = self.links.gateway.get() {
-            note(gateway.standing().map(|(_, count)| count as u64).sum(), "requests of its gateway");
+            note(gateway.requests_by_phase().map(|(_, count)| count as u64).sum(), "requests of its gateway");
         }
         busy
     }

@@ -61,6 +61,8 @@ impl Service {
             };
             (member, heard)
         });
+        let direct = agency.direct_members().into_iter();
+        let members = members.chain(direct.map(|(member, report)| (member, Heard::Report(Box::new(report)))));
         let now_ms = links.clock.now().wall_ms;
         let orders = OrderLine::all(&links.orders(), now_ms);
         let mut mesh =

@@ -26,10 +26,15 @@ impl Service {
         let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
         let ttl = request.ttl.as_deref().map(parse_duration).transpose();
         let ttl = ttl.map_err(|detail| ServiceError::BadInput { field: "ttl", detail: detail.to_string() })?;
-        let members = self.members().await?;
         let now = links.clock.now();
         let order = request.order(&agency.node, now, ttl.map(millis), &links.console.orders.book());
         let mut order = order.map_err(|bad| ServiceError::BadInput { field: bad.field, detail: bad.detail })?;
+        // An engine that this gateway watches can be drained like the host that it stands for.
+        let is_drain = matches!(order.action, Action::Drain | Action::Undrain);
+        let direct = agency.direct_members().into_iter().map(|(member, _)| member).filter(|_| is_drain);
+        let mut members: Vec<_> = direct.collect();
+        let is_direct = members.iter().any(|member| order.host.as_ref() == Some(&member.node));
+        members.extend(self.members().await?);
         if !order.action.is_end() || !links.orders().iter().any(|(known, _)| order.covers(known)) {
             agency.check_names(&mut order, &members)?;
         }
@@ -55,7 +60,11 @@ impl Service {
             answers.into_iter().map(|(host, said)| (host, matches!(said, Said::Answer(Heard { changed: 1.. }))));
         let mut obeys: BTreeMap<_, _> = answers.chain([(agency.node.clone(), is_obeyed)]).collect();
         if let Some(host) = &order.host {
-            obeys = [(host.clone(), obeys.get(host) == Some(&true))].into();
+            let is_obeyed = match is_direct {
+                true => agency.await_draining(host, order.action == Action::Drain).await,
+                false => obeys.get(host) == Some(&true),
+            };
+            obeys = [(host.clone(), is_obeyed)].into();
         }
         let unconfirmed = obeys.into_iter().filter(|(_, obeys)| !obeys).map(|(host, _)| host).collect();
         links.console.given.send_replace(Some(Instant::now()));
@@ -72,6 +81,7 @@ impl Agency {
             members.iter().find(|member| member.node == *node && (is(member) || member.state == "down")).ok_or_else(
                 || {
                     let allowed = names(alive().filter(|member| is(member)).map(|member| &member.node));
+                    let allowed = if allowed.is_empty() { "none has an agent".to_owned() } else { allowed };
                     ServiceError::BadInput { field, detail: format!("found {node}, allowed {what}: {allowed}") }
                 },
             )

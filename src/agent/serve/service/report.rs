@@ -3,7 +3,7 @@
 use super::{Agency, DecisionFilter, Service, ServiceError, overloaded};
 use crate::api::{EngineLine, OverrideLine};
 use crate::console::{Cell, Doubt, PathDetail, Refusal, Report, reading};
-use crate::engine::State;
+use crate::engines::State;
 use crate::model::{NodeName, Reason};
 use crate::policy::explain::explain_candidate;
 
@@ -46,13 +46,13 @@ impl Service {
             (report.token_time_ms, report.recovering) = (quote.token_time_ms, recovering);
             report.silent_since_ms = silent_ms.map(|ms| now_ms.saturating_sub(ms));
         }
-        if let Some(card) = links.engine.get().map(|engine| engine.card().borrow().clone()) {
-            let load = &card.load;
-            (report.engine, report.engine_since_ms) = (Some(EngineLine::from(&*card)), memory.engine_since_ms());
+        if let Some(status) = links.hosted.get().map(|hosted| hosted.summary()) {
+            let load = &status.load;
+            (report.engine, report.engine_since_ms) = (Some(EngineLine::from(&status)), memory.engine_since_ms());
             (report.waiting, report.token_time_ms) = (load.is_read.then_some(load.waiting), load.token_time_ms);
             report.kv_used = (load.kv_tokens > 0).then(|| 1.0 - load.kv_tokens_free as f64 / load.kv_tokens as f64);
-            if card.state == State::Up && !card.detail.is_empty() {
-                report.notes.push(format!("the engine is up: {}", card.detail));
+            if status.state == State::Up && !status.detail.is_empty() {
+                report.notes.push(format!("the engine is up: {}", status.detail));
             }
         }
         Ok(report)

@@ -74,8 +74,8 @@ fn verdict(taken: Result<(), String>) -> SampleVerdict {
 impl Agency {
     /// Tells prefill hosts what this host's engine fetched from them, and puts their word in `verdicts`.
     async fn pass_on(&self, reports: &[SampleReport], verdicts: &mut [SampleVerdict]) {
-        let Some(engine) = self.links.engine.get() else { return };
-        let step_ms = engine.card().borrow().load.token_time_ms.unwrap_or(0.0);
+        let Some(hosted) = self.links.hosted.get() else { return };
+        let step_ms = hosted.summary().load.token_time_ms.unwrap_or(0.0);
         let mut by_source = BTreeMap::<&NodeName, Vec<_>>::new();
         for (report, verdict) in reports.iter().zip(verdicts).filter(|(report, _)| report.destination == self.node) {
             if let Some(source) = &report.source {

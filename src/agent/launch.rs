@@ -1,0 +1,40 @@
+//! How Seam's own programs run an agent: from an [`AgentConfig`], which the released methods of [`Agent`] cannot take.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::reload::{ReloadError, Reloaded};
+use super::{Agent, StartError};
+use crate::config::AgentConfig;
+use crate::engines::State;
+use crate::routing::EngineView;
+
+/// As [`Agent::start`].
+///
+/// # Errors
+/// [`StartError`] names the part of the configuration that is at fault.
+pub async fn start(config: AgentConfig) -> Result<Agent, StartError> {
+    Agent::start_boxed(config).await
+}
+
+/// As [`Agent::reload`], from the file and the flags that the agent was started with.
+///
+/// # Errors
+/// [`ReloadError`]; nothing has changed.
+pub async fn reload(agent: &Agent) -> Result<Reloaded, ReloadError> {
+    let source = agent.config.borrow().source.clone();
+    agent.reload_from(source).await
+}
+
+/// The gateway's engines, once each that it watches itself has been polled, or after `timeout`. Their first statuses are
+/// not logged until this returns, so that the caller can print them.
+pub async fn first_statuses(agent: &Agent, timeout: Duration) -> Vec<EngineView> {
+    let links = &agent.links;
+    let views = || links.router.read(|fleet, now| fleet.views(now));
+    let mut changes = links.router.subscribe();
+    let is_pending = |engine: &EngineView| engine.agent.is_none() && engine.state == State::Unknown;
+    let all_polled = async { while views().iter().any(is_pending) && changes.changed().await.is_ok() {} };
+    let _ = tokio::time::timeout(timeout, all_polled).await;
+    links.direct.logs_first_status.store(true, Ordering::Relaxed);
+    views()
+}

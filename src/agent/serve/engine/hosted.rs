@@ -1,0 +1,235 @@
+//! The engines that this agent reports to the mesh. They share its paths and its ledger, which gets their sum.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::MissedTickBehavior;
+
+use super::poller::{Polled, initial_status, session_limit};
+use super::{POLL_INTERVAL, Poller, credentials, is_news, log_status};
+use crate::agent::links::Links;
+use crate::agent::serve::api::ApiError;
+use crate::agent::settings;
+use crate::config::{AgentConfig, EngineSpec};
+use crate::console::Kind;
+use crate::engines::{Credentials, EngineStatus, Health, Load, State};
+use crate::ledger::{self, EngineWord, Input};
+use crate::model::{LeaseId, NodeName, Role};
+
+/// The limit on leases whose requests no poll has shown yet: more than a ledger holds.
+const MAX_UNPOLLED_LEASES: usize = 65_536;
+
+/// An agent's engines, as they cross the mesh. Gateways of 0.2 read only the first, without its name.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct EngineReport {
+    /// `None` means the name of the agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<NodeName>,
+    #[serde(flatten)]
+    pub(crate) status: EngineStatus,
+    #[serde(flatten)]
+    pub(crate) credentials: Credentials,
+    /// The agent's other engines.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) siblings: Vec<Self>,
+}
+
+impl EngineReport {
+    fn of(engines: impl IntoIterator<Item = (NodeName, EngineStatus, Credentials)>) -> Option<Self> {
+        let report = |(name, status, credentials)| Self { name: Some(name), status, credentials, siblings: Vec::new() };
+        let mut engines = engines.into_iter().map(report);
+        let first = engines.next()?;
+        Some(Self { siblings: engines.collect(), ..first })
+    }
+
+    /// This engine and its siblings.
+    pub(crate) fn engines(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.siblings)
+    }
+}
+
+/// What the rest of the agent knows about its engines.
+pub(crate) struct HostedEngines {
+    report: watch::Sender<Arc<EngineReport>>,
+    shared: Mutex<Shared>,
+}
+
+#[derive(Default)]
+struct Shared {
+    /// In the order of the engines.
+    credentials: Vec<Credentials>,
+    /// The leases whose requests were sent after the last poll began.
+    unpolled_leases: Vec<LeaseId>,
+    /// The KV bytes (0 if unknown) and the session limit of all decode engines, once they were polled.
+    capacity: Option<(u64, u32)>,
+}
+
+impl HostedEngines {
+    /// `None` if the agent hosts no engine.
+    pub(crate) fn new(config: &AgentConfig) -> Result<Option<Arc<Self>>, ApiError> {
+        let specs = config.hosted_engines();
+        let shared = Mutex::new(Shared { credentials: credentials::load_all(&specs)?, ..Shared::default() });
+        let report = EngineReport::of(
+            specs.iter().map(|spec| (spec.name.clone(), initial_status(spec), Credentials::default())),
+        );
+        Ok(report.map(|report| Arc::new(Self { report: watch::channel(Arc::new(report)).0, shared })))
+    }
+
+    fn shared(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_credentials(&self, credentials: Vec<Credentials>) {
+        self.shared().credentials = credentials;
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<EngineReport>> {
+        self.report.subscribe()
+    }
+
+    pub(crate) fn report(&self) -> Arc<EngineReport> {
+        self.report.borrow().clone()
+    }
+
+    /// The status of all engines as one: up if any is, with the sum of their loads.
+    pub(crate) fn summary(&self) -> EngineStatus {
+        let report = self.report();
+        if report.siblings.is_empty() {
+            return report.status.clone();
+        }
+        let up = || report.engines().map(|engine| &engine.status).filter(|status| status.state == State::Up);
+        let problems = report.engines().filter(|engine| !engine.status.detail.is_empty());
+        let problems: Vec<_> =
+            problems.map(|engine| format!("{}: {}", engine.status.url, engine.status.detail)).collect();
+        EngineStatus {
+            detail: problems.join("; "),
+            load: total_load(up()),
+            ..up().next().unwrap_or(&report.status).clone()
+        }
+    }
+
+    /// The ledger's settings, with the capacity that the engines have reported.
+    pub(crate) fn ledger_settings(&self, config: &AgentConfig) -> Option<ledger::Settings> {
+        let Some((kv_bytes, max_sessions)) = self.shared().capacity else { return settings::ledger(config, None) };
+        let settings = settings::ledger(config, Some(kv_bytes).filter(|bytes| *bytes > 0))?;
+        Some(ledger::Settings { max_sessions: max_sessions.clamp(1, settings::MAX_SESSIONS), ..settings })
+    }
+
+    /// The requests of these leases have been sent to an engine. Call it after telling the ledger.
+    pub(crate) fn add_unpolled(&self, links: &Links, leases: Vec<LeaseId>) {
+        let unpolled = &mut self.shared().unpolled_leases;
+        let free = MAX_UNPOLLED_LEASES.saturating_sub(unpolled.len());
+        if leases.len() > free {
+            links.metrics.dropped_many("engine_leases", (leases.len() - free) as u64);
+        }
+        unpolled.extend(leases.into_iter().take(free));
+    }
+
+    /// Gives the ledger the engines' own counts, which from now on include the requests of `polled_leases`.
+    fn update_ledger(
+        &self,
+        links: &Links,
+        config: &AgentConfig,
+        engines: &[(&EngineSpec, &EngineStatus)],
+        polled_leases: Vec<LeaseId>,
+    ) {
+        let decodes = || engines.iter().filter(|(spec, _)| spec.roles.contains(&Role::Decode));
+        // While none is up the host is closed, and the figures of a stuck or sleeping engine are the best there are.
+        let has_one_up = decodes().any(|(_, status)| status.state == State::Up);
+        let counts =
+            |status: &&EngineStatus| if has_one_up { status.state == State::Up } else { status.state != State::Dead };
+        let serving = || decodes().map(|(_, status)| *status).filter(counts);
+        let bytes = |tokens: fn(&Load) -> u64| {
+            serving().map(|it| tokens(&it.load).saturating_mul(it.load.bytes_per_token)).fold(0, u64::saturating_add)
+        };
+        let limit =
+            decodes().map(|(spec, status)| session_limit(spec, status.ranks.len())).fold(0, u32::saturating_add);
+        let capacity = Some((bytes(|load| load.kv_tokens), limit));
+        let previous = std::mem::replace(&mut self.shared().capacity, capacity);
+        if previous != capacity
+            && let Some(settings) = self.ledger_settings(config)
+        {
+            links.tell_ledger(Input::Configure(Box::new(settings)));
+        }
+        let load = total_load(serving());
+        let word = EngineWord {
+            active_sessions: load.requests(),
+            kv_bytes_free: (load.kv_tokens > 0).then(|| bytes(|load| load.kv_tokens_free)),
+            max_sessions: Some(load.max_sessions).filter(|max| (1..limit).contains(max)),
+            token_time_ms: load.token_time_ms,
+            ..EngineWord::default()
+        };
+        links.tell_ledger(Input::Read { word, contained: polled_leases });
+    }
+}
+
+/// A host is as fast as its fastest engine, because gateways avoid the slow ones.
+fn total_load<'a>(engines: impl Iterator<Item = &'a EngineStatus>) -> Load {
+    let add = |total: Load, load: Load| Load {
+        is_read: total.is_read && load.is_read,
+        running: total.running.saturating_add(load.running),
+        waiting: total.waiting.saturating_add(load.waiting),
+        max_sessions: total.max_sessions.saturating_add(load.max_sessions),
+        kv_tokens: total.kv_tokens.saturating_add(load.kv_tokens),
+        kv_tokens_free: total.kv_tokens_free.saturating_add(load.kv_tokens_free),
+        token_time_ms: total.token_time_ms.into_iter().chain(load.token_time_ms).reduce(f64::min),
+        ..total
+    };
+    engines.map(|status| status.load.clone()).reduce(add).unwrap_or_default()
+}
+
+/// Polls the hosted engines; never returns. A reload changes their settings, but not which they are.
+pub(crate) async fn watch(links: Arc<Links>, config: watch::Receiver<Arc<AgentConfig>>) {
+    let Some(hosted) = links.hosted.get() else { return };
+    let mut pollers: Vec<Poller> = config.borrow().hosted_engines().iter().map(Poller::new).collect();
+    let mut interval = tokio::time::interval(POLL_INTERVAL);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        interval.tick().await;
+        let config = config.borrow().clone();
+        let (specs, previous) = (config.hosted_engines(), hosted.report());
+        // A request that was sent before this poll starts is included in it.
+        let leases = std::mem::take(&mut hosted.shared().unpolled_leases);
+        let credentials = hosted.shared().credentials.clone();
+        let polls = pollers.iter_mut().zip(&specs).zip(&credentials);
+        let mut polled =
+            join_all(polls.map(|((it, spec), credentials)| it.poll(spec, credentials, || links.clock.now()))).await;
+        for ((spec, old), Polled { status, .. }) in specs.iter().zip(previous.engines()).zip(&mut polled) {
+            status.draining = links.doors.operator_closed();
+            announce(&links, &config.node.name, &spec.name, &old.status, status);
+        }
+        // An engine that usually reports its load, and did not now, has said nothing about these requests.
+        let mut healthy = polled.iter().filter(|polled| polled.health == Health::Well).peekable();
+        let is_counted =
+            healthy.peek().is_some() && healthy.all(|it| it.status.load.is_read || it.status.load.kv_tokens == 0);
+        if !is_counted {
+            hosted.add_unpolled(&links, leases);
+        } else if links.ledger.get().is_some() {
+            let engines: Vec<_> = specs.iter().zip(polled.iter().map(|polled| &polled.status)).collect();
+            hosted.update_ledger(&links, &config, &engines, leases);
+        }
+        // A decode host takes leases only for a decode engine.
+        let counts = |spec: &EngineSpec| links.ledger.get().is_none() || spec.roles.contains(&Role::Decode);
+        let is_serving = specs.iter().zip(&polled).any(|(spec, it)| counts(spec) && it.status.state == State::Up);
+        links.doors.engine(!is_serving, |input| links.tell_own_ledger(input));
+        let engines = specs.into_iter().zip(polled).zip(credentials);
+        let report =
+            EngineReport::of(engines.map(|((spec, polled), credentials)| (spec.name, polled.status, credentials)));
+        if let Some(report) = report.filter(|report| *report != *previous) {
+            hosted.report.send_replace(Arc::new(report));
+        }
+    }
+}
+
+/// Logs a change of status, and adds it to the console's history.
+fn announce(links: &Links, host: &NodeName, engine: &NodeName, old: &EngineStatus, new: &EngineStatus) {
+    if is_news(old, new) {
+        log_status(engine, new);
+    }
+    // Being found up at the start is no change.
+    if new.state != old.state && (old.state, new.state) != (State::Unknown, State::Up) {
+        links.console.memory.note(host, Kind::Engine, format!("{engine}: engine {}", new.state.as_str()));
+    }
+}

@@ -1,0 +1,110 @@
+//! Reads the start of an engine's response: whether another engine could still take over, and whether it is an error.
+
+use std::sync::LazyLock;
+
+use memchr::memmem::{Finder, FinderRev};
+use serde::Deserialize;
+
+/// An engine that stops or goes to sleep aborts its requests, with status 200 and partial text.
+pub(super) const ABORTED: &str = "the engine aborted the request";
+
+pub(super) fn was_aborted(response: &[u8]) -> bool {
+    // Inside a string, the quotes would be escaped.
+    static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""finish_reason":"abort""#));
+    FINDER.find(response).is_some()
+}
+
+/// The output tokens in the usage of a whole response.
+pub(super) fn output_tokens(response: &[u8]) -> Option<u64> {
+    static NAMES: LazyLock<[FinderRev<'_>; 2]> =
+        LazyLock::new(|| ["\"completion_tokens\":", "\"output_tokens\":"].map(FinderRev::new));
+    let rest =
+        NAMES.iter().find_map(|name| response.get(name.rfind(response)? + name.needle().len()..))?.trim_ascii_start();
+    let digits = rest.get(..rest.iter().position(|byte| !byte.is_ascii_digit())?)?;
+    std::str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// What the start of a stream contains.
+#[derive(Debug, PartialEq)]
+pub(super) enum StreamStart {
+    /// Only events that any engine would send.
+    Preamble,
+    /// Part of the output.
+    Content,
+    /// An error.
+    Error(serde_json::Value),
+}
+
+/// Events that engines send before they have computed anything.
+const PREAMBLE_EVENTS: [&str; 5] =
+    ["response.created", "response.queued", "response.in_progress", "message_start", "ping"];
+
+/// Classifies the start of an event stream. An event counts once its line is complete.
+pub(super) fn stream_start(stream: &[u8]) -> StreamStart {
+    #[derive(Deserialize)]
+    struct Event {
+        error: serde_json::Value,
+    }
+    let Some(end) = stream.iter().rposition(|byte| *byte == b'\n') else { return StreamStart::Preamble };
+    let whole = stream.get(..end).unwrap_or_default();
+    let mut event = "";
+    for line in whole.split(|byte| *byte == b'\n') {
+        let line = std::str::from_utf8(line).unwrap_or_default().trim_end_matches('\r');
+        if line.is_empty() {
+            event = "";
+        }
+        if let Some(name) = line.strip_prefix("event:") {
+            event = name.trim();
+        } else if let Some(data) = line.strip_prefix("data:") {
+            // Most events are output, so only those with this key near their start are parsed.
+            let is_error = event == "error" || data.get(..48).unwrap_or(data).contains("\"error\"");
+            if let Some(Event { error }) = is_error.then(|| serde_json::from_str(data).ok()).flatten()
+                && !error.is_null()
+            {
+                return StreamStart::Error(error);
+            }
+            if !PREAMBLE_EVENTS.contains(&event) {
+                return StreamStart::Content;
+            }
+        }
+    }
+    StreamStart::Preamble
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_tokens_come_from_the_usage() {
+        assert_eq!(output_tokens(br#"{"usage":{"prompt_tokens":9,"completion_tokens":24}}"#), Some(24));
+        assert_eq!(output_tokens(br#"{"usage": {"output_tokens": 7}}"#), Some(7));
+        assert_eq!(output_tokens(br#"{"text":"\"completion_tokens\":3 "}"#), None);
+        assert_eq!(output_tokens(br#"{"usage":{"completion_tokens":2"#), None, "more digits may come");
+    }
+
+    #[test]
+    fn a_stream_starts_with_content_or_an_error() {
+        let of = |text: &str| stream_start(text.as_bytes());
+        let error = serde_json::json!({"code": 400});
+        for stream in [
+            "data: {\"error\": {\"code\": 400}}\n\ndata: [DONE]\n\n",
+            ": keep-alive\n\ndata: {\"error\": {\"code\": 400}}\r\n\r\n",
+            "event: message_start\ndata: {}\n\nevent: error\ndata: {\"type\": \"error\", \"error\": {\"code\": 400}}\n\n",
+        ] {
+            assert_eq!(of(stream), StreamStart::Error(error.clone()), "{stream}");
+        }
+        for fine in [
+            "data: {\"id\": \"an error\"}\n\n",
+            "data: {\"error\": null, \"id\": 1}\n\n",
+            "data: [DONE]\n\n",
+            "event: response.created\ndata: {}\n\nevent: response.output_item.added\ndata: {}\n\n",
+            "event: ping\ndata: {}\n\ndata: {\"id\": 1}\n\n",
+        ] {
+            assert_eq!(of(fine), StreamStart::Content, "{fine}");
+        }
+        for nothing in ["", ": keep-alive\n\n", "data: {\"id\"", "event: response.created\ndata: {}\n\n"] {
+            assert_eq!(of(nothing), StreamStart::Preamble, "{nothing}");
+        }
+    }
+}

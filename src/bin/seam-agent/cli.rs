@@ -1,0 +1,175 @@
+//! The command line, and the configuration that it stands for.
+
+mod engines;
+mod router_flags;
+mod router_table;
+
+use std::ffi::OsString;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+
+use clap::error::ErrorKind;
+use clap::{CommandFactory, FromArgMatches, Parser};
+use seam::unstable::ConfigSource;
+use seam::unstable::routing::EngineRole;
+
+use crate::log;
+use router_flags::RouterFlags;
+
+const EXAMPLES: &str = "  \
+    seam-agent --worker-urls http://gpu-0:8000 http://gpu-1:8000\n  \
+    seam-agent --prefill http://gpu-0:8000 --decode http://gpu-1:8000 --decode http://gpu-2:8000";
+
+const ROUTER_POINTER: &str = "A command line of vllm-router or sglang-router works too, with --policy, --kv-connector, \
+    --prometheus-port and the rest. Flags that have no effect are logged, and those that are unsafe to ignore are \
+    errors. See docs/command-line.md.";
+
+#[derive(Parser)]
+#[command(name = "seam-agent", version = seam::BUILD, max_term_width = 100)]
+#[command(about = about(), after_help = ROUTER_POINTER)]
+struct Cli {
+    /// Engines that serve whole requests.
+    #[arg(long, value_name = "URL", num_args = 0..)]
+    worker_urls: Vec<String>,
+    /// A prefill engine, and optionally its bootstrap port (SGLang, Mooncake); repeatable.
+    #[arg(long, value_names = ["URL", "BOOTSTRAP_PORT"], num_args = 1..)]
+    prefill: Vec<String>,
+    /// Decode engines; repeatable.
+    #[arg(long, value_name = "URL", num_args = 1..)]
+    decode: Vec<String>,
+    /// The gateway's IP address; 0.0.0.0 for all interfaces [default: 127.0.0.1].
+    #[arg(long, value_name = "IP", value_parser = parse_host, overrides_with = "host")]
+    host: Option<IpAddr>,
+    /// The gateway's port; 0 picks a free one [default: 7985].
+    #[arg(long, overrides_with = "port")]
+    port: Option<u16>,
+    /// Let any client of the gateway add and remove engines (POST and DELETE /workers). Whoever adds an engine
+    /// receives prompts.
+    #[arg(long)]
+    allow_worker_changes: bool,
+    /// Set any configuration key, such as gateway.wait=10s; repeatable.
+    #[arg(long, value_name = "KEY=VALUE")]
+    set: Vec<String>,
+    /// A configuration file (TOML). Flags override it.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Validate the configuration, print the effective one, and exit.
+    #[arg(long)]
+    check: bool,
+    /// What is logged to standard error [default: RUST_LOG, or info].
+    #[arg(long, value_name = "LEVEL", value_enum, ignore_case = true, overrides_with = "log_level")]
+    log_level: Option<log::Level>,
+    /// The format of log lines.
+    #[arg(long, value_name = "FORMAT", value_enum, default_value_t = log::Format::Text)]
+    log_format: log::Format,
+    #[command(flatten)]
+    router: RouterFlags,
+}
+
+/// What a command line asks for.
+#[derive(Debug)]
+pub(crate) struct Launch {
+    pub(crate) source: ConfigSource,
+    /// Print the configuration instead of running it.
+    pub(crate) check: bool,
+    pub(crate) log_level: Option<log::Level>,
+    pub(crate) log_format: log::Format,
+    /// The parts of the command line that have no effect, one line each.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Parses `args`, which start with the program's name. `--help` and `--version` are errors too, as usual with clap.
+pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Launch, clap::Error> {
+    let args: Vec<OsString> = args.into_iter().flat_map(normalize).collect();
+    // Before clap, whose errors quote arguments, which may be secrets here.
+    router_flags::reject_unsupported(&args).map_err(usage_error)?;
+    let matches = Cli::command().args(router_flags::table_args()).try_get_matches_from(args)?;
+    let cli = Cli::from_arg_matches(&matches)?;
+
+    let listed = engines::parse(&[
+        engines::Flag::new("--worker-urls", EngineRole::Both, &cli.worker_urls, matches.indices_of("worker_urls")),
+        engines::Flag::new("--prefill", EngineRole::Prefill, &cli.prefill, matches.indices_of("prefill")),
+        engines::Flag::new("--decode", EngineRole::Decode, &cli.decode, matches.indices_of("decode")),
+    ]);
+    if listed.engines.is_empty() && !listed.problems.is_empty() {
+        return Err(usage_error(listed.problems.join("\n")));
+    }
+    if listed.engines.is_empty() && !cli.starts_without_engines() {
+        return Err(usage_error(format!(
+            "no engines and no configuration file\n\nStart a gateway in front of your engines:\n{EXAMPLES}\n\n\
+             Or use --config FILE, or --port PORT for a gateway without engines. See --help."
+        )));
+    }
+
+    let mut warnings: Vec<_> = listed.problems.iter().map(|problem| format!("skipping an engine: {problem}")).collect();
+    let only_prefills = !listed.engines.is_empty() && listed.engines.iter().all(|it| it.role == EngineRole::Prefill);
+    if only_prefills && cli.config.is_none() {
+        warnings.push("only prefill engines are listed; requests need a decode engine too (--decode URL)".to_owned());
+    }
+    warnings.extend(cli.router.policy_warning());
+    warnings.extend(router_flags::table_warnings(&matches));
+    Ok(Launch {
+        source: cli.source(&listed.engines)?,
+        check: cli.check,
+        log_level: cli.log_level,
+        log_format: cli.log_format,
+        warnings,
+    })
+}
+
+impl Cli {
+    fn starts_without_engines(&self) -> bool {
+        let has_address = self.host.is_some() || self.port.is_some();
+        self.config.is_some() || has_address || self.allow_worker_changes || !self.set.is_empty()
+    }
+
+    fn source(&self, engines: &[engines::Engine]) -> Result<ConfigSource, clap::Error> {
+        let mut source = ConfigSource::default();
+        (source.file, source.host, source.port) = (self.config.clone(), self.host, self.port);
+        for engine in engines {
+            source.add_engine(&engine.url, engine.role, None, engine.bootstrap_port);
+        }
+        let mut settings = self.router.settings(self.host);
+        settings.extend(self.allow_worker_changes.then(|| "gateway.allow_worker_changes=true".to_owned()));
+        // `--set` comes last, so it overrides the keys that other flags imply.
+        for setting in settings.iter().chain(&self.set) {
+            source.set(setting).map_err(|problem| usage_error(format!("--set: {problem}")))?;
+        }
+        Ok(source)
+    }
+}
+
+fn about() -> String {
+    format!(
+        "An OpenAI-compatible gateway for vLLM and SGLang engines.\n\n{EXAMPLES}\n\n\
+         It needs no file and nothing on the GPU hosts. With --config it also runs as an agent of a mesh, which \
+         measures the KV-cache transfer paths between hosts."
+    )
+}
+
+/// Turns `--worker_urls` into `--worker-urls`, and splits `--prefill=URL` so that more values can follow it.
+fn normalize(arg: OsString) -> Vec<OsString> {
+    let Some(text) = arg.to_str().filter(|text| text.starts_with("--")) else { return vec![arg] };
+    let (name, value) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
+    let name = name.replace('_', "-");
+    match value {
+        None => vec![name.into()],
+        Some(value) if matches!(&*name, "--worker-urls" | "--prefill" | "--decode") => vec![name.into(), value.into()],
+        Some(value) => vec![format!("{name}={value}").into()],
+    }
+}
+
+fn parse_host(text: &str) -> Result<IpAddr, &'static str> {
+    if text.eq_ignore_ascii_case("localhost") {
+        return Ok(Ipv4Addr::LOCALHOST.into());
+    }
+    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    bare.parse().map_err(|_| "expected an IP address without a port, such as 0.0.0.0, or localhost")
+}
+
+fn usage_error(message: String) -> clap::Error {
+    clap::Error::raw(ErrorKind::ValueValidation, message + "\n")
+}
+
+#[cfg(test)]
+mod tests;

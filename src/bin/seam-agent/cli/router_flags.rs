@@ -1,0 +1,133 @@
+//! The flags of vllm-router and sglang-router. Those in [`RouterFlags`] set a configuration key; the rest are in
+//! [`TOPICS`].
+
+use std::ffi::OsString;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Args};
+use seam::unstable::engines::Connector;
+
+use super::parse_host;
+use super::router_table::{Action, Arity, TOPICS};
+
+/// Both routers' default.
+const PROMETHEUS_PORT: u16 = 29_000;
+/// The values of `gateway.policy`.
+const OWN_POLICIES: [&str; 3] = ["seam", "round_robin", "random"];
+/// Policies that `seam` replaces.
+const OTHER_POLICIES: [&str; 8] = [
+    "cache_aware",
+    "kv_aware",
+    "power_of_two",
+    "consistent_hash",
+    "sticky_least_loaded",
+    "prefix_hash",
+    "manual",
+    "bucket",
+];
+
+// As with Python's argparse, the last occurrence of a flag wins.
+#[derive(Args)]
+pub(super) struct RouterFlags {
+    #[arg(long, hide = true, value_parser = parse_policy, overrides_with = "policy")]
+    policy: Option<String>,
+    #[arg(long, hide = true, value_parser = parse_policy, overrides_with = "prefill_policy")]
+    prefill_policy: Option<String>,
+    #[arg(long, hide = true, value_parser = parse_policy, overrides_with = "decode_policy")]
+    decode_policy: Option<String>,
+    #[arg(long, hide = true, value_parser = parse_connector, overrides_with = "kv_connector")]
+    kv_connector: Option<String>,
+    #[arg(long, hide = true, value_parser = parse_host, overrides_with = "prometheus_host")]
+    prometheus_host: Option<IpAddr>,
+    #[arg(long, hide = true, overrides_with = "prometheus_port")]
+    prometheus_port: Option<u16>,
+    #[arg(long, hide = true, overrides_with = "disable_retries")]
+    disable_retries: bool,
+}
+
+impl RouterFlags {
+    /// The `KEY=VALUE` settings that these flags stand for.
+    pub(super) fn settings(&self, gateway_host: Option<IpAddr>) -> Vec<String> {
+        let mut settings = Vec::new();
+        for (name, policy) in self.policies() {
+            let policy = if OWN_POLICIES.contains(&policy) { policy } else { "seam" };
+            settings.push(format!("gateway.{}={policy}", name.replace('-', "_")));
+        }
+        settings.extend(self.kv_connector.as_ref().map(|connector| format!("engine.connector={connector}")));
+        if self.prometheus_host.is_some() || self.prometheus_port.is_some() {
+            let host = self.prometheus_host.or(gateway_host).unwrap_or(Ipv4Addr::LOCALHOST.into());
+            let bind = SocketAddr::new(host, self.prometheus_port.unwrap_or(PROMETHEUS_PORT));
+            settings.push(format!("metrics.bind=\"{bind}\""));
+        }
+        settings.extend(self.disable_retries.then(|| "gateway.retries=0".to_owned()));
+        settings
+    }
+
+    /// One line for all policies that Seam replaces with its own.
+    pub(super) fn policy_warning(&self) -> Option<String> {
+        let replaced = self.policies().filter(|(_, policy)| !OWN_POLICIES.contains(policy));
+        let flags: Vec<_> = replaced.map(|(name, policy)| format!("--{name} {policy}")).collect();
+        let instead = "Seam chooses by load, cached prefixes, and the speed of engines and paths";
+        (!flags.is_empty()).then(|| format!("ignoring {}: {instead}", flags.join(", ")))
+    }
+
+    fn policies(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        [("policy", &self.policy), ("prefill-policy", &self.prefill_policy), ("decode-policy", &self.decode_policy)]
+            .into_iter()
+            .filter_map(|(name, policy)| Some((name, policy.as_deref()?)))
+    }
+}
+
+fn parse_policy(text: &str) -> Result<String, String> {
+    let name = text.to_ascii_lowercase().replace('-', "_");
+    if OWN_POLICIES.contains(&&*name) || OTHER_POLICIES.contains(&&*name) {
+        return Ok(name);
+    }
+    Err(format!("expected {}, or one that seam replaces: {}", OWN_POLICIES.join(", "), OTHER_POLICIES.join(", ")))
+}
+
+fn parse_connector(text: &str) -> Result<String, String> {
+    text.parse::<Connector>().map(|_| text.to_owned()).map_err(|problem| format!("unsupported connector: {problem}"))
+}
+
+/// Fails with one line for each topic that Seam must not ignore. It never quotes a flag's value.
+pub(super) fn reject_unsupported(args: &[OsString]) -> Result<(), String> {
+    let args: Vec<_> = args.iter().map(|arg| arg.to_string_lossy()).collect();
+    let following = args.iter().skip(1).map(|next| Some(&**next)).chain([None]);
+    let flags = args.iter().zip(following).filter_map(|(arg, next)| {
+        let flag = arg.strip_prefix("--")?;
+        Some(flag.split_once('=').map_or((flag, next), |(name, value)| (name, Some(value))))
+    });
+    let flags: Vec<(&str, Option<&str>)> = flags.collect();
+
+    let problems = TOPICS.iter().filter_map(|topic| {
+        let Action::Reject { advice, unless } = topic.action else { return None };
+        let is_harmless = |value: Option<&str>| value.is_some_and(|value| unless.contains(&value));
+        let names = topic.names_where(|name| flags.iter().any(|&(flag, value)| flag == name && !is_harmless(value)))?;
+        Some(format!("unsupported {names}: {advice}"))
+    });
+    let problems: Vec<_> = problems.collect();
+    if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
+}
+
+/// A hidden argument for each flag in [`TOPICS`].
+pub(super) fn table_args() -> impl Iterator<Item = Arg> {
+    TOPICS.iter().flat_map(|topic| topic.flags).map(|&(name, arity)| {
+        let arg = Arg::new(name).long(name).hide(true);
+        match arity {
+            Arity::Switch => arg.action(ArgAction::Count),
+            Arity::One => arg.action(ArgAction::Append).value_name("VALUE").allow_negative_numbers(true),
+            Arity::List => arg.action(ArgAction::Append).value_name("VALUE").num_args(0..),
+        }
+    })
+}
+
+/// One line for each topic whose flags were given and have no effect.
+pub(super) fn table_warnings(matches: &ArgMatches) -> impl Iterator<Item = String> {
+    TOPICS.iter().filter_map(|topic| {
+        let Action::Ignore { instead } = topic.action else { return None };
+        let names = topic.names_where(|name| matches.value_source(name) == Some(ValueSource::CommandLine))?;
+        Some(format!("ignoring {names}: {instead}"))
+    })
+}

@@ -1,0 +1,146 @@
+//! `seamctl demo --gateway`: the same conversations and faults with Seam's policy and with round robin.
+//!
+//! Each policy has its own `deployment` of mock engines and a gateway. Both get the `workload` at the same time
+//! through `client`, phase by phase, and `report` compares what the clients measured.
+
+mod client;
+mod deployment;
+mod report;
+mod workload;
+
+use std::convert::Infallible;
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use seam::api::Found;
+use seam::console::Why;
+use seam::unstable::routing::EngineView;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::{end_passing_line, progress};
+use crate::engines::condition;
+use crate::exit::{Failure, print};
+use deployment::{Deployment, ENGINES, KILLED_ENGINE, SLOW_ENGINE, SLOWDOWN};
+use report::{Endpoints, Explained, PhaseReport, Report};
+use workload::{Conversation, Phase};
+
+/// How often the narration reads the state of Seam's engines.
+const WATCH_INTERVAL: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The flags of `seamctl demo` that apply with `--gateway`.
+pub(super) struct Options {
+    pub(super) seed: u64,
+    pub(super) keep: bool,
+    pub(super) json: bool,
+}
+
+pub(super) async fn run(options: Options, stop: &CancellationToken) -> Result<(), Failure> {
+    let intro =
+        format!("Starting two gateways, Seam and round robin, each in front of its own {ENGINES} mock vLLM engines.");
+    progress(&intro, false);
+    let seam = Deployment::start("seam").await.map_err(Failure::failed)?;
+    let baseline = Deployment::start("round_robin").await.map_err(Failure::failed)?;
+    let report = stop.run_until_cancelled(compare(&seam, &baseline, options.seed)).await;
+    end_passing_line();
+    baseline.shutdown().await;
+    let Some(mut report) = report else {
+        seam.shutdown().await;
+        return Err(Failure::failed(anyhow!("the demo was interrupted")));
+    };
+    report.endpoints = options.keep.then(|| Endpoints::of(&seam));
+    let text =
+        if options.json { serde_json::to_string(&report).map_err(Failure::failed)? + "\n" } else { report.text() };
+    if options.keep {
+        // If standard output is closed, nobody learns the URLs, so there is no reason to wait.
+        let mut out = std::io::stdout();
+        if out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_ok() {
+            stop.cancelled().await;
+        }
+        seam.shutdown().await;
+    } else {
+        seam.shutdown().await;
+        print(&text)?;
+    }
+    match report.phases.iter().map(|phase| phase.seam.failed).sum::<usize>() {
+        0 => Ok(()),
+        failed => Err(Failure::failed(anyhow!("{failed} of the requests through Seam failed; see the summary"))),
+    }
+}
+
+async fn compare(seam: &Deployment, baseline: &Deployment, seed: u64) -> Report {
+    let conversations = workload::generate(seed);
+    let seconds: u64 = Phase::ALL.iter().map(|phase| phase.duration().as_secs()).sum();
+    progress(
+        &format!("Sending both the same {} streaming conversations, for about {seconds} s.", conversations.len()),
+        false,
+    );
+    let mut phases = Vec::new();
+    let mut last_ids = Vec::new();
+    let mut known = seam.engine_views().await.unwrap_or_default();
+    for (number, phase) in (1..).zip(Phase::ALL) {
+        let event = match phase {
+            Phase::Healthy => "all engines are healthy".to_owned(),
+            Phase::Slow => format!("{SLOW_ENGINE} becomes {SLOWDOWN} times slower, but still passes its health checks"),
+            Phase::Killed => format!("{KILLED_ENGINE} is killed, and {SLOW_ENGINE} stays slow"),
+        };
+        progress(&format!("Phase {number} of {}: {event}.", Phase::ALL.len()), false);
+        let both = async { tokio::join!(seam.run(phase, &conversations), baseline.run(phase, &conversations)) };
+        let (with_seam, with_baseline) = tokio::select! {
+            results = both => results,
+            never = narrate(seam, baseline, phase, &conversations, &mut known) => match never {},
+        };
+        phases.push(PhaseReport::new(phase, &with_seam, &with_baseline));
+        last_ids = with_seam.outcomes.into_iter().map(|outcome| outcome.id).collect();
+    }
+    Report { seed, phases, explain: explain(seam, &last_ids).await, endpoints: None }
+}
+
+/// Prints the progress of a phase, and each change in how Seam treats an engine.
+async fn narrate(
+    seam: &Deployment,
+    baseline: &Deployment,
+    phase: Phase,
+    conversations: &[Conversation],
+    known: &mut Vec<EngineView>,
+) -> Infallible {
+    let total: usize = conversations.iter().map(|conversation| conversation.turns_in(phase).count()).sum();
+    let (start, mut next_progress) = (Instant::now(), PROGRESS_INTERVAL);
+    loop {
+        tokio::time::sleep(WATCH_INTERVAL).await;
+        let engines = seam.engine_views().await.unwrap_or_else(|| known.clone());
+        let elapsed = start.elapsed();
+        for (old, new) in known.iter().zip(&engines).filter(|(old, new)| condition(old) != condition(new)) {
+            let (name, state, seconds) = (&old.name, condition(new), elapsed.as_secs_f64());
+            progress(&format!("  {seconds:4.1} s  Seam marks {name} as {state}"), false);
+        }
+        *known = engines;
+        if elapsed >= next_progress || crate::paint::rewrites() {
+            next_progress = elapsed + PROGRESS_INTERVAL;
+            let (seconds, ours, theirs) = (elapsed.as_secs_f64(), seam.finished(), baseline.finished());
+            progress(
+                &format!("  {seconds:4.1} s  of {total} requests, Seam has finished {ours}, round robin {theirs}"),
+                true,
+            );
+        }
+    }
+}
+
+/// Explains the first of these requests that was retried. If a health check found the dead engine before any request
+/// did, that is the first request.
+async fn explain(seam: &Deployment, ids: &[String]) -> Option<Explained> {
+    let mut first = None;
+    for id in ids {
+        let Ok(found) = seam.api.get::<Found>(&format!("/v1/requests/{id}")).await else { continue };
+        let Ok(why) = Why::of(id, &found) else { continue };
+        let retried = found.requests.iter().flat_map(|request| &request.tries).any(|attempt| attempt.failed.is_some());
+        let explained = Explained { request_id: id.clone(), retried, text: why.text };
+        if retried {
+            return Some(explained);
+        }
+        first.get_or_insert(explained);
+    }
+    first
+}

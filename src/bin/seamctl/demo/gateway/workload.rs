@@ -1,0 +1,146 @@
+//! Seeded multi-turn conversations about a document each, with a fixed schedule.
+//!
+//! The mock's output depends only on its prompt, so every request, history included, is known in advance. Both
+//! gateways therefore get the same bytes, and every response can be checked.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use seam::unstable::mock::expected_text;
+use serde::Serialize;
+use serde_json::json;
+
+/// The model that the mock engines serve.
+pub(super) const MODEL: &str = "tiny";
+const TURNS: usize = 5;
+const SYSTEM_PROMPT_TOKENS: usize = 100;
+const DOCUMENT_TOKENS: Range<usize> = 1_000..2_000;
+const QUESTION_TOKENS: Range<usize> = 20..80;
+const OUTPUT_TOKENS: Range<usize> = 16..33;
+const CONVERSATION_GAP_MS: Range<u64> = 100..500;
+const TURN_GAP_MS: Range<u64> = 600..1_400;
+
+/// A part of the schedule, named after the fault that begins with it. Faults stay in effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Phase {
+    Healthy,
+    Slow,
+    Killed,
+}
+
+impl Phase {
+    pub(super) const ALL: [Self; 3] = [Self::Healthy, Self::Slow, Self::Killed];
+
+    pub(super) fn duration(self) -> Duration {
+        Duration::from_secs(match self {
+            Self::Healthy | Self::Killed => 7,
+            Self::Slow => 10,
+        })
+    }
+
+    /// The phase at this time of the schedule, and how far into it that is; `None` after the end.
+    fn at(mut time: Duration) -> Option<(Self, Duration)> {
+        for phase in Self::ALL {
+            match time.checked_sub(phase.duration()) {
+                Some(rest) => time = rest,
+                None => return Some((phase, time)),
+            }
+        }
+        None
+    }
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) struct Conversation {
+    turns: Vec<Turn>,
+}
+
+impl Conversation {
+    pub(super) fn turns_in(&self, phase: Phase) -> impl Iterator<Item = &Turn> {
+        self.turns.iter().filter(move |turn| turn.phase == phase)
+    }
+}
+
+/// One streaming chat request.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Turn {
+    /// Its `x-request-id`.
+    pub(super) id: String,
+    phase: Phase,
+    /// When it is due, from the start of its phase. It also waits for the response to the previous turn.
+    pub(super) due: Duration,
+    pub(super) body: Bytes,
+    pub(super) output_tokens: usize,
+    pub(super) expected_text: String,
+}
+
+pub(super) fn generate(seed: u64) -> Vec<Conversation> {
+    let mut random = ChaCha8Rng::seed_from_u64(seed);
+    let system_prompt = text(&mut random, SYSTEM_PROMPT_TOKENS);
+    let (mut conversations, mut start) = (Vec::new(), Duration::ZERO);
+    while Phase::at(start).is_some() {
+        conversations.push(conversation(&mut random, conversations.len() + 1, &system_prompt, start));
+        start += Duration::from_millis(random.random_range(CONVERSATION_GAP_MS));
+    }
+    conversations
+}
+
+fn conversation(random: &mut ChaCha8Rng, number: usize, system_prompt: &str, mut time: Duration) -> Conversation {
+    let mut messages = vec![json!({"role": "system", "content": system_prompt})];
+    let mut turns = Vec::new();
+    for turn in 1..=TURNS {
+        let Some((phase, due)) = Phase::at(time) else { break };
+        let tokens = random.random_range(if turn == 1 { DOCUMENT_TOKENS } else { QUESTION_TOKENS });
+        messages.push(json!({"role": "user", "content": text(random, tokens)}));
+        let output_tokens = random.random_range(OUTPUT_TOKENS);
+        let body = json!({"model": MODEL, "messages": messages, "max_tokens": output_tokens, "stream": true});
+        let expected_text = expected_text(&body);
+        messages.push(json!({"role": "assistant", "content": expected_text}));
+        let id = format!("chat-{number}-turn-{turn}");
+        turns.push(Turn { id, phase, due, body: body.to_string().into(), output_tokens, expected_text });
+        time += Duration::from_millis(random.random_range(TURN_GAP_MS));
+    }
+    Conversation { turns }
+}
+
+/// Random words of four bytes, which is one token of the mock.
+fn text(random: &mut ChaCha8Rng, tokens: usize) -> String {
+    let word = |[a, b, c, _]: [u8; 4]| [b' ', b'a' + a % 26, b'a' + b % 26, b'a' + c % 26].map(char::from);
+    (0..tokens).flat_map(|_| word(random.random::<u32>().to_le_bytes())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn the_seed_decides_the_workload() {
+        let first = generate(1);
+        assert!(first == generate(1));
+        assert!(first != generate(2));
+    }
+
+    #[test]
+    fn a_turn_repeats_the_history_and_the_last_response() {
+        let turns = generate(1).swap_remove(0).turns;
+        assert_eq!(turns.len(), TURNS);
+        let messages = |turn: &Turn| serde_json::from_slice::<Value>(&turn.body).unwrap()["messages"].take();
+        let (first, second) = (messages(&turns[0]), messages(&turns[1]));
+        assert_eq!(first.as_array().unwrap()[..], second.as_array().unwrap()[..2]);
+        assert_eq!(second[2]["content"], turns[0].expected_text);
+        assert_eq!(turns[0].expected_text.len(), 4 * turns[0].output_tokens);
+    }
+
+    #[test]
+    fn phases_follow_each_other() {
+        assert_eq!(Phase::at(Duration::ZERO), Some((Phase::Healthy, Duration::ZERO)));
+        assert_eq!(Phase::at(Phase::Healthy.duration()), Some((Phase::Slow, Duration::ZERO)));
+        assert_eq!(Phase::at(Phase::ALL.map(Phase::duration).into_iter().sum()), None);
+    }
+}

@@ -1,0 +1,133 @@
+//! `seamctl engines`: list, add and remove the engines that a gateway routes to.
+
+mod text;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::anyhow;
+use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
+use clap::{Args, Subcommand};
+use seam::api::Done;
+use seam::client::{Client, ClientError, segment};
+use seam::unstable::NewEngine;
+use seam::unstable::engines::State;
+use seam::unstable::routing::{EngineRole, EngineView};
+use serde_json::Value;
+
+use crate::ask::Plain;
+use crate::exit::{Failure, print, print_json};
+use crate::number::whole;
+use crate::paint::printable;
+pub(crate) use text::{condition, summary};
+
+pub(crate) const PATH: &str = "/v1/engines";
+pub(crate) const EXAMPLES: &str = "Examples:
+  seamctl engines
+  seamctl engines add http://gpu-3:8000 --role decode
+  seamctl engines remove http://gpu-1:8000";
+
+/// How long `add` waits for the gateway's first poll of the new engine.
+const FIRST_POLL_TIMEOUT: Duration = Duration::from_secs(3);
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The flags of `plain` are accepted before and after the subcommand.
+#[derive(Args)]
+#[command(mut_args = |arg| arg.global(true))]
+pub(crate) struct Engines {
+    #[command(subcommand)]
+    change: Option<Change>,
+    #[command(flatten)]
+    plain: Plain,
+}
+
+#[derive(Subcommand)]
+enum Change {
+    /// Add an engine, until the gateway restarts.
+    Add(Add),
+    /// Send an engine no new requests. A configured engine comes back with the next reload.
+    Remove {
+        /// Its name or base URL.
+        #[arg(value_name = "NAME|URL", value_parser = NonEmptyStringValueParser::new())]
+        engine: String,
+    },
+}
+
+#[derive(Args)]
+struct Add {
+    /// Its base URL, such as http://gpu-3:8000.
+    url: String,
+    /// The legs that it serves; `both` is an ordinary engine.
+    #[arg(long, default_value = "both", value_parser = role())]
+    role: EngineRole,
+    /// The port of a prefill engine's bootstrap server, if it is not the default.
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = whole(1..=u16::MAX))]
+    bootstrap_port: Option<u16>,
+    /// A file with its API key. It never inherits the key of another engine.
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+}
+
+impl Engines {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        let (client, json) = (self.plain.agent.client()?, self.plain.json);
+        match self.change {
+            None if json => print_json(&client.get::<Value>(PATH).await.map_err(failure)?),
+            None => print(&text::list(&client.get::<Vec<EngineView>>(PATH).await.map_err(failure)?)),
+            Some(Change::Add(add)) => {
+                let engine = add.send(&client).await?;
+                if json { print_json(&engine) } else { print(&text::added(&engine)) }
+            }
+            Some(Change::Remove { engine }) => {
+                let done: Done = client.delete(&format!("{PATH}/{}", segment(&engine))).await.map_err(failure)?;
+                if json {
+                    print_json(&done)
+                } else {
+                    print(&format!("{}\nNext: seamctl engines\n", printable(&done.detail)))
+                }
+            }
+        }
+    }
+}
+
+impl Add {
+    /// Returns the engine as of its first poll, so that a mistyped URL shows at once.
+    async fn send(self, client: &Client) -> Result<EngineView, Failure> {
+        let api_key = self.key_file.as_deref().map(read_key).transpose()?;
+        let new = NewEngine { url: self.url, role: self.role, bootstrap_port: self.bootstrap_port, api_key };
+        let added: EngineView = client.post(PATH, &new).await.map_err(failure)?;
+        let polled = async {
+            loop {
+                let engines: Vec<EngineView> = client.get(PATH).await.ok()?;
+                let engine = engines.into_iter().find(|engine| engine.name == added.name)?;
+                if engine.state != State::Unknown {
+                    return Some(engine);
+                }
+                tokio::time::sleep(FIRST_POLL_INTERVAL).await;
+            }
+        };
+        Ok(tokio::time::timeout(FIRST_POLL_TIMEOUT, polled).await.ok().flatten().unwrap_or(added))
+    }
+}
+
+fn role() -> impl TypedValueParser<Value = EngineRole> {
+    PossibleValuesParser::new(EngineRole::ALL.iter().map(|role| role.as_str()))
+        .try_map(|name| EngineRole::ALL.iter().copied().find(|role| role.as_str() == name).ok_or("unknown role"))
+}
+
+fn read_key(path: &Path) -> Result<String, Failure> {
+    let invalid = |detail: String| Failure::usage(anyhow!("--key-file {}: {detail}", path.display()));
+    match std::fs::read_to_string(path).map_err(|error| invalid(error.to_string()))?.trim() {
+        "" => Err(invalid("the file is empty".to_owned())),
+        key => Ok(key.to_owned()),
+    }
+}
+
+fn failure(error: ClientError) -> Failure {
+    if crate::mesh::is_unknown_route(&error) {
+        return Failure::failed(anyhow!(
+            "this agent is too old for `seamctl engines`; `seamctl members` lists its engines"
+        ));
+    }
+    error.into()
+}

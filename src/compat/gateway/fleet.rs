@@ -1,0 +1,205 @@
+//! `Fleet`, over the real one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Ask, Class, Moving, News};
+use crate::compat::engine::{Card, Connector, Load, Pairing, Secret, Served, State};
+use crate::core::Mono;
+use crate::model::{NodeName, Role};
+use crate::routing::{self, Address, EndpointId, StatusUpdate, Target};
+
+/// An engine that was chosen for a leg.
+#[deprecated = "it names no rank"]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Chosen {
+    pub node: NodeName,
+    pub url: String,
+    pub connector: Connector,
+    pub why: String,
+    target: Target,
+}
+
+impl Chosen {
+    pub(super) fn of(target: Target, why: String) -> Self {
+        let engine = &target.engine;
+        Self {
+            node: engine.name.clone(),
+            url: engine.url.clone(),
+            connector: engine.pairing.connector.into(),
+            why,
+            target,
+        }
+    }
+}
+
+/// The engines of a gateway, one per node.
+#[deprecated = "it has one engine of one rank per node"]
+#[derive(Clone, Debug, Default)]
+pub struct Fleet {
+    pub(super) real: routing::Fleet,
+    /// Kept only because the released methods lend them out.
+    cards: BTreeMap<NodeName, Card>,
+    departed: BTreeSet<NodeName>,
+}
+
+impl Fleet {
+    pub fn member(&mut self, node: &NodeName, roles: &[Role]) {
+        self.cards.entry(node.clone()).or_insert_with(|| Card { roles: roles.to_vec(), ..Card::default() });
+        self.update_decode_hosts();
+    }
+
+    pub fn card(&mut self, now: Mono, node: &NodeName, mut card: Card) {
+        let (status, credentials) = (card.status(), card.credentials());
+        let (name, agent) = (node.clone(), Some(node.clone()));
+        self.real.update(now, StatusUpdate { name, agent, address: Address::default(), status, credentials });
+        self.real.expire(now);
+        self.departed.remove(node);
+        let known = self.cards.entry(node.clone()).or_default();
+        if card.state != State::Up && card.models.is_empty() {
+            card.models.clone_from(&known.models);
+        }
+        if card.state != State::Unknown || known.state == State::Unknown {
+            *known = card;
+        }
+    }
+
+    pub fn gone(&mut self, now: Mono, node: &NodeName) {
+        self.real.mark_agent_gone(now, node);
+        self.real.expire(now);
+        self.departed.insert(node.clone());
+        self.cards.retain(|node, _| !self.departed.contains(node) || self.real.id_of(node).is_some());
+        self.departed.retain(|node| self.cards.contains_key(node));
+        self.update_decode_hosts();
+    }
+
+    fn update_decode_hosts(&mut self) {
+        let decodes = self.cards.iter().filter(|(_, card)| card.roles.contains(&Role::Decode));
+        self.real.set_decode_hosts(decodes.map(|(node, _)| node.clone()).collect());
+    }
+
+    fn endpoint(&self, node: &NodeName) -> Option<EndpointId> {
+        Some(EndpointId { engine: self.real.id_of(node)?, rank: 0 })
+    }
+
+    pub fn blamed(&mut self, nodes: &[NodeName]) {
+        self.real.set_blamed(nodes);
+    }
+
+    pub fn cards(&self) -> impl Iterator<Item = (&NodeName, &Card)> {
+        self.cards.iter()
+    }
+
+    #[must_use]
+    pub fn any(&self) -> Option<&Card> {
+        self.cards.get(&self.real.any_engine()?.name)
+    }
+
+    #[must_use]
+    pub fn has_left(&self, node: &NodeName) -> bool {
+        self.departed.contains(node)
+    }
+
+    #[must_use]
+    pub fn state(&self, node: &NodeName) -> State {
+        self.real.state(node)
+    }
+
+    #[must_use]
+    pub fn url(&self, node: &NodeName) -> Option<&str> {
+        self.cards.get(node).map(|card| card.url.as_str())
+    }
+
+    #[must_use]
+    pub fn pairing(&self, node: &NodeName) -> Option<&Pairing> {
+        self.cards.get(node).map(|card| &card.pairing)
+    }
+
+    #[must_use]
+    pub fn priority(&self, node: &NodeName, class: Class) -> Option<u8> {
+        self.cards.get(node)?.priority.of(class.urgency)
+    }
+
+    #[must_use]
+    pub fn reach(&self, node: &NodeName) -> (Option<Secret>, Option<Secret>) {
+        self.cards.get(node).map(|card| (card.key.clone(), card.ca.clone())).unwrap_or_default()
+    }
+
+    #[must_use]
+    pub fn load(&self, node: &NodeName) -> Option<&Load> {
+        self.real.load(node)
+    }
+
+    #[must_use]
+    pub fn models(&self) -> Vec<Served> {
+        self.real.models()
+    }
+
+    #[must_use]
+    pub fn tells_models(&self) -> bool {
+        self.real.are_models_public()
+    }
+
+    #[must_use]
+    pub fn can_serve(&self) -> bool {
+        self.real.can_serve()
+    }
+
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.real.is_idle()
+    }
+
+    #[must_use]
+    pub fn misfits(&self) -> Vec<String> {
+        self.real.mismatches()
+    }
+
+    #[must_use]
+    pub fn has_lost(&self, now: Mono, node: &NodeName, since: Mono) -> Option<String> {
+        self.real.loss(now, self.endpoint(node)?, false, since)
+    }
+
+    #[must_use]
+    pub fn has_died(&self, node: &NodeName) -> Option<String> {
+        self.real.death(self.endpoint(node)?, false)
+    }
+
+    #[must_use]
+    pub fn longest_prompt(&self, ask: &Ask) -> u64 {
+        self.real.max_prompt_tokens(&ask.demand())
+    }
+
+    #[must_use]
+    pub fn moving(&self, ask: &Ask, prefill: &Chosen, decode: &NodeName) -> Moving {
+        self.real.transfer(&ask.demand(), &prefill.target, decode)
+    }
+
+    #[must_use]
+    pub fn fetcher(&self, now: Mono, ask: &Ask, prefill: &NodeName) -> Option<(NodeName, String)> {
+        let engine = self.real.discarder(now, &ask.demand(), self.real.id_of(prefill)?)?.engine;
+        Some((engine.name.clone(), engine.url.clone()))
+    }
+
+    #[must_use]
+    pub fn news(&self, told: &mut Option<usize>) -> (News, usize) {
+        self.real.peer_update(told)
+    }
+
+    pub fn hear(&mut self, gateway: &NodeName, news: &News) {
+        self.real.apply_peer_update(gateway, news);
+    }
+
+    #[must_use]
+    pub fn cached(&self, node: &NodeName) -> Vec<(u64, u64)> {
+        self.real.prefixes(node, 0)
+    }
+
+    pub fn inherit(&mut self, node: &NodeName, cached: &[(u64, u64)]) {
+        self.real.inherit_prefixes(node, 0, cached);
+    }
+
+    pub fn computing(&self) -> impl Iterator<Item = &NodeName> {
+        let is_prefill = |node: &&NodeName| self.cards.get(*node).is_some_and(|it| it.roles.contains(&Role::Prefill));
+        self.real.prompt_engines().map(|(node, _)| node).filter(is_prefill)
+    }
+}

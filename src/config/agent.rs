@@ -1,0 +1,288 @@
+//! The whole configuration of an agent: the released [`Config`], which cannot grow, and the keys added since.
+
+use std::ops::Deref;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use super::engines::derived_name;
+use super::source::Fallbacks;
+use super::{Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, check, reader};
+use crate::model::Role;
+use crate::routing::{Policy, Rules};
+
+/// The keys that [`Config`] does not have.
+pub(super) const ADDED_KEYS: [&str; 6] = [
+    "engines",
+    "gateway.policy",
+    "gateway.prefill_policy",
+    "gateway.decode_policy",
+    "gateway.retries",
+    "gateway.allow_worker_changes",
+];
+
+/// The keys of `[gateway]` that `GatewayConfig` does not have.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct GatewayOptions {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    policy: Option<Policy>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prefill_policy: Option<Policy>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decode_policy: Option<Policy>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) retries: Option<u32>,
+    /// Whether `POST` and `DELETE /workers` work without the API's token.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) allow_worker_changes: bool,
+}
+
+/// [`ADDED_KEYS`], and whether `decode.max_sessions` is set. All other keys are skipped.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Added {
+    engines: Vec<EngineEntry>,
+    gateway: GatewayOptions,
+    decode: SessionLimit,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct SessionLimit {
+    max_sessions: Option<u32>,
+}
+
+/// A valid configuration of one agent.
+#[derive(Clone, Debug)]
+pub struct AgentConfig {
+    pub(crate) base: Config,
+    pub(crate) engines: Vec<EngineEntry>,
+    pub(crate) gateway_options: GatewayOptions,
+    /// `decode.max_sessions`, if the text sets it.
+    pub(crate) max_sessions: Option<u32>,
+    /// `base.engine` only stands for the first of `engines` that this agent hosts.
+    pub(crate) has_implied_engine: bool,
+    /// Entries of `engines` that were left out, and why.
+    pub warnings: Vec<String>,
+    /// Where it came from, for a reload.
+    pub(crate) source: ConfigSource,
+    pub(crate) fallbacks: Fallbacks,
+}
+
+impl Deref for AgentConfig {
+    type Target = Config;
+
+    fn deref(&self) -> &Config {
+        &self.base
+    }
+}
+
+impl From<Config> for AgentConfig {
+    fn from(base: Config) -> Self {
+        Self {
+            max_sessions: base.decode.as_ref().map(|decode| decode.max_sessions),
+            base,
+            engines: Vec::new(),
+            gateway_options: GatewayOptions::default(),
+            has_implied_engine: false,
+            warnings: Vec::new(),
+            source: ConfigSource::default(),
+            fallbacks: Fallbacks::default(),
+        }
+    }
+}
+
+impl AgentConfig {
+    /// Reads a file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or as [`from_toml`](Self::from_toml).
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        ConfigSource::file(path).load()
+    }
+
+    /// Parses `text`; `origin` names it in errors.
+    ///
+    /// # Errors
+    /// Every problem found.
+    pub fn from_toml(text: &str, origin: &str) -> Result<Self, ConfigError> {
+        let added = reader::read::<Added>(text, origin);
+        let skipped = ADDED_KEYS.into_iter().chain(is_gateway_with_session_limit(text).then_some("decode"));
+        let (Added { engines, gateway, decode }, mut document) =
+            match (added, reader::read_without(text, origin, skipped)) {
+                (Ok(added), Ok(base)) => (added.value, base),
+                (added, base) => return Err(ConfigError::merge(origin, base.err().into_iter().chain(added.err()))),
+            };
+        let base: &mut Config = &mut document.value;
+        let first_hosted = engines.iter().find(|entry| base.has_role(entry.mesh_role()));
+        let has_implied_engine = base.engine.is_none() && first_hosted.is_some();
+        base.engine = base.engine.take().or_else(|| first_hosted.map(EngineEntry::to_section));
+        let (base, mut problems) = Config::settle(&document);
+        let mut config = Self {
+            engines,
+            gateway_options: gateway,
+            max_sessions: decode.max_sessions,
+            has_implied_engine,
+            ..base.into()
+        };
+        problems.extend(check::check_added(&config));
+        if !problems.is_empty() {
+            return Err(document.refuse(problems));
+        }
+        config.drop_duplicates();
+        Ok(config)
+    }
+
+    /// A repeated URL is usually a slip in a generated list, and no reason not to serve.
+    fn drop_duplicates(&mut self) {
+        let section = self.base.engine.as_ref().filter(|_| !self.has_implied_engine);
+        let mut seen: Vec<_> = section.map(|engine| engine.url.clone()).into_iter().collect();
+        self.engines.retain(|entry| {
+            let is_new = !seen.contains(&entry.url);
+            match is_new {
+                true => seen.push(entry.url.clone()),
+                false => self.warnings.push(format!(
+                    "duplicate engine {}: it is listed again with the role {}; using the first entry",
+                    entry.url, entry.role
+                )),
+            }
+            is_new
+        });
+    }
+
+    /// The part that 0.2 had too.
+    #[must_use]
+    pub fn base(&self) -> &Config {
+        &self.base
+    }
+
+    /// The effective configuration. Keys added since 0.2 are written only if they are set.
+    #[must_use]
+    pub fn to_toml(&self) -> String {
+        let text = self.base.to_toml();
+        let has_own_limit = self.base.decode.is_none() && self.max_sessions.is_some();
+        if self.engines.is_empty() && self.gateway_options == GatewayOptions::default() && !has_own_limit {
+            return text;
+        }
+        let extended = || {
+            let mut table: toml::Table = text.parse().ok()?;
+            if self.has_implied_engine {
+                table.remove("engine");
+            }
+            if !self.engines.is_empty() {
+                table.insert("engines".to_owned(), toml::Value::try_from(&self.engines).ok()?);
+            }
+            if let Some(toml::Value::Table(gateway)) = table.get_mut("gateway") {
+                gateway.extend(toml::Table::try_from(&self.gateway_options).ok()?);
+            }
+            if let Some(limit) = self.max_sessions.filter(|_| has_own_limit) {
+                table.insert("decode".to_owned(), toml::toml! { max_sessions = limit }.into());
+            }
+            toml::to_string(&table).ok()
+        };
+        extended().unwrap_or(text)
+    }
+
+    /// A short fingerprint of the effective configuration.
+    pub(crate) fn hash(&self) -> String {
+        super::fingerprint(&self.to_toml())
+    }
+
+    pub(crate) fn rules(&self) -> Rules {
+        let (options, defaults) = (&self.gateway_options, Rules::default());
+        let Some(gateway) = &self.base.gateway else { return defaults };
+        let policy = options.policy.unwrap_or(defaults.policy);
+        Rules {
+            local: gateway.local,
+            local_below_tokens: gateway.local_below_tokens,
+            wait_ms: u64::try_from(gateway.wait.as_millis()).unwrap_or(u64::MAX),
+            retries: options.retries.unwrap_or(defaults.retries),
+            policy,
+            prefill_policy: options.prefill_policy.unwrap_or(policy),
+            decode_policy: options.decode_policy.unwrap_or(policy),
+        }
+    }
+
+    /// Whether this agent reports the engine to the mesh, rather than watching it for its own gateway.
+    pub(crate) fn hosts(&self, entry: &EngineEntry) -> bool {
+        self.has_role(entry.mesh_role())
+    }
+
+    /// The engines that this agent reports to the mesh: `[engine]`, and the entries whose role `node.roles` has.
+    pub(crate) fn hosted_engines(&self) -> Vec<EngineSpec> {
+        let section = self.base.engine.as_ref().filter(|_| !self.has_implied_engine);
+        let listed = || self.engines.iter().filter(|entry| self.hosts(entry));
+        let has_one = section.is_none() && listed().count() == 1;
+        let hosted = |entry: EngineEntry, name, roles, is_section| EngineSpec {
+            name,
+            address: self.advertised(&entry.url, entry.advertise.as_ref()),
+            roles,
+            max_sessions: self.max_sessions,
+            is_section,
+            entry,
+        };
+        let node = &self.node.name;
+        let section =
+            section.map(|it| hosted(EngineEntry::from_section(it), node.clone(), self.node.roles.clone(), true));
+        let listed = listed().map(|entry| {
+            let derived = || if has_one { node.clone() } else { derived_name(Some(node), &entry.url) };
+            hosted(entry.clone(), entry.name.clone().unwrap_or_else(derived), vec![entry.mesh_role()], false)
+        });
+        section.into_iter().chain(listed).collect()
+    }
+
+    /// The engines that this agent's gateway watches itself.
+    pub(crate) fn direct_engines(&self) -> Vec<EngineSpec> {
+        self.engines.iter().filter(|entry| !self.hosts(entry)).map(|entry| self.direct_engine(entry.clone())).collect()
+    }
+
+    pub(crate) fn direct_engine(&self, entry: EngineEntry) -> EngineSpec {
+        EngineSpec {
+            name: entry.name.clone().unwrap_or_else(|| derived_name(None, &entry.url)),
+            address: entry.url.clone(),
+            roles: vec![entry.mesh_role()],
+            max_sessions: self.max_sessions,
+            is_section: false,
+            entry,
+        }
+    }
+
+    /// Takes over what a reload may change of the added keys: all but which engines this agent hosts.
+    pub(crate) fn reload_added(&mut self, new: &Self) {
+        let identity =
+            |entry: &EngineEntry| (entry.url.clone(), entry.role, entry.name.clone(), entry.advertise.clone());
+        let hosted = |config: &Self| Vec::from_iter(config.engines.iter().filter(|it| self.hosts(it)).map(identity));
+        if hosted(self) == hosted(new) {
+            self.engines.clone_from(&new.engines);
+        } else {
+            let kept = self.engines.iter().filter(|entry| self.hosts(entry));
+            self.engines = kept.chain(new.engines.iter().filter(|entry| !self.hosts(entry))).cloned().collect();
+        }
+        self.gateway_options.clone_from(&new.gateway_options);
+        if self.has_role(Role::Decode) == new.has_role(Role::Decode) {
+            self.max_sessions = new.max_sessions;
+        }
+        (self.warnings, self.source) = (new.warnings.clone(), new.source.clone());
+    }
+
+    /// Checks a configuration that a reload has put together.
+    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+        self.base.validate()?;
+        let problems = check::check_added(self);
+        if problems.is_empty() { Ok(()) } else { Err(ConfigError { origin: "configuration".to_owned(), problems }) }
+    }
+}
+
+/// A gateway without the role decode has no section `[decode]`, but takes `max_sessions` for the engines that it watches.
+fn is_gateway_with_session_limit(text: &str) -> bool {
+    let Ok(table) = text.parse::<toml::Table>() else { return false };
+    let roles = table.get("node").and_then(|node| node.get("roles")?.as_array());
+    let decode = table.get("decode").and_then(toml::Value::as_table);
+    table.contains_key("gateway")
+        && roles.is_some_and(|roles| !roles.contains(&"decode".into()))
+        && decode.is_some_and(|decode| decode.keys().eq(["max_sessions"]))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,162 @@
+//! Engine adapters: one file for each kind of engine, which lists its status routes and reads their responses.
+//!
+//! Other code asks the [`Adapter`] and never compares kinds, so a new kind needs only its own file and the three
+//! entries below: the variant, [`EngineKind::ALL`] and [`EngineKind::adapter`].
+
+pub(crate) mod sglang;
+pub(crate) mod vllm;
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Connector, EngineMetrics, Facts, Health, Model, Priority};
+use crate::model::Role;
+
+/// An inference server that Seam can route to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EngineKind {
+    /// vLLM.
+    Vllm,
+    /// SGLang.
+    Sglang,
+}
+
+impl EngineKind {
+    /// In the order of detection: the kinds with the most distinctive routes come first.
+    pub(crate) const ALL: &[Self] = &[Self::Sglang, Self::Vllm];
+
+    pub(crate) fn adapter(self) -> &'static Adapter {
+        match self {
+            Self::Vllm => &vllm::ADAPTER,
+            Self::Sglang => &sglang::ADAPTER,
+        }
+    }
+
+    /// The name in configuration, metrics and on the wire.
+    pub(crate) fn as_str(self) -> &'static str {
+        self.adapter().name
+    }
+
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|kind| kind.as_str() == name)
+    }
+}
+
+/// All that differs between kinds of engines.
+pub(crate) struct Adapter {
+    name: &'static str,
+    /// The connector of a kind that has only one. Such a kind also reports its own priority order.
+    pub(crate) fixed_connector: Option<Connector>,
+    /// Its own generation route, if the gateway forwards one that other kinds lack.
+    pub(crate) native_route: Option<&'static str>,
+    pub(crate) rank_selector: RankSelector,
+    /// The routes on which it obeys `rank_selector`.
+    pub(crate) rank_aware_routes: &'static [&'static str],
+    /// The routes that `detect` reads.
+    pub(crate) detect_routes: &'static [&'static str],
+    /// Returns `None` unless the server is of this kind.
+    pub(crate) detect: fn(&Responses) -> Option<Mode>,
+    /// The routes that `read_load` reads, on every poll.
+    pub(crate) load_routes: &'static [&'static str],
+    /// Checks the engine's health, and returns the metrics of each rank by ascending global rank.
+    pub(crate) read_load: fn(&Responses, &mut Settings) -> Result<RankMetrics, Health>,
+    /// The routes that `read_settings` reads. They change only when the engine restarts.
+    pub(crate) settings_routes: &'static [&'static str],
+    pub(crate) read_settings: fn(&Responses, &mut Settings) -> Result<(), Health>,
+    /// Changes an entry of `/v1/models` to the name that requests have to use.
+    pub(crate) normalize_model: fn(&mut Model),
+}
+
+pub(crate) type RankMetrics = Vec<(u32, EngineMetrics)>;
+
+/// Where a request names the data-parallel rank that has to serve it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RankSelector {
+    Header(&'static str),
+    BodyField(&'static str),
+}
+
+/// Which requests an engine was started for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// It does not say.
+    #[default]
+    Unreported,
+    Aggregated,
+    Only(Role),
+}
+
+impl Mode {
+    /// The only leg that it serves, if it serves only one.
+    pub(crate) fn role(self) -> Option<Role> {
+        match self {
+            Self::Only(role) => Some(role),
+            Self::Unreported | Self::Aggregated => None,
+        }
+    }
+}
+
+/// How an engine was started, as far as it reports that. Kept between polls.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Settings {
+    pub(crate) facts: Facts,
+    pub(crate) mode: Mode,
+    pub(crate) priority: Option<Priority>,
+    pub(crate) bootstrap_port: Option<u16>,
+    pub(crate) max_prompt_tokens: Option<u64>,
+    /// The requests that all its ranks together run at once.
+    pub(crate) max_sessions: Option<u32>,
+}
+
+/// The responses to an adapter's routes: each a body, or what the failure says about the engine.
+#[derive(Default)]
+pub(crate) struct Responses {
+    pub(crate) base_url: String,
+    pub(crate) by_route: Vec<(&'static str, Result<Bytes, Health>)>,
+}
+
+impl Responses {
+    fn body(&self, route: &str) -> Result<&[u8], Health> {
+        match self.by_route.iter().find(|(fetched, _)| *fetched == route) {
+            Some((_, response)) => response.as_deref().map_err(Health::clone),
+            None => Err(self.invalid(route, "the adapter does not list this route")),
+        }
+    }
+
+    /// The body as text; empty if the request failed.
+    fn text(&self, route: &str) -> Cow<'_, str> {
+        let body = self.body(route).unwrap_or_default();
+        // The strict check is several times faster than the lossy conversion.
+        std::str::from_utf8(body).map_or_else(|_| String::from_utf8_lossy(body), Cow::Borrowed)
+    }
+
+    fn invalid(&self, route: &str, problem: &str) -> Health {
+        Health::Broken(format!("GET {}{route}: {problem}", self.base_url))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engines::connector::is_reserved_field;
+
+    #[test]
+    fn every_kind_is_found_by_its_name_in_configuration() {
+        for kind in EngineKind::ALL {
+            assert_eq!(serde_json::to_value(kind).unwrap(), kind.as_str());
+            assert_eq!(EngineKind::from_name(kind.as_str()), Some(*kind));
+        }
+    }
+
+    #[test]
+    fn clients_cannot_set_a_field_that_selects_a_rank() {
+        for kind in EngineKind::ALL {
+            if let RankSelector::BodyField(name) = kind.adapter().rank_selector {
+                assert!(is_reserved_field(name), "{name}");
+            }
+        }
+    }
+}

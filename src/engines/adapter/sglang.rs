@@ -1,0 +1,183 @@
+//! SGLang: `/ready`, `/v1/loads`, `/metrics` and `/server_info`.
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings};
+use crate::engines::{Connector, EngineMetrics, Health, MAX_RANKS, Model, Priority, series};
+use crate::model::Role;
+
+pub(super) const ADAPTER: Adapter = Adapter {
+    name: "sglang",
+    fixed_connector: Some(Connector::Sglang),
+    native_route: Some("/generate"),
+    rank_selector: RankSelector::BodyField("routed_dp_rank"),
+    rank_aware_routes: &["/v1/chat/completions", "/v1/completions", "/generate"],
+    detect_routes: &["/server_info"],
+    detect: |responses| Some(parse_server_info(responses.body("/server_info").ok()?)?.mode),
+    // Not `/health`, which generates a token and takes at least a second.
+    load_routes: &["/ready", "/v1/loads", "/metrics"],
+    read_load,
+    settings_routes: &["/server_info"],
+    read_settings,
+    normalize_model,
+};
+
+const NOT_SGLANG: &str = "the response is not that of SGLang 0.5 or later";
+
+/// Pairing facts, and the fields of `/server_info` that hold them.
+const FACTS: [(&str, &str); 5] = [
+    ("version", "version"),
+    ("block_size", "page_size"),
+    ("kv_type", "kv_cache_dtype"),
+    ("revision", "revision"),
+    ("transfer_backend", "disaggregation_transfer_backend"),
+];
+
+fn read_load(responses: &Responses, settings: &mut Settings) -> Result<RankMetrics, Health> {
+    responses.body("/ready")?;
+    let loads = parse_loads(responses.body("/v1/loads")?, &responses.text("/metrics"));
+    let (ranks, max_sessions) = loads.ok_or_else(|| responses.invalid("/v1/loads", NOT_SGLANG))?;
+    settings.max_sessions = Some(max_sessions).filter(|max| *max > 0);
+    Ok(ranks)
+}
+
+fn read_settings(responses: &Responses, settings: &mut Settings) -> Result<(), Health> {
+    let reported = parse_server_info(responses.body("/server_info")?);
+    let reported = reported.ok_or_else(|| responses.invalid("/server_info", NOT_SGLANG))?;
+    *settings = Settings { max_sessions: settings.max_sessions, ..reported };
+    Ok(())
+}
+
+/// Parses `/server_info`. The response also has the engine's API key, so nothing else of it is kept.
+pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
+    let info: Value = serde_json::from_slice(body).ok()?;
+    let is_on = |name| info.get(name) == Some(&Value::Bool(true));
+    let number = |name| info.get(name).and_then(Value::as_u64);
+    let fact = |(name, field): (&str, &str)| {
+        let value = info.get(field).filter(|value| !value.is_null())?;
+        Some((name.to_owned(), value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
+    };
+    let rejected_from = number("max_req_input_len").filter(|_| !is_on("allow_auto_truncate"));
+    Some(Settings {
+        mode: match info.get("disaggregation_mode")?.as_str() {
+            Some("prefill") => Mode::Only(Role::Prefill),
+            Some("decode") => Mode::Only(Role::Decode),
+            _ => Mode::Aggregated,
+        },
+        bootstrap_port: number("disaggregation_bootstrap_port").and_then(|port| port.try_into().ok()),
+        max_prompt_tokens: rejected_from.and_then(|tokens| tokens.checked_sub(1)),
+        priority: Some(match (is_on("enable_priority_scheduling"), is_on("schedule_low_priority_values_first")) {
+            (false, _) => Priority::None,
+            (true, false) => Priority::HighFirst,
+            (true, true) => Priority::LowFirst,
+        }),
+        facts: FACTS.into_iter().filter_map(fact).collect(),
+        max_sessions: None,
+    })
+}
+
+/// Parses `/v1/loads`, which has an entry for each rank, and `/metrics`, which may be empty. Also returns the requests
+/// that all ranks together run at once; 0 if not reported.
+pub(crate) fn parse_loads(loads: &[u8], metrics: &str) -> Option<(RankMetrics, u32)> {
+    #[derive(Deserialize)]
+    struct Loads {
+        loads: Vec<Value>,
+    }
+    let Loads { mut loads } = serde_json::from_slice(loads).ok()?;
+    loads.truncate(MAX_RANKS);
+    let number = |load: &Value, field: &str| load.pointer(field).and_then(Value::as_f64).unwrap_or(0.0);
+    loads.sort_by(|one, other| number(one, "/dp_rank").total_cmp(&number(other, "/dp_rank")));
+    let rank = |load: &Value| {
+        let (capacity, used) = (number(load, "/max_total_num_tokens"), number(load, "/num_used_tokens"));
+        // Its other queues are already counted as waiting.
+        let waiting = number(load, "/num_waiting_reqs") + number(load, "/disaggregation/prefill_inflight_queue_reqs");
+        EngineMetrics {
+            running: number(load, "/num_running_reqs") as u32,
+            waiting: waiting as u32,
+            kv_tokens: capacity as u64,
+            kv_tokens_free: (capacity - used) as u64,
+            // It has no counters without --enable-metrics, but each new token uses KV cache.
+            work: used + number(load, "/gen_throughput"),
+            ..EngineMetrics::default()
+        }
+    };
+    let mut ranks: RankMetrics = (0..).zip(loads.iter().map(rank)).collect();
+    add_counters(&mut ranks, metrics);
+    let max_sessions = loads.iter().map(|load| number(load, "/max_running_requests")).sum::<f64>() as u32;
+    (!ranks.is_empty()).then_some((ranks, max_sessions))
+}
+
+/// Latencies are measured in the tokenizer process, which may not label them by rank. Then all ranks get an equal share.
+fn add_counters(ranks: &mut RankMetrics, metrics: &str) {
+    const TOKEN_SECONDS: &str = "inter_token_latency_seconds_sum";
+    const TOKENS: &str = "inter_token_latency_seconds_count";
+    const FIRST_TOKENS: &str = "time_to_first_token_seconds_count";
+    let count = ranks.len() as f64;
+    for series in series::select(metrics, "sglang:", |name| [TOKEN_SECONDS, TOKENS, FIRST_TOKENS].contains(&name)) {
+        let only = series.label("dp_rank").and_then(|id| id.parse::<u32>().ok());
+        let value = if only.is_some() { series.value } else { series.value / count };
+        for (_, rank) in ranks.iter_mut().filter(|(id, _)| only.is_none_or(|only| only == *id)) {
+            match series.name {
+                TOKEN_SECONDS => rank.token_seconds += value,
+                TOKENS => rank.token_count += value,
+                _ => {}
+            }
+            // The progress of its siblings must not hide that a rank is stuck.
+            if series.name != TOKEN_SECONDS && (only.is_some() || count == 1.0) {
+                rank.work += value;
+            }
+        }
+    }
+}
+
+/// Requests name a LoRA adapter as `model:adapter`.
+pub(crate) fn normalize_model(model: &mut Model) {
+    if let Some(base) = model.parent.as_ref().filter(|_| !model.id.contains(':')) {
+        model.id = format!("{base}:{}", model.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engines::Facts;
+
+    fn load(rank: u32, running: u32) -> String {
+        format!(
+            r#"{{"dp_rank": {rank}, "num_running_reqs": {running}, "num_waiting_reqs": 1, "num_used_tokens": 30,
+            "max_total_num_tokens": 100, "max_running_requests": 8,
+            "disaggregation": {{"prefill_inflight_queue_reqs": 3}}}}"#
+        )
+    }
+
+    #[test]
+    fn each_load_entry_is_a_rank() {
+        let loads = format!(r#"{{"loads": [{}, {}]}}"#, load(1, 5), load(0, 2));
+        let (ranks, max_sessions) = parse_loads(loads.as_bytes(), "").unwrap();
+        let found = ranks.iter().map(|(id, rank)| (*id, rank.running, rank.waiting, rank.kv_tokens_free));
+        assert_eq!((Vec::from_iter(found), max_sessions), (vec![(0, 2, 4, 70), (1, 5, 4, 70)], 16));
+        assert_eq!(parse_loads(br#"{"loads": []}"#, ""), None);
+    }
+
+    #[test]
+    fn latencies_without_a_rank_label_are_shared() {
+        let loads = format!(r#"{{"loads": [{}, {}]}}"#, load(0, 0), load(1, 0));
+        let metrics =
+            "sglang:inter_token_latency_seconds_sum{dp_rank=\"1\"} 2\nsglang:inter_token_latency_seconds_count 40";
+        let (ranks, _) = parse_loads(loads.as_bytes(), metrics).unwrap();
+        let found = ranks.iter().map(|(_, rank)| (rank.token_seconds, rank.token_count));
+        assert_eq!(Vec::from_iter(found), [(0.0, 20.0), (2.0, 20.0)]);
+    }
+
+    #[test]
+    fn settings_keep_neither_the_key_nor_null_values() {
+        let body = br#"{"disaggregation_mode": "null", "api_key": "k", "revision": null, "page_size": 64,
+            "max_req_input_len": 9, "allow_auto_truncate": true}"#;
+        let facts = Facts::from([("block_size".to_owned(), "64".to_owned())]);
+        let expected =
+            Settings { facts, mode: Mode::Aggregated, priority: Some(Priority::None), ..Settings::default() };
+        assert_eq!(parse_server_info(body), Some(expected));
+        assert_eq!(parse_server_info(b"{}"), None);
+    }
+}

@@ -1,0 +1,191 @@
+//! vLLM: `/health`, `/metrics` and `/version`. It reports neither its role nor, except for NIXL, its connector.
+
+use std::collections::BTreeMap;
+
+use super::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings};
+use crate::engines::series::{self, Series};
+use crate::engines::{EngineMetrics, Facts, Health, MAX_RANKS};
+
+pub(super) const ADAPTER: Adapter = Adapter {
+    name: "vllm",
+    fixed_connector: None,
+    native_route: Some("/inference/v1/generate"),
+    // The header takes the position among the ranks behind this port, while metrics have the global rank.
+    rank_selector: RankSelector::Header("x-data-parallel-rank"),
+    rank_aware_routes: &["/v1/chat/completions", "/v1/completions", "/v1/messages", "/inference/v1/generate"],
+    detect_routes: &["/metrics", "/version"],
+    detect,
+    load_routes: &["/health", "/metrics"],
+    read_load,
+    settings_routes: &["/version"],
+    read_settings,
+    normalize_model: |_| {},
+};
+
+fn detect(responses: &Responses) -> Option<Mode> {
+    let has_version = responses.body("/version").is_ok_and(|body| parse_version(body).is_some());
+    (has_version || !parse_metrics(&responses.text("/metrics")).0.is_empty()).then_some(Mode::Unreported)
+}
+
+fn read_load(responses: &Responses, settings: &mut Settings) -> Result<RankMetrics, Health> {
+    responses.body("/health")?;
+    let (ranks, facts) = parse_metrics(&responses.text("/metrics"));
+    settings.facts.extend(facts);
+    Ok(ranks)
+}
+
+fn read_settings(responses: &Responses, settings: &mut Settings) -> Result<(), Health> {
+    match responses.body("/version") {
+        Ok(body) => settings.facts.extend(parse_version(body).map(|version| ("version".to_owned(), version))),
+        Err(timeout @ Health::Late(_)) => return Err(timeout),
+        // A proxy in front of the engine may not forward this route.
+        Err(_) => _ = settings.facts.remove("version"),
+    }
+    Ok(())
+}
+
+pub(crate) fn parse_version(body: &[u8]) -> Option<String> {
+    Some(serde_json::from_slice::<serde_json::Value>(body).ok()?.get("version")?.as_str()?.to_owned())
+}
+
+/// One rank while its series are collected.
+#[derive(Default)]
+struct Rank {
+    metrics: EngineMetrics,
+    has_request_count: bool,
+    kv_usage: f64,
+    /// A connector's series exist from the start, in every version that has the external prefix cache's.
+    would_show_connector: bool,
+    has_nixl: bool,
+}
+
+/// What a series adds to its rank; `None` for series that Seam does not read.
+fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
+    Some(match name {
+        "num_requests_running" => |rank, series| {
+            rank.has_request_count = true;
+            rank.metrics.running = rank.metrics.running.saturating_add(series.value as u32);
+        },
+        "num_requests_waiting" => {
+            |rank, series| rank.metrics.waiting = rank.metrics.waiting.saturating_add(series.value as u32)
+        }
+        "kv_cache_usage_perc" => |rank, series| {
+            // Token counters move only when a whole prompt is done. Until then, growing usage is the only progress.
+            rank.metrics.work += series.value;
+            rank.kv_usage = series.value.clamp(0.0, 1.0);
+        },
+        "cache_config_info" => |rank, series| {
+            let number = |label| series.label(label).and_then(|text| text.parse::<f64>().ok());
+            let from_blocks = || Some(number("num_gpu_blocks")? * number("block_size")?);
+            rank.metrics.kv_tokens = number("kv_cache_size_tokens").or_else(from_blocks).unwrap_or(0.0) as u64;
+        },
+        "engine_sleep_state" => {
+            |rank, series| rank.metrics.asleep |= series.label("sleep_state") == Some("awake") && series.value == 0.0
+        }
+        "prompt_tokens_total" | "generation_tokens_total" | "iteration_tokens_total_sum" | "request_success_total" => {
+            |rank, series| rank.metrics.work += series.value
+        }
+        "inter_token_latency_seconds_sum" => |rank, series| rank.metrics.token_seconds += series.value,
+        "inter_token_latency_seconds_count" => |rank, series| rank.metrics.token_count += series.value,
+        "external_prefix_cache_queries_total" => |rank, _| rank.would_show_connector = true,
+        "external_prefix_cache_hits_total" => |rank, series| rank.metrics.fetched_tokens += series.value,
+        "nixl_bytes_transferred_sum" => |rank, series| rank.metrics.fetched_bytes += series.value,
+        "nixl_xfer_time_seconds_sum" => |rank, series| rank.metrics.fetch_seconds.sum += series.value,
+        "nixl_xfer_time_seconds_count" => |rank, series| rank.metrics.fetch_seconds.count += series.value,
+        "nixl_xfer_time_seconds_bucket" => |rank, series| {
+            if let Some(bound) = series.label("le").and_then(|bound| bound.parse().ok()) {
+                rank.metrics.fetch_seconds.add(bound, series.value);
+            }
+        },
+        _ if name.starts_with("nixl_") && !name.ends_with("_bucket") => |_, _| {},
+        _ => return None,
+    })
+}
+
+/// Parses `/metrics` into the metrics of each rank and the layout of the KV cache. There are no ranks if request counts
+/// are missing, as with `--disable-log-stats`.
+pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts) {
+    let (mut ranks, mut facts) = (BTreeMap::<u32, Rank>::new(), Facts::new());
+    for series in series::select(text, "vllm:", |name| reader(name).is_some()) {
+        let id = series.label("engine").and_then(|id| id.parse().ok()).unwrap_or(0);
+        if let Some(read) = reader(series.name).filter(|_| ranks.len() < MAX_RANKS || ranks.contains_key(&id)) {
+            let rank = ranks.entry(id).or_default();
+            rank.has_nixl |= series.name.starts_with("nixl_");
+            read(rank, &series);
+        }
+        if series.name == "cache_config_info" && facts.is_empty() {
+            for (fact, label) in [("block_size", "block_size"), ("kv_type", "cache_dtype")] {
+                let value = series.label(label).filter(|value| *value != "None");
+                facts.extend(value.map(|value| (fact.to_owned(), value.to_owned())));
+            }
+        }
+    }
+    let keeps_kv = ranks.values().any(|rank| rank.would_show_connector) && !ranks.values().any(|rank| rank.has_nixl);
+    let finish = |(id, Rank { metrics, kv_usage, .. })| {
+        let kv_tokens_free = (metrics.kv_tokens as f64 * (1.0 - kv_usage)) as u64;
+        (id, EngineMetrics { kv_tokens_free, keeps_kv, ..metrics })
+    };
+    // A rank is selected by its position, so one that has some series but no request count yet must keep its place.
+    let has_counts = ranks.values().any(|rank| rank.has_request_count);
+    (ranks.into_iter().filter(|_| has_counts).map(finish).collect(), facts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = r#"# HELP vllm:num_requests_running Number of requests in model execution batches.
+# TYPE vllm:num_requests_running gauge
+vllm:num_requests_running{engine="10",model_name="m"} 2.0
+vllm:num_requests_running{engine="9",model_name="a{b}\"c"} 3.0
+vllm:num_requests_waiting{engine="9",model_name="m"} 4.0
+vllm:kv_cache_usage_perc{engine="9",model_name="m"} 0.25
+vllm:kv_cache_usage_perc{engine="10",model_name="m"} 0.5
+vllm:cache_config_info{block_size="16",engine="9",kv_cache_size_tokens="1000",num_gpu_blocks="9"} 1.0
+vllm:cache_config_info{block_size="16",engine="10",kv_cache_size_tokens="None",num_gpu_blocks="100"} 1.0
+vllm:engine_sleep_state{engine="9",sleep_state="awake"} 1.0
+vllm:engine_sleep_state{engine="9",sleep_state="weights_offloaded"} 0.0
+vllm:prompt_tokens_total{engine="9"} 100.0
+vllm:generation_tokens_total{engine="9"} 1.5e1
+vllm:inter_token_latency_seconds_sum{engine="9"} 2.0
+vllm:inter_token_latency_seconds_count{engine="9"} 40.0
+vllm:nixl_bytes_transferred_sum{engine="9"} 3.6864e+06
+vllm:external_prefix_cache_hits_total{engine="9"} 100.0
+vllm:num_requests_waiting{engine="9"
+process_start_time_seconds 1.7e9
+"#;
+
+    #[test]
+    fn each_rank_has_its_own_metrics_in_numeric_order() {
+        let first = EngineMetrics {
+            running: 3,
+            waiting: 4,
+            kv_tokens: 1_000,
+            kv_tokens_free: 750,
+            work: 115.25,
+            token_seconds: 2.0,
+            token_count: 40.0,
+            fetched_bytes: 3_686_400.0,
+            fetched_tokens: 100.0,
+            ..EngineMetrics::default()
+        };
+        let second =
+            EngineMetrics { running: 2, kv_tokens: 1_600, kv_tokens_free: 800, work: 0.5, ..EngineMetrics::default() };
+        let facts = Facts::from([("block_size".to_owned(), "16".to_owned())]);
+        assert_eq!(parse_metrics(TEXT), (vec![(9, first), (10, second)], facts));
+    }
+
+    #[test]
+    fn without_request_counts_there_are_no_ranks() {
+        assert_eq!(parse_metrics("process_start_time_seconds 1.7e9\nvllm:prompt_tokens_total 1\n").0, []);
+    }
+
+    #[test]
+    fn only_a_version_that_would_show_a_connector_is_known_to_lack_one() {
+        let only = |more: &str| parse_metrics(&format!("vllm:num_requests_running 0\n{more}")).0[0].1;
+        let old = only("vllm:engine_sleep_state{sleep_state=\"awake\"} 0");
+        assert!(old.asleep && !old.keeps_kv);
+        assert!(only("vllm:external_prefix_cache_queries_total 0").keeps_kv);
+        assert!(!only("vllm:external_prefix_cache_queries_total 0\nvllm:nixl_num_failed_transfers_total 0").keeps_kv);
+    }
+}

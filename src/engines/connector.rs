@@ -1,0 +1,240 @@
+//! KV connector adapters: how a gateway has to call a prefill and a decode engine for the KV cache to move.
+//!
+//! Each connector has one file with its [`Protocol`]. Other code asks the protocol and never compares connectors, so
+//! this file is the only other one that a new connector changes.
+
+pub(crate) mod mooncake;
+mod nixl;
+pub(crate) mod sglang;
+mod shared_cache;
+
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use super::Pairing;
+
+const PROTOCOLS: &[&Protocol] = &[&nixl::PROTOCOL, &mooncake::PROTOCOL, &shared_cache::PROTOCOL, &sglang::PROTOCOL];
+
+/// What moves the KV cache between two engines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Connector {
+    /// vLLM's NixlConnector.
+    #[default]
+    Nixl,
+    /// vLLM's NixlPushConnector.
+    NixlPush,
+    /// vLLM's MooncakeConnector.
+    Mooncake,
+    /// A cache that both engines share, such as LMCache.
+    SharedCache,
+    /// SGLang's disaggregation.
+    Sglang,
+    /// One that a later version reported.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Connector {
+    pub(crate) fn protocol(self) -> &'static Protocol {
+        match self {
+            Self::Nixl | Self::NixlPush => &nixl::PROTOCOL,
+            Self::Mooncake => &mooncake::PROTOCOL,
+            // An unknown connector is never paired, so its engine gets only aggregated requests.
+            Self::SharedCache | Self::Unknown => &shared_cache::PROTOCOL,
+            Self::Sglang => &sglang::PROTOCOL,
+        }
+    }
+
+    /// Whether the prefill response has parameters for the decode leg.
+    pub(crate) fn returns_parameters(self) -> bool {
+        matches!(self.protocol().calls, Calls::SequentialWithParameters)
+    }
+
+    /// Whether both legs are sent at once.
+    pub(crate) fn is_concurrent(self) -> bool {
+        matches!(self.protocol().calls, Calls::Concurrent(_))
+    }
+}
+
+/// Parses a connector that can be configured, by Seam's name or by the engine's.
+impl FromStr for Connector {
+    type Err = String;
+
+    fn from_str(found: &str) -> Result<Self, String> {
+        let name = found.trim().to_ascii_lowercase().replace(['_', '-'], "");
+        match name.trim_end_matches("v1").trim_end_matches("connector") {
+            "nixl" | "nixlpull" => Ok(Self::Nixl),
+            "nixlpush" => Ok(Self::NixlPush),
+            "mooncake" => Ok(Self::Mooncake),
+            "sharedcache" | "lmcache" => Ok(Self::SharedCache),
+            _ => Err(format!("found {found:?}, allowed nixl, nixl_push, mooncake, shared_cache")),
+        }
+    }
+}
+
+/// What a gateway needs to know about a connector.
+pub(crate) struct Protocol {
+    pub(crate) calls: Calls,
+    /// Request fields that locate KV, name a request inside the engine, or select a rank.
+    reserved_fields: &'static [&'static str],
+    /// Whether an engine with this connector also accepts aggregated requests.
+    pub(crate) serves_aggregated: bool,
+    /// Whether a decode engine keeps the slot of a cancelled request until the prefill engine has stopped writing.
+    pub(crate) holds_cancelled_slots: bool,
+    /// Whether a prefill engine counts a prompt that it is computing as a running request.
+    pub(crate) counts_running_prefills: bool,
+    /// Set if the decode leg names the prefill rank by an id from the bootstrap server. A prompt can then be split only
+    /// on routes where the gateway selects that rank.
+    pub(crate) rank_directory: Option<RankDirectory>,
+}
+
+/// The route of a bootstrap server that lists a prefill engine's ranks.
+#[derive(Clone, Copy)]
+pub(crate) struct RankDirectory {
+    pub(crate) route: &'static str,
+    pub(crate) parse: fn(&[u8]) -> Vec<(u32, String)>,
+}
+
+/// The order of a request's two legs.
+#[derive(Clone, Copy)]
+pub(crate) enum Calls {
+    /// Prefill first. Its response has the `kv_transfer_params` that decode needs.
+    SequentialWithParameters,
+    /// Prefill first. Decode finds the KV in a cache that both engines share.
+    SequentialThroughCache,
+    /// Both at once. The function builds them from the prefill engine's pairing, its rank if the router chose one, and
+    /// a random number that no other attempt has. It returns `None` if that engine has not reported where decode
+    /// engines reach it.
+    Concurrent(fn(&Pairing, Option<Rank>, u64) -> Option<ConcurrentLegs>),
+}
+
+/// One data-parallel rank of an engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rank {
+    /// Its position among the ranks behind the engine's URL. Requests select it by this.
+    pub index: u32,
+    /// Its number in the whole deployment.
+    pub id: u32,
+    /// The number of ranks behind that URL.
+    pub count: u32,
+}
+
+/// What the two legs of [`Calls::Concurrent`] add to the client's request.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ConcurrentLegs {
+    pub(crate) prefill: LegFields,
+    pub(crate) decode: LegFields,
+    /// The index of the rank that has to serve the prefill leg, if the router chose none and the connector did.
+    pub(crate) prefill_rank: Option<u32>,
+}
+
+/// Members of a JSON object, without its braces.
+#[derive(Debug, PartialEq, Eq)]
+pub enum LegFields {
+    /// Added to the request as it is.
+    Whole(String),
+    /// Added to the request after limiting it to one output token.
+    OneToken(String),
+}
+
+/// Whether only the gateway may set this request field: a wrong value can crash an engine, or return another request's
+/// text. The fields of all connectors are reserved, because the engine is chosen later and may change on a retry.
+#[inline]
+pub(crate) fn is_reserved_field(name: &str) -> bool {
+    PROTOCOLS.iter().any(|protocol| protocol.reserved_fields.contains(&name))
+}
+
+/// A host as it stands in a URL: an IPv6 address gets brackets.
+fn url_host(host: &str) -> String {
+    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const SECOND_OF_TWO: Option<Rank> = Some(Rank { index: 1, id: 5, count: 2 });
+
+    fn legs(connector: Connector, pairing: &Pairing, rank: Option<Rank>, random: u64) -> Option<ConcurrentLegs> {
+        let Calls::Concurrent(build) = connector.protocol().calls else { panic!("{connector:?} is sequential") };
+        build(pairing, rank, random)
+    }
+
+    fn object(fields: &LegFields) -> Value {
+        let (LegFields::Whole(members) | LegFields::OneToken(members)) = fields;
+        serde_json::from_str(&format!("{{{members}}}")).unwrap()
+    }
+
+    fn prefill_engine() -> Pairing {
+        let ranks = vec![(4, "engine_dp4".to_owned()), (5, "engine_dp5".to_owned())];
+        Pairing { bootstrap: Some(("2001:db8::1".to_owned(), 8998)), ranks, ..Pairing::default() }
+    }
+
+    #[test]
+    fn sglang_legs_share_a_positive_63_bit_room() {
+        for (random, room) in [(0, 1), (14, 7), (u64::MAX, i64::MAX)] {
+            let legs = legs(Connector::Sglang, &prefill_engine(), None, random).unwrap();
+            let expected = json!({"bootstrap_host": "[2001:db8::1]", "bootstrap_port": 8998, "bootstrap_room": room});
+            assert_eq!((object(&legs.prefill), &legs.decode), (expected, &legs.prefill));
+        }
+    }
+
+    #[test]
+    fn sglang_rooms_agree_with_the_prefill_rank() {
+        for (count, random) in
+            [2, 3, 7].into_iter().flat_map(|count| [0, 1, 14, u64::MAX].map(|random| (count, random)))
+        {
+            for index in 0..count {
+                let legs = legs(Connector::Sglang, &prefill_engine(), Some(Rank { index, id: index, count }), random);
+                let fields = object(&legs.unwrap().decode);
+                let room = fields["bootstrap_room"].as_i64().unwrap();
+                assert!(room > 0 && room % i64::from(count) == i64::from(index), "{fields}");
+                assert_eq!(fields["disagg_prefill_dp_rank"], index);
+            }
+        }
+    }
+
+    #[test]
+    fn mooncake_decode_names_the_rank_that_prefills() {
+        for random in [2, 3] {
+            let legs = legs(Connector::Mooncake, &prefill_engine(), SECOND_OF_TWO, random).unwrap();
+            let id = format!("seam-000000000000000{random}");
+            assert!(matches!(legs.prefill, LegFields::OneToken(_)));
+            let offer = json!({"do_remote_decode": true, "transfer_id": id});
+            assert_eq!(object(&legs.prefill), json!({"kv_transfer_params": offer}));
+            let fetch = json!({"do_remote_prefill": true, "transfer_id": id, "remote_engine_id": "engine_dp5",
+                "remote_bootstrap_addr": "http://[2001:db8::1]:8998"});
+            assert_eq!(object(&legs.decode), json!({"kv_transfer_params": fetch}));
+        }
+    }
+
+    #[test]
+    fn mooncake_picks_a_rank_if_the_router_knows_none() {
+        let legs = legs(Connector::Mooncake, &prefill_engine(), None, 3).unwrap();
+        assert_eq!(object(&legs.decode)["kv_transfer_params"]["remote_engine_id"], "engine_dp5");
+        assert_eq!(legs.prefill_rank, Some(1));
+    }
+
+    #[test]
+    fn concurrent_legs_need_the_prefill_engines_address() {
+        let unreported = Pairing { bootstrap: None, ..prefill_engine() };
+        assert_eq!(legs(Connector::Sglang, &unreported, None, 3), None);
+        assert_eq!(legs(Connector::Mooncake, &unreported, None, 3), None);
+        assert_eq!(legs(Connector::Mooncake, &Pairing { ranks: Vec::new(), ..prefill_engine() }, None, 3), None);
+    }
+
+    #[test]
+    fn every_field_that_a_connector_sets_is_reserved() {
+        for connector in [Connector::Sglang, Connector::Mooncake] {
+            let legs = legs(connector, &prefill_engine(), SECOND_OF_TWO, 3).unwrap();
+            for fields in [object(&legs.prefill), object(&legs.decode)] {
+                assert!(fields.as_object().unwrap().keys().all(|name| is_reserved_field(name)), "{fields}");
+            }
+        }
+        assert!(!is_reserved_field("messages"));
+    }
+}

@@ -1,0 +1,52 @@
+//! vLLM's MooncakeConnector: both legs carry one transfer id, and decode is told which prefill rank has the KV.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{Calls, ConcurrentLegs, LegFields, Protocol, Rank, RankDirectory, url_host};
+use crate::engines::Pairing;
+
+pub(super) const PROTOCOL: Protocol = Protocol {
+    calls: Calls::Concurrent(legs),
+    reserved_fields: &["kv_transfer_params"],
+    serves_aggregated: true,
+    holds_cancelled_slots: false,
+    counts_running_prefills: true,
+    rank_directory: Some(RankDirectory { route: "/query", parse: parse_ranks }),
+};
+
+fn legs(prefill: &Pairing, rank: Option<Rank>, random: u64) -> Option<ConcurrentLegs> {
+    let (host, port) = prefill.bootstrap.as_ref()?;
+    let position = match rank {
+        // A server for one node lists its local ranks, and one for the whole deployment the global ones.
+        Some(rank) if prefill.ranks.len() == rank.count as usize => rank.index as usize,
+        Some(rank) => prefill.ranks.iter().position(|(id, _)| *id == rank.id)?,
+        None => (random as usize).checked_rem(prefill.ranks.len())?,
+    };
+    let (_, engine_id) = prefill.ranks.get(position)?;
+    let transfer_id = format!("seam-{random:016x}");
+    let offer = json!({"do_remote_decode": true, "transfer_id": transfer_id});
+    let fetch = json!({
+        "do_remote_prefill": true,
+        "transfer_id": transfer_id,
+        "remote_engine_id": engine_id,
+        "remote_bootstrap_addr": format!("http://{}:{port}", url_host(host)),
+    });
+    Some(ConcurrentLegs {
+        prefill: LegFields::OneToken(format!(r#""kv_transfer_params":{offer}"#)),
+        decode: LegFields::Whole(format!(r#""kv_transfer_params":{fetch}"#)),
+        prefill_rank: rank.is_none().then_some(position as u32),
+    })
+}
+
+/// Parses the bootstrap server's `/query`: each rank with its engine id.
+pub(crate) fn parse_ranks(body: &[u8]) -> Vec<(u32, String)> {
+    #[derive(Deserialize)]
+    struct Entry {
+        engine_id: String,
+    }
+    let ranks: BTreeMap<u32, Entry> = serde_json::from_slice(body).unwrap_or_default();
+    ranks.into_iter().map(|(rank, entry)| (rank, entry.engine_id)).collect()
+}

@@ -1,0 +1,12 @@
+//! vLLM's NixlConnector and NixlPushConnector: the prefill response says where the KV is.
+
+use super::{Calls, Protocol};
+
+pub(super) const PROTOCOL: Protocol = Protocol {
+    calls: Calls::SequentialWithParameters,
+    reserved_fields: &["kv_transfer_params", "ec_transfer_params", "request_id"],
+    serves_aggregated: true,
+    holds_cancelled_slots: false,
+    counts_running_prefills: true,
+    rank_directory: None,
+};

@@ -1,0 +1,12 @@
+//! A KV cache that vLLM engines share, such as LMCache: two ordinary requests, of which the second hits the cache.
+
+use super::{Calls, Protocol};
+
+pub(super) const PROTOCOL: Protocol = Protocol {
+    calls: Calls::SequentialThroughCache,
+    reserved_fields: &[],
+    serves_aggregated: true,
+    holds_cancelled_slots: false,
+    counts_running_prefills: true,
+    rank_directory: None,
+};

@@ -1,0 +1,66 @@
+//! A Prometheus histogram, used to bound the observations made between two scrapes.
+
+/// Buckets kept; vLLM has thirteen. Larger observations are bounded only by the sum.
+const BOUNDS: usize = 16;
+
+/// One histogram, summed over its label sets.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Histogram {
+    /// Upper bounds with their cumulative counts.
+    buckets: [Option<(f64, f64)>; BOUNDS],
+    pub(super) sum: f64,
+    pub(super) count: f64,
+}
+
+impl Histogram {
+    /// Adds one series' observations up to `bound`.
+    pub(super) fn add(&mut self, bound: f64, count: f64) {
+        if let Some(bucket) = self.buckets.iter_mut().find(|bucket| bucket.is_none_or(|(known, _)| known == bound)) {
+            bucket.get_or_insert((bound, 0.0)).1 += count;
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: &Self) {
+        self.sum += other.sum;
+        self.count += other.count;
+        other.buckets.iter().flatten().for_each(|(bound, count)| self.add(*bound, *count));
+    }
+
+    /// A lower and an upper bound for all observations since `earlier`; `None` if there were none.
+    pub(super) fn span_since(&self, earlier: &Self) -> Option<(f64, f64)> {
+        let (count, sum) = (self.count - earlier.count, self.sum - earlier.sum);
+        let (mut least, mut most) = (if count == 1.0 { sum } else { 0.0 }, sum);
+        for ((bound, now), (_, before)) in self.buckets.iter().flatten().zip(earlier.buckets.iter().flatten()) {
+            if now - before >= count {
+                most = most.min(*bound);
+            } else if now == before {
+                least = least.max(*bound);
+            }
+        }
+        (count > 0.0 && 0.0 <= least && least <= most).then_some((least, most))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(values: &[f64]) -> Histogram {
+        let mut histogram = Histogram { sum: values.iter().sum(), count: values.len() as f64, ..Histogram::default() };
+        for bound in [1.0, 10.0, 100.0, f64::INFINITY] {
+            values.iter().for_each(|value| histogram.add(bound, f64::from(*value <= bound)));
+        }
+        histogram
+    }
+
+    #[test]
+    fn new_observations_lie_between_their_buckets_bounds_and_below_their_sum() {
+        let since = |new: &[f64]| of(&[&[0.5], new].concat()).span_since(&of(&[0.5]));
+        assert_eq!(since(&[]), None);
+        assert_eq!(since(&[7.0]), Some((7.0, 7.0)));
+        assert_eq!(since(&[7.0, 8.0]), Some((1.0, 10.0)));
+        assert_eq!(since(&[0.5, 20.0]), Some((0.0, 20.5)));
+        assert_eq!(since(&[200.0, 300.0]), Some((100.0, 500.0)));
+        assert_eq!(of(&[1.0]).span_since(&of(&[1.0, 2.0])), None, "another process");
+    }
+}

@@ -1,0 +1,54 @@
+//! The counters and gauges that every adapter reduces an engine's own to.
+
+use super::Histogram;
+
+/// One sample of the metrics of a data-parallel rank, or of a whole engine.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct EngineMetrics {
+    /// Requests in the running batch.
+    pub running: u32,
+    /// Requests in the engine's queues.
+    pub waiting: u32,
+    /// Capacity of the KV cache in tokens; 0 if not reported.
+    pub kv_tokens: u64,
+    /// The free part of `kv_tokens`.
+    pub kv_tokens_free: u64,
+    /// The engine is in sleep mode.
+    pub asleep: bool,
+    /// A number that changes whenever the engine makes progress. It has no unit.
+    pub work: f64,
+    /// The sum of all inter-token latencies, in seconds.
+    pub token_seconds: f64,
+    /// The number of latencies in `token_seconds`.
+    pub token_count: f64,
+    /// Bytes of KV cache received from other engines.
+    pub fetched_bytes: f64,
+    /// The tokens that `fetched_bytes` held.
+    pub fetched_tokens: f64,
+    /// The duration of each KV transfer, in seconds.
+    pub fetch_seconds: Histogram,
+    /// The engine has no KV connector, so it can neither send nor receive a KV cache.
+    pub keeps_kv: bool,
+}
+
+impl EngineMetrics {
+    /// The metrics of an engine with these ranks.
+    pub(crate) fn sum<'a>(ranks: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut total = Self::default();
+        for rank in ranks {
+            total.running = total.running.saturating_add(rank.running);
+            total.waiting = total.waiting.saturating_add(rank.waiting);
+            total.kv_tokens = total.kv_tokens.saturating_add(rank.kv_tokens);
+            total.kv_tokens_free = total.kv_tokens_free.saturating_add(rank.kv_tokens_free);
+            total.asleep |= rank.asleep;
+            total.work += rank.work;
+            total.token_seconds += rank.token_seconds;
+            total.token_count += rank.token_count;
+            total.fetched_bytes += rank.fetched_bytes;
+            total.fetched_tokens += rank.fetched_tokens;
+            total.fetch_seconds.merge(&rank.fetch_seconds);
+            total.keeps_kv |= rank.keeps_kv;
+        }
+        total
+    }
+}

@@ -1,0 +1,48 @@
+//! Whether a prefill and a decode engine can exchange a KV cache.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Connector;
+
+/// Properties that two engines must share, by name. One that only one of them reports does not separate them.
+pub type Facts = BTreeMap<String, String>;
+
+/// What a router needs to pair an engine with another.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Pairing {
+    /// Its KV connector.
+    pub connector: Connector,
+    /// Such as `version`, `block_size`, `kv_type` and `revision`.
+    pub facts: Facts,
+    /// The host (without brackets) and port of its bootstrap server, if its connector has one.
+    pub bootstrap: Option<(String, u16)>,
+    /// The ranks that the bootstrap server lists, with the id that decode engines know each by.
+    pub ranks: Vec<(u32, String)>,
+    /// The longest prompt in tokens, if a longer one must not be sent.
+    pub max_prompt_tokens: Option<u64>,
+}
+
+impl Pairing {
+    /// Whether one engine can decode from the other's KV cache.
+    pub(crate) fn is_compatible(&self, other: &Self) -> bool {
+        self.connector == other.connector
+            && self.connector != Connector::Unknown
+            && self.conflicting_fact(other).is_none()
+    }
+
+    /// Why two engines are not compatible.
+    pub(crate) fn difference(&self, other: &Self) -> String {
+        match self.conflicting_fact(other).filter(|_| self.connector == other.connector) {
+            Some((name, ours, theirs)) => format!("{name} {ours:?} and {theirs:?}"),
+            None => format!("connector {:?} and {:?}", self.connector, other.connector),
+        }
+    }
+
+    fn conflicting_fact<'a>(&'a self, other: &'a Self) -> Option<(&'a String, &'a String, &'a String)> {
+        let conflict = |(name, ours)| Some((name, ours, other.facts.get(name).filter(|theirs| *theirs != ours)?));
+        self.facts.iter().find_map(conflict)
+    }
+}

@@ -1,0 +1,61 @@
+//! The Prometheus text format, as far as engines use it.
+
+/// One line of Prometheus text.
+pub(super) struct Series<'a> {
+    pub(super) name: &'a str,
+    labels: &'a str,
+    pub(super) value: f64,
+}
+
+/// The series of `text` whose names start with `prefix` and are `wanted`. Names come without the prefix.
+///
+/// An engine with eight ranks has thousands of series, so labels and values are parsed only after the name matched.
+pub(super) fn select<'a>(
+    text: &'a str,
+    prefix: &'a str,
+    wanted: impl Fn(&str) -> bool,
+) -> impl Iterator<Item = Series<'a>> {
+    let mut start = 0;
+    memchr::memchr_iter(b'\n', text.as_bytes()).chain([text.len()]).filter_map(move |end| {
+        let line = text.get(std::mem::replace(&mut start, end + 1)..end)?.strip_prefix(prefix)?;
+        let name = line.get(..memchr::memchr2(b'{', b' ', line.as_bytes())?)?;
+        wanted(name).then(|| Series::parse(line))?
+    })
+}
+
+impl<'a> Series<'a> {
+    fn parse(line: &'a str) -> Option<Self> {
+        let (name, labels, rest) = match line.split_once('{') {
+            // A label's value may hold a brace, but what follows the last one is the value.
+            Some((name, rest)) => {
+                let (labels, rest) = rest.rsplit_once('}')?;
+                (name, labels, rest)
+            }
+            None => {
+                let (name, rest) = line.split_once(' ')?;
+                (name, "", rest)
+            }
+        };
+        let value = rest.split_whitespace().next()?.parse::<f64>().ok()?;
+        value.is_finite().then_some(Self { name, labels, value })
+    }
+
+    /// The value of a label, not unescaped.
+    pub(super) fn label(&self, wanted: &str) -> Option<&'a str> {
+        let mut rest = self.labels;
+        while let Some((name, after)) = rest.split_once("=\"") {
+            let mut escaped = false;
+            let end = after.bytes().position(|byte| {
+                let ends = byte == b'"' && !escaped;
+                escaped = byte == b'\\' && !escaped;
+                ends
+            })?;
+            let value = after.get(..end)?;
+            if name.trim_start_matches([',', ' ']) == wanted {
+                return Some(value);
+            }
+            rest = after.get(end + 1..)?;
+        }
+        None
+    }
+}

@@ -1,0 +1,271 @@
+//! The status of an engine, as its watcher reports it to routers.
+//!
+//! It crosses the mesh as JSON. Later versions may add fields and states: readers skip unknown ones, and use defaults
+//! for missing ones.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::Pairing;
+use crate::api::EngineLine;
+use crate::model::Role;
+
+/// The most models and adapters kept for one engine.
+const MAX_MODELS: usize = 1_000;
+
+/// The health, capabilities and load of one engine.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EngineStatus {
+    /// The name of its [`EngineKind`](super::EngineKind). Empty until detected; a later version may send other names.
+    pub kind: String,
+    /// Its base URL for gateways, without a trailing slash.
+    pub url: String,
+    /// The legs that it serves. An engine for aggregated requests has the role decode.
+    pub roles: Vec<Role>,
+    /// `Up` if at least one rank is.
+    pub state: State,
+    /// When it entered that state, in milliseconds since the Unix epoch.
+    pub since_ms: u64,
+    /// What is wrong with it; empty if nothing is.
+    pub detail: String,
+    /// It counts as dead only because status requests timed out, which also happens to a very busy engine.
+    pub is_late: bool,
+    /// It takes no part in KV transfers.
+    #[serde(rename = "keeps_kv")]
+    pub aggregated_only: bool,
+    /// It was listed with the role `both`, so that is intended.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_pooled: bool,
+    /// How it transfers KV, and what a partner must match.
+    pub pairing: Pairing,
+    /// How it orders requests that have a `priority`.
+    pub priority: Priority,
+    /// An operator has taken it out of service.
+    pub draining: bool,
+    /// Its models and LoRA adapters.
+    pub models: Vec<Model>,
+    /// The sum over its ranks. Gateways of 0.2 read only this, and so treat the engine as one endpoint.
+    pub load: Load,
+    /// Its data-parallel ranks, in ascending order. Empty without metrics, and from agents of 0.2.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ranks: Vec<RankStatus>,
+}
+
+impl EngineStatus {
+    /// Whether it accepts a request for both prefill and decode.
+    pub(crate) fn serves_aggregated(&self) -> bool {
+        self.aggregated_only || self.pairing.connector.protocol().serves_aggregated
+    }
+}
+
+impl From<&EngineStatus> for EngineLine {
+    fn from(status: &EngineStatus) -> Self {
+        Self {
+            state: status.state.as_str().to_owned(),
+            url: status.url.clone(),
+            detail: status.detail.clone(),
+            models: status.models.iter().map(|model| model.id.clone()).collect(),
+            requests: status.load.requests(),
+        }
+    }
+}
+
+/// The health and load of one data-parallel rank.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RankStatus {
+    /// Its number in the whole deployment. Requests select a rank by its position in [`EngineStatus::ranks`].
+    pub id: u32,
+    /// A rank can be stuck or asleep while its siblings are up.
+    pub state: State,
+    /// Its own queue, KV cache and share of the engine's sessions.
+    pub load: Load,
+}
+
+/// What a client of an engine needs besides the URL. Never logged or recorded.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Credentials {
+    /// The engine's API key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<Secret>,
+    /// The CAs that may have issued its certificate, in PEM form. `None` means the system's trust store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca: Option<Secret>,
+    /// It was added at run time, so it must not receive the keys that clients send for the other engines.
+    #[serde(skip)]
+    pub is_untrusted: bool,
+}
+
+/// Which `priority` an engine serves first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Priority {
+    /// The lowest number.
+    LowFirst,
+    /// The highest number.
+    HighFirst,
+    /// It serves in order of arrival, and may reject a request that has a priority.
+    #[default]
+    #[serde(other)]
+    None,
+}
+
+impl Priority {
+    /// The engine's number for an urgency of 0 to 100.
+    #[must_use]
+    pub fn of(self, urgency: u8) -> Option<u8> {
+        match self {
+            Self::LowFirst => Some(100_u8.saturating_sub(urgency)),
+            Self::HighFirst => Some(urgency),
+            Self::None => None,
+        }
+    }
+}
+
+/// A credential that is shared with mesh members and redacted in logs.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Secret(pub String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret")
+    }
+}
+
+/// The health of an engine or a rank.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    /// It serves requests.
+    Up,
+    /// It does not respond, or fails its own health check.
+    Dead,
+    /// It is in sleep mode: it responds, but computes nothing.
+    Asleep,
+    /// It has requests, and has made no progress for too long.
+    Stuck,
+    /// It has not been polled yet, or a later version reported a state that this one lacks.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl State {
+    /// All states.
+    pub const ALL: [Self; 5] = [Self::Up, Self::Dead, Self::Asleep, Self::Stuck, Self::Unknown];
+
+    /// The name in logs and records.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Up => "up",
+            Self::Dead => "dead",
+            Self::Asleep => "asleep",
+            Self::Stuck => "stuck",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    /// Whether it is known not to serve.
+    pub(crate) fn is_down(self) -> bool {
+        !matches!(self, Self::Up | Self::Unknown)
+    }
+}
+
+/// A model or LoRA adapter, with the fields of OpenAI's model list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Model {
+    /// The name that requests use.
+    pub id: String,
+    /// When it was first seen, in seconds since the Unix epoch.
+    pub created: u64,
+    /// The owner that the engine names.
+    pub owned_by: String,
+    /// The path or repository that it was loaded from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub root: Option<String>,
+    /// The base model of an adapter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parent: Option<String>,
+    /// The context length in tokens, prompt and output together.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_model_len: Option<u64>,
+}
+
+/// Parses a response of `/v1/models`, received at `now_s` (seconds since the Unix epoch).
+pub(crate) fn parse_models(body: &[u8], now_s: u64) -> Result<Vec<Model>, String> {
+    #[derive(Deserialize)]
+    struct List {
+        data: Vec<Model>,
+    }
+    let list: List = serde_json::from_slice(body).map_err(|error| format!("not a list of models: {error}"))?;
+    Ok(list.data.into_iter().take(MAX_MODELS).map(|model| Model { created: now_s, ..model }).collect())
+}
+
+/// The load of an engine or a rank.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Load {
+    /// Whether the engine reports its request counts.
+    pub is_read: bool,
+    /// Requests in the running batch.
+    pub running: u32,
+    /// Requests that wait for capacity or for their KV cache.
+    pub waiting: u32,
+    /// The limit on running and waiting requests together; 0 means none.
+    pub max_sessions: u32,
+    /// Capacity of the KV cache in tokens; 0 if unknown.
+    pub kv_tokens: u64,
+    /// The free part of `kv_tokens`.
+    pub kv_tokens_free: u64,
+    /// Bytes of KV cache per token.
+    pub bytes_per_token: u64,
+    /// The recent time per output token, in milliseconds.
+    pub token_time_ms: Option<f64>,
+    /// Bounds on the durations of the KV transfers in the last five seconds, in milliseconds.
+    pub fetch_ms: Option<(f64, f64)>,
+}
+
+impl Load {
+    /// Running and waiting requests.
+    pub(crate) fn requests(&self) -> u32 {
+        self.running.saturating_add(self.waiting)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_fields_are_skipped_and_missing_ones_take_defaults() {
+        let later = r#"{"url": "http://h:1", "state": "overheated", "fans": [1, 2], "load": {"running": 3, "x": 1}}"#;
+        let status: EngineStatus = serde_json::from_str(later).unwrap();
+        assert_eq!((status.url.as_str(), status.state, status.load.running), ("http://h:1", State::Unknown, 3));
+        assert_eq!((status.load.bytes_per_token, status.ranks.len()), (0, 0));
+    }
+
+    #[test]
+    fn keys_are_redacted_in_debug_output() {
+        let credentials = Credentials { key: Some(Secret("hidden".to_owned())), ..Credentials::default() };
+        assert!(!format!("{credentials:?}").contains("hidden"));
+    }
+
+    #[test]
+    fn models_keep_the_fields_that_clients_use() {
+        let body = br#"{"object": "list", "data": [
+            {"id": "m", "object": "model", "created": 7, "owned_by": "vllm", "root": "/m", "parent": null,
+             "max_model_len": 1024, "permission": [{"id": "modelperm-1"}]},
+            {"id": "m-lora", "created": 7, "owned_by": "vllm", "parent": "m"}]}"#;
+        let found = parse_models(body, 5).unwrap();
+        let names: Vec<_> = found.iter().map(|model| (model.id.as_str(), model.created)).collect();
+        assert_eq!(names, [("m", 5), ("m-lora", 5)]);
+        assert_eq!((found[0].max_model_len, found[1].parent.as_deref()), (Some(1024), Some("m")));
+        assert!(parse_models(b"[]", 5).unwrap_err().starts_with("not a list of models"));
+    }
+}

@@ -1,0 +1,228 @@
+//! Turns successive polls of an engine into its status, rank by rank.
+
+use super::rates::RecentRates;
+use super::{EngineMetrics, EngineStatus, Load, Model, RankStatus, State};
+use crate::core::{Mono, Now};
+
+const NO_METRICS: &str = "GET /metrics has no request counts: start the engine without --disable-log-stats, and make \
+    sure that the URL names the engine itself, not a proxy";
+const NO_CONNECTOR: &str = "its metrics show no NixlConnector, so no request is split over it: start it with \
+    --kv-transfer-config, or name another connector in engine.connector";
+/// An engine counts as dead after this many timeouts in a row.
+const MAX_TIMEOUTS: u32 = 3;
+/// How long a request may wait for a KV cache that no longer exists, in milliseconds.
+const KV_EXPIRY_MS: u64 = 60_000;
+/// The KV size of a token is estimated once this many tokens have been transferred.
+const MIN_TRANSFERRED_TOKENS: f64 = 512.0;
+/// That estimate is replaced when it is off by more than this fraction.
+const ESTIMATE_TOLERANCE: f64 = 0.02;
+
+/// The configured limits of an engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// A rank is stuck after running requests for this long without progress, in milliseconds.
+    pub stuck_after_ms: u64,
+    /// Bytes of KV cache per token, until they are measured.
+    pub bytes_per_token: u64,
+    /// The limit on requests over all ranks; 0 means none.
+    pub max_sessions: u32,
+}
+
+/// The result of an engine's health check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Health {
+    /// It passed.
+    Well,
+    /// It failed, or the engine was unreachable; with the error.
+    Broken(String),
+    /// It timed out, which also happens to a busy engine; with the error.
+    Late(String),
+}
+
+/// What one poll of an engine returned.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Poll {
+    pub(crate) health: Health,
+    /// The metrics of each rank, by ascending global rank. Empty if the engine reported none.
+    pub(crate) ranks: Vec<(u32, EngineMetrics)>,
+    /// `None` if the models were not listed in this poll.
+    pub(crate) models: Option<Vec<Model>>,
+}
+
+/// The last time that a rank made progress or had nothing to do.
+#[derive(Clone, Copy, Debug)]
+struct Progress {
+    at: Mono,
+    work: f64,
+    was_running: bool,
+}
+
+/// The history of one rank.
+#[derive(Clone, Debug, Default)]
+struct RankTracker {
+    progress: Option<Progress>,
+    rates: RecentRates,
+}
+
+/// Derives an engine's status from its polls.
+#[derive(Clone, Debug)]
+pub(crate) struct StatusTracker {
+    status: EngineStatus,
+    ranks: Vec<RankTracker>,
+    total_rates: RecentRates,
+    has_measured_token_size: bool,
+    timeouts: u32,
+}
+
+impl StatusTracker {
+    /// `status` has what the configuration says about the engine.
+    pub(crate) fn new(status: EngineStatus) -> Self {
+        let total_rates = RecentRates::default();
+        Self { status, ranks: Vec::new(), total_rates, has_measured_token_size: false, timeouts: 0 }
+    }
+
+    pub(crate) fn status(&self) -> &EngineStatus {
+        &self.status
+    }
+
+    pub(crate) fn update(&mut self, now: Now, limits: Limits, Poll { health, ranks, models }: Poll) -> &EngineStatus {
+        let timed_out = matches!(health, Health::Late(_));
+        self.timeouts = if timed_out { self.timeouts.saturating_add(1) } else { 0 };
+        self.status.is_late = false;
+        if timed_out && self.timeouts < MAX_TIMEOUTS && !self.status.state.is_down() {
+            return &self.status;
+        }
+        self.status.is_late = timed_out;
+        if let Some(models) = models {
+            self.set_models(models);
+        }
+        if !self.has_measured_token_size {
+            self.status.load.bytes_per_token = limits.bytes_per_token;
+        }
+        let (state, detail) = match health {
+            Health::Broken(error) | Health::Late(error) => {
+                self.reset();
+                (State::Dead, error)
+            }
+            Health::Well if ranks.is_empty() => {
+                self.status.ranks.iter_mut().for_each(|rank| rank.state = State::Up);
+                (State::Up, NO_METRICS.to_owned())
+            }
+            Health::Well => self.add_metrics(now.mono, limits, &ranks),
+        };
+        self.share_limits(limits.max_sessions, !ranks.is_empty());
+        if state != self.status.state {
+            self.status.since_ms = now.wall_ms;
+        }
+        (self.status.state, self.status.detail) = (state, detail);
+        &self.status
+    }
+
+    /// Engines stamp each model with the time of the request, so keep the first stamp.
+    fn set_models(&mut self, mut models: Vec<Model>) {
+        for model in &mut models {
+            if let Some(known) = self.status.models.iter().find(|known| known.id == model.id) {
+                model.created = known.created;
+            }
+        }
+        self.status.models = models;
+    }
+
+    /// An engine that comes back is a new process, or has lost its requests.
+    fn reset(&mut self) {
+        self.ranks.clear();
+        self.total_rates = RecentRates::default();
+        let clear =
+            |load: &mut Load| (load.running, load.waiting, load.token_time_ms, load.fetch_ms) = (0, 0, None, None);
+        clear(&mut self.status.load);
+        for rank in &mut self.status.ranks {
+            rank.state = State::Dead;
+            clear(&mut rank.load);
+        }
+    }
+
+    fn add_metrics(&mut self, now: Mono, limits: Limits, ranks: &[(u32, EngineMetrics)]) -> (State, String) {
+        let total = EngineMetrics::sum(ranks.iter().map(|(_, metrics)| metrics));
+        self.status.aggregated_only = total.keeps_kv;
+        self.measure_token_size(&total);
+        self.total_rates.add(now, &total);
+        self.status.load = load(now, &total, &self.total_rates, self.status.load.bytes_per_token);
+        if self.ranks.len() != ranks.len() {
+            self.ranks = vec![RankTracker::default(); ranks.len()];
+        }
+        self.status.ranks.clear();
+        let mut first_problem = None;
+        for ((id, metrics), tracker) in ranks.iter().zip(&mut self.ranks) {
+            tracker.rates.add(now, metrics);
+            let problem = tracker.problem(now, limits, metrics);
+            let state = problem.as_ref().map_or(State::Up, |(state, _)| *state);
+            let load = load(now, metrics, &tracker.rates, self.status.load.bytes_per_token);
+            self.status.ranks.push(RankStatus { id: *id, state, load });
+            first_problem = first_problem.or(problem.map(|problem| (id, problem)));
+        }
+        match first_problem {
+            Some((id, (state, detail))) if self.status.ranks.iter().any(|rank| rank.state == State::Up) => {
+                (State::Up, format!("rank {id} is {}: {detail}", state.as_str()))
+            }
+            Some((_, problem)) => problem,
+            None => (State::Up, if total.keeps_kv { NO_CONNECTOR.to_owned() } else { String::new() }),
+        }
+    }
+
+    /// Divides the engine's session limit among its ranks. Each gets at least one, because 0 means no limit.
+    fn share_limits(&mut self, max_sessions: u32, has_metrics: bool) {
+        let count = self.status.ranks.len() as u32;
+        (self.status.load.max_sessions, self.status.load.is_read) = (max_sessions, has_metrics);
+        for (index, rank) in (0..).zip(&mut self.status.ranks) {
+            let share = max_sessions / count + u32::from(index < max_sessions % count);
+            (rank.load.max_sessions, rank.load.is_read) = (share.max(max_sessions.min(1)), has_metrics);
+        }
+    }
+
+    fn measure_token_size(&mut self, total: &EngineMetrics) {
+        if total.fetched_tokens < MIN_TRANSFERRED_TOKENS || total.fetched_bytes < total.fetched_tokens {
+            return;
+        }
+        let measured = total.fetched_bytes / total.fetched_tokens;
+        let known = self.status.load.bytes_per_token as f64;
+        if !self.has_measured_token_size || (measured - known).abs() > known * ESTIMATE_TOLERANCE {
+            self.status.load.bytes_per_token = measured as u64;
+            self.has_measured_token_size = true;
+        }
+    }
+}
+
+fn load(now: Mono, metrics: &EngineMetrics, rates: &RecentRates, bytes_per_token: u64) -> Load {
+    Load {
+        running: metrics.running,
+        waiting: metrics.waiting,
+        kv_tokens: metrics.kv_tokens,
+        kv_tokens_free: metrics.kv_tokens_free,
+        bytes_per_token,
+        token_time_ms: rates.token_time_ms(now),
+        fetch_ms: rates.fetch_ms(),
+        ..Load::default()
+    }
+}
+
+impl RankTracker {
+    /// Records the rank's progress, and returns why it is not up, if it is not.
+    fn problem(&mut self, now: Mono, limits: Limits, metrics: &EngineMetrics) -> Option<(State, String)> {
+        if metrics.asleep {
+            self.progress = None;
+            return Some((State::Asleep, "it is in sleep mode".to_owned()));
+        }
+        let (requests, is_running) = (metrics.running.saturating_add(metrics.waiting), metrics.running > 0);
+        // Starting a request that had only waited is progress too.
+        let is_stalled =
+            |last: &Progress| last.work == metrics.work && requests > 0 && (last.was_running || !is_running);
+        let fresh = Progress { at: now, work: metrics.work, was_running: is_running };
+        let stalled_ms = now.ms_since(self.progress.insert(self.progress.filter(is_stalled).unwrap_or(fresh)).at);
+        let timeout_ms = limits.stuck_after_ms + if is_running { 0 } else { KV_EXPIRY_MS };
+        (stalled_ms >= timeout_ms)
+            .then(|| (State::Stuck, format!("no progress on {requests} requests for {} s", stalled_ms / 1_000)))
+    }
+}
+
+#[cfg(test)]
+mod tests;

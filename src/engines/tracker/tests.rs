@@ -1,0 +1,137 @@
+use super::*;
+
+const LIMITS: Limits = Limits { stuck_after_ms: 30_000, bytes_per_token: 100, max_sessions: 8 };
+
+fn at(seconds: u64) -> Now {
+    Now { mono: Mono(seconds * 1_000_000_000), wall_ms: 1_000_000 + seconds * 1_000 }
+}
+
+fn healthy(metrics: EngineMetrics) -> Poll {
+    Poll { health: Health::Well, ranks: vec![(0, metrics)], models: None }
+}
+
+fn broken() -> Poll {
+    Poll { health: Health::Broken("refused".to_owned()), ranks: Vec::new(), models: None }
+}
+
+#[test]
+fn one_failed_health_check_means_dead_and_one_success_up() {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    assert_eq!(tracker.status().state, State::Unknown);
+    assert_eq!(
+        tracker.update(at(1), LIMITS, healthy(EngineMetrics { running: 2, ..EngineMetrics::default() })).state,
+        State::Up
+    );
+    let status = tracker.update(at(2), LIMITS, broken());
+    assert_eq!((status.state, status.since_ms, status.load.running), (State::Dead, 1_002_000, 0));
+    assert_eq!(tracker.update(at(3), LIMITS, broken()).since_ms, 1_002_000, "since it died");
+    assert_eq!(tracker.update(at(4), LIMITS, healthy(EngineMetrics::default())).state, State::Up);
+}
+
+#[test]
+fn only_repeated_timeouts_mean_dead() {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    let late = || Poll { health: Health::Late("no answer".to_owned()), ranks: Vec::new(), models: None };
+    assert_eq!(tracker.update(at(0), LIMITS, late()).state, State::Unknown, "its agent has just started");
+    tracker.update(at(1), LIMITS, healthy(EngineMetrics { running: 7, ..EngineMetrics::default() }));
+    for second in 2..4 {
+        let status = tracker.update(at(second), LIMITS, late());
+        assert_eq!((status.state, status.load.running), (State::Up, 7));
+    }
+    assert_eq!(tracker.update(at(4), LIMITS, late()).state, State::Dead);
+}
+
+#[test]
+fn requests_without_progress_mean_stuck() {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    let running = |running, work| healthy(EngineMetrics { running, work, ..EngineMetrics::default() });
+    tracker.update(at(0), LIMITS, running(1, 5.0));
+    assert_eq!(tracker.update(at(29), LIMITS, running(1, 5.0)).state, State::Up);
+    let status = tracker.update(at(30), LIMITS, running(1, 5.0));
+    assert_eq!((status.state, status.detail.as_str()), (State::Stuck, "no progress on 1 requests for 30 s"));
+    assert_eq!(tracker.update(at(31), LIMITS, running(1, 6.0)).state, State::Up, "it works again");
+    tracker.update(at(32), LIMITS, running(0, 6.0));
+    assert_eq!(tracker.update(at(99), LIMITS, running(0, 6.0)).state, State::Up, "nothing to do");
+    assert_eq!(tracker.update(at(100), LIMITS, running(1, 6.0)).state, State::Up, "it has just begun");
+    let waiting = || healthy(EngineMetrics { waiting: 1, work: 6.0, ..EngineMetrics::default() });
+    tracker.update(at(101), LIMITS, running(0, 6.0));
+    tracker.update(at(102), LIMITS, waiting());
+    assert_eq!(tracker.update(at(190), LIMITS, waiting()).state, State::Up, "its KV may come");
+    assert_eq!(tracker.update(at(192), LIMITS, waiting()).state, State::Stuck);
+}
+
+#[test]
+fn the_token_time_is_recent_and_expires() {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    let tokens =
+        |token_seconds, token_count| healthy(EngineMetrics { token_seconds, token_count, ..EngineMetrics::default() });
+    assert_eq!(tracker.update(at(0), LIMITS, tokens(10.0, 100.0)).load.token_time_ms, None);
+    assert_eq!(tracker.update(at(1), LIMITS, tokens(10.5, 110.0)).load.token_time_ms, Some(50.0));
+    for second in 2..=10 {
+        tracker.update(at(second), LIMITS, tokens(10.5, 110.0));
+    }
+    assert_eq!(tracker.update(at(30), LIMITS, tokens(10.5, 110.0)).load.token_time_ms, Some(50.0), "idle since");
+    assert_eq!(tracker.update(at(31), LIMITS, tokens(10.5, 110.0)).load.token_time_ms, None, "for too long");
+    tracker.update(at(41), LIMITS, tokens(10.8, 120.0));
+    assert_eq!(tracker.update(at(42), LIMITS, tokens(0.1, 1.0)).load.token_time_ms, None, "another process");
+}
+
+#[test]
+fn earlier_tokens_do_not_hide_a_slowdown() {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    let mut metrics = EngineMetrics::default();
+    for (second, tokens) in (0..).zip([100.0; 8].into_iter().chain([4.0; 2])) {
+        metrics.token_seconds += 1.0;
+        metrics.token_count += tokens;
+        tracker.update(at(second), LIMITS, healthy(metrics));
+    }
+    assert_eq!(tracker.status().load.token_time_ms, Some(250.0));
+}
+
+#[test]
+fn the_token_size_is_measured_from_transfers() {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    let fetched = |fetched_bytes, fetched_tokens| {
+        healthy(EngineMetrics { fetched_bytes, fetched_tokens, ..EngineMetrics::default() })
+    };
+    assert_eq!(tracker.update(at(0), LIMITS, fetched(9e5, 100.0)).load.bytes_per_token, 100, "too few");
+    assert_eq!(tracker.update(at(1), LIMITS, fetched(9e6, 1_000.0)).load.bytes_per_token, 9_000);
+    assert_eq!(tracker.update(at(2), LIMITS, fetched(9.1e6, 1_000.0)).load.bytes_per_token, 9_000, "the same");
+    assert_eq!(tracker.update(at(3), LIMITS, broken()).load.bytes_per_token, 9_000, "kept");
+}
+
+#[test]
+fn sleep_is_reported_and_models_keep_their_first_timestamp() {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    let model = |created| vec![Model { id: "m".to_owned(), created, ..Model::default() }];
+    let asleep = EngineMetrics { asleep: true, ..EngineMetrics::default() };
+    tracker.update(at(0), LIMITS, Poll { models: Some(model(5)), ..healthy(asleep) });
+    let status = tracker.update(at(1), LIMITS, Poll { models: Some(model(6)), ..healthy(asleep) });
+    assert_eq!((status.state, status.models[0].created), (State::Asleep, 5));
+}
+
+fn ranks(metrics: &[EngineMetrics]) -> Poll {
+    Poll { ranks: (4..).zip(metrics.iter().copied()).collect(), ..healthy(EngineMetrics::default()) }
+}
+
+#[test]
+fn a_stuck_rank_leaves_its_engine_up_until_all_are_stuck() {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    let running = |work| EngineMetrics { running: 1, work, ..EngineMetrics::default() };
+    tracker.update(at(0), LIMITS, ranks(&[running(1.0), running(1.0)]));
+    let status = tracker.update(at(30), LIMITS, ranks(&[running(2.0), running(1.0)]));
+    assert_eq!((status.state, status.load.running), (State::Up, 2));
+    assert_eq!(Vec::from_iter(status.ranks.iter().map(|rank| rank.state)), [State::Up, State::Stuck]);
+    assert_eq!(status.detail, "rank 5 is stuck: no progress on 1 requests for 30 s");
+    assert_eq!(tracker.update(at(60), LIMITS, ranks(&[running(2.0), running(1.0)])).state, State::Stuck);
+}
+
+#[test]
+fn the_session_limit_is_divided_among_the_ranks() {
+    for (max_sessions, shares) in [(8, [3, 3, 2]), (2, [1, 1, 1]), (0, [0, 0, 0])] {
+        let mut tracker = StatusTracker::new(EngineStatus::default());
+        let status = tracker.update(at(0), Limits { max_sessions, ..LIMITS }, ranks(&[EngineMetrics::default(); 3]));
+        assert_eq!(status.load.max_sessions, max_sessions);
+        assert_eq!(Vec::from_iter(status.ranks.iter().map(|rank| rank.load.max_sessions)), shares);
+    }
+}

@@ -1,0 +1,62 @@
+//! The gateway's decisions: which endpoints serve a request, when it waits, and when it is retried.
+//!
+//! ```text
+//! body ──▶ Request ──▶ Demand ──▶ Router ─┬─ RequestState: the next Step of each request (state.rs)
+//!                                         └─ Fleet: engines, their ranks, load and cached prefixes (fleet.rs)
+//! ```
+//!
+//! The unit of routing is the endpoint: one data-parallel rank of one engine. There is no I/O here:
+//! `agent/serve/gateway` performs each step and reports its result. If a prefill engine has an agent, that agent chooses
+//! the decode host, because only it knows its network paths; the router then chooses among that host's endpoints.
+#![cfg_attr(not(feature = "agent"), allow(dead_code, unused_imports, reason = "only the agent runs a gateway"))]
+
+mod address;
+mod class;
+mod demand;
+mod explain;
+mod fleet;
+mod merge;
+mod outline;
+mod pieces;
+mod prefix;
+mod record;
+mod request;
+mod route;
+mod router;
+mod rules;
+mod span;
+mod state;
+mod step;
+mod transfers;
+
+pub use address::Address;
+pub use class::Class;
+pub use demand::{Demand, Unsplittable};
+pub use explain::explain;
+pub(crate) use explain::summarize;
+pub(crate) use fleet::Exclusions;
+pub use fleet::{
+    Contact, EndpointId, EngineId, EngineRole, EngineView, Fleet, PeerUpdate, RankView, StatusUpdate, Target,
+};
+pub use merge::{MergeError, ResponseMerger};
+pub(crate) use outline::Outline;
+pub use pieces::Pieces;
+pub use prefix::Blocks;
+pub use record::{Attempt, NotSplit, Phase, RequestRecord, ServingMode};
+pub(crate) use request::Parts;
+pub use request::{Additions, BadBody, Leg, Request};
+pub use route::Route;
+pub use router::{Input, Output, Router};
+pub use rules::{Policy, Rules};
+pub use span::Span;
+pub(crate) use state::{QUEUE_FULL, RequestState};
+pub use step::{
+    Cause, Failure, NoPlacement, Placement, PlacementQuery, RejectReason, Rejection, Step, StepResult, Trace,
+};
+pub use transfers::{PendingTransfer, Transfer, TransferTimer};
+
+/// Bytes of text that count as one token.
+pub const BYTES_PER_TOKEN: u64 = 4;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,227 @@
+//! All engines that a gateway knows, with the load and the cached prefixes of each of their ranks.
+
+mod avoided;
+mod breaker;
+mod capacity;
+mod choice;
+mod endpoint;
+mod engine;
+mod exclusions;
+mod membership;
+mod outcomes;
+mod pairs;
+mod peers;
+mod prefill_rate;
+mod queue;
+mod reservations;
+mod retry_budget;
+mod slowness;
+mod view;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::Demand;
+use crate::core::Mono;
+use crate::engines::{Load, Model, State};
+use crate::health::Thresholds;
+use crate::model::{NodeName, Role};
+use breaker::Breakers;
+pub(super) use choice::{DecodeSearch, Scope};
+use endpoint::Endpoint;
+use engine::Engine;
+pub use engine::{Contact, EndpointId, EngineId, Target};
+pub(crate) use exclusions::Exclusions;
+pub use membership::StatusUpdate;
+pub use peers::PeerUpdate;
+use peers::RecentPrompts;
+use queue::Queues;
+pub(super) use queue::Ticket;
+use retry_budget::RetryBudget;
+use slowness::Slowness;
+pub use view::{EngineRole, EngineView, RankView};
+
+/// An engine that counts no request for this long after it was sent one has lost it, in milliseconds.
+const LOST_AFTER_MS: u64 = 30_000;
+/// An engine whose status routes time out may only be busy. Its requests are kept for this long, in milliseconds.
+const BUSY_GRACE_MS: u64 = 10_000;
+/// All engines are expected to have reported this long after the first, in milliseconds.
+const STARTUP_MS: u64 = 10_000;
+
+/// Why no endpoint was chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NoEndpoint {
+    /// None that is up serves the request.
+    None,
+    /// All that do are full, backing off or ejected, which passes.
+    Busy,
+}
+
+/// The engines of one gateway, and all that it has learned about them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Fleet {
+    /// By ascending id. A vector, because every request scans it several times.
+    engines: Vec<Engine>,
+    last_id: u32,
+    /// The engines that agents report, by the names that those give them.
+    by_agent_name: BTreeMap<NodeName, EngineId>,
+    /// The engines that the gateway was told to watch itself, by their configured names.
+    by_direct_name: BTreeMap<NodeName, EngineId>,
+    decode_hosts: BTreeSet<NodeName>,
+    /// The part of `decode_hosts` that has reported no engine yet.
+    unreported_hosts: BTreeSet<NodeName>,
+    first_status_at: Option<Mono>,
+    breakers: Breakers,
+    slowness: Slowness,
+    recent_prompts: RecentPrompts,
+    pub(super) retry_budget: RetryBudget,
+    pub(super) queues: Queues,
+    /// Counts choices. It orders endpoints by their last use, and drives the policy `random` with `seed`.
+    choices: u64,
+    seed: u64,
+}
+
+impl Fleet {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { seed, ..Self::default() }
+    }
+
+    pub(super) fn set_thresholds(&mut self, thresholds: Thresholds) {
+        self.slowness.thresholds = thresholds;
+    }
+
+    fn position(&self, id: EngineId) -> Option<usize> {
+        self.engines.binary_search_by_key(&id, |engine| engine.id).ok()
+    }
+
+    fn engine(&self, id: EngineId) -> Option<&Engine> {
+        self.engines.get(self.position(id)?)
+    }
+
+    fn engine_mut(&mut self, id: EngineId) -> Option<&mut Engine> {
+        self.position(id).and_then(|at| self.engines.get_mut(at))
+    }
+
+    /// `None` if the engine has been removed, or has restarted with fewer ranks.
+    fn endpoint_mut(&mut self, id: EndpointId) -> Option<&mut Endpoint> {
+        self.engine_mut(id.engine)?.endpoints.get_mut(usize::from(id.rank))
+    }
+
+    /// The engine with this name, whether an agent or the configuration gave it.
+    pub(crate) fn id_of(&self, name: &NodeName) -> Option<EngineId> {
+        self.by_agent_name.get(name).or_else(|| self.by_direct_name.get(name)).copied()
+    }
+
+    fn named(&self, name: &NodeName) -> Option<&Engine> {
+        self.engine(self.id_of(name)?)
+    }
+
+    /// Every model of every engine, once each. Base models come before adapters, because clients take the first.
+    pub(crate) fn models(&self) -> Vec<Model> {
+        let mut seen = BTreeSet::new();
+        let engines = self.engines.iter().filter(|engine| engine.is_watched() || engine.is_available());
+        let all = engines.flat_map(|engine| &engine.status.models);
+        let mut models: Vec<Model> = all.filter(|model| seen.insert(&model.id)).cloned().collect();
+        models.sort_by_key(|model| model.parent.is_some());
+        models
+    }
+
+    /// Whether some request could be routed now.
+    pub(crate) fn can_serve(&self) -> bool {
+        let serving = || self.engines.iter().filter(|engine| engine.is_available() && !engine.status.models.is_empty());
+        let has_partner =
+            |prefill: &Engine| serving().any(|decode| decode.has_role(Role::Decode) && prefill.is_compatible(decode));
+        serving().any(|engine| engine.status.serves_aggregated())
+            || serving().any(|engine| engine.has_role(Role::Prefill) && has_partner(engine))
+    }
+
+    /// An engine that is up, preferably a watched one, for requests that any engine can answer.
+    pub(crate) fn any_engine(&self) -> Option<&Contact> {
+        let up = self.engines.iter().filter(|engine| engine.is_up());
+        up.min_by_key(|engine| (engine.contact.credentials.is_untrusted, !engine.is_watched())).map(|it| &*it.contact)
+    }
+
+    /// Whether some engine lists its models without a key, so that the gateway may do the same.
+    pub(crate) fn are_models_public(&self) -> bool {
+        let mut engines = self.engines.iter().filter(|engine| !engine.status.models.is_empty()).peekable();
+        engines.peek().is_none() || engines.any(|engine| engine.contact.credentials.key.is_none())
+    }
+
+    /// The health of the engine with this name.
+    pub(crate) fn state(&self, name: &NodeName) -> State {
+        self.named(name).map_or(State::Unknown, |engine| engine.status.state)
+    }
+
+    /// The total load of the engine with this name, while somebody watches it.
+    pub(crate) fn load(&self, name: &NodeName) -> Option<&Load> {
+        self.named(name).filter(|engine| engine.is_watched()).map(|engine| &engine.status.load)
+    }
+
+    /// How to reach the engine with this name.
+    pub(crate) fn contact(&self, name: &NodeName) -> Option<&Contact> {
+        self.named(name).map(|engine| &*engine.contact)
+    }
+
+    /// Whether no request of this gateway holds anything.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.queues.is_empty() && self.engines.iter().all(Engine::is_idle)
+    }
+
+    /// Why a request that was sent to `endpoint` at `since` will get no response, if that is known. `is_pinned` says
+    /// whether the request selected its rank.
+    pub(crate) fn loss(&self, now: Mono, endpoint: EndpointId, is_pinned: bool, since: Mono) -> Option<String> {
+        let engine = self.engine(endpoint.engine).filter(|engine| engine.is_watched() || engine.is_removed())?;
+        let status = &engine.status;
+        if status.state.is_down() {
+            let is_certain = !status.is_late || engine.down_since.is_some_and(|at| now.ms_since(at) >= BUSY_GRACE_MS);
+            return is_certain.then(|| format!("the engine is {}: {}", status.state.as_str(), status.detail));
+        }
+        let idle_since = match engine.endpoints.get(usize::from(endpoint.rank)).filter(|_| is_pinned) {
+            Some(rank) if rank.state.is_down() => return Some(format!("the rank is {}", rank.state.as_str())),
+            Some(rank) => rank.idle_since?,
+            None => engine.idle_since()?,
+        };
+        let idle_ms = now.ms_since(idle_since.max(since));
+        (idle_ms >= LOST_AFTER_MS).then(|| format!("the engine has counted no request for {} s", idle_ms / 1_000))
+    }
+
+    /// Why a response that has begun and stalled will not continue, if that is known. A sleeping engine continues when
+    /// it wakes.
+    pub(crate) fn death(&self, endpoint: EndpointId, is_pinned: bool) -> Option<String> {
+        let engine = self.engine(endpoint.engine).filter(|engine| engine.is_watched() || engine.is_removed())?;
+        let rank = engine.endpoints.get(usize::from(endpoint.rank)).filter(|_| is_pinned);
+        let states = [engine.status.state].into_iter().chain(rank.map(|rank| rank.state));
+        let state = states.into_iter().find(|state| matches!(state, State::Dead | State::Stuck))?;
+        Some(format!("the engine {} is {}: {}", engine.contact.name, state.as_str(), engine.status.detail))
+    }
+
+    /// A few of the engines that cannot serve, with their state.
+    pub(super) fn problems(&self) -> String {
+        let problem = |engine: &Engine| match engine.status.state {
+            State::Up if engine.status.models.is_empty() => Some(format!("{} lists no models", engine.contact.name)),
+            State::Up if engine.status.draining => Some(format!("{} is draining", engine.contact.name)),
+            State::Up => None,
+            state => Some(format!("{} is {}", engine.contact.name, state.as_str())),
+        };
+        let unreported = self.unreported_hosts.iter().map(|host| format!("{host} is unknown"));
+        self.engines.iter().filter_map(problem).chain(unreported).take(5).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Whether some engines may just not have reported yet.
+    pub(super) fn is_starting(&self, now: Mono) -> bool {
+        let is_early = self.first_status_at.is_none_or(|at| now.ms_since(at) < STARTUP_MS);
+        let is_unknown = |engine: &Engine| engine.status.state == State::Unknown;
+        is_early && (!self.unreported_hosts.is_empty() || self.engines.iter().any(is_unknown))
+    }
+
+    /// Whether an engine, up or not, has the request's model and route.
+    pub(super) fn knows(&self, demand: &Demand) -> bool {
+        self.engines.iter().any(|engine| engine.serves(demand))
+    }
+
+    pub(super) fn has_model(&self, model: &str) -> bool {
+        self.engines.iter().any(|engine| engine.has_model(Some(model)))
+    }
+}

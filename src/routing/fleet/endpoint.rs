@@ -1,0 +1,164 @@
+//! One data-parallel rank: its reported load, and what gateways have sent there since.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::EngineId;
+use super::prefill_rate::PrefillRate;
+use crate::core::Mono;
+use crate::engines::{Load, State};
+use crate::model::NodeName;
+use crate::routing::Blocks;
+use crate::routing::prefix::PrefixIndex;
+
+/// What one gateway has in flight on an endpoint. The serialized names are those of 0.2's mesh.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Work {
+    /// Uncached prompt tokens that it has yet to compute.
+    #[serde(rename = "tokens")]
+    pub(super) prefill_tokens: u32,
+    /// Prefill legs whose requests are not counted on a decode endpoint yet.
+    #[serde(rename = "computing")]
+    pub(super) prefills: u32,
+    /// Responses that it is generating.
+    #[serde(rename = "answering")]
+    pub(super) responses: u32,
+    /// Slots that cancelled requests still hold.
+    pub(super) cancelled: u32,
+}
+
+impl Work {
+    pub(super) fn plus(self, other: &Self) -> Self {
+        Self {
+            prefill_tokens: self.prefill_tokens.saturating_add(other.prefill_tokens),
+            prefills: self.prefills.saturating_add(other.prefills),
+            responses: self.responses.saturating_add(other.responses),
+            cancelled: self.cancelled.saturating_add(other.cancelled),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Endpoint {
+    /// Its rank in the whole deployment; `None` if the engine reports no ranks.
+    pub(super) global_rank: Option<u32>,
+    pub(super) state: State,
+    pub(super) load: Load,
+    /// Its token time divided by the median of its peers; `None` if either is unknown.
+    pub(super) slowdown: Option<f64>,
+    pub(super) is_slow: bool,
+    /// Since when it has reported no requests.
+    pub(super) idle_since: Option<Mono>,
+    /// It gets no requests until then, because it said that it is overloaded.
+    pub(super) backoff_until: Option<Mono>,
+    /// How often it has said so since its last success.
+    pub(super) backoffs: u32,
+    /// See [`Work`].
+    pub(super) prefill_tokens: u64,
+    pub(super) prefills: u32,
+    pub(super) responses: u32,
+    /// Responses that began after its last report.
+    pub(super) unreported_responses: u32,
+    /// `responses` at the time of its last report.
+    pub(super) reported_responses: u32,
+    /// Responses that have ended since.
+    pub(super) ended_responses: u32,
+    /// Long prompts that it computes beside its decoding.
+    pub(super) long_prefills: u32,
+    /// When each cancelled request was cancelled, and the prefill engine that may still write to its slot.
+    pub(super) cancelled: Vec<(Mono, EngineId)>,
+    peers: BTreeMap<NodeName, Work>,
+    /// The sum of `peers`.
+    peer_work: Work,
+    pub(super) prefixes: PrefixIndex,
+    pub(super) prefill_rate: PrefillRate,
+    /// The number of the last choice that fell on it.
+    pub(super) last_chosen: u64,
+}
+
+impl Endpoint {
+    pub(super) fn is_backing_off(&self, now: Mono) -> bool {
+        self.backoff_until.is_some_and(|until| until > now)
+    }
+
+    pub(super) fn own_work(&self) -> Work {
+        Work {
+            prefill_tokens: u32::try_from(self.prefill_tokens).unwrap_or(u32::MAX),
+            prefills: self.prefills,
+            responses: self.responses,
+            cancelled: self.cancelled.len() as u32,
+        }
+    }
+
+    /// The work of all gateways together.
+    pub(super) fn work(&self) -> Work {
+        self.own_work().plus(&self.peer_work)
+    }
+
+    pub(super) fn set_peer_work(&mut self, gateway: &NodeName, work: Work) {
+        let is_empty = work == Work::default();
+        let previous = if is_empty { self.peers.remove(gateway) } else { self.peers.insert(gateway.clone(), work) };
+        if previous.unwrap_or_default() != work {
+            self.peer_work = self.peers.values().fold(Work::default(), Work::plus);
+        }
+    }
+
+    /// The uncached prompt tokens that all gateways have queued there.
+    pub(super) fn queued_tokens(&self) -> u64 {
+        self.work().prefill_tokens.into()
+    }
+
+    /// The sessions in use. Its own count may be half a second old, so the gateways' counts apply where they are higher.
+    pub(super) fn requests(&self) -> u32 {
+        let work = self.work();
+        self.load.requests().max(work.responses).saturating_add(work.cancelled)
+    }
+
+    /// The requests that a new one would share the batch with. Unlike [`requests`](Self::requests), it leaves out those
+    /// that have ended since the last report: a conversation's own last turn must not drive it away from its cache.
+    pub(super) fn batch_size(&self) -> u32 {
+        let (work, ended) = (self.work(), self.ended_responses.min(self.reported_responses));
+        self.load.requests().saturating_sub(ended).max(work.responses).saturating_add(work.cancelled)
+    }
+
+    pub(super) fn free_sessions(&self) -> u32 {
+        if self.load.max_sessions == 0 { u32::MAX } else { self.load.max_sessions.saturating_sub(self.requests()) }
+    }
+
+    /// The free sessions that its agent counts as free too. The agent learns that a response ended only by polling.
+    pub(super) fn confirmed_free_sessions(&self, tokens: u64) -> u32 {
+        if self.is_full(tokens) {
+            return 0;
+        }
+        let agents_count = self.load.requests().saturating_add(self.unreported_responses.min(self.responses));
+        self.free_sessions().saturating_sub(agents_count.saturating_sub(self.requests()))
+    }
+
+    /// Whether a prompt with this many tokens would have to wait there.
+    pub(super) fn is_full(&self, tokens: u64) -> bool {
+        let (load, requests) = (&self.load, self.requests());
+        // A prompt that can never fit is for the engine to reject, and an idle engine will not free anything.
+        let lacks_kv = load.kv_tokens_free < tokens && tokens <= load.kv_tokens && requests > 0;
+        (load.max_sessions > 0 && requests >= load.max_sessions) || lacks_kv
+    }
+
+    /// Whether it is full only as far as the gateways know: agents do not see the slots of cancelled requests.
+    pub(super) fn is_blocked_by_cancelled(&self) -> bool {
+        self.work().cancelled > 0 && self.free_sessions() == 0
+    }
+
+    pub(super) fn kv_capacity(&self) -> u64 {
+        if self.load.kv_tokens == 0 { u64::MAX } else { self.load.kv_tokens }
+    }
+
+    pub(super) fn remember_prompt(&mut self, blocks: &Blocks) {
+        self.prefixes.insert(blocks, self.kv_capacity());
+    }
+
+    /// Whether no request of this gateway is in flight there.
+    pub(super) fn is_idle(&self) -> bool {
+        (self.prefill_tokens, self.prefills, self.responses, self.long_prefills) == (0, 0, 0, 0)
+    }
+}

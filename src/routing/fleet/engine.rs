@@ -1,0 +1,228 @@
+//! One engine as the router knows it: who watches it, what it can serve, and its endpoints.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::Endpoint;
+use crate::core::Mono;
+use crate::engines::connector::Rank;
+use crate::engines::{Credentials, EngineKind, EngineStatus, Pairing, Priority, State};
+use crate::model::{NodeName, Role};
+use crate::routing::{Address, Demand};
+
+/// Identifies an engine within one router. Unlike its name, it stays the same when its watcher changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EngineId(pub(super) u32);
+
+/// One rank of one engine: the unit of routing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EndpointId {
+    /// The engine.
+    pub engine: EngineId,
+    /// The rank's position in that engine.
+    pub rank: u16,
+}
+
+/// What the gateway needs to send a request to an engine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contact {
+    /// Its name in records and logs.
+    pub name: NodeName,
+    /// The host whose agent watches it, if one does.
+    pub agent: Option<NodeName>,
+    /// Its base URL.
+    pub url: String,
+    /// `None` until it is detected, and for kinds that only later versions know.
+    pub kind: Option<EngineKind>,
+    /// How it transfers KV.
+    pub pairing: Pairing,
+    /// How it orders requests.
+    pub priority: Priority,
+    /// Passed through to the gateway, and left out of recordings.
+    #[serde(skip)]
+    pub credentials: Credentials,
+}
+
+/// An endpoint that was chosen for a leg.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Target {
+    /// Where the request is counted.
+    pub endpoint: EndpointId,
+    /// `None` if the engine reports no ranks, or chooses among them itself on this route.
+    pub rank: Option<Rank>,
+    /// Its engine, as it was when it was chosen.
+    pub engine: Arc<Contact>,
+    /// The prompt tokens that it has to compute.
+    pub(crate) uncached_tokens: u64,
+    /// The tokens of other prompts that were queued there.
+    pub(super) queued_tokens: u64,
+}
+
+impl Target {
+    /// Whether the request selects one of several ranks.
+    pub(crate) fn has_siblings(&self) -> bool {
+        self.rank.is_some_and(|rank| rank.count > 1)
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.rank.filter(|rank| rank.count > 1) {
+            Some(rank) => write!(f, "{} rank {}", self.engine.name, rank.id),
+            None => self.engine.name.fmt(f),
+        }
+    }
+}
+
+/// The agent that reports an engine.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct AgentWatch {
+    pub(super) host: NodeName,
+    /// What it calls the engine.
+    pub(super) name: NodeName,
+    /// When the agent went away. The engine's status is then only its last report.
+    pub(super) gone_since: Option<Mono>,
+    /// It is not asked for placements until then, because one timed out.
+    pub(super) silent_until: Option<Mono>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Engine {
+    pub(super) id: EngineId,
+    pub(super) agent: Option<AgentWatch>,
+    /// Its configured name, if the gateway watches it whenever no agent does.
+    pub(super) direct_name: Option<NodeName>,
+    pub(super) address: Address,
+    pub(super) contact: Arc<Contact>,
+    /// Without `ranks`, which are in `endpoints`.
+    pub(super) status: EngineStatus,
+    /// At least one.
+    pub(super) endpoints: Vec<Endpoint>,
+    /// Its host's outgoing paths are degraded by that host's own fault.
+    pub(super) is_blamed: bool,
+    /// It gets no prefill legs until then, because one returned no usable KV cache.
+    pub(super) no_kv_until: Option<Mono>,
+    pub(super) down_since: Option<Mono>,
+    /// The fleet's count of choices when its last status arrived.
+    pub(super) choices_at_status: u64,
+}
+
+impl Engine {
+    /// The host of its agent, unless that is gone.
+    pub(super) fn live_agent(&self) -> Option<&NodeName> {
+        self.agent.as_ref().filter(|agent| agent.gone_since.is_none()).map(|agent| &agent.host)
+    }
+
+    /// Whether its status is kept current.
+    pub(super) fn is_watched(&self) -> bool {
+        self.direct_name.is_some() || self.live_agent().is_some()
+    }
+
+    /// An operator has removed it. It stays only until its requests are done.
+    pub(super) fn is_removed(&self) -> bool {
+        self.agent.is_none() && self.direct_name.is_none()
+    }
+
+    pub(super) fn is_up(&self) -> bool {
+        self.status.state == State::Up && !self.is_removed()
+    }
+
+    /// Whether it accepts new requests.
+    pub(super) fn is_available(&self) -> bool {
+        self.is_up() && !self.status.draining
+    }
+
+    pub(super) fn has_role(&self, role: Role) -> bool {
+        self.status.roles.contains(&role)
+    }
+
+    pub(super) fn has_model(&self, model: Option<&str>) -> bool {
+        model.is_none_or(|model| self.status.models.iter().any(|served| served.id == model))
+    }
+
+    /// Whether it has the request's model and route.
+    pub(super) fn serves(&self, demand: &Demand) -> bool {
+        let has_route = |kind: EngineKind| kind.adapter().native_route == Some(demand.route.path());
+        self.has_model(demand.model.as_deref())
+            && (!demand.route.is_native() || self.contact.kind.is_some_and(has_route))
+    }
+
+    /// Whether a request goes to the rank that the router chose.
+    pub(super) fn obeys_rank(&self, demand: &Demand) -> bool {
+        let is_rank_aware = |kind: EngineKind| kind.adapter().rank_aware_routes.contains(&demand.route.path());
+        // An agent of 0.2 reports no ranks, but the bootstrap server may list several.
+        let has_one_rank = match &self.endpoints[..] {
+            [only] => only.global_rank.is_some() || self.status.pairing.ranks.len() <= 1,
+            _ => false,
+        };
+        has_one_rank || self.contact.kind.is_some_and(is_rank_aware)
+    }
+
+    pub(super) fn max_prompt_tokens(&self) -> u64 {
+        self.status.pairing.max_prompt_tokens.unwrap_or(u64::MAX)
+    }
+
+    /// Whether it can take a request's decode leg from some prefill engine.
+    pub(super) fn can_decode(&self, demand: &Demand) -> bool {
+        self.has_role(Role::Decode) && self.is_available() && self.serves(demand)
+    }
+
+    /// Whether it can take the prefill leg of a prompt with this many tokens.
+    pub(super) fn can_prefill(&self, demand: &Demand, tokens: u64) -> bool {
+        self.has_role(Role::Prefill)
+            && self.is_available()
+            && self.serves(demand)
+            && !self.status.aggregated_only
+            && self.max_prompt_tokens() >= tokens
+            && (self.status.pairing.connector.protocol().rank_directory.is_none() || self.obeys_rank(demand))
+    }
+
+    pub(super) fn can_aggregate(&self, tokens: u64) -> bool {
+        self.status.serves_aggregated() && self.max_prompt_tokens() >= tokens
+    }
+
+    /// Whether their connectors and KV layouts match.
+    pub(super) fn is_compatible(&self, other: &Self) -> bool {
+        !self.status.aggregated_only
+            && !other.status.aggregated_only
+            && self.status.pairing.is_compatible(&other.status.pairing)
+    }
+
+    /// Whether the two can serve a request together whose prompt has this many tokens.
+    pub(super) fn pairs_with(&self, other: &Self, demand: &Demand, tokens: u64) -> bool {
+        self.max_prompt_tokens().min(other.max_prompt_tokens()) >= tokens
+            && self.is_compatible(other)
+            && (demand.model.is_some() || self.shares_default_model(other))
+    }
+
+    /// Whether it pairs with the same engines as `other` for this request.
+    pub(super) fn is_interchangeable(&self, other: &Self, demand: &Demand) -> bool {
+        let (ours, theirs) = (&self.status.pairing, &other.status.pairing);
+        ours.connector == theirs.connector
+            && ours.facts == theirs.facts
+            && (demand.model.is_some() || self.shares_default_model(other))
+    }
+
+    /// A request that names no model gets each engine's own, and KV of one model is garbage to another.
+    fn shares_default_model(&self, other: &Self) -> bool {
+        let mut base_models = self.status.models.iter().filter(|model| model.parent.is_none()).peekable();
+        base_models.peek().is_none() || base_models.any(|model| other.has_model(Some(&model.id)))
+    }
+
+    /// Since when none of its ranks has counted a request.
+    pub(super) fn idle_since(&self) -> Option<Mono> {
+        self.endpoints.iter().try_fold(Mono(0), |latest, rank| Some(latest.max(rank.idle_since?)))
+    }
+
+    /// Whether no request of this gateway is in flight there.
+    pub(super) fn is_idle(&self) -> bool {
+        self.endpoints.iter().all(Endpoint::is_idle)
+    }
+
+    /// Its endpoints with their ids.
+    pub(super) fn ranks(&self) -> impl Iterator<Item = (EndpointId, &Endpoint)> + Clone {
+        (0..).zip(&self.endpoints).map(|(rank, endpoint)| (EndpointId { engine: self.id, rank }, endpoint))
+    }
+}

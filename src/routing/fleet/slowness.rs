@@ -1,0 +1,134 @@
+//! Gray failures that the gateway can see by itself: ranks with slow tokens, and pairs of engines with slow transfers.
+//!
+//! Both use the thresholds of `[policy]`, and pairs use the same tracker as an agent's paths.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Contact, Engine, EngineId, Fleet};
+use crate::core::Mono;
+use crate::health::{Handover, MeshTrack, Thresholds};
+use crate::model::{NodeName, Role};
+
+/// A token time must exceed the median by at least this to count as slow, in milliseconds. Less is timer noise.
+const MIN_EXCESS_MS: f64 = 5.0;
+/// Up to this many engines, slowdowns are recomputed on every status. Larger fleets wait for the next upkeep.
+const MAX_ENGINES_FOR_EAGER_REFRESH: usize = 32;
+/// The most pairs that are tracked. Transfers of further ones are not judged.
+const MAX_PAIRS: usize = 16_384;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Slowness {
+    pub(super) thresholds: Thresholds,
+    /// A token time has changed since the slowdowns were computed.
+    is_stale: bool,
+    /// By prefill and decode engine. All ranks of two engines share their path.
+    pairs: BTreeMap<(EngineId, EngineId), MeshTrack>,
+    slow_pairs: BTreeSet<(EngineId, EngineId)>,
+}
+
+impl Slowness {
+    pub(super) fn has_slow_pairs(&self) -> bool {
+        !self.slow_pairs.is_empty()
+    }
+
+    pub(super) fn is_slow_pair(&self, prefill: EngineId, decode: EngineId) -> bool {
+        self.slow_pairs.contains(&(prefill, decode))
+    }
+
+    pub(super) fn forget(&mut self, id: EngineId) {
+        self.pairs.retain(|(prefill, decode), _| *prefill != id && *decode != id);
+        self.slow_pairs.retain(|pair| self.pairs.contains_key(pair));
+    }
+}
+
+impl Fleet {
+    pub(super) fn on_token_times_changed(&mut self) {
+        self.slowness.is_stale = true;
+        if self.engines.len() <= MAX_ENGINES_FOR_EAGER_REFRESH {
+            self.compare_token_times();
+        }
+    }
+
+    /// A slow pair gets no new samples, so it recovers when its old ones expire.
+    pub(super) fn refresh_slowness(&mut self, now: Mono) {
+        self.compare_token_times();
+        let Slowness { thresholds, pairs, slow_pairs, .. } = &mut self.slowness;
+        slow_pairs.retain(|pair| {
+            pairs.get_mut(pair).is_some_and(|track| track.settle_handovers(thresholds, now).is_degraded())
+        });
+    }
+
+    /// Compares each decoding rank with the median of all ranks that serve the same model.
+    fn compare_token_times(&mut self) {
+        if !std::mem::take(&mut self.slowness.is_stale) {
+            return;
+        }
+        fn pool(engine: &Engine) -> Option<&str> {
+            let is_compared = engine.has_role(Role::Decode) && engine.is_up() && engine.is_watched();
+            engine
+                .status
+                .models
+                .iter()
+                .find(|model| is_compared && model.parent.is_none())
+                .map(|model| model.id.as_str())
+        }
+        let mut times: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
+        for (engine, pool) in self.engines.iter().filter_map(|engine| Some((engine, pool(engine)?))) {
+            times.entry(pool).or_default().extend(engine.endpoints.iter().filter_map(|rank| rank.load.token_time_ms));
+        }
+        times.values_mut().for_each(|times| times.sort_by(f64::total_cmp));
+        // The lower median: if half of the ranks are fast, the others could be too.
+        let median = |times: &Vec<f64>| times.get(times.len().checked_sub(1)? / 2).copied().filter(|ms| *ms > 0.0);
+        let medians: Vec<Option<f64>> = self.engines.iter().map(|engine| median(times.get(pool(engine)?)?)).collect();
+        for (engine, median) in self.engines.iter_mut().zip(medians) {
+            for rank in &mut engine.endpoints {
+                let times = rank.load.token_time_ms.zip(median);
+                rank.slowdown =
+                    times.map(|(own, median)| if (own - median).abs() < MIN_EXCESS_MS { 1.0 } else { own / median });
+                rank.is_slow = rank
+                    .slowdown
+                    .is_some_and(|ratio| ratio > 1.0 && ratio >= self.slowness.thresholds.token_time_degraded);
+            }
+        }
+    }
+
+    pub(in crate::routing) fn record_transfer(
+        &mut self,
+        now: Mono,
+        prefill: &NodeName,
+        decode: &NodeName,
+        sample: &Handover,
+    ) {
+        let Some(pair) = self.id_of(prefill).zip(self.id_of(decode)) else { return };
+        let Slowness { thresholds, pairs, slow_pairs, .. } = &mut self.slowness;
+        if pairs.len() < MAX_PAIRS || pairs.contains_key(&pair) {
+            let track = pairs.entry(pair).or_default();
+            track.hand_over(thresholds, now, sample);
+            if track.settle_handovers(thresholds, now).is_degraded() {
+                slow_pairs.insert(pair);
+            }
+        }
+    }
+
+    /// The names of the prefill and the decode engine of each slow pair.
+    pub(crate) fn slow_pairs(&self) -> impl Iterator<Item = (&NodeName, &NodeName)> {
+        let name = |id: &EngineId| Some(&self.engine(*id)?.contact.name);
+        self.slowness.slow_pairs.iter().filter_map(move |(prefill, decode)| name(prefill).zip(name(decode)))
+    }
+
+    /// The slow ranks that have no requests and accept aggregated ones, each with a model that it serves.
+    pub(crate) fn idle_slow_ranks(&self) -> Vec<(Arc<Contact>, Option<u32>, String)> {
+        let mut found = Vec::new();
+        for engine in self.engines.iter().filter(|engine| engine.is_available() && engine.status.serves_aggregated()) {
+            let Some(model) = engine.status.models.first() else { continue };
+            for (id, _) in engine.ranks().filter(|(_, rank)| rank.is_slow && rank.requests() == 0) {
+                let rank = (engine.endpoints.len() > 1).then_some(id.rank.into());
+                found.push((engine.contact.clone(), rank, model.id.clone()));
+            }
+        }
+        found
+    }
+}

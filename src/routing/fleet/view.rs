@@ -1,0 +1,146 @@
+//! The fleet as operators see it: `GET /v1/engines`, `GET /workers`, the console and the metrics.
+
+use serde::{Deserialize, Serialize};
+
+use super::breaker::Key;
+use super::{Engine, Fleet};
+use crate::core::Mono;
+use crate::engines::State;
+use crate::model::{NodeName, Role, coded};
+
+coded!(
+    /// The legs that an engine serves.
+    EngineRole {
+        /// It computes prompts for decode engines.
+        Prefill = "prefill",
+        /// It continues from prefill engines.
+        Decode = "decode",
+        /// It serves whole requests.
+        Both = "both",
+    }
+);
+
+/// One engine that a gateway routes to.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct EngineView {
+    /// Its name in records, logs and commands.
+    pub name: NodeName,
+    /// Its base URL.
+    pub url: String,
+    /// The legs that it serves.
+    pub role: EngineRole,
+    /// Such as `vllm`; empty until it is detected.
+    pub kind: String,
+    /// `unknown` while nobody watches it.
+    pub state: State,
+    /// Since when, in milliseconds since the Unix epoch.
+    pub since_ms: u64,
+    /// What is wrong with it; empty if nothing is.
+    pub detail: String,
+    /// An operator has taken it out of service.
+    pub draining: bool,
+    /// The host whose agent reports it, or last did. `None` if the gateway watches it.
+    pub agent: Option<NodeName>,
+    /// The names of its models and adapters.
+    pub models: Vec<String>,
+    /// At least one.
+    pub ranks: Vec<RankView>,
+}
+
+/// One endpoint of an [`EngineView`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RankView {
+    /// Its data-parallel rank in the whole deployment.
+    pub rank: u32,
+    /// Its health.
+    pub state: State,
+    /// Its circuit breaker, or its engine's, is open.
+    pub ejected: bool,
+    /// Its token time divided by the median of its model, if that counts as slow.
+    pub slow: Option<f64>,
+    /// Running and waiting requests.
+    pub requests: u32,
+    /// The part of `requests` that waits in the engine.
+    pub waiting: u32,
+    /// The limit on `requests`; 0 means none.
+    pub max_sessions: u32,
+    /// Capacity of its KV cache in tokens; 0 if unknown.
+    pub kv_tokens: u64,
+    /// The free part of `kv_tokens`.
+    pub kv_tokens_free: u64,
+    /// Its recent time per output token, in milliseconds.
+    pub token_time_ms: Option<f64>,
+}
+
+impl EngineView {
+    /// The requests of all its ranks.
+    #[must_use]
+    pub fn requests(&self) -> u32 {
+        self.ranks.iter().map(|rank| rank.requests).fold(0, u32::saturating_add)
+    }
+}
+
+impl RankView {
+    /// The values of [`condition`](Self::condition).
+    pub(crate) const CONDITIONS: [&str; 4] = ["up", "slow", "ejected", "down"];
+
+    /// How routing treats it.
+    #[must_use]
+    pub fn condition(&self) -> &'static str {
+        match self.state {
+            State::Up if self.ejected => "ejected",
+            State::Up if self.slow.is_some() => "slow",
+            State::Up => "up",
+            State::Dead | State::Asleep | State::Stuck | State::Unknown => "down",
+        }
+    }
+}
+
+impl Fleet {
+    /// All engines, in the order in which they became known.
+    pub(crate) fn views(&self, now: Mono) -> Vec<EngineView> {
+        self.engines.iter().filter(|engine| !engine.is_removed()).map(|engine| self.view(now, engine)).collect()
+    }
+
+    /// The decode members of the mesh that have reported no engine.
+    pub(crate) fn unreported_hosts(&self) -> usize {
+        self.unreported_hosts.len()
+    }
+
+    fn view(&self, now: Mono, engine: &Engine) -> EngineView {
+        let status = &engine.status;
+        let (state, detail) = match engine.is_watched() {
+            true => (status.state, status.detail.clone()),
+            false => (State::Unknown, format!("its agent is gone; it was last {}", status.state.as_str())),
+        };
+        let ranks = engine.ranks().map(|(id, rank)| RankView {
+            rank: rank.global_rank.unwrap_or(0),
+            state: if state == State::Up { rank.state } else { state },
+            ejected: [Key::Engine(engine.id), Key::Rank(id)].into_iter().any(|key| self.breakers.is_open(now, key)),
+            slow: rank.slowdown.filter(|_| rank.is_slow),
+            requests: rank.requests().max(rank.prefills),
+            waiting: rank.load.waiting,
+            max_sessions: rank.load.max_sessions,
+            kv_tokens: rank.load.kv_tokens,
+            kv_tokens_free: rank.load.kv_tokens_free,
+            token_time_ms: rank.load.token_time_ms,
+        });
+        EngineView {
+            name: engine.contact.name.clone(),
+            url: status.url.clone(),
+            role: match (engine.has_role(Role::Prefill), engine.has_role(Role::Decode)) {
+                (true, false) => EngineRole::Prefill,
+                (false, true) if !status.aggregated_only => EngineRole::Decode,
+                _ => EngineRole::Both,
+            },
+            kind: status.kind.clone(),
+            state,
+            since_ms: status.since_ms,
+            detail,
+            draining: status.draining,
+            agent: engine.agent.as_ref().map(|agent| agent.host.clone()),
+            models: status.models.iter().map(|model| model.id.clone()).collect(),
+            ranks: ranks.collect(),
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The routes that the gateway forwards, and the fields in which each has its prompt.
+
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// A route that engines serve. No others are forwarded, because engines also have administrative routes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// OpenAI's `/v1/chat/completions`.
+    Chat,
+    /// OpenAI's `/v1/completions`.
+    Completions,
+    /// OpenAI's `/v1/responses`.
+    Responses,
+    /// Anthropic's `/v1/messages`.
+    Messages,
+    /// `/generate`, which takes text or token ids.
+    Generate,
+    /// `/inference/v1/generate`, which takes token ids.
+    GenerateTokens,
+    /// A route that is never split, such as `/v1/embeddings`, by its path.
+    Auxiliary(&'static str),
+}
+
+const SPLITTABLE: [Route; 6] =
+    [Route::Chat, Route::Completions, Route::Responses, Route::Messages, Route::Generate, Route::GenerateTokens];
+
+const AUXILIARY: [&str; 14] = [
+    "/v1/embeddings",
+    "/v1/rerank",
+    "/v2/rerank",
+    "/rerank",
+    "/v1/score",
+    "/score",
+    "/pooling",
+    "/classify",
+    "/tokenize",
+    "/detokenize",
+    "/v1/audio/transcriptions",
+    "/v1/audio/translations",
+    "/v1/messages/count_tokens",
+    "/v1/chat/completions/batch",
+];
+
+impl Route {
+    /// The route of a path, if the gateway forwards it.
+    #[must_use]
+    pub fn of(path: &str) -> Option<Self> {
+        let auxiliary = || AUXILIARY.into_iter().find(|known| *known == path).map(Self::Auxiliary);
+        SPLITTABLE.into_iter().find(|route| route.path() == path).or_else(auxiliary)
+    }
+
+    pub(crate) fn path(self) -> &'static str {
+        match self {
+            Self::Chat => "/v1/chat/completions",
+            Self::Completions => "/v1/completions",
+            Self::Responses => "/v1/responses",
+            Self::Messages => "/v1/messages",
+            Self::Generate => "/generate",
+            Self::GenerateTokens => "/inference/v1/generate",
+            Self::Auxiliary(path) => path,
+        }
+    }
+
+    pub(crate) fn is_auxiliary(self) -> bool {
+        matches!(self, Self::Auxiliary(_))
+    }
+
+    /// Whether only one kind of engine serves it. Such a route has its options in `sampling_params`.
+    pub(crate) fn is_native(self) -> bool {
+        matches!(self, Self::Generate | Self::GenerateTokens)
+    }
+
+    /// The fields that can hold the prompt. The first is the usual one.
+    pub(super) fn prompt_fields(self) -> &'static [&'static str] {
+        match self {
+            Self::Completions => &["prompt"],
+            Self::Responses => &["input"],
+            Self::Generate => &["text", "input_ids"],
+            Self::GenerateTokens => &["token_ids"],
+            Self::Chat | Self::Messages | Self::Auxiliary(_) => &["messages"],
+        }
+    }
+
+    /// The fields that a chat template puts before the prompt.
+    pub(super) fn template_fields(self) -> &'static [&'static str] {
+        match self {
+            Self::Completions | Self::Generate | Self::GenerateTokens => &[],
+            Self::Responses => &["tools", "instructions"],
+            Self::Messages => &["tools", "system"],
+            Self::Chat | Self::Auxiliary(_) => &["tools"],
+        }
+    }
+
+    /// The field that limits the output tokens.
+    pub(super) fn limit_field(self) -> &'static str {
+        match self {
+            Self::Responses => "max_output_tokens",
+            Self::Generate => "max_new_tokens",
+            Self::Chat | Self::Completions | Self::Messages | Self::GenerateTokens | Self::Auxiliary(_) => "max_tokens",
+        }
+    }
+
+    /// Whether the prefill engine can return the prompt's token ids, and the decode engine accepts them.
+    pub(super) fn forwards_token_ids(self) -> bool {
+        matches!(self, Self::Chat | Self::Completions)
+    }
+}
+
+impl Serialize for Route {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.path())
+    }
+}
+
+impl<'de> Deserialize<'de> for Route {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let path = String::deserialize(deserializer)?;
+        Self::of(&path).ok_or_else(|| D::Error::custom(format!("unknown route {path}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_listed_paths_are_routes() {
+        assert_eq!(Route::of("/v1/messages"), Some(Route::Messages));
+        assert_eq!(Route::of("/v1/embeddings"), Some(Route::Auxiliary("/v1/embeddings")));
+        for path in ["/v1/models", "/sleep", "/v1/chat/completions/", "/v1/load_lora_adapter", "/metrics", ""] {
+            assert_eq!(Route::of(path), None, "{path}");
+        }
+    }
+
+    #[test]
+    fn every_adapters_native_route_is_forwarded() {
+        for kind in crate::engines::EngineKind::ALL {
+            assert!(kind.adapter().native_route.is_none_or(|path| Route::of(path).is_some_and(Route::is_native)));
+        }
+    }
+}

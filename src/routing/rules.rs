@@ -1,0 +1,64 @@
+//! The part of the configuration that routing follows.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Demand, Fleet, Parts};
+
+/// How an endpoint is chosen among those that can serve a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Policy {
+    /// By load, cached prefixes, and the speed of engines and paths.
+    #[default]
+    Seam,
+    /// The one that was chosen longest ago.
+    RoundRobin,
+    /// Any, with equal probability.
+    Random,
+}
+
+/// The settings of `[gateway]` that the router needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rules {
+    /// Whether a decode engine may compute a prompt itself.
+    pub local: bool,
+    /// Prompts with fewer tokens are not split.
+    pub local_below_tokens: u64,
+    /// How long a request waits for capacity, in milliseconds.
+    pub wait_ms: u64,
+    /// How often a request is sent again after an engine failed it.
+    pub retries: u32,
+    /// For aggregated requests.
+    pub policy: Policy,
+    /// For prefill legs.
+    pub prefill_policy: Policy,
+    /// For decode legs.
+    pub decode_policy: Policy,
+}
+
+impl Default for Rules {
+    fn default() -> Self {
+        Self {
+            local: true,
+            local_below_tokens: 256,
+            wait_ms: 30_000,
+            retries: 2,
+            policy: Policy::Seam,
+            prefill_policy: Policy::Seam,
+            decode_policy: Policy::Seam,
+        }
+    }
+}
+
+impl Rules {
+    /// Whether a request for several choices is served as one request per choice, rather than by one engine.
+    pub(crate) fn serves_in_parts(&self, fleet: &Fleet, demand: &Demand, parts: &Parts) -> bool {
+        let pays_off = parts.longest >= self.local_below_tokens && !parts.repeats_greedy && fleet.can_split(demand);
+        pays_off || !self.allows_aggregated(fleet, demand)
+    }
+
+    /// Whether one engine may serve both prefill and decode.
+    pub(super) fn allows_aggregated(&self, fleet: &Fleet, demand: &Demand) -> bool {
+        (self.local || demand.route.is_auxiliary() || fleet.is_pool(demand)) && !fleet.needs_pair(demand)
+    }
+}

@@ -1,0 +1,91 @@
+//! Admission: when a request may start an attempt, how long it queues for that, and when its deadline rejects it.
+
+use super::{RequestState, Resume, Stage};
+use crate::core::Mono;
+use crate::routing::{Fleet, NotSplit, RejectReason, Step};
+
+/// The time to try every engine once, however short `gateway.wait` is, in milliseconds.
+const ROUND_MS: u64 = 1_000;
+/// How long a request of a patient class waits in a queue where others have just timed out, in milliseconds. A longer
+/// queue would complete no more requests, and would outlast the overload.
+const OVERLOAD_WAIT_MS: u64 = 2_000;
+
+pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
+
+impl RequestState {
+    /// Looks for another endpoint after one had no capacity, until the request has waited long enough.
+    pub(super) fn try_elsewhere(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume) -> Step {
+        let until = self.waiting_since.get_or_insert(now).plus_ms(self.rules.wait_ms).plus_ms(ROUND_MS);
+        if now >= until { self.wait(now, fleet, resume, None) } else { self.resume(now, fleet, resume) }
+    }
+
+    /// Starts an attempt if the deadline, the queue and the retry budget allow it.
+    pub(super) fn resume(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume) -> Step {
+        let needs_estimate = resume.split && self.deadline.is_some();
+        let prefill_ms = if needs_estimate { fleet.fastest_prefill_ms(now, &self.demand) } else { 0 };
+        if let Some(rejection) = self.reject_if_late(now, prefill_ms) {
+            return rejection;
+        }
+        if fleet.must_yield(now, &self.demand, self.class, &self.ticket, resume.split) {
+            return self.wait(now, fleet, resume, None);
+        }
+        if resume.is_retry
+            && let Err(refill_at) = fleet.retry_budget.withdraw(now)
+        {
+            return self.wait(now, fleet, resume, Some(refill_at));
+        }
+        match resume.split {
+            true => self.split(now, fleet),
+            false => self.aggregate(now, fleet, self.not_split.unwrap_or(NotSplit::NoPath)),
+        }
+    }
+
+    pub(super) fn on_waited(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume) -> Step {
+        fleet.queues.leave(&self.ticket);
+        let is_far_back = self.class.leaves > 0.0 && fleet.queues.is_far_back(&self.ticket);
+        if is_far_back || resume.split && !resume.is_retry && fleet.is_decode_full(now, &self.demand) {
+            return self.wait(now, fleet, resume, None);
+        }
+        self.resume(now, fleet, resume)
+    }
+
+    /// Queues the request until the fleet changes, or until `wake_at`.
+    pub(super) fn wait(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume, wake_at: Option<Mono>) -> Step {
+        if let Some(rejection) = self.reject_if_late(now, 0) {
+            return rejection;
+        }
+        let since = *self.waiting_since.get_or_insert(now);
+        let is_overloaded = self.class.is_patient() && fleet.queues.is_overloaded(now, &self.ticket);
+        let until = since.plus_ms(self.rules.wait_ms.min(if is_overloaded { OVERLOAD_WAIT_MS } else { u64::MAX }));
+        if until <= now {
+            fleet.queues.record_timeout(now, &self.ticket);
+            let reserved = match fleet.cancelled_slots(&self.demand) {
+                0 if self.class.leaves > 0.0 => ", except for what gateway.reserve keeps for other classes".to_owned(),
+                0 => String::new(),
+                slots => format!(" ({slots} sessions are held by cancelled requests, for up to 30 s)"),
+            };
+            let seconds = now.ms_since(since) / 1_000;
+            let message = format!(
+                "all engines have been at capacity or failing for {seconds} s{reserved}; retry later, or add engines"
+            );
+            return self.reject(RejectReason::WaitTimeout, message);
+        }
+        if !fleet.queues.enter(&self.ticket) {
+            return self.reject(RejectReason::QueueFull, QUEUE_FULL.to_owned());
+        }
+        self.stage = Stage::Waiting(resume);
+        Step::Wait(wake_at.into_iter().chain(self.deadline).fold(until, Mono::min))
+    }
+
+    /// Rejects a request whose deadline is less than `needed_ms` away.
+    pub(super) fn reject_if_late(&mut self, now: Mono, needed_ms: u64) -> Option<Step> {
+        let deadline = self.deadline.filter(|deadline| *deadline <= now.plus_ms(needed_ms))?;
+        let message = match deadline.ms_since(now) {
+            0 => "x-seam-deadline-ms: the deadline passed before an engine could start the response".to_owned(),
+            left => {
+                format!("x-seam-deadline-ms: {left} ms are left, and the prompt would take at least {needed_ms} ms")
+            }
+        };
+        Some(self.reject(RejectReason::Deadline, message))
+    }
+}

@@ -1,0 +1,108 @@
+//! The choice among engines with one rank: by cached prefixes, load and health.
+
+use super::*;
+
+#[test]
+fn a_prompt_goes_where_it_is_cached_unless_too_much_is_queued_there() {
+    let mut gateway = mesh();
+    assert_eq!(gateway.start(&long('a')), "prefill p0");
+    assert_eq!(gateway.start(&long('b')), "prefill p1", "1,000 tokens are queued on p0");
+    for _ in 0..3 {
+        assert_eq!(gateway.start(&long('a')), "prefill p0");
+    }
+    gateway.send(peer_input(json!({"work": {"p0": {"tokens": 9_000}}})));
+    assert_eq!(gateway.start(&long('a')), "prefill p1");
+}
+
+#[test]
+fn equal_engines_take_turns_and_a_blamed_one_comes_last() {
+    let mut gateway = mesh().with_rules(always_split());
+    assert_eq!([(); 4].map(|()| gateway.route(&short())), ["prefill p0", "prefill p1", "prefill p0", "prefill p1"]);
+    gateway.send(Input::Blamed(vec![name("p0")]));
+    assert_eq!([(); 2].map(|()| gateway.route(&short())), ["prefill p1"; 2]);
+    gateway.send(Input::Blamed(vec![name("p0"), name("p1")]));
+    assert_eq!(gateway.route(&short()), "prefill p0");
+}
+
+#[test]
+fn dead_and_ejected_engines_get_no_prefill_legs() {
+    let mut gateway = mesh();
+    gateway.change("p0", |status| status.state = State::Dead);
+    let request = gateway.begin(&long('a'), "prefill p1");
+    assert_eq!(gateway.next(request, prefill_failed(Cause::Connect)), "aggregated d0");
+    assert_eq!(gateway.at(999).route(&long('b')), "aggregated d1");
+    assert_eq!(gateway.at(1_000).route(&long('c')), "prefill p1");
+}
+
+#[test]
+fn a_query_excludes_hosts_that_lack_the_model_or_are_ejected() {
+    let mut gateway = mesh();
+    assert_eq!(gateway.excluded_hosts(), []);
+    gateway.change("d0", |status| status.models.clear());
+    let request = gateway.begin(&short(), "aggregated d1");
+    gateway.next(request, failed(Cause::Connect));
+    assert_eq!(gateway.excluded_hosts(), [name("d0"), name("d1")]);
+}
+
+#[test]
+fn decode_is_full_when_no_engine_has_a_session_and_enough_kv_cache() {
+    let mut gateway = mesh();
+    let is_full = |gateway: &Gateway, demand: &Demand| gateway.fleet().is_decode_full(NOW, demand);
+    gateway.change("d0", |status| status.load.running = 4);
+    assert!(!is_full(&gateway, &long('a')));
+    gateway.change("d1", |status| status.load.kv_tokens_free = 999);
+    assert!(!is_full(&gateway, &long('a')), "an idle engine will not free anything");
+    gateway.change("d1", |status| status.load.running = 1);
+    assert!(is_full(&gateway, &long('a')));
+    assert!(!is_full(&gateway, &prompt(&"a".repeat(500_000))), "the engine rejects what can never fit");
+    let request = gateway.begin(&long('a'), "place p0");
+    assert_eq!(gateway.query(request).unwrap().kv_bytes, 10_000);
+}
+
+#[test]
+fn running_prefills_claim_the_free_decode_sessions() {
+    let mut gateway = mesh();
+    gateway.change("d0", |status| status.load.running = 4);
+    gateway.change("d1", |status| status.load.running = 2);
+    let first = gateway.begin(&long('a'), "prefill p0");
+    gateway.begin(&long('a'), "prefill p0");
+    assert_eq!(gateway.route(&long('a')), "place p0");
+    gateway.end(first);
+    assert_eq!(gateway.route(&long('a')), "prefill p0");
+}
+
+#[test]
+fn aggregated_requests_weigh_load_by_token_time() {
+    for (token_time_ms, expected) in [(10.0, "aggregated d0"), (19.0, "aggregated d1"), (30.0, "aggregated d1")] {
+        let mut gateway = mesh();
+        gateway.change("d0", |status| (status.load.running, status.load.token_time_ms) = (1, Some(token_time_ms)));
+        gateway.change("d1", |status| (status.load.running, status.load.token_time_ms) = (2, Some(10.0)));
+        assert_eq!(gateway.route(&short()), expected, "{token_time_ms} ms");
+    }
+}
+
+#[test]
+fn a_decode_engine_computes_two_long_prompts_at_once() {
+    let mut gateway = Gateway::with_agents([("d0", decode()), ("d1", decode())]);
+    let first = gateway.begin(&long('a'), "aggregated d0");
+    let steps = ['b', 'c', 'd', 'e'].map(|letter| gateway.start(&long(letter)));
+    assert_eq!(steps, ["aggregated d1", "aggregated d0", "aggregated d1", "wait"]);
+    gateway.send(Input::FirstByte(first));
+    assert_eq!(gateway.start(&long('f')), "aggregated d0");
+}
+
+#[test]
+fn an_engine_without_a_connector_has_no_such_limit() {
+    let mut gateway = Gateway::direct([("w0", worker())]);
+    assert_eq!(['a', 'b', 'c', 'd'].map(|letter| gateway.start(&long(letter))), ["aggregated w0"; 4]);
+    assert_eq!(gateway.start(&long('e')), "wait");
+}
+
+#[test]
+fn prefill_engines_serve_aggregated_requests_when_no_decode_engine_is_up() {
+    let mut gateway = mesh();
+    for engine in ["d0", "d1"] {
+        gateway.change(engine, |status| status.state = State::Stuck);
+    }
+    assert_eq!(gateway.route(&short()), "aggregated p0");
+}

@@ -1,0 +1,95 @@
+//! Several gateways that share their load and their prompts.
+
+use super::*;
+
+/// All that a gateway has to tell a new peer, as it crosses the mesh.
+fn update_of(gateway: &Gateway) -> Value {
+    serde_json::to_value(gateway.fleet().peer_update(&mut Some(0)).0).unwrap()
+}
+
+fn three_ranks() -> Gateway {
+    Gateway::with_agents([("w0", ranked(worker(), 0..3))])
+}
+
+#[test]
+fn a_peers_load_counts_until_it_is_gone_and_its_prompts_beyond_that() {
+    let (mut there, mut here) = (mesh(), mesh());
+    there.begin(&long('a'), "prefill p0");
+    here.send(peer_input(update_of(&there)));
+    assert_eq!(here.clone().route(&long('b')), "prefill p1", "1,000 tokens are queued on p0");
+    here.send(Input::Peer(name("g1"), PeerUpdate::default()));
+    assert_eq!(here.start(&long('b')), "prefill p0");
+    assert_eq!(here.start(&long('a')), "prefill p0", "it is cached there");
+}
+
+#[test]
+fn a_lagging_peer_learns_how_many_prompts_it_missed() {
+    let (mut gateway, mut cursor, demand) = (mesh(), Some(0), long('a'));
+    (0..5_000).for_each(|_| _ = gateway.route(&demand));
+    assert_eq!([(); 2].map(|()| gateway.fleet().peer_update(&mut cursor).1), [5_000 - 4_096, 0]);
+}
+
+#[test]
+fn load_and_prompts_are_shared_by_rank() {
+    let (mut there, mut here) = (three_ranks(), three_ranks());
+    there.route(&short());
+    there.begin(&long('a'), "aggregated w0 rank 1");
+    there.begin(&long('a'), "aggregated w0 rank 1");
+    for _ in 0..2 {
+        here.send(peer_input(update_of(&there)));
+        assert_eq!(here.requests(), [0, 2, 0]);
+    }
+    assert_eq!(update_of(&here)["work"], json!({}), "a peer's load is not passed on");
+    assert_eq!(here.route(&long('a')), "aggregated w0 rank 1");
+}
+
+#[test]
+fn a_gateway_without_ranks_reads_each_engines_total() {
+    let mut gateway = three_ranks();
+    gateway.start(&long('a'));
+    gateway.start(&long('b'));
+    let update = update_of(&gateway);
+    assert_eq!(update["work"], json!({"w0": {"tokens": 2_000, "computing": 0, "answering": 2, "cancelled": 0}}));
+    assert_eq!(update["sent"], json!([["w0", long('a').blocks], ["w0", long('b').blocks]]));
+}
+
+#[test]
+fn an_update_without_ranks_is_spread_over_them_and_gives_no_rank_affinity() {
+    let mut gateway = three_ranks();
+    gateway.report("w1", worker());
+    let sent = json!([["w0", long('a').blocks], ["w1", long('b').blocks], ["unknown", long('c').blocks]]);
+    gateway.send(peer_input(json!({"sent": sent, "work": {"w0": {"answering": 4}, "w1": {"answering": 2}}})));
+    assert_eq!(gateway.requests(), [2, 1, 1, 2]);
+    assert!((0..3).all(|rank| gateway.fleet().prefixes(&name("w0"), rank).is_empty()));
+    assert_eq!(gateway.route(&long('b')), "aggregated w1");
+}
+
+#[test]
+fn an_update_with_another_rank_count_keeps_its_total() {
+    let (mut there, mut here) = (three_ranks(), Gateway::with_agents([("w0", ranked(worker(), 0..2))]));
+    ['a', 'b', 'c'].into_iter().for_each(|letter| _ = there.start(&long(letter)));
+    here.send(peer_input(update_of(&there)));
+    assert_eq!(here.requests(), [2, 1]);
+}
+
+#[test]
+fn a_peers_load_counts_under_either_name_of_an_engine() {
+    let mut there = Gateway::direct([("w0", worker())]);
+    let mut here = there.clone();
+    here.send(status_input(Some("gpu0"), "gpu0", "w0", worker()));
+    there.start(&short());
+    here.send(peer_input(update_of(&there)));
+    assert_eq!(here.requests(), [1]);
+}
+
+#[test]
+fn a_new_gateway_inherits_the_prefix_index_of_each_rank() {
+    let (mut there, mut here) = (three_ranks(), three_ranks());
+    let steps = ['a', 'b', 'c'].map(|letter| there.route(&long(letter)));
+    for rank in 0..4 {
+        here.send(Input::PeerPrefixes(name("w0"), rank, there.fleet().prefixes(&name("w0"), rank)));
+    }
+    for (letter, step) in ['a', 'b', 'c'].into_iter().zip(steps).rev() {
+        assert_eq!(here.route(&long(letter)), step);
+    }
+}

@@ -1,0 +1,121 @@
+//! Failures before the first byte: where a request is retried, and what is avoided afterwards.
+
+use super::*;
+
+#[test]
+fn each_failure_is_retried_elsewhere_from_the_prefill_until_the_third() {
+    let mut gateway = mesh();
+    let request = gateway.begin(&long('a'), "prefill p0");
+    assert_eq!(gateway.next(request, prefill_failed(Cause::Disconnected)), "prefill p1");
+    assert_eq!(gateway.next(request, prefilled_for("d0")), "decode d0 from p1");
+    assert_eq!(gateway.at(2_000).next(request, failed(Cause::Disconnected)), "prefill p1", "p0 has failed it");
+    assert_eq!(gateway.query(request).unwrap().exclude, [name("d0")]);
+    assert_eq!(gateway.steps[&request].0, "g.0.3");
+    assert_eq!(gateway.next(request, prefill_failed(Cause::Disconnected)), "502 engines_failed");
+}
+
+#[test]
+fn a_request_avoids_a_failed_decode_engine_after_its_breaker_has_closed() {
+    let mut gateway = mesh();
+    let request = gateway.begin(&long('a'), "prefill p0");
+    gateway.next(request, prefilled_for("d0"));
+    assert_eq!(gateway.next(request, failed(Cause::Disconnected)), "prefill p0");
+    assert_eq!(gateway.at(9_000).next(request, prefill_failed(Cause::ServerError)), "prefill p1");
+    assert_eq!(gateway.query(request).unwrap().exclude, [name("d0")]);
+    assert_eq!(gateway.excluded_hosts(), []);
+}
+
+#[test]
+fn without_retries_the_first_failure_is_final() {
+    let mut gateway = mesh().with_rules(Rules { retries: 0, ..Rules::default() });
+    let request = gateway.begin(&short(), "aggregated d0");
+    assert_eq!(gateway.next(request, failed(Cause::ServerError)), "502 engines_failed");
+    assert_eq!(gateway.message(request), "the request failed on d0: test failure");
+}
+
+#[test]
+fn an_engine_that_returns_no_kv_cache_gets_no_prefill_legs_for_a_while() {
+    let mut gateway = mesh();
+    let request = gateway.begin(&long('a'), "prefill p0");
+    assert_eq!(gateway.next(request, StepResult::PrefillFailed(Failure::no_kv())), "prefill p1");
+    assert!(gateway.end(request).attempts[0].failed.as_ref().unwrap().contains("--kv-transfer-config"));
+    assert_eq!(gateway.at(29_999).route(&long('a')), "prefill p1");
+    assert_eq!(gateway.at(30_000).route(&long('a')), "prefill p0");
+}
+
+#[test]
+fn an_unreachable_kv_cache_counts_against_the_prefill_engine() {
+    const DETAIL: &str = "p0: set VLLM_NIXL_SIDE_CHANNEL_HOST";
+    let unreachable = || StepResult::Failed(Cause::KvUnreachable.because(DETAIL));
+    let mut gateway = mesh();
+    let request = gateway.begin(&long('a'), "prefill p0");
+    gateway.next(request, prefilled_for("d1"));
+    assert_eq!(gateway.next(request, unreachable()), "prefill p1");
+    assert_eq!(gateway.query(request).unwrap().exclude, []);
+    gateway.next(request, prefilled_for("d1"));
+    assert_eq!(gateway.next(request, unreachable()), "aggregated d0");
+    let trace = gateway.end(request);
+    assert_eq!((trace.mode, trace.not_split), (ServingMode::Local, Some(NotSplit::NoPrefill)));
+    assert_eq!(trace.attempts[0].failed.as_deref(), Some(DETAIL));
+}
+
+#[test]
+fn after_a_failed_connect_another_engine_fetches_the_kv_cache_without_the_retry_budget() {
+    let mut gateway = mesh();
+    for _ in 0..20 {
+        let request = gateway.begin(&long('a'), "prefill p0");
+        assert_eq!(gateway.next(request, prefilled_for("d1")), "decode d1 from p0");
+        assert_eq!(gateway.next(request, failed(Cause::Connect)), "decode d0 from p0");
+        assert_eq!(gateway.end(request).attempts.len(), 2);
+    }
+    assert!(gateway.fleet().is_idle());
+}
+
+#[test]
+fn a_retry_beyond_the_budget_waits() {
+    let mut gateway = mesh();
+    let requests = [(); 4].map(|()| gateway.begin_as(&short(), Class::FIRST, None).0);
+    let waits = requests.map(|request| gateway.next(request, failed(Cause::ServerError)) == "wait");
+    assert_eq!(waits, [false, false, false, true]);
+    assert_eq!(gateway.at(10_000).next(requests[3], StepResult::Waited), "aggregated d0");
+}
+
+#[test]
+fn without_time_to_wait_every_engine_is_tried_once() {
+    let mut gateway = mesh().with_rules(Rules { wait_ms: 0, ..Rules::default() });
+    let request = gateway.begin(&short(), "aggregated d0");
+    assert_eq!(gateway.next(request, failed(Cause::Overloaded)), "aggregated d1");
+    assert_eq!(gateway.next(request, failed(Cause::Overloaded)), "503 engines_full");
+}
+
+#[test]
+fn the_backoff_from_an_overloaded_engine_doubles_until_it_succeeds() {
+    let (mut gateway, mut ms) = (Gateway::with_agents([("d0", decode())]), 0);
+    let mut expect_backoff = |gateway: &mut Gateway, backoff_ms: u64| {
+        // Requests that are refused together count once.
+        for request in [(); 2].map(|()| gateway.begin(&short(), "aggregated d0")) {
+            assert_eq!(gateway.next(request, failed(Cause::Overloaded)), "wait");
+            gateway.end(request);
+        }
+        ms += backoff_ms;
+        assert_eq!(gateway.at(ms - 1).route(&short()), "wait", "{backoff_ms} ms");
+        assert_eq!(gateway.at(ms).route(&short()), "aggregated d0", "{backoff_ms} ms");
+    };
+    for backoff_ms in [250, 500, 1_000, 2_000, 4_000, 4_000] {
+        expect_backoff(&mut gateway, backoff_ms);
+    }
+    let request = gateway.begin(&short(), "aggregated d0");
+    gateway.send(Input::FirstByte(request));
+    expect_backoff(&mut gateway, 250);
+}
+
+#[test]
+fn an_engine_whose_polls_time_out_keeps_its_requests_for_a_while() {
+    let mut gateway = mesh();
+    let requests = ["aggregated d0", "aggregated d1"].map(|step| gateway.begin(&short(), step));
+    gateway.change("d0", |status| (status.state, status.is_late) = (State::Dead, true));
+    gateway.change("d1", |status| status.state = State::Dead);
+    let [late, refusing] = requests.map(|request| gateway.target(request).endpoint);
+    let is_lost = |ms, endpoint| gateway.fleet().loss(NOW.plus_ms(ms), endpoint, true, NOW).is_some();
+    assert_eq!([is_lost(0, refusing), is_lost(9_999, late), is_lost(10_000, late)], [true, false, true]);
+}

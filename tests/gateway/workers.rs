@@ -1,0 +1,97 @@
+//! Engines that are added and removed at run time, and who may do that.
+
+use http_body_util::Full;
+use hyper::Request;
+use seam::unstable::routing::EngineRole::Both;
+use serde_json::{Value, json};
+
+use crate::client::{Reply, get, open};
+use crate::common::until;
+use crate::direct::{aggregated, serves};
+use crate::engines::{Engines, Leg, Options};
+use crate::mesh::{Host, plain};
+
+const TOKEN: &str = "0123456789abcdef0123";
+const OPT_IN: &str = "gateway.allow_worker_changes=true";
+
+async fn send(gateway: &Host, method: &str, path: &str, headers: &[(&str, &str)], body: &Value) -> Reply {
+    let request = Request::builder().method(method).uri(path).header("content-type", "application/json");
+    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+    open(&gateway.url(), request.body(Full::from(body.to_string())).unwrap()).await.unwrap().whole().await.unwrap()
+}
+
+async fn has_healthy_workers(gateway: &Host, count: u64) {
+    let healthy = async || get(&gateway.url(), "/workers").await.unwrap().json()["stats"]["regular_count"].as_u64();
+    until("the workers are healthy", async || healthy().await == Some(count)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn workers_are_added_to_an_empty_gateway_and_removed() {
+    let engines = Engines::default();
+    let [a, b] = [(); 2].map(|()| engines.start(aggregated()));
+    let gateway = Host::direct(&[], &[OPT_IN]).await;
+    assert_eq!(get(&gateway.url(), "/readiness").await.unwrap().status, 503);
+    let add = async |body| send(&gateway, "POST", "/workers", &[], &body).await;
+    let added = add(json!({"url": a.url()})).await.json();
+    assert_eq!(add(json!({"url": b.url(), "worker_type": "regular", "priority": 50})).await.status, 202);
+    for (body, status) in [
+        (json!({"url": format!("{}/v1", a.url())}), 409),
+        (json!({"url": "ftp://gpu-0"}), 400),
+        (json!({"url": a.url(), "worker_type": "encode"}), 400),
+        (json!([]), 400),
+    ] {
+        assert_eq!(add(body.clone()).await.status, status, "{body}");
+    }
+    has_healthy_workers(&gateway, 2).await;
+    let location = added["location"].as_str().unwrap();
+    assert_eq!(get(&gateway.url(), location).await.unwrap().json()["url"], a.url());
+    for status in [202, 404] {
+        assert_eq!(send(&gateway, "DELETE", location, &[], &Value::Null).await.status, status);
+    }
+    for number in 0..4 {
+        serves(&gateway, &plain(number)).await;
+    }
+    assert_eq!((a.legs(Leg::Aggregated), b.legs(Leg::Aggregated)), (0, 4));
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_need_the_token_or_the_opt_in_and_never_come_from_a_foreign_page() {
+    let (dir, engine) = (tempfile::tempdir().unwrap(), Engines::default().start(aggregated()));
+    std::fs::write(dir.path().join("token"), TOKEN).unwrap();
+    let (with_token, bearer) = (format!("api.token_file={}/token", dir.path().display()), format!("Bearer {TOKEN}"));
+    let page = ("origin", "http://other.example");
+    for (setting, headers, status) in [
+        ("gateway.retries=2", vec![], 403),
+        (&with_token, vec![], 403),
+        (&with_token, vec![("authorization", "Bearer another-token-of-that-length")], 403),
+        (&with_token, vec![("authorization", &*bearer), page], 403),
+        (OPT_IN, vec![page], 403),
+        (&with_token, vec![("authorization", &*bearer)], 202),
+    ] {
+        let gateway = Host::direct(&[], &[setting]).await;
+        let added = send(&gateway, "POST", "/workers", &headers, &json!({"url": engine.url()})).await;
+        let name = format!("/workers/127.0.0.1-{}", engine.address().port());
+        let removed = send(&gateway, "DELETE", &name, &headers, &Value::Null).await;
+        assert_eq!((added.status, removed.status), (status, status), "{setting} {headers:?}");
+        gateway.ends().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_added_worker_gets_neither_the_configured_key_nor_a_clients() {
+    let (dir, engines) = (tempfile::tempdir().unwrap(), Engines::default());
+    std::fs::write(dir.path().join("key"), "engine-key").unwrap();
+    let known = engines.start(Options { api_key: Some("engine-key".to_owned()), ..aggregated() });
+    let added = engines.start(aggregated());
+    let key_file = format!("engine.token_file={}/key", dir.path().display());
+    let gateway = Host::direct(&[(&known, Both)], &[OPT_IN, &key_file]).await;
+    let key = [("authorization", "Bearer engine-key")];
+    assert_eq!(send(&gateway, "POST", "/workers", &key, &json!({"url": added.url()})).await.status, 202);
+    until("it is up", async || gateway.engines().await.iter().all(|engine| !engine.models.is_empty())).await;
+    for number in 0..4 {
+        assert_eq!(gateway.ask_with(&key, &plain(number)).await.status, 200);
+    }
+    assert!(known.legs(Leg::Aggregated) > 0 && !added.newest().last().unwrap().headers.contains_key("authorization"));
+    gateway.ends().await;
+}
