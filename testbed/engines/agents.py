@@ -1,11 +1,13 @@
-"""Agents of Seam: one beside each engine, and one that is the gateway."""
+"""seam-agent: in a mesh with one agent beside each engine, or as one command."""
 
+import json
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from engines import Engine
-from loopback import HOST, get
+from loopback import HOST, free_ports, get, metric
 from processes import Started
 
 CONFIG = """\
@@ -39,6 +41,55 @@ class Agent:
         return get(f"{self.url}/readyz") is not None
 
 
+@dataclass
+class Gateway:
+    """An agent that serves clients."""
+
+    url: str
+    agent: Agent
+    programs: Path
+
+    def metric(self, name: str, label: str = "") -> int:
+        return int(metric(self.agent.url, name, label))
+
+    def engines_up(self) -> int:
+        return self.metric("seam_gateway_engines", 'state="up"')
+
+    def is_idle(self) -> bool:
+        return self.agent.has_joined() and not self.metric("seam_gateway_requests")
+
+    def engines(self) -> Any:
+        return json.loads(self._seamctl("engines", "--json"))
+
+    def explain(self, request_id: str) -> str:
+        return self._seamctl("explain", request_id)
+
+    def _seamctl(self, *arguments: str) -> str:
+        done = subprocess.run(
+            [self.programs / "seamctl", *arguments, "--agent", self.agent.url],
+            capture_output=True,
+            text=True,
+            timeout=30,
+            check=False,
+        )
+        if done.returncode != 0 or not done.stdout.strip():
+            output = done.stdout + done.stderr
+            raise RuntimeError(f"seamctl {' '.join(arguments)} failed: {output}")
+        return done.stdout.strip()
+
+
+def start_one_command(programs: Path, state: Path, flags: list[str]) -> Gateway:
+    """Starts a gateway from flags alone, with no file and no other agents."""
+    port, api = free_ports(2)
+    command: list[str | Path] = [
+        programs / "seam-agent", *flags,
+        "--port", str(port), "--set", f"api.bind={HOST}:{api}",
+    ]  # fmt: skip
+    process = Started("one-command gateway", command, state / f"gateway-{port}.log")
+    agent = Agent(f"http://{HOST}:{api}", process)
+    return Gateway(f"http://{HOST}:{port}", agent, programs)
+
+
 class Mesh:
     """Agents that know each other."""
 
@@ -51,8 +102,9 @@ class Mesh:
         own = f'[engine]\nurl = "{engine.url}"\npriority = true\n{more}'
         return self._start(engine.name, engine.role, api, own)
 
-    def start_gateway(self, name: str, port: int, api: int) -> Agent:
-        return self._start(name, "router", api, f'[gateway]\nbind = "{HOST}:{port}"')
+    def start_gateway(self, name: str, port: int, api: int) -> Gateway:
+        agent = self._start(name, "router", api, f'[gateway]\nbind = "{HOST}:{port}"')
+        return Gateway(f"http://{HOST}:{port}", agent, self._programs)
 
     def _start(self, name: str, role: str, api: int, own: str) -> Agent:
         # The mesh speaks UDP, so the same number will do.
@@ -67,18 +119,3 @@ class Mesh:
         command: list[str | Path] = [self._programs / "seam-agent", "--config", config]
         process = Started(f"agent of {name}", command, self._state / f"{name}.log")
         return Agent(f"http://{HOST}:{places['api']}", process)
-
-    def explain(self, request_id: str, agent: Agent) -> str:
-        """What is known of a request, in words."""
-        seamctl = self._programs / "seamctl"
-        done = subprocess.run(
-            [seamctl, "explain", "--agent", agent.url, request_id],
-            capture_output=True,
-            text=True,
-            timeout=30,
-            check=False,
-        )
-        if done.returncode != 0 or not done.stdout.strip():
-            said = done.stdout + done.stderr
-            raise RuntimeError(f"seamctl explain {request_id} failed: {said}")
-        return done.stdout.strip()

@@ -1,4 +1,4 @@
-"""Prefill and decode engines, an agent beside each, and the gateway."""
+"""The engines, agents and gateways of one run."""
 
 import json
 import signal
@@ -12,7 +12,7 @@ from subprocess import SubprocessError
 import openai
 
 import engines
-from agents import Agent, Mesh
+from agents import Gateway, Mesh, start_one_command
 from engines import Engine, Role
 from loopback import HOST, free_ports, get
 from processes import Started, end_all, wait_until
@@ -96,14 +96,12 @@ class Cluster:
             )
             for one in known
         ]
-        self.gateways: dict[str, Agent] = {
-            f"http://{HOST}:{port}": self._mesh.start_gateway(
-                f"gateway-{at}", port, api
-            )
+        self.gateways = [
+            self._mesh.start_gateway(f"gateway-{at}", port, api)
             for at, (port, api) in enumerate(self._gateway_ports[:gateways])
-        }
-        self.gateway = next(iter(self.gateways))
-        agents = [*self._agents, *self.gateways.values()]
+        ]
+        self.gateway = self.gateways[0].url
+        agents = [*self._agents, *(gateway.agent for gateway in self.gateways)]
         started = [agent.process for agent in agents]
         self.processes += started
         wait_until(
@@ -112,20 +110,29 @@ class Cluster:
             "all agents have joined",
             started,
         )
-        all_up = f'seam_gateway_engines{{state="up"}} {len(known)}'
         wait_until(
-            lambda: all(
-                all_up in (get(f"{one.url}/metrics") or "")
-                for one in self.gateways.values()
-            ),
+            lambda: all(one.engines_up() == len(known) for one in self.gateways),
             AGENT_STARTS_S,
             "the gateway knows every engine",
             started,
         )
         return started
 
-    def explain(self, request_id: str) -> str:
-        return self._mesh.explain(request_id, self.gateways[self.gateway])
+    def start_one_command(self, served: list[Engine], *more: str) -> Gateway:
+        """Starts a gateway that watches these engines itself, and waits for it."""
+        flags = list(more)
+        for engine in served:
+            flag = "--worker-urls" if engine.role == "both" else f"--{engine.role}"
+            flags += [flag, engine.url]
+        gateway = start_one_command(self._programs, self.state, flags)
+        self.processes.append(gateway.agent.process)
+        wait_until(
+            lambda: gateway.engines_up() == len(served),
+            AGENT_STARTS_S,
+            "the one-command gateway reports every engine as up",
+            [gateway.agent.process],
+        )
+        return gateway
 
     def decisions(self) -> list[object]:
         """The newest of each agent beside an engine."""

@@ -110,7 +110,7 @@ async def overload(cluster: Cluster, clients: Clients, seconds: int) -> bool:
 
 
 async def gateways(cluster: Cluster, clients: Clients, seconds: int) -> bool:
-    urls = list(cluster.gateways)
+    urls = [gateway.url for gateway in cluster.gateways]
     again: list[Seen] = []
 
     async def turn(begin_s: float, number: int) -> Seen:
@@ -127,13 +127,13 @@ async def gateways(cluster: Cluster, clients: Clients, seconds: int) -> bool:
     )
     asked = asyncio.gather(*itertools.starmap(turn, turns))
     await asyncio.sleep(seconds)
-    cluster.gateways[urls[0]].process.signal(signal.SIGKILL)
+    cluster.gateways[0].agent.process.signal(signal.SIGKILL)
     later = [one for one, (_, number) in zip(await asked, turns, strict=True) if number]
     for name, is_after in ("before", False), ("after", True):
         hits = [one.hit for one in later if (one.sent_s >= seconds) == is_after]
         print(f"{name}: {sum(hits)} of {len(hits)} later turns found their cache")
     served = sum(one.status == 200 for one in again)
-    print(f"{served} of {len(again)} tries at the next gateway were answered")
+    print(f"{served} of {len(again)} retries at the next gateway were answered")
     return 0 < served == len(again)
 
 

@@ -1,4 +1,4 @@
-"""vLLM engines on 127.0.0.1: one prefill and several decode engines, joined by NIXL."""
+"""vLLM engines on 127.0.0.1: prefill and decode with NIXL, data-parallel, or mocks."""
 
 import json
 import os
@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
-from loopback import HOST, free_ports, get, post
+from loopback import HOST, free_ports, get, metric, post
 from processes import Started
 
-Role = Literal["prefill", "decode"]
+Role = Literal["prefill", "decode", "both"]
 
 MODEL = "distilgpt2"
 HERE = Path(__file__).resolve().parent
@@ -19,6 +19,9 @@ CLIENT = ROOT / "testbed" / "packages" / "python"
 KV_ROLES = {"prefill": "kv_producer", "decode": "kv_consumer"}
 # So little that a prompt is forgotten before it comes again.
 KV_MIB = 128
+# Enough that neither a rank nor the gateway's prefix index evicts a conversation.
+RANK_KV_MIB = 256
+BLOCK_TOKENS = 32
 # A mock engine's streams at once, time between tokens, and time to fetch KV.
 MOCK_SEQS = 32
 MOCK_TOKEN_S = 0.02
@@ -43,14 +46,14 @@ class Engine:
     def healthy(self) -> bool:
         return get(f"{self.url}/health") is not None
 
-    def metric(self, name: str) -> float:
-        """The sum of its series of that name; 0 if it has none, or does not answer."""
-        lines = (get(f"{self.url}/metrics") or "").splitlines()
-        return sum(
-            float(line.rsplit(" ", 1)[1])
-            for line in lines
-            if line.startswith(name + "{")
-        )
+    def metric(self, name: str, rank: int | None = None) -> float:
+        """The value for one data-parallel rank, or the sum over all."""
+        return metric(self.url, name, "" if rank is None else f'engine="{rank}"')
+
+    def is_idle(self) -> bool:
+        """Whether it has no requests and holds no KV blocks."""
+        gauges = "num_requests_running", "num_requests_waiting", "kv_cache_usage_perc"
+        return self.healthy() and not any(self.metric(f"vllm:{it}") for it in gauges)
 
     def running(self) -> int:
         return int(self.metric("vllm:num_requests_running"))
@@ -78,6 +81,39 @@ def start(
     }
     if agent:
         transfer["kv_connector_module_path"] = "seam_connector"
+    flags = ["--kv-transfer-config", json.dumps(transfer)]
+    flags += ["--kv-cache-memory-bytes", str(KV_MIB << 20)]
+    environment = {
+        "PYTHONPATH": f"{HERE / 'connector'}:{CLIENT}",
+        "SEAM_AGENT": agent or "",
+        "UCX_NET_DEVICES": "lo",
+        "UCX_RCACHE_MAX_UNRELEASED": "1024",
+        "VLLM_NIXL_SIDE_CHANNEL_HOST": HOST,
+        "VLLM_NIXL_SIDE_CHANNEL_PORT": str(side_channel),
+    }
+    log = state / f"{engine_id}.log"
+    process = _start_vllm(name, port, installed, log, flags, environment)
+    return Engine(name, role, port, process)
+
+
+def start_data_parallel(ranks: int, installed: Path, state: Path) -> Engine:
+    """Starts an engine without a KV connector, with several ranks behind one port."""
+    name = "data-parallel"
+    [port] = free_ports(1)
+    flags = ["--data-parallel-size", str(ranks)]
+    flags += ["--kv-cache-memory-bytes", str(RANK_KV_MIB << 20)]
+    process = _start_vllm(name, port, installed, state / f"{name}.log", flags, {})
+    return Engine(name, "both", port, process)
+
+
+def _start_vllm(
+    name: str,
+    port: int,
+    installed: Path,
+    log: Path,
+    flags: list[str],
+    extra_environment: dict[str, str],
+) -> Started:
     command: list[str | Path] = [
         "nice", "-n", "5", installed / "bin" / "python", "-P", HERE / "engine.py",
         "--host", HOST, "--port", str(port),
@@ -85,30 +121,24 @@ def start(
         "--dtype", "float32", "--enforce-eager",
         "--max-model-len", "1024", "--max-num-seqs", "16",
         "--scheduling-policy", "priority",
-        "--block-size", "32", "--kv-cache-memory-bytes", str(KV_MIB << 20),
+        "--block-size", str(BLOCK_TOKENS), "--enable-prefix-caching",
         "--chat-template", CHAT_TEMPLATE,
         "--enable-log-requests", "--disable-uvicorn-access-log",
-        "--kv-transfer-config", json.dumps(transfer),
+        *flags,
     ]  # fmt: skip
     environment = os.environ | {
         "DO_NOT_TRACK": "1",
+        "GLOO_SOCKET_IFNAME": "lo",
         "HF_HUB_OFFLINE": "1",
         "OMP_NUM_THREADS": "1",
-        "PYTHONPATH": f"{HERE / 'connector'}:{CLIENT}",
         "PYTHONWARNINGS": "ignore",
-        "SEAM_AGENT": agent or "",
         # The first request for logprobs would wait half a minute for a compiler.
         "TORCHDYNAMO_DISABLE": "1",
-        "UCX_NET_DEVICES": "lo",
-        "UCX_RCACHE_MAX_UNRELEASED": "1024",
         "VLLM_CPU_OMP_THREADS_BIND": "nobind",
         "VLLM_HOST_IP": HOST,
-        "VLLM_NIXL_SIDE_CHANNEL_HOST": HOST,
-        "VLLM_NIXL_SIDE_CHANNEL_PORT": str(side_channel),
         "VLLM_NO_USAGE_STATS": "1",
     }
-    process = Started(name, command, state / f"{engine_id}.log", environment)
-    return Engine(name, role, port, process)
+    return Started(name, command, log, environment | extra_environment)
 
 
 def start_mock(name: str, role: Role, port: int, programs: Path, state: Path) -> Engine:

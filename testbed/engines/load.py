@@ -40,6 +40,11 @@ class Load(Generic[Task, Result]):
         with self._lock:
             return next(self._tasks, None)
 
+    def results(self) -> list[Result]:
+        """The results so far."""
+        with self._lock:
+            return list(self._results)
+
     def stop(self) -> None:
         """No new tasks from now on."""
         with self._lock:

@@ -48,6 +48,19 @@ def get(url: str, timeout: float = 5) -> str | None:
         return None
 
 
+def metric(url: str, name: str, label: str = "") -> float:
+    """Sums the series of a metric that have the label, such as `engine="0"`.
+
+    Returns 0 if there are none, or if the server does not respond.
+    """
+    lines = (get(f"{url}/metrics") or "").splitlines()
+    return sum(
+        float(line.rsplit(" ", 1)[1])
+        for line in lines
+        if line.startswith(name + "{") and label in line
+    )
+
+
 def post(url: str, body: Mapping[str, Any], timeout: float = 60) -> tuple[int, Any]:
     """The status and the JSON of an answer."""
     request = urllib.request.Request(

@@ -56,6 +56,12 @@ def requests(count: int) -> list[Request]:
     return (first + again)[:count]
 
 
+def conversations(count: int, words: int, seed: int) -> list[tuple[str, str]]:
+    """An opening of so many tokens and a follow-up. No two share a prefix."""
+    draw = random.Random(seed)
+    return [(f"{seed} {n} {_row(draw, words)}", _row(draw, 10)) for n in range(count)]
+
+
 def _prompts(count: int) -> list[Prompt]:
     draw = random.Random(1)
     shared = _row(draw, 30) + ". "

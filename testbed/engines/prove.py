@@ -1,5 +1,7 @@
-"""Real engines behind Seam's gateway: right answers, each from two engines, and none
-lost but the streams that an engine had begun when it was killed. Started by `run`."""
+"""Checks Seam's gateway against real vLLM, with agents and as one command.
+
+Started by `run`. README.md lists the checks.
+"""
 
 import itertools
 import os
@@ -14,17 +16,23 @@ from pathlib import Path
 
 import openai
 
+import ranks
+from agents import Gateway
 from alone import ALIKE, Alone, ask_alone
 from client import Answer, ask, connect
 from cluster import Cluster, running
-from engines import MODEL, ROOT, end_by_a_request
+from engines import MODEL, ROOT, Engine, end_by_a_request
+from figures import heading, row
 from load import Load
-from processes import wait_until
+from loopback import post
+from processes import end_all, wait_until
 from prompts import Prompt, Request, requests
 
 AT_ONCE = 8
-# An engine that starts takes one processor of two.
-AT_ONCE_MEANWHILE = 4
+# For each of the two gateways. An engine that starts takes one CPU of two.
+AT_ONCE_MEANWHILE = 3
+# Shorter than the 30 s after which vLLM frees unfetched KV blocks by itself.
+IDLE_S = 15
 SPLIT_SHARE = 0.95
 VICTIM = "decode-1"
 REPORTING = "decode-0"
@@ -35,10 +43,6 @@ Expected = Mapping[Prompt, Alone]
 def limit_s(answers: int) -> float:
     """How long so many answers may take."""
     return 60 + 3 * answers
-
-
-def row(what: str, figure: object) -> None:
-    print(f"{what:<62}{figure!s:>10}", flush=True)
 
 
 def ask_engines(cluster: Cluster, prompts: list[Prompt]) -> dict[Prompt, Alone]:
@@ -82,11 +86,13 @@ def compare(answers: Iterable[Answer], expected: Expected) -> None:
         raise RuntimeError("\n  ".join([f"{len(wrong)} wrong answers:", *wrong[:10]]))
 
 
-def answer_all(cluster: Cluster, wanted: list[Request], expected: Expected) -> Answer:
+def answer_all(
+    cluster: Cluster, gateway: Gateway, wanted: list[Request], expected: Expected
+) -> Answer:
     """Every request gets its right answer, almost all from two engines. Returns one."""
     before = sum(engine.pulls() for engine in cluster.decode)
     began = time.monotonic()
-    load = Load(partial(ask, connect(cluster.gateway)), wanted, AT_ONCE)
+    load = Load(partial(ask, connect(gateway.url)), wanted, AT_ONCE)
     answers = load.wait(limit_s(len(wanted)))
     seconds = time.monotonic() - began
     row(f"answers, {AT_ONCE} requests at a time", len(answers))
@@ -99,12 +105,12 @@ def answer_all(cluster: Cluster, wanted: list[Request], expected: Expected) -> A
     return answers[-1]
 
 
-def answer_alike(cluster: Cluster) -> None:
+def answer_alike(cluster: Cluster, name: str, gateway: Gateway) -> None:
     """What clients send at all, well or badly made: the gateway answers as one engine
     alone does, and as tests expect that have none."""
     cargo = shutil.which("cargo")
     if cargo is None:
-        return row("kinds of requests compared: needs cargo", "-")
+        return row(f"{name}: skipped, needs cargo", "-")
     test = [cargo, "test", "--locked", "--quiet", "--test", "gateway"]
     subprocess.run([*test, "--no-run"], cwd=ROOT, check=True, timeout=1800)
     done = subprocess.run(
@@ -114,7 +120,7 @@ def answer_alike(cluster: Cluster) -> None:
         env=os.environ
         | {
             "SEAM_ENGINE": cluster.decode[0].url,
-            "SEAM_GATEWAY": cluster.gateway,
+            "SEAM_GATEWAY": gateway.url,
             "SEAM_MODEL": MODEL,
             "RUST_BACKTRACE": "0",
         },
@@ -126,45 +132,98 @@ def answer_alike(cluster: Cluster) -> None:
     count = re.search(r"^cases: (\d+)$", done.stdout, re.MULTILINE)
     if done.returncode != 0 or count is None:
         raise RuntimeError(
-            f"answers differ:\n{done.stdout[-9000:]}{done.stderr[-9000:]}"
+            f"answers differ, {name}:\n{done.stdout[-9000:]}{done.stderr[-9000:]}"
         )
-    row("kinds of requests answered as by one engine alone", count[1])
+    row(name, count[1])
 
 
-def lose_an_engine(cluster: Cluster, wanted: list[Request], expected: Expected) -> None:
-    """A decode engine dies of a request under load and is started again."""
+def check_idle(cluster: Cluster, gateway: Gateway) -> None:
+    """No request is left in the gateway or an engine, and no KV block leaked."""
+    wait_until(gateway.is_idle, IDLE_S, "the gateway has no requests in flight")
+    for engine in cluster.engines.values():
+        what = f"{engine.name} has no requests and holds no KV blocks"
+        wait_until(partial(is_idle_after_a_step, engine), IDLE_S, what)
+        if expired := engine.metric("vllm:nixl_num_kv_expired_reqs_total"):
+            raise RuntimeError(f"{engine.name}: KV of {expired:.0f} requests expired")
+    row("requests or KV blocks left behind", 0)
+
+
+def is_idle_after_a_step(engine: Engine) -> bool:
+    # vLLM updates its gauges only when it runs a step.
+    body = {"model": MODEL, "prompt": "Hello", "max_tokens": 1}
+    post(f"{engine.url}/v1/completions", body)
+    return engine.is_idle()
+
+
+def check_gateway(
+    cluster: Cluster, gateway: Gateway, wanted: list[Request], expected: Expected
+) -> str:
+    """Checks valid requests. Returns `seamctl explain` of one of them."""
+    models = [model.id for model in connect(gateway.url).models.list()]
+    if models != [MODEL]:
+        raise RuntimeError(f"the gateway's models are {models}")
+    answer = answer_all(cluster, gateway, wanted, expected)
+    explained = gateway.explain(answer.request_id)
+    check_idle(cluster, gateway)
+    return explained
+
+
+def served_by(engine: Engine, answers: list[Answer]) -> list[Answer]:
+    log = engine.process.log.read_text()
+    return [answer for answer in answers if answer.id and answer.id in log]
+
+
+def lose_an_engine(
+    cluster: Cluster,
+    gateways: Mapping[str, Gateway],
+    wanted: list[Request],
+    expected: Expected,
+) -> None:
+    """A decode engine crashes under load from all gateways, and is restarted."""
     victim = cluster.engines[VICTIM]
-    load = Load(
-        partial(ask, connect(cluster.gateway)),
-        itertools.cycle(wanted),
-        AT_ONCE_MEANWHILE,
-    )
+    retries = "seam_gateway_retries_total"
+    before = {name: gateway.metric(retries) for name, gateway in gateways.items()}
+    # Each gateway has its own prompts, so that none finds the other's KV.
+    prompts = list(expected)
+    share = len(prompts) // len(gateways)
+    loads = {}
+    for n, (name, gateway) in enumerate(gateways.items()):
+        own = prompts[n * share : (n + 1) * share]
+        tasks = itertools.cycle([it for it in wanted if it.prompt in own])
+        loads[name] = Load(partial(ask, connect(gateway.url)), tasks, AT_ONCE_MEANWHILE)
     try:
         wait_until(lambda: victim.running() > 1, 60, f"{VICTIM} has requests to lose")
         end_by_a_request(victim, cluster.engines["prefill-0"])
-        wait_until(lambda: not victim.process.runs(), 60, f"{VICTIM} ends of that")
+        wait_until(lambda: not victim.process.runs(), 60, f"{VICTIM} exits")
         victim.process.kill()
         engine = cluster.start_engine(VICTIM)
-        took = cluster.wait_for(engine)
-        row(f"{VICTIM} dead and healthy again, after seconds", f"{took:.0f}")
-        wait_until(lambda: engine.pulls() >= 5, 60, f"{VICTIM} gets requests again")
+        row("healthy again, after seconds", f"{cluster.wait_for(engine):.0f}")
+        wait_until(
+            lambda: (
+                engine.pulls() >= 5
+                and all(served_by(engine, load.results()) for load in loads.values())
+            ),
+            60,
+            f"{VICTIM} gets requests from every gateway again",
+        )
     finally:
-        load.stop()
-    answers = load.wait(limit_s(AT_ONCE_MEANWHILE))
-    # Streams that this engine had begun are lost. All else that it had, others can do.
-    taken = victim.process.log.read_text()
-    lost = [
-        answer
-        for answer in answers
-        if answer.error and answer.request.stream and answer.id and answer.id in taken
-    ]
-    row("answers meanwhile and until it has requests again", len(answers) - len(lost))
-    compare([answer for answer in answers if answer not in lost], expected)
-    row("  streams that broke off with the engine", len(lost))
-    row("  decoded by the new engine", engine.pulls())
+        for load in loads.values():
+            load.stop()
+    for name, gateway in gateways.items():
+        answers = loads[name].wait(limit_s(AT_ONCE_MEANWHILE))
+        # Only streams that the engine had begun cannot be retried.
+        lost = [
+            it for it in served_by(victim, answers) if it.error and it.request.stream
+        ]
+        row(f"answers meanwhile, {name}", len(answers) - len(lost))
+        compare([answer for answer in answers if answer not in lost], expected)
+        row("  retries", gateway.metric(retries) - before[name])
+        row("  streams that broke off with the engine", len(lost))
+        row("  served by the restarted engine", len(served_by(engine, answers)))
+        wait_until(gateway.is_idle, IDLE_S, f"no requests are in flight, {name}")
 
 
-def prove(cluster: Cluster, count: int) -> None:
+def check_disaggregated(cluster: Cluster, count: int) -> None:
     began = time.monotonic()
     cluster.reporting = REPORTING
     cluster.start_engines()
@@ -176,27 +235,44 @@ def prove(cluster: Cluster, count: int) -> None:
     prompts = list(dict.fromkeys(request.prompt for request in wanted))
     expected = ask_engines(cluster, prompts)
     row("texts of one engine alone to compare with", len(expected))
+
+    # Before any agent runs. The first half of the requests has every prompt once.
+    heading("One command")
+    direct = cluster.start_one_command(list(cluster.engines.values()))
+    print(f"\n{check_gateway(cluster, direct, wanted[: len(prompts)], expected)}")
+
+    heading("With agents")
     cluster.start_agents()
-    models = [model.id for model in connect(cluster.gateway).models.list()]
-    if models != [MODEL]:
-        raise RuntimeError(f"the gateway's models are {models}")
-    answer = answer_all(cluster, wanted, expected)
-    explained = cluster.explain(answer.request_id)
+    [meshed] = cluster.gateways
+    print(f"\n{check_gateway(cluster, meshed, wanted, expected)}")
     if "takes samples" not in cluster.engines[REPORTING].process.log.read_text():
-        raise RuntimeError(f"no sample of the connector in {REPORTING} was taken")
-    answer_alike(cluster)
-    lose_an_engine(cluster, wanted, expected)
+        raise RuntimeError(f"the agent of {REPORTING} accepted no connector sample")
+
+    # After the leak checks: if a decode engine rejects a body while parsing it, the
+    # prefill engine holds the KV until it expires.
+    heading("Kinds of requests answered as by one engine alone")
+    gateways = {"one command": direct, "with agents": meshed}
+    for name, gateway in gateways.items():
+        answer_alike(cluster, name, gateway)
+
+    heading(f"{VICTIM} crashes")
+    lose_an_engine(cluster, gateways, wanted, expected)
     for engine in cluster.engines.values():
         if not engine.process.runs():
-            raise RuntimeError(f"{engine.name} has ended by itself")
-    row("seconds for all of it", f"{time.monotonic() - began:.0f}")
-    print(f"\n{explained}\n")
+            raise RuntimeError(f"{engine.name} exited unexpectedly")
 
 
 def main() -> int:
     installed, programs, count = Path(sys.argv[1]), Path(sys.argv[2]), int(sys.argv[3])
     with running(installed, programs) as cluster:
-        prove(cluster, count)
+        began = time.monotonic()
+        check_disaggregated(cluster, count)
+        # Frees the memory, and keeps these logs out of a later failure's output.
+        end_all(cluster.processes)
+        cluster.processes.clear()
+        ranks.check(cluster)
+        print()
+        row("seconds for all of it", f"{time.monotonic() - began:.0f}")
     print("passed")
     return 0
 

@@ -123,9 +123,9 @@ class Mesh:
             command = [str(programs / "seam-agent"), f"--config={config}"]
             self.agents[name] = subprocess.Popen(command, stdout=log, stderr=log)
 
-    def start_engine(self, role: str) -> str:
+    def start_engine(self, role: str, ranks: int = 1) -> str:
         """Starts a mock engine that responds at once, and returns its URL."""
-        flags = ["--port=0", f"--role={role}", "--time-scale=0"]
+        flags = ["--port=0", f"--role={role}", f"--ranks={ranks}", "--time-scale=0"]
         command = [str(this_release() / "seamctl"), "mock-engine", *flags]
         engine = subprocess.Popen(command, stdout=subprocess.PIPE)
         self.engines.append(engine)
