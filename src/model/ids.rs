@@ -144,7 +144,6 @@ impl FromStr for NodeName {
 
 impl NodeName {
     /// A name made from any text: characters that names cannot have become `-`, and a long one is shortened.
-    #[cfg(feature = "agent")]
     pub(crate) fn sanitized(text: &str) -> Self {
         let name: String = text.bytes().map(|byte| if word(byte) { byte.into() } else { '-' }).collect();
         Self(stand_in(if name.is_empty() { "-" } else { &name }, MAX_NODE_NAME).into())
