@@ -43,7 +43,7 @@ struct Cli {
     /// The gateway's port; 0 picks a free one [default: 7985].
     #[arg(long, overrides_with = "port")]
     port: Option<u16>,
-    /// Let any client of the gateway add and remove engines (POST and DELETE /workers). Whoever adds an engine
+    /// Let any client of the gateway add and remove engines (POST and DELETE /workers). The added engine
     /// receives prompts.
     #[arg(long)]
     allow_worker_changes: bool,

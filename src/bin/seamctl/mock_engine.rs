@@ -22,7 +22,7 @@ pub(crate) struct MockEngine {
     /// Port of the API and of KV transfers; 0 picks a free one.
     #[arg(long)]
     port: u16,
-    /// IP address to listen on. Whoever reaches it can inject faults.
+    /// IP address to listen on. Any client that reaches it can inject faults.
     #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into())]
     host: IpAddr,
     /// The engine whose protocol it speaks.

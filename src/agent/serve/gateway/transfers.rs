@@ -1,4 +1,4 @@
-//! Times the KV transfers between engines, and reports each to whoever judges its path: the prefill host's agent if both
+//! Times the KV transfers between engines, and reports each to the judge of its path: the prefill host's agent if both
 //! engines have agents, and otherwise the router.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! `/workers`: the engines, in the form that callers of sglang-router expect.
 //!
-//! Whoever adds a worker receives other clients' prompts. So changes need the API's token or an explicit opt-in, even on
+//! An added worker receives other clients' prompts. So changes need the API's token or an explicit opt-in, even on
 //! loopback, and are refused to foreign web pages.
 
 use std::time::Duration;

@@ -1,0 +1,199 @@
+//! Starts the parts of an agent from its configuration. `Agent::assemble` calls these in order.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use ractor::ActorRef;
+use tokio::sync::{mpsc, watch};
+
+use super::addresses::Addresses;
+use super::cores::health::HealthEffects;
+use super::cores::journal::{self, Prepared};
+use super::cores::ledger::{LedgerDoor, LedgerEffects, Past};
+use super::cores::mesh::{Life, MeshHandle, MeshSettings};
+use super::cores::owner::Owner;
+use super::cores::policy::PolicyEffects;
+use super::folder::{Folder, FolderError};
+use super::links::Links;
+use super::serve::api::{self, ApiError, ApiServer, Limits};
+use super::serve::service::Service;
+use super::traffic::rails;
+use super::{MAX_WAITING, StartError, settings, supervisor};
+use crate::config::{AgentConfig, ApiConfig, Config, Credentials};
+use crate::core::Core as _;
+use crate::health::HealthCore;
+use crate::host::headroom::Headroom;
+use crate::ledger::Ledger;
+use crate::metrics::Metrics;
+use crate::model::{Generation, HostEngine, HostRecord, NodeRecord, RailRecord};
+use crate::net::{NodeIdentity, ResetSecret, TlsError};
+use crate::policy::Policy;
+
+pub(super) fn prepare_journal(
+    config: &Config,
+    current: watch::Receiver<Arc<AgentConfig>>,
+    links: &Links,
+    data_dir: Option<&Folder>,
+) -> Result<Option<Prepared>, FolderError> {
+    let settings = journal::Settings {
+        node: config.node.name.clone(),
+        journal: config.journal.clone(),
+        records: config.records.clone(),
+        config_hash: Box::new(move || current.borrow().hash()),
+    };
+    journal::prepare_with(settings, links.metrics.clone(), links.clock, data_dir)
+}
+
+/// Without a configured address, a second gateway on one machine takes any free port.
+pub(super) async fn serve_api(
+    config: &AgentConfig,
+    service: &Service,
+    metrics: &Arc<Metrics>,
+) -> Result<ApiServer, ApiError> {
+    let serve = async |api| api::serve(api, service.clone(), metrics.clone(), Limits::default()).await;
+    let any_port = ApiConfig { bind: SocketAddr::new(config.api.bind.ip(), 0), ..config.api.clone() };
+    match serve(&config.api).await {
+        Err(ApiError::Bind { .. }) if config.fallbacks.any_api_port => serve(&any_port).await,
+        served => served,
+    }
+}
+
+pub(super) fn identity(config: &AgentConfig) -> Result<NodeIdentity, TlsError> {
+    let (cluster, node) = (config.node.cluster.as_str(), &config.node.name);
+    let identity = match config.credentials() {
+        Credentials::Files { ca, cert, key } => NodeIdentity::load(cluster, node, &ca, &cert, &key),
+        Credentials::Dev { .. } if config.fallbacks.private_ca => NodeIdentity::private(cluster, node),
+        Credentials::Dev { dir } => NodeIdentity::dev(cluster, node, &dir),
+    };
+    if config.fallbacks.no_data_dir {
+        return identity;
+    }
+    Ok(identity?.with_reset_secret(ResetSecret::load_or_create(&config.node.data_dir)?))
+}
+
+pub(super) async fn start_mesh(
+    config: &AgentConfig,
+    advertise: Option<SocketAddr>,
+    identity: &Arc<NodeIdentity>,
+    links: &Arc<Links>,
+    events: mpsc::Sender<crate::mesh::MeshEvent>,
+    kept: Option<Prepared>,
+) -> Result<MeshHandle, StartError> {
+    let settings = MeshSettings {
+        node: config.node.name.clone(),
+        cluster: config.node.cluster.clone(),
+        bind: config.mesh.bind,
+        advertise,
+        seeds: config.mesh.seeds.clone(),
+        size: config.mesh.size,
+        data_dir: config.node.data_dir.clone(),
+        seed: random()?,
+    };
+    let metrics = links.metrics.clone();
+    let hear = move |event| {
+        if events.try_send(event).is_err() {
+            metrics.dropped("mesh_events");
+        }
+    };
+    let door = Arc::new(LedgerDoor(links.clone()));
+    let shared = links.clone();
+    let tape = move |generation| {
+        let Some(kept) = kept else { return Ok(None) };
+        let journal = kept.begin(generation)?;
+        let tape = journal.tape();
+        // Set once: this is called once.
+        let _ = shared.journal.set(journal);
+        Ok(tape)
+    };
+    let life = Life { clock: links.clock, is_stored: !config.fallbacks.no_data_dir, tape: Box::new(tape) };
+    Ok(MeshHandle::start_life(settings, identity.clone(), Arc::new(hear), door, life).await?)
+}
+
+pub(super) fn node_record(config: &Config, identity: &NodeIdentity, rails: Vec<RailRecord>) -> NodeRecord {
+    let decode = settings::ledger(config, None).and(config.decode.as_ref());
+    NodeRecord {
+        node: config.node.name.clone(),
+        roles: config.node.roles.clone(),
+        pool: decode.map(|decode| decode.pool.clone()),
+        model: config.node.model.clone(),
+        compat: config.node.compat.clone(),
+        risk_group: decode.and_then(|decode| decode.risk_group.clone()),
+        rails,
+        certificate: identity.certificate_der().to_vec(),
+    }
+}
+
+/// Tells the others where this host is from now on.
+pub(super) fn moved(links: Arc<Links>, config: Arc<AgentConfig>, record: NodeRecord) -> impl Fn(&Addresses) {
+    move |told| {
+        let (Some(mesh), Some(rails)) = (links.mesh.get(), links.rails.get()) else { return };
+        if let Some(addr) = told.mesh {
+            mesh.set_addr(addr);
+        }
+        mesh.publish_node(NodeRecord { rails: rails::records(&config, rails, told), ..record.clone() });
+    }
+}
+
+/// What this host says of itself beyond its record as a node.
+pub(super) fn host_record(links: &Links) -> HostRecord {
+    let engine = links.hosted.get().map(|hosted| {
+        let status = &hosted.report().status;
+        HostEngine { kind: status.kind.clone(), url: status.url.clone() }
+    });
+    HostRecord { build: crate::BUILD.to_owned(), engine, ..HostRecord::default() }
+}
+
+pub(super) async fn start_cores(
+    config: &AgentConfig,
+    links: &Arc<Links>,
+    generation: Generation,
+    own: &NodeRecord,
+    supervisor: &ActorRef<supervisor::Message>,
+) -> Result<(), StartError> {
+    let (clock, cell) = (links.clock, supervisor.get_cell());
+    let policy = Policy::new(generation, settings::own(config, &own.rails), settings::policy(config));
+    let policy =
+        Owner::spawn(cell.clone(), clock, (policy, links.tape()), PolicyEffects::new(links.clone()), MAX_WAITING)
+            .await?;
+    policy.tell(crate::policy::Input::Peer { generation, record: Arc::new(own.clone()) });
+    let _ = links.policy.set(policy);
+    if let Some(terms) = settings::ledger(config, None) {
+        let ledger = Ledger::new(config.node.name.clone(), generation, terms);
+        let past = Past::of(&config.node.data_dir);
+        let lost = past.longest_lease();
+        let headroom = Headroom::new(config.node.name.clone(), generation, host_record(links));
+        let effects = LedgerEffects::new(links.clone(), headroom, past);
+        let ledger = Owner::spawn(cell.clone(), clock, (ledger, links.tape()), effects, MAX_WAITING).await?;
+        if let Some(longest) = lost {
+            tracing::warn!(
+                "the last run did not end cleanly: no lease is granted until its engine reports or its leases are over"
+            );
+            ledger.tell(crate::ledger::Input::Recover(longest));
+        }
+        // The first turn tells the mesh what there is.
+        ledger.tell(crate::ledger::Input::Tick);
+        let _ = links.ledger.set(ledger);
+        // Nothing is taken in before its engine has said that it can.
+        links.doors.engine(config.engine.is_some(), |word| links.tell_own_ledger(word));
+    }
+    let mut health = HealthCore::default();
+    health.step(links.clock.now(), crate::health::Input::Configure(settings::health(config)), &mut Vec::new());
+    let health =
+        Owner::spawn(cell, clock, (health, links.tape()), HealthEffects::new(links.clone()), MAX_WAITING).await?;
+    let _ = links.health.set(health);
+    Ok(())
+}
+
+pub(super) fn keep(
+    supervisor: &ActorRef<supervisor::Message>,
+    name: &'static str,
+    starter: supervisor::Starter,
+) -> Result<(), StartError> {
+    supervisor
+        .send_message(supervisor::Message::Keep(name, starter))
+        .map_err(|error| StartError::Actor(ractor::SpawnErr::StartupFailed(error.to_string().into())))
+}
+
+pub(super) fn random() -> Result<u64, StartError> {
+    getrandom::u64().map_err(StartError::Random)
+}
