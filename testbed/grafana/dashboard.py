@@ -48,6 +48,8 @@ ROWS = [
          [(news("reason", "seam_gateway_unfinished_total"), "{{reason}}")], {"none": "0"}),
         ("timeseries", "Engines that the gateways know", [("max by (state) (seam_gateway_engines)", "{{state}}")],
          {"none": NO_GATEWAY}),
+        ("timeseries", "Ranks by how routing treats them", [("max by (state) (seam_gateway_endpoints)", "{{state}}")],
+         {"none": NO_GATEWAY}),
         ("timeseries", "Engines that are up, and not dead, asleep or stuck", [("max by (node, kind) (seam_engine_up)", "{{node}} {{kind}}")],
          {"max": 1, "none": "no agent reads an engine"}),
     ]),
