@@ -262,6 +262,17 @@ mod tests {
     }
 
     #[test]
+    fn a_split_threshold_can_be_set_and_unset() {
+        let [unset, set] = ["", "local_below_tokens = 256"]
+            .map(|key| AgentConfig::from_toml(&format!("{OLD}[gateway]\n{key}"), "d0").unwrap());
+        for (old, new, by_cost) in [(&unset, &set, false), (&set, &unset, true)] {
+            let running = running(old, new);
+            assert_eq!(running.rules().splits_by_cost, by_cost);
+            assert_eq!(differences(old, &running), ["gateway.local_below_tokens"]);
+        }
+    }
+
+    #[test]
     fn a_value_that_fits_only_together_with_one_that_cannot_change_is_refused() {
         let (old, _) = read("name", "name ");
         let grown =

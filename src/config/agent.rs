@@ -61,6 +61,8 @@ pub struct AgentConfig {
     pub(crate) gateway_options: GatewayOptions,
     /// `decode.max_sessions`, if the text sets it.
     pub(crate) max_sessions: Option<u32>,
+    /// Whether `gateway.local_below_tokens` is set. If it is not, cost decides whether a request is split.
+    pub(super) has_split_threshold: bool,
     /// `base.engine` only stands for the first of `engines` that this agent hosts.
     pub(crate) has_implied_engine: bool,
     /// Entries of `engines` that were left out, and why.
@@ -82,6 +84,8 @@ impl From<Config> for AgentConfig {
     fn from(base: Config) -> Self {
         Self {
             max_sessions: base.decode.as_ref().map(|decode| decode.max_sessions),
+            // A `Config` does not know which keys were set, so all keep their released meaning.
+            has_split_threshold: true,
             base,
             engines: Vec::new(),
             gateway_options: GatewayOptions::default(),
@@ -123,6 +127,7 @@ impl AgentConfig {
             engines,
             gateway_options: gateway,
             max_sessions: decode.max_sessions,
+            has_split_threshold: document.names("gateway.local_below_tokens"),
             has_implied_engine,
             ..base.into()
         };
@@ -157,12 +162,15 @@ impl AgentConfig {
         &self.base
     }
 
-    /// The effective configuration. Keys added since 0.2 are written only if they are set.
+    /// The effective configuration. Keys added since 0.2, and `gateway.local_below_tokens`, are written only if they
+    /// are set.
     #[must_use]
     pub fn to_toml(&self) -> String {
         let text = self.base.to_toml();
         let has_own_limit = self.base.decode.is_none() && self.max_sessions.is_some();
-        if self.engines.is_empty() && self.gateway_options == GatewayOptions::default() && !has_own_limit {
+        let has_added_keys =
+            !self.engines.is_empty() || self.gateway_options != GatewayOptions::default() || has_own_limit;
+        if !has_added_keys && !self.rules().splits_by_cost {
             return text;
         }
         let extended = || {
@@ -175,6 +183,9 @@ impl AgentConfig {
             }
             if let Some(toml::Value::Table(gateway)) = table.get_mut("gateway") {
                 gateway.extend(toml::Table::try_from(&self.gateway_options).ok()?);
+                if !self.has_split_threshold {
+                    gateway.remove("local_below_tokens");
+                }
             }
             if let Some(limit) = self.max_sessions.filter(|_| has_own_limit) {
                 table.insert("decode".to_owned(), toml::toml! { max_sessions = limit }.into());
@@ -196,6 +207,7 @@ impl AgentConfig {
         Rules {
             local: gateway.local,
             local_below_tokens: gateway.local_below_tokens,
+            splits_by_cost: !self.has_split_threshold,
             wait_ms: u64::try_from(gateway.wait.as_millis()).unwrap_or(u64::MAX),
             retries: options.retries.unwrap_or(defaults.retries),
             policy,
@@ -260,6 +272,10 @@ impl AgentConfig {
             self.engines = kept.chain(new.engines.iter().filter(|entry| !self.hosts(entry))).cloned().collect();
         }
         self.gateway_options.clone_from(&new.gateway_options);
+        // A gateway whose section was removed keeps its settings until the next start.
+        if new.gateway.is_some() {
+            self.has_split_threshold = new.has_split_threshold;
+        }
         if self.has_role(Role::Decode) == new.has_role(Role::Decode) {
             self.max_sessions = new.max_sessions;
         }

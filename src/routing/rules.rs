@@ -24,6 +24,9 @@ pub struct Rules {
     pub local: bool,
     /// Prompts with fewer tokens are not split.
     pub local_below_tokens: u64,
+    /// Whether cost decides if a request is split, instead of `local_below_tokens`.
+    #[serde(default)]
+    pub splits_by_cost: bool,
     /// How long a request waits for capacity, in milliseconds.
     pub wait_ms: u64,
     /// How often a request is sent again after an engine failed it.
@@ -41,6 +44,7 @@ impl Default for Rules {
         Self {
             local: true,
             local_below_tokens: 256,
+            splits_by_cost: false,
             wait_ms: 30_000,
             retries: 2,
             policy: Policy::Seam,

@@ -96,6 +96,8 @@ pub struct PlacementQuery {
     pub kv_bytes: u64,
     /// The hosts that have no suitable endpoint, sorted.
     pub exclude: Vec<NodeName>,
+    /// What the request costs on each decode host's best endpoint, in milliseconds. Sorted by host; at most 1,000.
+    pub costs: Vec<(NodeName, u32)>,
 }
 
 /// The decode host that an agent chose.

@@ -131,3 +131,15 @@ fn engine_settings_of_the_command_line_are_never_ignored() {
     std::fs::write(&file, text).unwrap();
     assert!(load(Some(file.path()), "engine.priority=true").unwrap().engines[0].priority);
 }
+
+#[test]
+fn cost_decides_whether_to_split_unless_a_threshold_is_set() {
+    for (key, by_cost) in [("", true), ("local_below_tokens = 256", false), ("local_below_tokens = 0", false)] {
+        let config = AgentConfig::from_toml(&format!("{GATEWAY}{key}"), "g").unwrap();
+        assert_eq!(config.rules().splits_by_cost, by_cost, "{key}");
+        assert_eq!(AgentConfig::from_toml(&config.to_toml(), "again").unwrap().rules(), config.rules(), "{key}");
+        assert!(!AgentConfig::from(config.base).rules().splits_by_cost);
+    }
+    assert!(flags(&[]).load().unwrap().rules().splits_by_cost);
+    assert!(!flags(&["gateway.local_below_tokens=256"]).load().unwrap().rules().splits_by_cost);
+}

@@ -60,7 +60,7 @@ impl RequestState {
     /// What the agent of `prefill` has to know.
     pub(crate) fn placement_query(&self, now: Mono, fleet: &Fleet, prefill: EngineId) -> PlacementQuery {
         let exclude = fleet.unsuitable_hosts(now, &self.demand, prefill, &self.excluded_decodes(prefill));
-        PlacementQuery { kv_bytes: fleet.kv_bytes(&self.demand), exclude }
+        PlacementQuery { kv_bytes: fleet.kv_bytes(&self.demand), exclude, costs: Vec::new() }
     }
 
     pub(super) fn on_placed(
