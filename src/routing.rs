@@ -5,13 +5,15 @@
 //!                                         └─ Fleet: engines, their ranks, load and cached prefixes (fleet.rs)
 //! ```
 //!
-//! The unit of routing is the endpoint: one data-parallel rank of one engine. There is no I/O here:
-//! `agent/serve/gateway` performs each step and reports its result. If a prefill engine has an agent, that agent chooses
-//! the decode host, because only it knows its network paths; the router then chooses among that host's endpoints.
+//! The unit of routing is the endpoint: one data-parallel rank of one engine. Every choice among endpoints goes by one
+//! cost (cost.rs). There is no I/O here: `agent/serve/gateway` performs each step and reports its result. If a prefill
+//! engine has an agent, that agent chooses the decode host, because only it knows its network paths; the router tells it
+//! each host's cost, and then chooses among that host's endpoints.
 #![cfg_attr(not(feature = "agent"), allow(dead_code, unused_imports, reason = "only the agent runs a gateway"))]
 
 mod address;
 mod class;
+mod cost;
 mod demand;
 mod explain;
 mod fleet;
@@ -19,6 +21,7 @@ mod merge;
 mod outline;
 mod pieces;
 mod prefix;
+mod recent;
 mod record;
 mod request;
 mod route;
@@ -28,6 +31,7 @@ mod span;
 mod state;
 mod step;
 mod transfers;
+mod usage;
 
 pub use address::Address;
 pub use class::Class;
@@ -54,8 +58,10 @@ pub use step::{
     Cause, Failure, NoPlacement, Placement, PlacementQuery, RejectReason, Rejection, Step, StepResult, Trace,
 };
 pub use transfers::{PendingTransfer, Transfer, TransferTimer};
+pub use usage::Usage;
+pub(crate) use usage::response_key;
 
-/// Bytes of text that count as one token.
+/// Bytes of text that count as one token, until engines have reported their own counts.
 pub const BYTES_PER_TOKEN: u64 = 4;
 
 #[cfg(test)]

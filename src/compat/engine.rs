@@ -131,6 +131,7 @@ impl Card {
             is_late: card.is_late,
             aggregated_only: card.keeps_kv,
             is_pooled: false,
+            lacks_prefix_cache: false,
             pairing: card.pairing.real(),
             priority: card.priority,
             draining: card.draining,

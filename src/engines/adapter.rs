@@ -107,6 +107,7 @@ pub(crate) struct Settings {
     pub(crate) priority: Option<Priority>,
     pub(crate) bootstrap_port: Option<u16>,
     pub(crate) max_prompt_tokens: Option<u64>,
+    pub(crate) lacks_prefix_cache: bool,
     /// The requests that all its ranks together run at once.
     pub(crate) max_sessions: Option<u32>,
 }

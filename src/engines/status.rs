@@ -38,6 +38,9 @@ pub struct EngineStatus {
     /// It was listed with the role `both`, so that is intended.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_pooled: bool,
+    /// It has said that its prefix cache is off.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_prefix_cache: bool,
     /// How it transfers KV, and what a partner must match.
     pub pairing: Pairing,
     /// How it orders requests that have a `priority`.

@@ -1,7 +1,9 @@
 //! All engines that a gateway knows, with the load and the cached prefixes of each of their ranks.
 
+mod affinity;
 mod avoided;
 mod breaker;
+mod calibration;
 mod capacity;
 mod choice;
 mod endpoint;
@@ -9,13 +11,17 @@ mod engine;
 mod exclusions;
 mod membership;
 mod outcomes;
+mod pace;
 mod pairs;
 mod peers;
-mod prefill_rate;
+mod pick;
+mod prompts;
 mod queue;
 mod reservations;
 mod retry_budget;
+mod search;
 mod slowness;
+mod token_time;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +33,7 @@ use crate::core::Mono;
 use crate::engines::{Load, Model, State};
 use crate::health::Thresholds;
 use crate::model::{NodeName, Role};
+use affinity::Affinity;
 use breaker::Breakers;
 pub(super) use choice::{DecodeSearch, Scope};
 use endpoint::Endpoint;
@@ -37,7 +44,8 @@ pub use membership::StatusUpdate;
 pub use peers::PeerUpdate;
 use peers::RecentPrompts;
 use queue::Queues;
-pub(super) use queue::Ticket;
+pub(super) use queue::{Ticket, Waiter};
+pub(super) use reservations::Choice;
 use retry_budget::RetryBudget;
 use slowness::Slowness;
 pub use view::{EngineRole, EngineView, RankView};
@@ -74,12 +82,17 @@ pub struct Fleet {
     first_status_at: Option<Mono>,
     breakers: Breakers,
     slowness: Slowness,
+    affinity: Affinity,
+    /// The tokens that each model's engines count for one of the gateway's.
+    token_ratios: BTreeMap<String, f64>,
     recent_prompts: RecentPrompts,
     pub(super) retry_budget: RetryBudget,
     pub(super) queues: Queues,
     /// Counts choices. It orders endpoints by their last use, and drives the policy `random` with `seed`.
     choices: u64,
     seed: u64,
+    /// The time of the last input, for the released methods that are given none.
+    pub(super) now: Mono,
 }
 
 impl Fleet {
@@ -117,12 +130,17 @@ impl Fleet {
         self.engine(self.id_of(name)?)
     }
 
-    /// Every model of every engine, once each. Base models come before adapters, because clients take the first.
+    /// Every model of every engine, once each and with its longest context. Base models come before adapters, because clients take the first.
     pub(crate) fn models(&self) -> Vec<Model> {
-        let mut seen = BTreeSet::new();
+        let (mut models, mut positions) = (Vec::<Model>::new(), BTreeMap::new());
         let engines = self.engines.iter().filter(|engine| engine.is_watched() || engine.is_available());
-        let all = engines.flat_map(|engine| &engine.status.models);
-        let mut models: Vec<Model> = all.filter(|model| seen.insert(&model.id)).cloned().collect();
+        for model in engines.flat_map(|engine| &engine.status.models) {
+            let at = *positions.entry(&model.id).or_insert(models.len());
+            match models.get_mut(at) {
+                Some(first) => first.max_model_len = first.max_model_len.max(model.max_model_len),
+                None => models.push(model.clone()),
+            }
+        }
         models.sort_by_key(|model| model.parent.is_some());
         models
     }

@@ -33,7 +33,15 @@ fn block_tokens(at: usize) -> u64 {
     block_bytes(at) as u64 / super::BYTES_PER_TOKEN
 }
 
-/// The blocks of a prompt. `context` is all that an engine puts before it.
+/// The tokens in the first `count` blocks of a prompt.
+#[inline]
+pub(super) fn tokens_of(count: usize) -> u64 {
+    let count = count.min(MAX_BLOCKS);
+    (block_tokens(count) - block_tokens(0)) * BLOCKS_PER_SIZE as u64
+        + (count % BLOCKS_PER_SIZE) as u64 * block_tokens(count)
+}
+
+/// The blocks of a prompt. `context` is all that separates an engine's caches.
 pub(super) fn blocks<'a>(context: impl IntoIterator<Item = &'a str>, prompt: &[u8]) -> Blocks {
     let hash = |seed: u64, bytes: &[u8]| {
         let mut hasher = FixedState::with_seed(seed).build_hasher();
@@ -73,12 +81,27 @@ struct Use {
 }
 
 impl PrefixIndex {
-    /// The tokens of the longest cached prefix of a prompt.
-    pub(super) fn cached_tokens(&self, blocks: &Blocks) -> u64 {
-        (0..blocks.partition_point(|block| self.last_use.contains_key(block))).map(block_tokens).sum()
+    /// The number of blocks in the longest cached prefix of a prompt.
+    pub(super) fn matching(&self, blocks: &Blocks) -> usize {
+        match blocks.first() {
+            Some(first) if self.last_use.contains_key(first) => {
+                blocks.partition_point(|it| self.last_use.contains_key(it))
+            }
+            _ => 0,
+        }
     }
 
-    /// Whether [`cached_tokens`](Self::cached_tokens) is at least `tokens`, which is positive. Takes one lookup.
+    /// The number of a block's last use.
+    pub(super) fn last_use(&self, block: u64) -> Option<u64> {
+        self.last_use.get(&block).copied()
+    }
+
+    /// The number of the newest use.
+    pub(super) fn use_count(&self) -> u64 {
+        self.use_count
+    }
+
+    /// Whether the longest cached prefix has at least `tokens`, which is positive. Takes one lookup.
     pub(super) fn has_at_least(&self, blocks: &Blocks, mut tokens: u64) -> bool {
         let mut first = 0;
         while first < blocks.len() && tokens > block_tokens(first) * BLOCKS_PER_SIZE as u64 {
@@ -122,29 +145,46 @@ impl PrefixIndex {
             }
             self.uses.push_back(Use { number: self.use_count, block, tokens });
         }
-        while (self.tokens > capacity || self.last_use.len() > MAX_INDEXED)
-            && let Some(oldest) = self.uses.pop_front()
-        {
-            if let Entry::Occupied(last) = self.last_use.entry(oldest.block)
-                && *last.get() == oldest.number
-            {
-                last.remove();
-                self.tokens = self.tokens.saturating_sub(oldest.tokens);
-            }
+        while (self.tokens > capacity || self.last_use.len() > MAX_INDEXED) && !self.uses.is_empty() {
+            self.drop_oldest_use();
         }
         if self.uses.len() > 2 * self.last_use.len() + COMPACTION_SLACK {
             self.uses.retain(|one| self.last_use.get(&one.block) == Some(&one.number));
         }
     }
 
+    /// Evicts the blocks that were not used after the use with this number.
+    pub(super) fn evict_through(&mut self, number: u64) {
+        while self.uses.front().is_some_and(|oldest| oldest.number <= number) {
+            self.drop_oldest_use();
+        }
+    }
+
+    fn drop_oldest_use(&mut self) {
+        if let Some(oldest) = self.uses.pop_front()
+            && let Entry::Occupied(last) = self.last_use.entry(oldest.block)
+            && *last.get() == oldest.number
+        {
+            last.remove();
+            self.tokens = self.tokens.saturating_sub(oldest.tokens);
+        }
+    }
+
+    /// Uses go on counting, because requests in flight refer to earlier ones.
     pub(super) fn clear(&mut self) {
-        *self = Self::default();
+        *self = Self { use_count: self.use_count, ..Self::default() };
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl PrefixIndex {
+        fn cached_tokens(&self, blocks: &Blocks) -> u64 {
+            tokens_of(self.matching(blocks))
+        }
+    }
 
     const BLOCK_TOKENS: u64 = 64;
 
@@ -194,6 +234,11 @@ mod tests {
             cache.cached_tokens(&blocks(["m"], &text[..1 << 20])),
             cache.cached_tokens(&blocks(["m"], &text[..(1 << 20) + 7]))
         );
+    }
+
+    #[test]
+    fn the_tokens_of_a_prefix_are_the_sum_of_its_blocks() {
+        assert!((0..=MAX_BLOCKS).all(|count| tokens_of(count) == (0..count).map(block_tokens).sum::<u64>()));
     }
 
     #[test]

@@ -19,7 +19,7 @@ coded!(
 coded!(
     /// Why a request was not split.
     NotSplit {
-        /// Transferring its KV cache would take longer than computing it.
+        /// Its prompt is short, or little of it is new to a decode engine, so a transfer would not pay off.
         Short = "short",
         /// No prefill engine was available.
         NoPrefill = "no_prefill",

@@ -4,32 +4,27 @@
 mod legs;
 mod length;
 mod parts;
+mod prompt;
 
 use std::borrow::Cow;
 use std::fmt;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use memchr::memmem::{self, Finder};
-use memchr::{memchr, memchr_iter};
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+use super::demand::key_of;
 use super::outline::Outline;
-use super::prefix::{Blocks, blocks};
+use super::prefix::blocks;
 use super::{BYTES_PER_TOKEN, Demand, Route, Unsplittable};
 pub use legs::{Additions, Leg};
 pub(crate) use parts::Parts;
+use prompt::Prompt;
 
-/// Finds media inside a message: a `data:` URL, or a field `data`.
-static INLINE_MEDIA: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"data"));
-/// Finds fields such as `image_url`.
-static MEDIA_URL: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("_url\""));
-/// A field `data` with at least this many characters is taken for media.
-const MIN_MEDIA_BYTES: usize = 1_024;
-/// The estimate for one image or sound. Vision models use some hundreds to some thousands of tokens.
-const MEDIA_TOKENS: u64 = 1_000;
+/// Engines share no cache between requests that differ in one of these, or in their model.
+const CACHE_FIELDS: [&str; 5] = ["cache_salt", "extra_key", "lora_path", "chat_template", "mm_processor_kwargs"];
 const MAX_FIELDS: usize = 1_000;
 const MAX_MODEL_BYTES: usize = 1_024;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -59,7 +54,9 @@ pub enum BadBody {
         allowed: &'static str,
     },
     /// This field refers to state that only one engine has.
-    #[error("{0}: responses stored by one engine are unknown to the others; send the whole conversation")]
+    #[error(
+        "{0}: responses stored by one engine are unknown to the others; send the whole conversation, and wait for the response"
+    )]
     Stored(&'static str),
 }
 
@@ -119,51 +116,58 @@ impl Request {
 
         let has_embeddings = non_null(if route.is_native() { "input_embeds" } else { "prompt_embeds" }).is_some();
         let prompt_fields = route.prompt_fields().iter();
-        let prompt = prompt_fields.clone().find_map(|name| non_null(name));
-        let prompt = match prompt.or_else(|| prompt_fields.clone().find_map(|name| value(name))) {
-            Some(prompt) => prompt,
-            None if route.is_auxiliary() || has_embeddings => "",
-            None => return Err(BadBody::Missing(route.prompt_fields().first().unwrap_or(&""))),
-        };
-        for stored in ["previous_response_id", "background"] {
-            if route == Route::Responses && !matches!(value(stored), None | Some("null" | "false")) {
-                return Err(BadBody::Stored(stored));
-            }
+        let prompt = prompt_fields.clone().find_map(|name| Some((*name, non_null(name)?)));
+        let (prompt_field, prompt) =
+            match prompt.or_else(|| prompt_fields.clone().find_map(|it| Some((*it, value(it)?)))) {
+                Some(prompt) => prompt,
+                None if route.is_auxiliary() || has_embeddings => ("", "null"),
+                None => return Err(BadBody::Missing(route.prompt_fields().first().unwrap_or(&""))),
+            };
+        if route == Route::Responses && non_null("background").is_some_and(|text| text != "false") {
+            return Err(BadBody::Stored("background"));
         }
+        let key = |name| Some(string(non_null(name)?)).filter(|it| !it.is_empty()).map(|it| key_of(it.as_bytes()));
+        let previous_response = if route == Route::Responses { key("previous_response_id") } else { None };
         let model = non_null("model").filter(|text| *text != "\"\"").map(parse_model).transpose()?;
-        let prompts = match route {
-            Route::Completions | Route::Generate | Route::GenerateTokens => Prompts::of(prompt),
-            _ => Prompts::One(message_tokens(prompt)),
-        };
-        let (Prompts::One(tokens) | Prompts::Many(tokens)) = prompts;
-        let unsplittable = match (route, prompts) {
-            (Route::Auxiliary(_), _) => Some(Unsplittable::Route),
-            (Route::Responses, _) if value("tools").is_some_and(has_built_in_tools) => Some(Unsplittable::BuiltInTools),
-            (Route::Messages, _) if value("tool_choice").is_some_and(|choice| choice.contains("\"tool\"")) => {
+        let params = non_null(SAMPLING_PARAMS).filter(|_| route.is_native());
+        let unsplittable = match route {
+            Route::Auxiliary(_) => Some(Unsplittable::Route),
+            _ if previous_response.is_some() => Some(Unsplittable::PreviousResponse),
+            Route::Responses if value("tools").is_some_and(has_built_in_tools) => Some(Unsplittable::BuiltInTools),
+            Route::Messages if value("tool_choice").is_some_and(|choice| choice.contains("\"tool\"")) => {
                 Some(Unsplittable::ForcedTool)
             }
             _ if has_embeddings => Some(Unsplittable::Embeddings),
-            (_, Prompts::Many(_)) => Some(Unsplittable::PromptList),
-            (Route::Generate | Route::GenerateTokens, _) => non_null(SAMPLING_PARAMS).and_then(unsplittable_params),
+            Route::Completions | Route::Generate | Route::GenerateTokens if is_prompt_list(prompt) => {
+                Some(Unsplittable::PromptList)
+            }
+            Route::Generate | Route::GenerateTokens => params.and_then(unsplittable_params),
             _ => unsplittable_options(value),
         };
-        let fetches_media = non_null("image_data").is_some()
-            || MEDIA_URL.find(prompt.as_bytes()).is_some() && memmem::find(prompt.as_bytes(), b"\"http").is_some();
-        // A cached prompt is of use only after the same model and template fields.
-        let template = route.template_fields().iter().map(|name| value(name).unwrap_or(""));
-        let blocks = blocks(std::iter::once(model.as_deref().unwrap_or("")).chain(template.clone()), prompt.as_bytes());
-        let template_tokens = template.map(|text| text.len() as u64 / BYTES_PER_TOKEN).sum();
-        // A request that generates nothing needs no free KV cache.
-        let tokens = if route.is_auxiliary() { 0 } else { tokens + template_tokens };
-        let demand = Demand { route, model, tokens, template_tokens, unsplittable, blocks };
+        let mut demand = Demand { model, unsplittable, previous_response, ..Demand::empty(route) };
+        let mut text = Prompt::with_capacity(if route.is_auxiliary() { 0 } else { text.len() });
+        // A request that generates nothing needs no free KV cache, and has no prefix worth following.
+        if !route.is_auxiliary() {
+            let template = route.template_fields().iter().filter_map(|name| Some((*name, non_null(name)?)));
+            template.chain([(prompt_field, prompt)]).for_each(|(name, json)| text.add(name, json));
+            let caches = CACHE_FIELDS.map(|name| non_null(name).map_or(Cow::Borrowed(""), string));
+            let model = std::iter::once(demand.model.as_deref().unwrap_or(""));
+            demand.blocks = blocks(model.chain(caches.iter().map(AsRef::as_ref)), text.text());
+            demand.block_tokens = (text.text().len() as u64).div_ceil(BYTES_PER_TOKEN);
+            (demand.tokens, demand.is_text) = (text.tokens(), text.is_text() && unsplittable.is_none());
+            let limit = non_null("max_completion_tokens").or_else(|| non_null(route.limit_field()));
+            let limit = limit.or_else(|| member(params?, route.limit_field()));
+            demand.max_output_tokens = limit.and_then(|text| text.parse::<u32>().ok()).map(u64::from);
+            (demand.is_streamed, demand.session) = (value("stream") == Some("true"), key("prompt_cache_key"));
+        }
+        let has_urls = || prompt.contains("_url\"") && prompt.contains("\"http");
+        let fetches_media = text.has_urls || non_null("image_data").is_some() || route.is_auxiliary() && has_urls();
         Ok(Self { fields, is_modified: false, demand, fetches_media, body })
     }
 
     /// A request on an auxiliary route whose body is forwarded without being parsed.
     pub(crate) fn opaque(route: Route, body: Bytes) -> Self {
-        let unsplittable = Some(Unsplittable::Route);
-        let demand =
-            Demand { route, model: None, tokens: 0, template_tokens: 0, unsplittable, blocks: Blocks::default() };
+        let demand = Demand { unsplittable: Some(Unsplittable::Route), ..Demand::empty(route) };
         Self { body, fields: Vec::new(), is_modified: false, demand, fetches_media: false }
     }
 
@@ -213,27 +217,15 @@ fn unsplittable_params(params: &str) -> Option<Unsplittable> {
     unsplittable_options(|name| options.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.get()))
 }
 
-/// Estimates the tokens of messages. Inline media count as [`MEDIA_TOKENS`] each, not by their size.
-fn message_tokens(messages: &str) -> u64 {
-    let (mut text_bytes, mut media, mut rest) = (messages.len(), 0, messages.as_bytes());
-    while let Some(after) = INLINE_MEDIA.find(rest).and_then(|at| rest.get(at + INLINE_MEDIA.needle().len()..)) {
-        let (value, min_bytes) = match after.first() {
-            Some(b':') => (after, 0),
-            Some(b'"') => {
-                let value = after.iter().skip(1).position(|byte| !matches!(byte, b':' | b' ' | b'\n' | b'\r' | b'\t'));
-                let value = value.and_then(|at| after.get(at + 1..)).and_then(|value| value.strip_prefix(b"\""));
-                (value.unwrap_or_default(), MIN_MEDIA_BYTES)
-            }
-            _ => (&[][..], usize::MAX),
-        };
-        let end = memchr(b'"', value).unwrap_or(value.len());
-        if end >= min_bytes {
-            text_bytes -= end;
-            media += 1;
-        }
-        rest = if value.is_empty() { after } else { value.get(end..).unwrap_or_default() };
-    }
-    text_bytes as u64 / BYTES_PER_TOKEN + media * MEDIA_TOKENS
+/// The content of a JSON string, or the JSON text of another value.
+fn string(json: &str) -> Cow<'_, str> {
+    serde_json::from_str(json).map_or(json.into(), |Text(text)| text)
+}
+
+/// A member of a JSON object, as JSON text.
+fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
+    let TopLevel(members) = serde_json::from_str(object).ok()?;
+    members.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.get())
 }
 
 /// Whether the engine, rather than the client, runs any of these tools.
@@ -249,26 +241,10 @@ fn has_built_in_tools(tools: &str) -> bool {
     serde_json::from_str::<Vec<Tool<'_>>>(tools).map_or(true, |tools| tools.iter().any(|tool| tool.kind != "function"))
 }
 
-/// The content of a field that takes text, token ids or a list of either; with the estimated tokens of all of it.
-#[derive(Clone, Copy)]
-enum Prompts {
-    One(u64),
-    Many(u64),
-}
-
-impl Prompts {
-    fn of(prompt: &str) -> Self {
-        let by_length = prompt.len() as u64 / BYTES_PER_TOKEN;
-        match prompt.strip_prefix('[').and_then(|items| items.trim_start().chars().next()) {
-            None | Some(']') => Self::One(by_length),
-            Some('"' | '[') => match Outline::of(prompt).parse::<Vec<IgnoredAny>>() {
-                Ok(items) if items.len() > 1 => Self::Many(by_length),
-                _ => Self::One(by_length),
-            },
-            // Token ids.
-            Some(_) => Self::One(memchr_iter(b',', prompt.as_bytes()).count() as u64 + 1),
-        }
-    }
+/// Whether a field that takes text, token ids or a list of either has several prompts.
+fn is_prompt_list(prompt: &str) -> bool {
+    prompt.strip_prefix('[').is_some_and(|items| items.trim_start().starts_with(['"', '[']))
+        && Outline::of(prompt).parse::<Vec<IgnoredAny>>().is_ok_and(|items| items.len() > 1)
 }
 
 /// A JSON string, borrowed unless it has escapes.

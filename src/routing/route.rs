@@ -4,7 +4,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A route that engines serve. No others are forwarded, because engines also have administrative routes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Route {
     /// OpenAI's `/v1/chat/completions`.
     Chat,
@@ -82,13 +82,14 @@ impl Route {
         }
     }
 
-    /// The fields that a chat template puts before the prompt.
+    /// The fields that the model reads before the prompt.
     pub(super) fn template_fields(self) -> &'static [&'static str] {
         match self {
-            Self::Completions | Self::Generate | Self::GenerateTokens => &[],
+            Self::Completions | Self::GenerateTokens => &[],
+            Self::Generate => &["image_data", "audio_data", "video_data"],
             Self::Responses => &["tools", "instructions"],
             Self::Messages => &["tools", "system"],
-            Self::Chat | Self::Auxiliary(_) => &["tools"],
+            Self::Chat | Self::Auxiliary(_) => &["tools", "documents"],
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Class, Demand, Fleet, PeerUpdate, RequestState, Rules, StatusUpdate, Step, StepResult, Trace};
+use super::{Class, Demand, Fleet, PeerUpdate, RequestState, Rules, StatusUpdate, Step, StepResult, Trace, Usage};
 use crate::core::{Core, Mono, Now};
 use crate::engines::EngineStatus;
 use crate::health::{Handover, Thresholds};
@@ -62,8 +62,14 @@ pub enum Input {
     Result(u64, StepResult),
     /// The prefill leg of a request's [`Step::Concurrent`] has succeeded.
     PrefillDone(u64),
+    /// An engine has found a request invalid, and so has not computed its prompt. [`FirstByte`](Self::FirstByte) follows.
+    Invalid(u64),
     /// A request's response has begun, so it is not retried any more.
     FirstByte(u64),
+    /// The engine of a request's current leg has reported the usage of its prompt.
+    Usage(u64, Usage),
+    /// A request's response has an id with this hash, by which later requests may continue it.
+    Stored(u64, u64),
     /// A request is over. Every request that began must end, also after a rejection.
     End(u64),
     /// A request ends because its client has disconnected.
@@ -113,6 +119,11 @@ impl Router {
         &self.rules
     }
 
+    /// Whether a waiting request has fewer than this many of its kind ahead.
+    pub(crate) fn is_among_first(&self, request: u64, count: usize) -> bool {
+        self.requests.get(&request).is_some_and(|state| state.is_among_first(&self.fleet, count))
+    }
+
     fn end(&mut self, now: Mono, request: u64, is_cancelled: bool) -> Option<Output> {
         let mut state = self.requests.remove(&request)?;
         if is_cancelled {
@@ -130,6 +141,7 @@ impl Core for Router {
 
     fn step(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
         let (now, fleet) = (now.mono, &mut self.fleet);
+        fleet.now = now;
         if now >= self.next_upkeep {
             fleet.expire(now);
             self.next_upkeep = now.plus_ms(UPKEEP_MS);
@@ -166,10 +178,25 @@ impl Core for Router {
                     state.finish_concurrent_prefill(now, fleet);
                 }
             }
+            Input::Invalid(request) => {
+                if let Some(target) = self.requests.get(&request).and_then(|state| state.responder()) {
+                    fleet.release_prompt(target);
+                }
+            }
             Input::FirstByte(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
                     state.start_response(fleet);
                     out.extend(state.take_trace().map(|trace| Output::Routed(request, trace)));
+                }
+            }
+            Input::Usage(request, usage) => {
+                if let Some(state) = self.requests.get(&request) {
+                    state.record_usage(fleet, usage);
+                }
+            }
+            Input::Stored(request, key) => {
+                if let Some(target) = self.requests.get(&request).and_then(|state| state.responder()) {
+                    fleet.record_response(now, key, target);
                 }
             }
             Input::End(request) => out.extend(self.end(now, request, false)),

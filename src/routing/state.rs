@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::fleet::{EngineId, NoEndpoint, Ticket};
 use super::{
     Attempt, Blocks, Class, Demand, Exclusions, Fleet, NotSplit, Placement, RejectReason, Rejection, Rules,
-    ServingMode, Step, StepResult, Target, Trace,
+    ServingMode, Step, StepResult, Target, Trace, Usage,
 };
 use crate::core::Mono;
 use failures::FailedLeg;
@@ -46,6 +46,8 @@ pub(crate) struct RequestState {
     attempt_count: u32,
     is_traced: bool,
     not_split: Option<NotSplit>,
+    /// The costs of serving it locally and of splitting it, in milliseconds, while the first is why it is not split.
+    local_costs: Option<(u64, u64)>,
     /// None of its engines is meant for split requests.
     is_pooled: bool,
     /// Where its prefill leg has failed.
@@ -59,6 +61,8 @@ pub(crate) struct RequestState {
     unplaced: u32,
     ticket: Ticket,
     waiting_since: Option<Mono>,
+    /// Its client has been charged a turn in the queue.
+    is_charged: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -66,10 +70,10 @@ enum Stage {
     New,
     Waiting(Resume),
     Placing { prefill: Target },
-    Prefilling { prefill: Target, plan: DecodePlan, since: Mono },
-    Concurrent { prefill: Target, decode: Target, since: Mono },
+    Prefilling { prefill: Target, plan: DecodePlan },
+    Concurrent { prefill: Target, decode: Target },
     Decoding { prefill: Target, decode: Target },
-    Aggregated { target: Target, is_prefilling: bool },
+    Aggregated { target: Target },
     Done,
 }
 
@@ -110,6 +114,7 @@ impl RequestState {
             attempt_count: 0,
             is_traced: false,
             not_split: None,
+            local_costs: None,
             is_pooled: false,
             failed_prefill: Exclusions::default(),
             failed_decode: Exclusions::default(),
@@ -118,16 +123,19 @@ impl RequestState {
             unplaced: 0,
             ticket: Ticket::default(),
             waiting_since: None,
+            is_charged: false,
         }
     }
 
     /// Returns the first step.
     pub(crate) fn begin(&mut self, now: Mono, fleet: &mut Fleet) -> Step {
+        fleet.now = now;
         fleet.retry_budget.deposit(now);
         if !fleet.knows(&self.demand) {
             return self.reject_unknown(now, fleet);
         }
-        self.ticket = fleet.queues.ticket(self.demand.model.clone(), self.class.urgency);
+        fleet.calibrate(&mut self.demand);
+        self.ticket = fleet.queues.ticket(&self.demand, self.class.urgency);
         let is_short = self.demand.tokens < self.rules.local_below_tokens;
         self.is_pooled = fleet.is_pool(&self.demand);
         self.not_split = match self.demand.unsplittable {
@@ -140,11 +148,12 @@ impl RequestState {
 
     /// Returns the step that follows from the result of the last one.
     pub(crate) fn advance(&mut self, now: Mono, fleet: &mut Fleet, result: StepResult) -> Step {
+        fleet.now = now;
         match (std::mem::replace(&mut self.stage, Stage::Done), result) {
             (Stage::Placing { prefill }, StepResult::Placed(placed)) => self.on_placed(now, fleet, prefill, placed),
-            (Stage::Prefilling { prefill, plan, since }, StepResult::Prefilled(placed)) => {
-                fleet.release_prefill(&prefill);
-                fleet.record_prefill(now, &prefill, since);
+            (Stage::Prefilling { prefill, plan }, StepResult::Prefilled(placed)) => {
+                fleet.finish_prompt(&prefill);
+                fleet.release_decode_claim(&prefill);
                 self.on_prefilled(now, fleet, prefill, plan, placed)
             }
             (Stage::Prefilling { prefill, .. }, StepResult::PrefillFailed(failure)) => {
@@ -158,20 +167,20 @@ impl RequestState {
                     None => self.fail(now, fleet, FailedLeg::Decode { prefill: &prefill, decode: &decode }, &failure),
                 }
             }
-            (Stage::Concurrent { prefill, decode, .. }, StepResult::PrefillFailed(failure)) => {
+            (Stage::Concurrent { prefill, decode }, StepResult::PrefillFailed(failure)) => {
                 split::abort_concurrent(now, fleet, &prefill, &decode, &failure);
                 self.fail(now, fleet, FailedLeg::Prefill(&prefill), &failure)
             }
-            (Stage::Concurrent { prefill, decode, .. }, StepResult::Failed(failure)) => {
+            (Stage::Concurrent { prefill, decode }, StepResult::Failed(failure)) => {
                 split::abort_concurrent(now, fleet, &prefill, &decode, &failure);
                 self.fail(now, fleet, FailedLeg::Decode { prefill: &prefill, decode: &decode }, &failure)
             }
-            (Stage::Aggregated { target, is_prefilling }, StepResult::Failed(failure)) => {
-                self.release_aggregated(fleet, &target, is_prefilling);
+            (Stage::Aggregated { target }, StepResult::Failed(failure)) => {
+                release_aggregated(fleet, &target);
                 self.fail(now, fleet, FailedLeg::Aggregated(&target), &failure)
             }
-            (Stage::Aggregated { target, is_prefilling }, StepResult::LeaseRefused(message)) => {
-                self.release_aggregated(fleet, &target, is_prefilling);
+            (Stage::Aggregated { target }, StepResult::LeaseRefused(message)) => {
+                release_aggregated(fleet, &target);
                 fleet.mark_lease_refused(now, &target);
                 self.note(|attempt| attempt.failed = Some(message));
                 self.try_elsewhere(now, fleet, Resume::AGGREGATED)
@@ -187,15 +196,9 @@ impl RequestState {
 
     /// The first bytes of the response have arrived.
     pub(crate) fn start_response(&mut self, fleet: &mut Fleet) {
-        let is_long = self.is_long();
-        match &mut self.stage {
+        match &self.stage {
             Stage::Decoding { prefill, decode } => fleet.record_success(decode, Some(prefill)),
-            Stage::Aggregated { target, is_prefilling } => {
-                fleet.record_success(target, None);
-                if std::mem::take(is_prefilling) {
-                    fleet.release_local_prefill(target, is_long);
-                }
-            }
+            Stage::Aggregated { target } => fleet.finish_prompt(target),
             Stage::New
             | Stage::Waiting(_)
             | Stage::Placing { .. }
@@ -207,18 +210,34 @@ impl RequestState {
         self.demand.blocks = Blocks::default();
     }
 
+    /// The engine of the current leg has counted the prompt.
+    pub(super) fn record_usage(&self, fleet: &mut Fleet, usage: Usage) {
+        let computed_on = match &self.stage {
+            Stage::Prefilling { prefill: target, .. } | Stage::Aggregated { target } => Some(target),
+            // A decode engine counts what it has fetched as cached.
+            Stage::Decoding { .. } | Stage::Concurrent { .. } => None,
+            Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Done => return,
+        };
+        fleet.record_usage(&self.demand, usage, computed_on);
+    }
+
+    /// Whether it waits with fewer than this many requests of its kind ahead.
+    pub(super) fn is_among_first(&self, fleet: &Fleet, count: usize) -> bool {
+        !fleet.queues.is_behind(&self.ticket, count)
+    }
+
     /// Releases all that the request holds. Calling it again has no effect.
     pub(crate) fn end(&mut self, fleet: &mut Fleet) {
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::New | Stage::Done => {}
             Stage::Waiting(_) => fleet.queues.leave(&self.ticket),
             Stage::Placing { prefill } | Stage::Prefilling { prefill, .. } => fleet.release_prefill(&prefill),
-            Stage::Concurrent { prefill, decode, .. } => {
-                fleet.release_prefill_tokens(&prefill);
+            Stage::Concurrent { prefill, decode } => {
+                fleet.release_prompt(&prefill);
                 fleet.release_response(&decode);
             }
             Stage::Decoding { decode, .. } => fleet.release_response(&decode),
-            Stage::Aggregated { target, is_prefilling } => self.release_aggregated(fleet, &target, is_prefilling),
+            Stage::Aggregated { target } => release_aggregated(fleet, &target),
         }
     }
 
@@ -250,7 +269,7 @@ impl RequestState {
     /// The endpoint that generates the response, if one does.
     pub(crate) fn responder(&self) -> Option<&Target> {
         match &self.stage {
-            Stage::Decoding { decode: target, .. } | Stage::Aggregated { target, .. } => Some(target),
+            Stage::Decoding { decode: target, .. } | Stage::Aggregated { target } => Some(target),
             Stage::New
             | Stage::Waiting(_)
             | Stage::Placing { .. }
@@ -287,20 +306,19 @@ impl RequestState {
             NotSplit::NoPath => "no decode engine could take the KV cache",
             NotSplit::CannotSplit => self.demand.unsplittable.map_or("it cannot be split", |why| why.as_str()),
         };
+        let not_split = self.local_costs.map_or_else(
+            || not_split.to_owned(),
+            |(local, split)| {
+                format!("most of the prompt is cached on a decode engine: cost {local} ms there, {split} ms split")
+            },
+        );
         self.start_attempt();
         self.note(|attempt| {
-            attempt.prefill_why = not_split.to_owned();
+            attempt.prefill_why = not_split;
             (attempt.decode, attempt.decode_why) = (Some(target.engine.name.clone()), why);
         });
-        self.stage = Stage::Aggregated { target: target.clone(), is_prefilling: true };
+        self.stage = Stage::Aggregated { target: target.clone() };
         Step::Aggregated { target }
-    }
-
-    fn release_aggregated(&self, fleet: &mut Fleet, target: &Target, is_prefilling: bool) {
-        fleet.release_response(target);
-        if is_prefilling {
-            fleet.release_local_prefill(target, self.is_long());
-        }
     }
 
     fn reject(&mut self, reason: RejectReason, message: String) -> Step {
@@ -328,4 +346,9 @@ impl RequestState {
             change(attempt);
         }
     }
+}
+
+fn release_aggregated(fleet: &mut Fleet, target: &Target) {
+    fleet.release_prompt(target);
+    fleet.release_response(target);
 }

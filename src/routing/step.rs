@@ -142,8 +142,10 @@ pub enum Cause {
     ServerError,
     /// The engine returned 429 or 503.
     Overloaded,
-    /// The engine lacks the route, or cannot serve this leg of this request.
+    /// The engine lacks the route or the previous response, or cannot serve this leg of this request.
     Unsupported,
+    /// The engine's context is too short for the request, and another's is longer.
+    TooLong,
     /// The engine accepted the request, and then aborted or lost it.
     Lost,
     /// The prefill response has no KV transfer parameters.
@@ -159,7 +161,7 @@ impl Cause {
             Self::Connect | Self::Disconnected => "broken",
             Self::ServerError => "unable",
             Self::Overloaded => "busy",
-            Self::Unsupported => "absent",
+            Self::Unsupported | Self::TooLong => "absent",
             Self::Lost => "lost",
             Self::NoKv => "no_kv",
             Self::KvUnreachable => "hidden",

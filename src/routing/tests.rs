@@ -1,8 +1,12 @@
 //! Tests of the router, driven through its inputs and outputs. This file has the fixture.
 
+mod affinity;
+mod calibration;
 mod choice;
 mod classes;
 mod concurrent;
+mod costs;
+mod fairness;
 mod membership;
 mod native_routes;
 mod peers;
@@ -150,6 +154,24 @@ impl Gateway {
         self.traces[&request].clone()
     }
 
+    /// Serves an aggregated request whose first token takes `ms`, and returns its step. Its response stays in flight.
+    fn stream(&mut self, demand: &Demand, ms: u64) -> (u64, String) {
+        let begun = self.begin_as(demand, Class::FIRST, None);
+        self.after(ms).send(Input::FirstByte(begun.0));
+        begun
+    }
+
+    /// The same, to the end of the response.
+    fn serve(&mut self, demand: &Demand, ms: u64) -> String {
+        let (request, step) = self.stream(demand, ms);
+        self.end(request);
+        step
+    }
+
+    fn after(&mut self, ms: u64) -> &mut Self {
+        self.at(self.now.ms_since(NOW) + ms)
+    }
+
     fn step(&self, request: u64) -> &Step {
         &self.steps[&request].1
     }
@@ -259,6 +281,16 @@ fn worker() -> EngineStatus {
     EngineStatus { aggregated_only: true, ..decode() }
 }
 
+fn unlimited(mut status: EngineStatus) -> EngineStatus {
+    (status.load.max_sessions, status.load.kv_tokens, status.load.kv_tokens_free) = (0, 10_000_000, 10_000_000);
+    status
+}
+
+/// Two engines without a connector or limits, w0 and w1.
+fn pool() -> Gateway {
+    Gateway::direct([("w0", unlimited(worker())), ("w1", unlimited(worker()))])
+}
+
 fn sglang(mut status: EngineStatus) -> EngineStatus {
     (status.kind, status.pairing.connector) = ("sglang".to_owned(), Connector::Sglang);
     status
@@ -275,7 +307,12 @@ fn demand(route: Route, body: &Value) -> Demand {
 }
 
 fn prompt(text: &str) -> Demand {
-    demand(Route::Completions, &json!({"model": "m", "prompt": text}))
+    demand(Route::Completions, &json!({"model": "m", "prompt": text, "stream": true}))
+}
+
+/// A prompt of runs of one letter, each with its tokens.
+fn runs(runs: &[(char, usize)]) -> Demand {
+    prompt(&String::from_iter(runs.iter().map(|(letter, tokens)| letter.to_string().repeat(4 * tokens))))
 }
 
 fn short() -> Demand {

@@ -23,14 +23,14 @@ pub(crate) async fn keep(links: Arc<Links>, node: NodeName) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut counted, mut told) = (Counted::default(), rails::Told::default());
     let mut refused_paths = 0;
-    let mut avoided = engines::Avoided::default();
+    let mut previous = engines::Previous::default();
     let mut beyond = BTreeSet::new();
     for round in 0u32.. {
         interval.tick().await;
         paths_and_pools(&links, &node, &mut refused_paths, &mut beyond).await;
         leases(&links).await;
         mesh::keep(&links, &mut counted).await;
-        engines::update(&links, &mut avoided);
+        engines::update(&links, &mut previous);
         if let Some(gateway) = links.gateway.get() {
             for (phase, requests) in gateway.requests_by_phase() {
                 links.metrics.set("seam_gateway_requests", &[phase.as_str()], requests as f64);

@@ -9,7 +9,7 @@ use crate::engines::parse_models;
 
 #[must_use]
 pub fn figures(text: &str) -> Option<Figures> {
-    let (ranks, _) = parse_metrics(text);
+    let (ranks, ..) = parse_metrics(text);
     (!ranks.is_empty()).then(|| Figures::sum(ranks.iter().map(|(_, metrics)| metrics)))
 }
 

@@ -77,7 +77,12 @@ pub struct Ask {
 
 impl Ask {
     pub fn read(route: Route, body: Bytes) -> Result<Self, BadBody> {
-        Ok(Self::of(route, Request::parse(route.real(), body)?))
+        let request = Request::parse(route.real(), body)?;
+        // `Life` is never told the id of a response, so it could not find the engine that has it.
+        match request.demand.previous_response {
+            Some(_) => Err(BadBody::Stored("previous_response_id")),
+            None => Ok(Self::of(route, request)),
+        }
     }
 
     #[must_use]
@@ -97,10 +102,10 @@ impl Ask {
         Demand {
             route: self.route.real(),
             model: self.model.as_deref().map(Into::into),
-            tokens: self.tokens,
-            template_tokens: parsed.template_tokens,
+            tokens: self.tokens.min(u32::MAX.into()),
             unsplittable: self.whole.map(|_| parsed.unsplittable.unwrap_or(Unsplittable::Route)),
             blocks: self.blocks.clone(),
+            ..parsed.clone()
         }
     }
 

@@ -73,6 +73,7 @@ pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
             (true, true) => Priority::LowFirst,
         }),
         facts: FACTS.into_iter().filter_map(fact).collect(),
+        lacks_prefix_cache: is_on("disable_radix_cache"),
         max_sessions: None,
     })
 }

@@ -29,8 +29,9 @@ fn detect(responses: &Responses) -> Option<Mode> {
 
 fn read_load(responses: &Responses, settings: &mut Settings) -> Result<RankMetrics, Health> {
     responses.body("/health")?;
-    let (ranks, facts) = parse_metrics(&responses.text("/metrics"));
+    let (ranks, facts, lacks_prefix_cache) = parse_metrics(&responses.text("/metrics"));
     settings.facts.extend(facts);
+    settings.lacks_prefix_cache = lacks_prefix_cache;
     Ok(ranks)
 }
 
@@ -102,10 +103,10 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
     })
 }
 
-/// Parses `/metrics` into the metrics of each rank and the layout of the KV cache. There are no ranks if request counts
-/// are missing, as with `--disable-log-stats`.
-pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts) {
-    let (mut ranks, mut facts) = (BTreeMap::<u32, Rank>::new(), Facts::new());
+/// Parses `/metrics` into the metrics of each rank, the layout of the KV cache, and whether prefix caching is off. There
+/// are no ranks if request counts are missing, as with `--disable-log-stats`.
+pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts, bool) {
+    let (mut ranks, mut facts, mut lacks_prefix_cache) = (BTreeMap::<u32, Rank>::new(), Facts::new(), false);
     for series in series::select(text, "vllm:", |name| reader(name).is_some()) {
         let id = series.label("engine").and_then(|id| id.parse().ok()).unwrap_or(0);
         if let Some(read) = reader(series.name).filter(|_| ranks.len() < MAX_RANKS || ranks.contains_key(&id)) {
@@ -114,6 +115,7 @@ pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts) {
             read(rank, &series);
         }
         if series.name == "cache_config_info" && facts.is_empty() {
+            lacks_prefix_cache = series.label("enable_prefix_caching") == Some("False");
             for (fact, label) in [("block_size", "block_size"), ("kv_type", "cache_dtype")] {
                 let value = series.label(label).filter(|value| *value != "None");
                 facts.extend(value.map(|value| (fact.to_owned(), value.to_owned())));
@@ -127,7 +129,7 @@ pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts) {
     };
     // A rank is selected by its position, so one that has some series but no request count yet must keep its place.
     let has_counts = ranks.values().any(|rank| rank.has_request_count);
-    (ranks.into_iter().filter(|_| has_counts).map(finish).collect(), facts)
+    (ranks.into_iter().filter(|_| has_counts).map(finish).collect(), facts, lacks_prefix_cache)
 }
 
 #[cfg(test)]
@@ -172,7 +174,8 @@ process_start_time_seconds 1.7e9
         let second =
             EngineMetrics { running: 2, kv_tokens: 1_600, kv_tokens_free: 800, work: 0.5, ..EngineMetrics::default() };
         let facts = Facts::from([("block_size".to_owned(), "16".to_owned())]);
-        assert_eq!(parse_metrics(TEXT), (vec![(9, first), (10, second)], facts));
+        assert_eq!(parse_metrics(TEXT), (vec![(9, first), (10, second)], facts, false));
+        assert!(parse_metrics(r#"vllm:cache_config_info{enable_prefix_caching="False"} 1"#).2);
     }
 
     #[test]

@@ -1,8 +1,14 @@
 //! Whether the decode endpoints have capacity for a request, and whether that capacity is owed to others.
 
-use super::{Endpoint, Engine, Exclusions, Fleet, Ticket};
+use super::queue::Kind;
+use super::{Endpoint, Engine, Exclusions, Fleet, Ticket, Waiter};
 use crate::core::Mono;
 use crate::routing::{Class, Demand};
+
+/// For this long, smaller requests may overtake one whose prompt fits no KV cache yet, in milliseconds.
+const BACKFILL_MS: u64 = 2_000;
+/// How many of the requests ahead are checked for that.
+const MAX_BACKFILL_CHECKS: usize = 8;
 
 impl Fleet {
     /// Whether the request has decode endpoints, and all their sessions are in use or claimed by running prefills.
@@ -27,7 +33,8 @@ impl Fleet {
         ticket: &Ticket,
         split: bool,
     ) -> bool {
-        if class.leaves <= 0.0 && !self.queues.has_more_urgent(ticket) {
+        let contenders = self.queues.contenders(ticket) as u64;
+        if class.leaves <= 0.0 && contenders == 0 {
             return false;
         }
         let mut engines: Vec<&Engine> = if split { self.paired_decodes(demand).collect() } else { Vec::new() };
@@ -43,8 +50,19 @@ impl Fleet {
         }
         let taken = reserved(sum(&|rank| rank.load.max_sessions.into())) + u64::from(self.claimed_sessions(demand));
         let free = sum(&|rank| rank.confirmed_free_sessions(demand.tokens).into()).saturating_sub(taken);
-        let competes = |model: Option<&str>| engines.iter().any(|engine| engine.has_model(model));
-        !ranks.is_empty() && self.queues.has_ahead(ticket, free, competes)
+        if ranks.is_empty() || free == 0 && class.leaves > 0.0 {
+            return !ranks.is_empty();
+        }
+        let competes = |kind: &Kind| {
+            let has_route = |engine: &Engine| kind.native_route.is_none_or(|route| engine.has_route(route));
+            engines.iter().any(|engine| engine.has_model(kind.model.as_deref()) && has_route(engine))
+        };
+        let is_starving = |waiter: &Waiter| {
+            now.ms_since(waiter.since) >= BACKFILL_MS && ranks.iter().all(|rank| rank.is_full(waiter.tokens))
+        };
+        let ahead = || self.queues.ahead(ticket, competes);
+        ahead().take(MAX_BACKFILL_CHECKS).any(is_starving)
+            || free <= contenders && ahead().nth(free.saturating_sub(1) as usize).is_some()
     }
 
     /// The sessions that cancelled requests still hold on engines with the request's model.

@@ -1,63 +1,18 @@
-//! The choice of an endpoint for a prefill leg, a decode leg or an aggregated request.
-//!
-//! Candidates are ordered by [`Tier`], then by a cost in tokens, then by how long ago they were last chosen.
-
-use std::fmt::Write as _;
-use std::hash::BuildHasher;
-
-use foldhash::quality::FixedState;
+//! The candidates for a prefill leg, a decode leg or an aggregated request, and whether to split.
 
 use super::breaker::Key;
-use super::{Endpoint, EndpointId, Engine, EngineId, Exclusions, Fleet, NoEndpoint, Target};
+use super::pick::Pick;
+use super::search::{Purpose, Search, Tier};
+use super::{Endpoint, EndpointId, Engine, EngineId, Exclusions, Fleet, NoEndpoint};
 use crate::core::Mono;
-use crate::engines::connector::Rank;
 use crate::model::{NodeName, Role};
+use crate::routing::cost::SPLIT_US;
 use crate::routing::{Demand, Policy};
 
-/// The cost of computing a token that another endpoint has cached, in queued tokens: it also takes cache space. Of 1 to
-/// 10 on recorded conversations, 3 and above did best.
-const UNCACHED_WEIGHT: u64 = 5;
-/// The cost of one response in the batch, in queued tokens.
-const RESPONSE_TOKENS: f64 = 1_000.0;
-/// A cached prefix attracts an aggregated request only while its endpoint has at most twice the requests of the least
-/// loaded one, plus this many. Expert-parallel ranks step together, so one crowded rank slows all of them.
-const AFFINITY_SLACK: u32 = 4;
-/// The long prompts that a decode endpoint computes at once beside its decoding.
+/// The long prompts that a decode endpoint computes at once beside its decoding, in a fleet with prefill engines.
 const MAX_LONG_PREFILLS: u32 = 2;
-
-/// Reasons to take an endpoint only if no other is left. The order of the fields is their priority.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Tier {
-    /// Its circuit breaker is open. Only a candidate on a host that an agent has already chosen can be.
-    is_ejected: bool,
-    /// All decode endpoints that could continue from it are full.
-    is_stranded: bool,
-    /// Nobody watches its engine any more.
-    is_orphaned: bool,
-    is_full: bool,
-    /// Several ranks of its engine have just failed this request, so the fault is probably the engine's.
-    has_failed_siblings: bool,
-    /// It is slow, or its path is, or the request may land on a rank that is down.
-    is_degraded: bool,
-    /// Another rank of its engine has just failed this request.
-    has_failed_sibling: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Purpose {
-    Prefill,
-    Decode,
-    Aggregated,
-}
-
-/// What is being chosen.
-#[derive(Clone, Copy)]
-struct Search<'a> {
-    purpose: Purpose,
-    policy: Policy,
-    demand: &'a Demand,
-    excluded: &'a Exclusions,
-}
+/// The most hosts whose costs a placement query has.
+const MAX_COSTED_HOSTS: usize = 1_000;
 
 /// The search for a decode endpoint.
 pub(in crate::routing) struct DecodeSearch<'a> {
@@ -76,21 +31,6 @@ pub(in crate::routing) enum Scope<'a> {
     WithoutAgent,
     /// Those of the host that an agent chose.
     Host(&'a NodeName),
-}
-
-/// The best candidate, with the numbers that decided.
-pub(in crate::routing) struct Pick<'a> {
-    fleet: &'a Fleet,
-    now: Mono,
-    engine: &'a Engine,
-    endpoint: &'a Endpoint,
-    id: EndpointId,
-    purpose: Purpose,
-    policy: Policy,
-    tier: Tier,
-    cost: u64,
-    cached_tokens: u64,
-    candidates: u32,
 }
 
 impl Fleet {
@@ -114,22 +54,22 @@ impl Fleet {
         policy: Policy,
         excluded: &Exclusions,
     ) -> Result<Pick<'_>, NoEndpoint> {
-        let tokens = self.effective_tokens(demand);
+        let context = self.needed_context(demand);
         // Whether each group of interchangeable prefill engines is stranded.
-        let groups = self.prefill_groups(demand, tokens).into_iter().filter_map(|group| {
-            let mut partners = self.partners(group, demand, tokens).flat_map(|engine| &engine.endpoints).peekable();
+        let groups = self.prefill_groups(demand, context).into_iter().filter_map(|group| {
+            let mut partners = self.partners(group, demand, context).flat_map(|engine| &engine.endpoints).peekable();
             partners.peek()?;
             Some((group, partners.all(|partner| partner.is_full(demand.tokens))))
         });
         let groups: Vec<_> = groups.collect();
         let has_bad_pairs = self.slowness.has_slow_pairs() || self.breakers.has_pairs();
         let candidates = self.engines.iter().filter_map(|engine| {
-            if !engine.can_prefill(demand, tokens) || engine.no_kv_until.is_some_and(|until| until > now) {
+            if !engine.can_prefill(demand, context) || engine.no_kv_until.is_some_and(|until| until > now) {
                 return None;
             }
             let (_, is_stranded) = groups.iter().find(|(group, _)| group.is_interchangeable(engine, demand))?;
             let is_bad = |partner: &Engine| self.is_bad_pair(now, engine.id, partner.id);
-            let is_degraded = engine.is_blamed || has_bad_pairs && self.partners(engine, demand, tokens).all(is_bad);
+            let is_degraded = engine.is_blamed || has_bad_pairs && self.partners(engine, demand, context).all(is_bad);
             Some((engine, Tier { is_stranded: *is_stranded, is_degraded, ..Tier::default() }))
         });
         let search = Search { purpose: Purpose::Prefill, policy, demand, excluded };
@@ -142,7 +82,7 @@ impl Fleet {
 
     pub(in crate::routing) fn choose_decode(&self, now: Mono, search: &DecodeSearch<'_>) -> Option<Pick<'_>> {
         let &DecodeSearch { demand, prefill, policy, excluded, scope } = search;
-        let (source, tokens) = (self.engine(prefill)?, self.effective_tokens(demand));
+        let (source, context) = (self.engine(prefill)?, self.needed_context(demand));
         // An agent's choice holds a lease, and so stands even if the router has since become doubtful.
         let is_leased = matches!(scope, Scope::Host(_));
         let candidates = self.engines.iter().filter_map(|engine| {
@@ -152,7 +92,7 @@ impl Fleet {
                 Scope::Host(host) => engine.agent.as_ref().is_some_and(|agent| agent.host == *host) && engine.is_up(),
             };
             let fits =
-                || engine.has_role(Role::Decode) && engine.serves(demand) && source.pairs_with(engine, demand, tokens);
+                || engine.has_role(Role::Decode) && engine.serves(demand) && source.pairs_with(engine, demand, context);
             (is_in_scope && fits()).then(|| {
                 let is_ejected = self.breakers.is_open(now, Key::Pair { prefill, decode: engine.id });
                 (
@@ -163,7 +103,7 @@ impl Fleet {
         });
         self.best(
             now,
-            Search { purpose: Purpose::Decode, policy, demand, excluded },
+            Search { purpose: Purpose::Decode { prefill }, policy, demand, excluded },
             candidates,
             |engine, rank, tier| {
                 // An engine that serves only in pairs queues without limit, and would block its prefill engine too.
@@ -184,7 +124,8 @@ impl Fleet {
         is_responsive && (self.by_direct_name.is_empty() || !self.choose_decode(now, search).is_some_and(is_direct))
     }
 
-    /// Prefill engines are candidates only if no decode engine is left.
+    /// The engine with the request's previous response is the only candidate. Prefill engines are candidates only if no
+    /// decode engine is left.
     pub(super) fn choose_aggregated(
         &self,
         now: Mono,
@@ -193,193 +134,70 @@ impl Fleet {
         policy: Policy,
         excluded: &Exclusions,
     ) -> Result<Pick<'_>, NoEndpoint> {
-        let tokens = self.effective_tokens(demand);
+        let context = self.needed_context(demand);
         let has_rank_left =
             |engine: &Engine| engine.ranks().any(|(id, it)| !it.state.is_down() && !excluded.covers_rank(id));
         let mut engines: Vec<&Engine> = Vec::from_iter(self.engines.iter().filter(|engine| {
             engine.is_available()
                 && engine.serves(demand)
-                && engine.can_aggregate(tokens)
+                && engine.can_aggregate(demand, context)
                 && !excluded.covers_engine(engine.id)
                 && has_rank_left(engine)
         }));
-        if engines.iter().any(|engine| engine.has_role(Role::Decode)) {
+        let storing = self.affinity.storing_engine(demand);
+        if engines.iter().any(|engine| Some(engine.id) == storing) {
+            engines.retain(|engine| Some(engine.id) == storing);
+        } else if engines.iter().any(|engine| engine.has_role(Role::Decode)) {
             engines.retain(|engine| engine.has_role(Role::Decode));
         }
         let candidates = engines.iter().map(|engine| (*engine, Tier::default()));
         let search = Search { purpose: Purpose::Aggregated, policy, demand, excluded };
+        let is_limited = is_long && self.knows_prefill(demand);
         let pick = self.best(now, search, candidates, |engine, rank, tier| {
             // An engine without a connector exists to compute its own prompts.
-            let may_prefill = !is_long || engine.status.aggregated_only || rank.long_prefills < MAX_LONG_PREFILLS;
+            let may_prefill = !is_limited || engine.status.aggregated_only || rank.prompts.long() < MAX_LONG_PREFILLS;
             (may_prefill && !tier.is_ejected && !rank.is_full(demand.tokens)).then_some(tier)
         });
         pick.ok_or(if engines.is_empty() { NoEndpoint::None } else { NoEndpoint::Busy })
     }
 
-    /// The best endpoint of these engines. `grade` rejects an endpoint, or returns its final tier.
-    fn best<'a>(
-        &'a self,
-        now: Mono,
-        search: Search<'_>,
-        engines: impl Iterator<Item = (&'a Engine, Tier)> + Clone,
-        grade: impl Fn(&Engine, &Endpoint, Tier) -> Option<Tier>,
-    ) -> Option<Pick<'a>> {
-        let Search { purpose, policy, demand, excluded } = search;
-        let is_adaptive = policy == Policy::Seam;
-        let max_requests_for_affinity = match purpose {
-            Purpose::Aggregated if is_adaptive && !demand.blocks.is_empty() => {
-                let ranks = engines.clone().flat_map(|(engine, _)| engine.ranks());
-                let usable = ranks.filter(|rank| !rank.1.is_slow && self.admits_rank(now, *rank, excluded));
-                usable
-                    .map(|(_, rank)| rank.requests())
-                    .min()
-                    .map_or(u32::MAX, |min| min.saturating_mul(2).saturating_add(AFFINITY_SLACK))
-            }
-            Purpose::Prefill | Purpose::Decode | Purpose::Aggregated => u32::MAX,
+    /// The cost of serving a request locally and that of splitting it, in milliseconds, if the first is lower.
+    ///
+    /// Only a decode endpoint that has most of the prompt cached is considered. A cold prompt stays with the prefill
+    /// engines however busy they are: keeping it away from the streams is what the operator runs them for.
+    pub(in crate::routing) fn cheaper_locally(&self, now: Mono, demand: &Demand) -> Option<(u64, u64)> {
+        let (policy, excluded, half) = (Policy::Seam, &Exclusions::default(), demand.block_tokens.div_ceil(2).max(1));
+        let decodes = self.engines.iter().filter(|engine| engine.has_role(Role::Decode));
+        decodes.flat_map(|engine| &engine.endpoints).find(|rank| rank.prefixes.has_at_least(&demand.blocks, half))?;
+        let local = self.choose_aggregated(now, demand, true, policy, excluded).ok()?;
+        if local.tier != Tier::default() || local.cached_tokens < demand.tokens / 2 {
+            return None;
+        }
+        let prefill = self.choose_prefill(now, demand, policy, excluded).ok()?;
+        let search = DecodeSearch { demand, prefill: prefill.engine.id, policy, excluded, scope: Scope::Any };
+        let split_us = SPLIT_US + prefill.cost.total_us() + self.choose_decode(now, &search)?.cost.total_us();
+        let local_us = local.cost.total_us();
+        (local_us < split_us).then_some((local_us / 1_000, split_us / 1_000))
+    }
+
+    /// The cost of the request's decode leg on the best endpoint of each host with an agent, in milliseconds, by host.
+    pub(in crate::routing) fn host_costs(&self, now: Mono, search: &DecodeSearch<'_>) -> Vec<(NodeName, u32)> {
+        let &DecodeSearch { demand, prefill, excluded, .. } = search;
+        let purpose = Purpose::Decode { prefill };
+        let session = self.session_endpoint(demand, purpose);
+        let of_engine = |engine: &Engine| {
+            let (host, work) = (engine.live_agent()?, self.work(now, purpose, engine));
+            let ranks = engine.ranks().filter(|rank| self.admits_rank(now, *rank, excluded));
+            let costs = ranks.map(|(id, rank)| {
+                let quote = rank.quote(now, work, session.is_some_and(|session| session != id));
+                quote.cost(demand.tokens - rank.cached_tokens(demand)).total_us()
+            });
+            Some((host.clone(), u32::try_from(costs.min()? / 1_000).unwrap_or(u32::MAX)))
         };
-        let weighs_prompt = is_adaptive && purpose != Purpose::Decode;
-        let (mut best, mut candidates) = (None::<Pick<'a>>, 0);
-        for (engine, tier) in engines {
-            let obeys_rank = engine.obeys_rank(demand);
-            let may_hit_sick_rank = !obeys_rank && engine.endpoints.iter().any(|rank| rank.state.is_down());
-            let tier = Tier {
-                is_ejected: tier.is_ejected || !self.admits(now, engine, excluded),
-                is_orphaned: !engine.is_watched(),
-                has_failed_siblings: excluded.count(engine.id) > 1,
-                has_failed_sibling: excluded.count(engine.id) > 0,
-                is_degraded: tier.is_degraded || may_hit_sick_rank,
-                ..tier
-            };
-            for (id, endpoint) in engine.ranks() {
-                let is_ejected = tier.is_ejected || !self.admits_rank(now, (id, endpoint), excluded);
-                let is_degraded = is_adaptive && (tier.is_degraded || endpoint.is_slow && purpose != Purpose::Prefill);
-                let Some(tier) = grade(engine, endpoint, Tier { is_ejected, is_degraded, ..tier }) else { continue };
-                candidates += 1;
-                let load_cost = self.load_cost(search, id, endpoint);
-                let budget = match &best {
-                    Some(best) if tier > best.tier => continue,
-                    Some(best) if tier == best.tier => {
-                        let loses_ties = endpoint.last_chosen >= best.endpoint.last_chosen;
-                        let Some(budget) = best.cost.checked_sub(load_cost + u64::from(loses_ties)) else { continue };
-                        budget
-                    }
-                    _ => u64::MAX,
-                };
-                let mut cached_tokens = 0;
-                if weighs_prompt {
-                    let has_affinity = obeys_rank && endpoint.requests() <= max_requests_for_affinity;
-                    let Some(cached) = cached_if_within(demand, has_affinity.then_some(endpoint), budget) else {
-                        continue;
-                    };
-                    cached_tokens = cached;
-                }
-                let cost =
-                    load_cost + if weighs_prompt { UNCACHED_WEIGHT * (demand.tokens - cached_tokens) } else { 0 };
-                best = Some(Pick {
-                    fleet: self,
-                    now,
-                    engine,
-                    endpoint,
-                    id,
-                    purpose,
-                    policy,
-                    tier,
-                    cost,
-                    cached_tokens,
-                    candidates,
-                });
-            }
-        }
-        best.map(|best| Pick { candidates, ..best })
-    }
-
-    /// The cost of an endpoint without that of the request's own prompt.
-    fn load_cost(&self, search: Search<'_>, id: EndpointId, endpoint: &Endpoint) -> u64 {
-        let batch = || {
-            let responses = f64::from(endpoint.batch_size()) + 1.0;
-            u64::from((responses * endpoint.slowdown.unwrap_or(1.0) * RESPONSE_TOKENS) as u32)
-        };
-        match (search.policy, search.purpose) {
-            (Policy::Seam, Purpose::Prefill) => endpoint.queued_tokens(),
-            (Policy::Seam, Purpose::Decode) => batch(),
-            (Policy::Seam, Purpose::Aggregated) => endpoint.queued_tokens() + batch(),
-            (Policy::RoundRobin, _) => 0,
-            (Policy::Random, _) => FixedState::with_seed(self.seed).hash_one((self.choices, id.engine.0, id.rank)) >> 1,
-        }
-    }
-}
-
-/// The request's cached tokens on `endpoint`, if the rest of its prompt costs at most `budget`.
-///
-/// This is branch and bound: one lookup rules out an endpoint that cannot win, where finding its longest prefix takes
-/// several.
-fn cached_if_within(demand: &Demand, endpoint: Option<&Endpoint>, budget: u64) -> Option<u64> {
-    let needed = demand.tokens.saturating_sub(budget / UNCACHED_WEIGHT);
-    let Some(Endpoint { prefixes, .. }) = endpoint else { return (needed == 0).then_some(0) };
-    if needed > 0 && !prefixes.has_at_least(&demand.blocks, needed.saturating_sub(demand.template_tokens).max(1)) {
-        return None;
-    }
-    Some(demand.cached_tokens(prefixes.cached_tokens(&demand.blocks)))
-}
-
-impl Pick<'_> {
-    pub(in crate::routing) fn target(&self, demand: &Demand) -> Target {
-        let (index, count) = (self.id.rank.into(), self.engine.endpoints.len() as u32);
-        let rank = self.endpoint.global_rank.filter(|_| self.engine.obeys_rank(demand));
-        Target {
-            endpoint: self.id,
-            rank: rank.map(|id| Rank { index, id, count }),
-            engine: self.engine.contact.clone(),
-            uncached_tokens: demand.tokens - self.cached_tokens,
-            queued_tokens: self.endpoint.queued_tokens(),
-        }
-    }
-
-    /// Whether the router had anything to choose.
-    pub(in crate::routing) fn has_alternatives(&self) -> bool {
-        self.candidates > 1 || self.engine.endpoints.len() > 1
-    }
-
-    /// Whether the request is known to run on this endpoint, so that its prompt is cached there afterwards.
-    pub(super) fn is_pinned(&self, demand: &Demand) -> bool {
-        self.engine.obeys_rank(demand)
-    }
-
-    /// Why this endpoint, for `explain`.
-    pub(in crate::routing) fn explain(&self, demand: &Demand) -> String {
-        let (endpoint, of, mut text) = (self.endpoint, self.candidates, String::with_capacity(96));
-        // Writing to a string cannot fail.
-        let _ = match endpoint.global_rank.filter(|_| self.engine.endpoints.len() > 1) {
-            Some(rank) if self.is_pinned(demand) => write!(text, "rank {rank}, "),
-            Some(_) => write!(text, "the engine picks the rank on this route; "),
-            None => Ok(()),
-        };
-        let (queued, requests, cached) = (endpoint.queued_tokens(), endpoint.batch_size(), self.cached_tokens);
-        let all = demand.tokens;
-        let _ = match (self.policy, self.purpose) {
-            (Policy::RoundRobin, _) => write!(text, "round robin among {of}"),
-            (Policy::Random, _) => write!(text, "random among {of}"),
-            (Policy::Seam, Purpose::Prefill) => {
-                write!(text, "least work of {of}: {queued} tokens queued, {cached} of {all} cached")
-            }
-            (Policy::Seam, Purpose::Decode) => write!(text, "least load of {of}: {requests} requests"),
-            (Policy::Seam, Purpose::Aggregated) => {
-                write!(
-                    text,
-                    "least work of {of}: {requests} requests, {queued} tokens queued, {cached} of {all} cached"
-                )
-            }
-        };
-        if let Some(ms) = endpoint.load.token_time_ms.filter(|_| self.purpose != Purpose::Prefill) {
-            let _ = write!(text, ", {ms} ms per token");
-        }
-        if self.tier.is_degraded {
-            text.push_str("; it is degraded, and no healthy one could take the request");
-        }
-        if self.policy == Policy::Seam {
-            let role = if self.purpose == Purpose::Prefill { Role::Prefill } else { Role::Decode };
-            self.fleet.describe_avoided(self.now, demand, role, self.id, &mut text);
-        }
-        text
+        let mut costs: Vec<_> = self.engines.iter().filter(|it| it.can_decode(demand)).filter_map(of_engine).collect();
+        costs.sort_unstable();
+        costs.dedup_by(|later, first| later.0 == first.0);
+        costs.truncate(MAX_COSTED_HOSTS);
+        costs
     }
 }

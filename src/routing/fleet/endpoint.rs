@@ -5,12 +5,18 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::EngineId;
-use super::prefill_rate::PrefillRate;
+use super::pace::Pace;
+use super::prompts::Prompts;
+use super::token_time::TokenTime;
 use crate::core::Mono;
 use crate::engines::{Load, State};
 use crate::model::NodeName;
-use crate::routing::Blocks;
+use crate::routing::cost::{self, Quote};
 use crate::routing::prefix::PrefixIndex;
+use crate::routing::{Blocks, Demand};
+
+/// Keeps sums of costs far from overflowing.
+const MAX_QUEUE_US: u64 = 1 << 50;
 
 /// What one gateway has in flight on an endpoint. The serialized names are those of 0.2's mesh.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +52,7 @@ pub(super) struct Endpoint {
     pub(super) global_rank: Option<u32>,
     pub(super) state: State,
     pub(super) load: Load,
+    pub(super) token_time: TokenTime,
     /// Its token time divided by the median of its peers; `None` if either is unknown.
     pub(super) slowdown: Option<f64>,
     pub(super) is_slow: bool,
@@ -55,8 +62,8 @@ pub(super) struct Endpoint {
     pub(super) backoff_until: Option<Mono>,
     /// How often it has said so since its last success.
     pub(super) backoffs: u32,
+    pub(super) prompts: Prompts,
     /// See [`Work`].
-    pub(super) prefill_tokens: u64,
     pub(super) prefills: u32,
     pub(super) responses: u32,
     /// Responses that began after its last report.
@@ -65,15 +72,15 @@ pub(super) struct Endpoint {
     pub(super) reported_responses: u32,
     /// Responses that have ended since.
     pub(super) ended_responses: u32,
-    /// Long prompts that it computes beside its decoding.
-    pub(super) long_prefills: u32,
     /// When each cancelled request was cancelled, and the prefill engine that may still write to its slot.
     pub(super) cancelled: Vec<(Mono, EngineId)>,
     peers: BTreeMap<NodeName, Work>,
     /// The sum of `peers`.
     peer_work: Work,
     pub(super) prefixes: PrefixIndex,
-    pub(super) prefill_rate: PrefillRate,
+    /// The tokens that its model counts for one of the index; `None` until that is measured.
+    pub(super) token_ratio: Option<f64>,
+    pub(super) pace: Pace,
     /// The number of the last choice that fell on it.
     pub(super) last_chosen: u64,
 }
@@ -85,7 +92,7 @@ impl Endpoint {
 
     pub(super) fn own_work(&self) -> Work {
         Work {
-            prefill_tokens: u32::try_from(self.prefill_tokens).unwrap_or(u32::MAX),
+            prefill_tokens: u32::try_from(self.prompts.tokens()).unwrap_or(u32::MAX),
             prefills: self.prefills,
             responses: self.responses,
             cancelled: self.cancelled.len() as u32,
@@ -108,6 +115,31 @@ impl Endpoint {
     /// The uncached prompt tokens that all gateways have queued there.
     pub(super) fn queued_tokens(&self) -> u64 {
         self.work().prefill_tokens.into()
+    }
+
+    /// The part of those that other gateways have queued.
+    pub(super) fn peer_tokens(&self) -> u64 {
+        self.peer_work.prefill_tokens.into()
+    }
+
+    pub(super) fn cached_tokens(&self, demand: &Demand) -> u64 {
+        demand.tokens_of_blocks(self.prefixes.matching(&demand.blocks))
+    }
+
+    #[inline]
+    pub(super) fn quote(&self, now: Mono, work: cost::Work, leaves_session: bool) -> Quote {
+        let pace_us = self.pace.own_us;
+        let queue_us = self.prompts.remaining_us(now, pace_us).saturating_add(self.peer_tokens() * pace_us);
+        Quote {
+            work,
+            // Slow start: a new endpoint has no load and would otherwise get every request of a burst.
+            queue_us: queue_us.min(MAX_QUEUE_US) << u8::from(self.pace.is_warming_up()),
+            pace_us,
+            usual_pace_us: self.pace.usual_us,
+            responses: u64::from(self.batch_size()) + 1,
+            slowdown: self.slowdown.unwrap_or(1.0),
+            leaves_session,
+        }
     }
 
     /// The sessions in use. Its own count may be half a second old, so the gateways' counts apply where they are higher.
@@ -149,16 +181,27 @@ impl Endpoint {
         self.work().cancelled > 0 && self.free_sessions() == 0
     }
 
+    /// The size of its KV cache, as the prefix index counts.
     pub(super) fn kv_capacity(&self) -> u64 {
-        if self.load.kv_tokens == 0 { u64::MAX } else { self.load.kv_tokens }
+        if self.load.kv_tokens == 0 {
+            u64::MAX
+        } else {
+            (self.load.kv_tokens as f64 / self.token_ratio.unwrap_or(1.0)) as u64
+        }
     }
 
     pub(super) fn remember_prompt(&mut self, blocks: &Blocks) {
         self.prefixes.insert(blocks, self.kv_capacity());
     }
 
+    /// Its engine is a new process, or has lost its state.
+    pub(super) fn reset(&mut self) {
+        self.prefixes.clear();
+        self.pace = Pace::default();
+    }
+
     /// Whether no request of this gateway is in flight there.
     pub(super) fn is_idle(&self) -> bool {
-        (self.prefill_tokens, self.prefills, self.responses, self.long_prefills) == (0, 0, 0, 0)
+        self.prompts.is_empty() && (self.prefills, self.responses) == (0, 0)
     }
 }

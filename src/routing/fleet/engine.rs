@@ -10,7 +10,7 @@ use crate::core::Mono;
 use crate::engines::connector::Rank;
 use crate::engines::{Credentials, EngineKind, EngineStatus, Pairing, Priority, State};
 use crate::model::{NodeName, Role};
-use crate::routing::{Address, Demand};
+use crate::routing::{Address, Demand, Route};
 
 /// Identifies an engine within one router. Unlike its name, it stays the same when its watcher changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -54,10 +54,12 @@ pub struct Target {
     pub rank: Option<Rank>,
     /// Its engine, as it was when it was chosen.
     pub engine: Arc<Contact>,
-    /// The prompt tokens that it has to compute.
+    /// The prompt tokens that it has to compute or fetch.
     pub(crate) uncached_tokens: u64,
-    /// The tokens of other prompts that were queued there.
-    pub(super) queued_tokens: u64,
+    /// The number of the choice that fell on it.
+    pub(super) choice: u64,
+    /// The last use of the cached prefix in its index, if the engine must have computed that by then.
+    pub(super) prefix_use: Option<u64>,
 }
 
 impl Target {
@@ -98,6 +100,8 @@ pub(super) struct Engine {
     pub(super) contact: Arc<Contact>,
     /// Without `ranks`, which are in `endpoints`.
     pub(super) status: EngineStatus,
+    /// The most tokens of prompt and output together; `u64::MAX` if it does not say.
+    pub(super) max_model_len: u64,
     /// At least one.
     pub(super) endpoints: Vec<Endpoint>,
     /// Its host's outgoing paths are degraded by that host's own fault.
@@ -142,11 +146,24 @@ impl Engine {
         model.is_none_or(|model| self.status.models.iter().any(|served| served.id == model))
     }
 
+    /// The model that it has loaded, as opposed to adapters. Engines are compared only if theirs is the same.
+    pub(super) fn base_model(&self) -> Option<&str> {
+        self.status.models.iter().find(|model| model.parent.is_none()).map(|model| model.id.as_str())
+    }
+
+    pub(super) fn has_route(&self, route: Route) -> bool {
+        !route.is_native() || self.contact.kind.is_some_and(|kind| kind.adapter().native_route == Some(route.path()))
+    }
+
     /// Whether it has the request's model and route.
     pub(super) fn serves(&self, demand: &Demand) -> bool {
-        let has_route = |kind: EngineKind| kind.adapter().native_route == Some(demand.route.path());
-        self.has_model(demand.model.as_deref())
-            && (!demand.route.is_native() || self.contact.kind.is_some_and(has_route))
+        self.has_model(demand.model.as_deref()) && self.has_route(demand.route)
+    }
+
+    /// Whether a prompt is still cached there afterwards. An engine that exists to compute prompts may have a cache in its
+    /// connector, even without one of its own.
+    pub(super) fn keeps_prompts(&self) -> bool {
+        !self.status.lacks_prefix_cache || self.status.aggregated_only || self.has_role(Role::Prefill)
     }
 
     /// Whether a request goes to the rank that the router chose.
@@ -164,23 +181,36 @@ impl Engine {
         self.status.pairing.max_prompt_tokens.unwrap_or(u64::MAX)
     }
 
+    /// The most tokens of prompt and output together that it accepts from this request.
+    pub(super) fn context(&self, demand: &Demand) -> u64 {
+        self.max_prompt_tokens().saturating_add(demand.max_output_tokens.unwrap_or(0)).min(self.max_model_len)
+    }
+
+    /// The same for a prefill leg, which has no output unless the connector sends the whole request to both engines.
+    pub(super) fn prefill_context(&self, demand: &Demand) -> u64 {
+        if self.status.pairing.connector.is_concurrent() {
+            return self.context(demand);
+        }
+        self.max_prompt_tokens().min(self.max_model_len).saturating_add(demand.max_output_tokens.unwrap_or(0))
+    }
+
     /// Whether it can take a request's decode leg from some prefill engine.
     pub(super) fn can_decode(&self, demand: &Demand) -> bool {
         self.has_role(Role::Decode) && self.is_available() && self.serves(demand)
     }
 
-    /// Whether it can take the prefill leg of a prompt with this many tokens.
-    pub(super) fn can_prefill(&self, demand: &Demand, tokens: u64) -> bool {
+    /// Whether it can take the prefill leg of a request that needs this context.
+    pub(super) fn can_prefill(&self, demand: &Demand, context: u64) -> bool {
         self.has_role(Role::Prefill)
             && self.is_available()
             && self.serves(demand)
             && !self.status.aggregated_only
-            && self.max_prompt_tokens() >= tokens
+            && self.prefill_context(demand) >= context
             && (self.status.pairing.connector.protocol().rank_directory.is_none() || self.obeys_rank(demand))
     }
 
-    pub(super) fn can_aggregate(&self, tokens: u64) -> bool {
-        self.status.serves_aggregated() && self.max_prompt_tokens() >= tokens
+    pub(super) fn can_aggregate(&self, demand: &Demand, context: u64) -> bool {
+        self.status.serves_aggregated() && self.context(demand) >= context
     }
 
     /// Whether their connectors and KV layouts match.
@@ -190,9 +220,9 @@ impl Engine {
             && self.status.pairing.is_compatible(&other.status.pairing)
     }
 
-    /// Whether the two can serve a request together whose prompt has this many tokens.
-    pub(super) fn pairs_with(&self, other: &Self, demand: &Demand, tokens: u64) -> bool {
-        self.max_prompt_tokens().min(other.max_prompt_tokens()) >= tokens
+    /// Whether `other` can continue from it, for a request that needs this context.
+    pub(super) fn pairs_with(&self, other: &Self, demand: &Demand, context: u64) -> bool {
+        self.prefill_context(demand).min(other.context(demand)) >= context
             && self.is_compatible(other)
             && (demand.model.is_some() || self.shares_default_model(other))
     }

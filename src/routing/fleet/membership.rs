@@ -56,7 +56,7 @@ impl Fleet {
         if status.state != State::Unknown || engine.status.state == State::Unknown {
             if engine.status.state != State::Up && status.state == State::Up {
                 // It is a new process, or has lost its state.
-                engine.endpoints.iter_mut().for_each(|rank| rank.prefixes.clear());
+                engine.endpoints.iter_mut().for_each(Endpoint::reset);
                 self.breakers.forget(engine.id);
             }
             engine.set_status(now, status);
@@ -163,6 +163,7 @@ impl Fleet {
             address: Address::default(),
             contact: contact(name.clone(), None, &status, Credentials::default()),
             status,
+            max_model_len: u64::MAX,
             endpoints: vec![Endpoint::default()],
             is_blamed: false,
             no_kv_until: None,
@@ -235,6 +236,10 @@ impl Fleet {
         });
         self.free_cancelled_slots(|at, _| now.ms_since(at) >= CANCELLED_SLOT_MS);
         self.refresh_slowness(now);
+        self.refresh_paces(now);
+        self.expire_token_ratios();
+        self.queues.expire(now);
+        self.now = now;
     }
 
     fn free_cancelled_slots(&mut self, is_free: impl Fn(Mono, EngineId) -> bool) {
@@ -278,7 +283,7 @@ impl Engine {
         let count = ranks.len().clamp(1, MAX_RANKS);
         if self.endpoints.len() != count {
             self.endpoints.resize_with(count, Endpoint::default);
-            self.endpoints.iter_mut().for_each(|rank| rank.prefixes.clear());
+            self.endpoints.iter_mut().for_each(Endpoint::reset);
         }
         let counts_prefills = status.pairing.connector.protocol().counts_running_prefills;
         let mut ranks = ranks.into_iter();
@@ -292,9 +297,11 @@ impl Engine {
             endpoint.idle_since = is_idle.then(|| endpoint.idle_since.unwrap_or(now));
             (endpoint.unreported_responses, endpoint.ended_responses) = (0, 0);
             endpoint.reported_responses = endpoint.responses;
+            endpoint.token_time.report(now, load.token_time_ms);
             (endpoint.global_rank, endpoint.state, endpoint.load) = (global_rank, state, load);
         }
         self.down_since = status.state.is_down().then(|| self.down_since.unwrap_or(now));
+        self.max_model_len = status.models.iter().find_map(|model| model.max_model_len).unwrap_or(u64::MAX);
         self.status = status;
     }
 

@@ -15,23 +15,40 @@ impl Fleet {
     /// The longest prompt, in tokens, that an engine or a pair accepts for this request; `u64::MAX` if they check that
     /// themselves. Engines that are down count too, since that is not the client's fault.
     pub(crate) fn max_prompt_tokens(&self, demand: &Demand) -> u64 {
+        self.largest(demand, Engine::max_prompt_tokens, Engine::max_prompt_tokens)
+    }
+
+    fn max_context(&self, demand: &Demand) -> u64 {
+        self.largest(demand, |engine| engine.context(demand), |engine| engine.prefill_context(demand))
+    }
+
+    /// The largest limit of an engine or a pair.
+    fn largest(&self, demand: &Demand, limit: impl Fn(&Engine) -> u64, prefill_limit: impl Fn(&Engine) -> u64) -> u64 {
         let (mut aggregated, mut prefill, mut decode) = (None, None, None);
         for engine in self.engines.iter().filter(|engine| engine.serves(demand)) {
-            let limit_if = |applies: bool| applies.then(|| engine.max_prompt_tokens());
-            aggregated = aggregated.max(limit_if(engine.status.serves_aggregated()));
+            aggregated = aggregated.max(engine.status.serves_aggregated().then(|| limit(engine)));
             if aggregated == Some(u64::MAX) {
                 break;
             }
-            prefill = prefill.max(limit_if(engine.has_role(Role::Prefill)));
-            decode = decode.max(limit_if(engine.has_role(Role::Decode)));
+            prefill = prefill.max(engine.has_role(Role::Prefill).then(|| prefill_limit(engine)));
+            decode = decode.max(engine.has_role(Role::Decode).then(|| limit(engine)));
         }
         aggregated.max(prefill.min(decode)).unwrap_or(u64::MAX)
     }
 
-    /// The length that an engine must accept. Tokens are estimated, so a prompt that seems too long for all engines is
+    /// The context that an engine must have. Tokens are estimated, so a request that seems too long for all engines is
     /// tried on the largest.
-    pub(super) fn effective_tokens(&self, demand: &Demand) -> u64 {
-        demand.tokens.min(self.max_prompt_tokens(demand))
+    pub(super) fn needed_context(&self, demand: &Demand) -> u64 {
+        let needed = demand.min_context.max(demand.tokens + demand.max_output_tokens.unwrap_or(0));
+        let fits = |engine: &Engine| engine.serves(demand) && engine.can_aggregate(demand, needed);
+        if self.engines.iter().any(fits) { needed } else { needed.min(self.max_context(demand)) }
+    }
+
+    /// The context to ask for after `target` has found a request too long; `None` if no engine has more.
+    pub(crate) fn longer_context(&self, demand: &Demand, target: &Target, is_prefill: bool) -> Option<u64> {
+        let engine = self.engine(target.endpoint.engine)?;
+        let own = if is_prefill { engine.prefill_context(demand) } else { engine.context(demand) };
+        (own < self.max_context(demand) && demand.previous_response.is_none()).then(|| own + 1)
     }
 
     /// The decode engines that could continue from `prefill`.
@@ -39,17 +56,17 @@ impl Fleet {
         &'a self,
         prefill: &'a Engine,
         demand: &'a Demand,
-        tokens: u64,
+        context: u64,
     ) -> impl Iterator<Item = &'a Engine> {
         self.engines
             .iter()
-            .filter(move |engine| engine.can_decode(demand) && prefill.pairs_with(engine, demand, tokens))
+            .filter(move |engine| engine.can_decode(demand) && prefill.pairs_with(engine, demand, context))
     }
 
     /// One of each group of interchangeable prefill engines. There are few groups, however large the fleet is.
-    pub(super) fn prefill_groups(&self, demand: &Demand, tokens: u64) -> Vec<&Engine> {
+    pub(super) fn prefill_groups(&self, demand: &Demand, context: u64) -> Vec<&Engine> {
         let mut groups: Vec<&Engine> = Vec::new();
-        for engine in self.engines.iter().filter(|engine| engine.can_prefill(demand, tokens)) {
+        for engine in self.engines.iter().filter(|engine| engine.can_prefill(demand, context)) {
             if !groups.iter().any(|group| group.is_interchangeable(engine, demand)) {
                 groups.push(engine);
             }
@@ -59,11 +76,11 @@ impl Fleet {
 
     /// The decode engines that could continue from some prefill engine.
     pub(super) fn paired_decodes<'a>(&'a self, demand: &'a Demand) -> impl Iterator<Item = &'a Engine> {
-        let tokens = self.effective_tokens(demand);
-        let groups = self.prefill_groups(demand, tokens);
+        let context = self.needed_context(demand);
+        let groups = self.prefill_groups(demand, context);
         let engines = if groups.is_empty() { &[] } else { self.engines.as_slice() };
         engines.iter().filter(move |engine| {
-            engine.can_decode(demand) && groups.iter().any(|group| group.pairs_with(engine, demand, tokens))
+            engine.can_decode(demand) && groups.iter().any(|group| group.pairs_with(engine, demand, context))
         })
     }
 
@@ -88,14 +105,14 @@ impl Fleet {
         demand: &'a Demand,
         has_failed: impl Fn(EngineId, EngineId) -> bool,
     ) -> impl Iterator<Item = EngineId> {
-        let tokens = self.effective_tokens(demand);
+        let context = self.needed_context(demand);
         let is_out = move |prefill, decode| {
             has_failed(prefill, decode) || self.breakers.is_open(now, Key::Pair { prefill, decode })
         };
         let cut_off = self.engines.iter().filter(move |engine| {
             engine.status.pairing.connector.is_concurrent()
-                && engine.can_prefill(demand, tokens)
-                && self.partners(engine, demand, tokens).all(|partner| is_out(engine.id, partner.id))
+                && engine.can_prefill(demand, context)
+                && self.partners(engine, demand, context).all(|partner| is_out(engine.id, partner.id))
         });
         cut_off.map(|engine| engine.id)
     }
@@ -109,11 +126,11 @@ impl Fleet {
         prefill: EngineId,
         excluded: &Exclusions,
     ) -> Vec<NodeName> {
-        let (source, tokens) = (self.engine(prefill), self.effective_tokens(demand));
+        let (source, context) = (self.engine(prefill), self.needed_context(demand));
         let is_suitable = |engine: &Engine| {
             engine.is_up()
                 && engine.serves(demand)
-                && source.is_some_and(|source| source.pairs_with(engine, demand, tokens))
+                && source.is_some_and(|source| source.pairs_with(engine, demand, context))
                 && self.admits(now, engine, excluded)
                 && !self.breakers.is_open(now, Key::Pair { prefill, decode: engine.id })
                 && engine.ranks().any(|rank| self.admits_rank(now, rank, excluded) && !rank.1.is_blocked_by_cancelled())
@@ -164,6 +181,11 @@ impl Fleet {
         self.engines.iter().all(|engine| engine.status.is_pooled || !engine.serves(demand))
     }
 
+    /// Whether a prefill engine is known for the request, up or not.
+    pub(super) fn knows_prefill(&self, demand: &Demand) -> bool {
+        self.engines.iter().any(|it| it.has_role(Role::Prefill) && !it.status.aggregated_only && it.serves(demand))
+    }
+
     /// Whether an engine is known, up or not, that would serve the request aggregated.
     pub(in crate::routing) fn knows_aggregated(&self, demand: &Demand) -> bool {
         self.engines.iter().any(|engine| engine.serves(demand) && engine.status.serves_aggregated())
@@ -178,8 +200,8 @@ impl Fleet {
     pub(in crate::routing) fn needs_pair(&self, demand: &Demand) -> bool {
         let mut engines =
             self.engines.iter().filter(|engine| engine.is_available() && engine.serves(demand)).peekable();
-        let tokens = self.effective_tokens(demand);
-        engines.peek().is_some() && !engines.any(|engine| engine.can_aggregate(tokens))
+        let context = self.needed_context(demand);
+        engines.peek().is_some() && !engines.any(|engine| engine.can_aggregate(demand, context))
     }
 
     /// A message for each engine that is compatible with no engine of the other role that has its model.

@@ -74,6 +74,7 @@ impl Fleet {
     }
 
     pub(crate) fn apply_peer_update(&mut self, gateway: &NodeName, update: &PeerUpdate) {
+        let now = self.now;
         for (at, (name, blocks)) in update.sent.iter().enumerate() {
             let Some(engine) = self.id_of(name).and_then(|id| self.engine_mut(id)) else { continue };
             // A peer that names no rank has left the choice to the engine.
@@ -96,7 +97,10 @@ impl Fleet {
                     responses: share(total.responses),
                     cancelled: share(total.cancelled),
                 });
+                let before = endpoint.peer_tokens();
                 endpoint.set_peer_work(gateway, work);
+                let new_tokens = endpoint.peer_tokens().saturating_sub(before);
+                endpoint.token_time.add_prompt(now, new_tokens * endpoint.pace.own_us / 1_000);
             }
         }
     }

@@ -1,22 +1,27 @@
 //! Counts each request on its endpoints from the moment that they are chosen, long before a poll would show it.
 
+use super::affinity::PrefixUse;
 use super::breaker::Key;
-use super::choice::Pick;
+use super::pick::Pick;
+use super::prompts::Prompt;
+use super::search::Purpose;
 use super::{Endpoint, Exclusions, Fleet, NoEndpoint, Target};
 use crate::core::Mono;
 use crate::routing::{Demand, Policy};
 
 /// A pick, detached from the fleet so that the fleet can be changed.
-struct Choice {
-    target: Target,
-    why: String,
+pub(in crate::routing) struct Choice {
+    pub(in crate::routing) target: Target,
+    purpose: Purpose,
+    prefix_use: Option<PrefixUse>,
     remembers_prompt: bool,
 }
 
-impl Choice {
-    fn of(pick: &Pick<'_>, demand: &Demand, policy: Policy) -> Self {
-        let remembers_prompt = policy == Policy::Seam && pick.is_pinned(demand) && !demand.blocks.is_empty();
-        Self { target: pick.target(demand), why: pick.explain(demand), remembers_prompt }
+impl Pick<'_> {
+    pub(in crate::routing) fn choice(&self, demand: &Demand) -> Choice {
+        let is_cached_there = self.engine.obeys_rank(demand) && self.engine.keeps_prompts();
+        let remembers_prompt = self.policy == Policy::Seam && is_cached_there && !demand.blocks.is_empty();
+        Choice { target: self.target(demand), purpose: self.purpose, prefix_use: self.prefix_use, remembers_prompt }
     }
 }
 
@@ -29,13 +34,14 @@ impl Fleet {
         policy: Policy,
         excluded: &Exclusions,
     ) -> Result<(Target, String), NoEndpoint> {
-        let choice = Choice::of(&self.choose_prefill(now, demand, policy, excluded)?, demand, policy);
-        self.queue_prompt(now, &choice, demand)?.prefills += 1;
-        Ok((choice.target, choice.why))
+        let pick = self.choose_prefill(now, demand, policy, excluded)?;
+        let (choice, why) = (pick.choice(demand), pick.explain(demand));
+        self.reserve(now, &choice, demand, false).ok_or(NoEndpoint::None)?.prefills += 1;
+        Ok((choice.target, why))
     }
 
     /// Chooses an endpoint for a whole request, and returns it with the reason. Undo with
-    /// [`release_local_prefill`](Self::release_local_prefill) and [`release_response`](Self::release_response).
+    /// [`release_prompt`](Self::release_prompt) and [`release_response`](Self::release_response).
     pub(in crate::routing) fn reserve_aggregated(
         &mut self,
         now: Mono,
@@ -44,52 +50,72 @@ impl Fleet {
         policy: Policy,
         excluded: &Exclusions,
     ) -> Result<(Target, String), NoEndpoint> {
-        let choice = Choice::of(&self.choose_aggregated(now, demand, is_long, policy, excluded)?, demand, policy);
-        let endpoint = self.queue_prompt(now, &choice, demand)?;
-        endpoint.long_prefills += u32::from(is_long);
-        endpoint.add_response();
-        Ok((choice.target, choice.why))
+        let pick = self.choose_aggregated(now, demand, is_long, policy, excluded)?;
+        let (choice, why) = (pick.choice(demand), pick.explain(demand));
+        self.reserve(now, &choice, demand, is_long).ok_or(NoEndpoint::None)?.add_response();
+        Ok((choice.target, why))
     }
 
     /// Undo with [`release_response`](Self::release_response).
-    pub(in crate::routing) fn reserve_decode(&mut self, now: Mono, prefill: &Target, decode: &Target) {
-        self.breakers.start_request(now, Key::pair(prefill, decode));
-        if let Some(endpoint) = self.mark_chosen(now, decode) {
+    pub(in crate::routing) fn reserve_decode(&mut self, now: Mono, demand: &Demand, prefill: &Target, decode: &Choice) {
+        self.breakers.start_request(now, Key::pair(prefill, &decode.target));
+        if let Some(endpoint) = self.reserve(now, decode, demand, false) {
             endpoint.add_response();
         }
     }
 
-    fn queue_prompt(&mut self, now: Mono, choice: &Choice, demand: &Demand) -> Result<&mut Endpoint, NoEndpoint> {
-        if choice.remembers_prompt {
-            self.recent_prompts.push(&choice.target, &demand.blocks);
-        }
-        let endpoint = self.mark_chosen(now, &choice.target).ok_or(NoEndpoint::None)?;
-        endpoint.prefill_tokens += choice.target.uncached_tokens;
-        if choice.remembers_prompt {
-            endpoint.remember_prompt(&demand.blocks);
-        }
-        Ok(endpoint)
-    }
-
-    fn mark_chosen(&mut self, now: Mono, target: &Target) -> Option<&mut Endpoint> {
+    fn reserve(&mut self, now: Mono, choice: &Choice, demand: &Demand, is_long: bool) -> Option<&mut Endpoint> {
+        let Choice { target, purpose, prefix_use, remembers_prompt } = choice;
         self.breakers.start_request(now, Key::Engine(target.endpoint.engine));
         self.breakers.start_request(now, Key::Rank(target.endpoint));
-        self.choices += 1;
-        let choice = self.choices;
+        self.affinity.move_session(now, demand, *purpose, target.endpoint);
+        if let Some(prefix_use) = prefix_use {
+            self.affinity.record(now, *prefix_use);
+        }
+        if *remembers_prompt {
+            self.recent_prompts.push(target, &demand.blocks);
+        }
+        self.choices = target.choice;
         let endpoint = self.endpoint_mut(target.endpoint)?;
-        endpoint.last_chosen = choice;
+        endpoint.last_chosen = target.choice;
+        if !matches!(purpose, Purpose::Decode { .. }) {
+            let (id, tokens, index_uses) = (target.choice, target.uncached_tokens, endpoint.prefixes.use_count());
+            let is_observed = *purpose == Purpose::Prefill || demand.is_streamed;
+            endpoint.prompts.push(now, Prompt { id, tokens, is_long, is_observed, index_uses }, endpoint.peer_tokens());
+            endpoint.token_time.add_prompt(now, tokens * endpoint.pace.own_us / 1_000);
+        }
+        if *remembers_prompt {
+            if demand.is_text {
+                endpoint.token_ratio = Some(demand.tokens as f64 / demand.block_tokens.max(1) as f64);
+            }
+            endpoint.remember_prompt(&demand.blocks);
+        }
         Some(endpoint)
     }
 
     /// A prefill leg is over, or will not be sent.
     pub(in crate::routing) fn release_prefill(&mut self, prefill: &Target) {
-        self.release_prefill_tokens(prefill);
+        self.release_prompt(prefill);
         self.release_decode_claim(prefill);
     }
 
-    pub(in crate::routing) fn release_prefill_tokens(&mut self, target: &Target) {
+    /// A prompt has been computed, which also measures the endpoint's pace.
+    pub(in crate::routing) fn finish_prompt(&mut self, target: &Target) {
+        self.record_success(target, None);
+        let now = self.now;
         if let Some(endpoint) = self.endpoint_mut(target.endpoint) {
-            endpoint.prefill_tokens = endpoint.prefill_tokens.saturating_sub(target.uncached_tokens);
+            let run = endpoint.prompts.remove(now, target.choice);
+            endpoint.pace.record(now, run);
+            endpoint.note_end_of_prompts(now);
+        }
+    }
+
+    /// A prompt will not be computed. Has no effect if it already was.
+    pub(in crate::routing) fn release_prompt(&mut self, target: &Target) {
+        let now = self.now;
+        if let Some(endpoint) = self.endpoint_mut(target.endpoint) {
+            endpoint.prompts.remove(now, target.choice);
+            endpoint.note_end_of_prompts(now);
         }
     }
 
@@ -97,14 +123,6 @@ impl Fleet {
     pub(in crate::routing) fn release_decode_claim(&mut self, prefill: &Target) {
         if let Some(endpoint) = self.endpoint_mut(prefill.endpoint) {
             endpoint.prefills = endpoint.prefills.saturating_sub(1);
-        }
-    }
-
-    /// The prompt of an aggregated request has been computed, or will not be.
-    pub(in crate::routing) fn release_local_prefill(&mut self, target: &Target, is_long: bool) {
-        self.release_prefill_tokens(target);
-        if let Some(endpoint) = self.endpoint_mut(target.endpoint) {
-            endpoint.long_prefills = endpoint.long_prefills.saturating_sub(is_long.into());
         }
     }
 
@@ -127,6 +145,12 @@ impl Fleet {
 }
 
 impl Endpoint {
+    fn note_end_of_prompts(&mut self, now: Mono) {
+        if self.prompts.is_empty() && self.peer_tokens() == 0 {
+            self.token_time.end_prompts(now);
+        }
+    }
+
     fn add_response(&mut self) {
         self.responses += 1;
         self.unreported_responses = self.unreported_responses.saturating_add(1);

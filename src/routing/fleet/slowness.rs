@@ -18,6 +18,18 @@ const MIN_EXCESS_MS: f64 = 5.0;
 const MAX_ENGINES_FOR_EAGER_REFRESH: usize = 32;
 /// The most pairs that are tracked. Transfers of further ones are not judged.
 const MAX_PAIRS: usize = 16_384;
+/// The least time to transfer the KV cache of one token, in microseconds: 128 KiB at 250 Gbit/s.
+const MIN_TRANSFER_US: u64 = 4;
+/// The time of a transfer with fewer tokens is mostly latency.
+const MIN_TRANSFER_TOKENS: u64 = 1_024;
+/// How long a pair's measured transfer time counts, in milliseconds. A pair that is avoided gets no new samples.
+const TRANSFER_EXPIRY_MS: u64 = 30_000;
+
+/// The lower median, if it is positive: if half of the endpoints are fast, the others could be too.
+pub(super) fn lower_median(mut values: Vec<f64>) -> Option<f64> {
+    let middle = values.len().checked_sub(1)? / 2;
+    Some(*values.select_nth_unstable_by(middle, f64::total_cmp).1).filter(|median| *median > 0.0)
+}
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Slowness {
@@ -27,6 +39,8 @@ pub(super) struct Slowness {
     /// By prefill and decode engine. All ranks of two engines share their path.
     pairs: BTreeMap<(EngineId, EngineId), MeshTrack>,
     slow_pairs: BTreeSet<(EngineId, EngineId)>,
+    /// When each pair last had a transfer, and the moving average of its microseconds per token.
+    transfer_us: BTreeMap<(EngineId, EngineId), (Mono, f64)>,
 }
 
 impl Slowness {
@@ -38,9 +52,17 @@ impl Slowness {
         self.slow_pairs.contains(&(prefill, decode))
     }
 
+    /// The time to transfer the KV cache of one token, in microseconds.
+    pub(super) fn transfer_us(&self, now: Mono, prefill: EngineId, decode: EngineId) -> u64 {
+        let measured =
+            self.transfer_us.get(&(prefill, decode)).filter(|(at, _)| now.ms_since(*at) < TRANSFER_EXPIRY_MS);
+        measured.map_or(0, |(_, us)| us.min(1e6) as u64).max(MIN_TRANSFER_US)
+    }
+
     pub(super) fn forget(&mut self, id: EngineId) {
         self.pairs.retain(|(prefill, decode), _| *prefill != id && *decode != id);
         self.slow_pairs.retain(|pair| self.pairs.contains_key(pair));
+        self.transfer_us.retain(|pair, _| self.pairs.contains_key(pair));
     }
 }
 
@@ -67,25 +89,17 @@ impl Fleet {
             return;
         }
         fn pool(engine: &Engine) -> Option<&str> {
-            let is_compared = engine.has_role(Role::Decode) && engine.is_up() && engine.is_watched();
-            engine
-                .status
-                .models
-                .iter()
-                .find(|model| is_compared && model.parent.is_none())
-                .map(|model| model.id.as_str())
+            engine.base_model().filter(|_| engine.has_role(Role::Decode) && engine.is_up() && engine.is_watched())
         }
         let mut times: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
         for (engine, pool) in self.engines.iter().filter_map(|engine| Some((engine, pool(engine)?))) {
-            times.entry(pool).or_default().extend(engine.endpoints.iter().filter_map(|rank| rank.load.token_time_ms));
+            times.entry(pool).or_default().extend(engine.endpoints.iter().filter_map(|rank| rank.token_time.ms()));
         }
-        times.values_mut().for_each(|times| times.sort_by(f64::total_cmp));
-        // The lower median: if half of the ranks are fast, the others could be too.
-        let median = |times: &Vec<f64>| times.get(times.len().checked_sub(1)? / 2).copied().filter(|ms| *ms > 0.0);
-        let medians: Vec<Option<f64>> = self.engines.iter().map(|engine| median(times.get(pool(engine)?)?)).collect();
+        let medians: BTreeMap<&str, _> = times.into_iter().map(|(pool, times)| (pool, lower_median(times))).collect();
+        let medians: Vec<Option<f64>> = self.engines.iter().map(|engine| *medians.get(pool(engine)?)?).collect();
         for (engine, median) in self.engines.iter_mut().zip(medians) {
             for rank in &mut engine.endpoints {
-                let times = rank.load.token_time_ms.zip(median);
+                let times = rank.token_time.ms().zip(median);
                 rank.slowdown =
                     times.map(|(own, median)| if (own - median).abs() < MIN_EXCESS_MS { 1.0 } else { own / median });
                 rank.is_slow = rank
@@ -103,8 +117,15 @@ impl Fleet {
         sample: &Handover,
     ) {
         let Some(pair) = self.id_of(prefill).zip(self.id_of(decode)) else { return };
-        let Slowness { thresholds, pairs, slow_pairs, .. } = &mut self.slowness;
+        let tokens = self.load(decode).and_then(|load| sample.bytes.checked_div(load.bytes_per_token)).unwrap_or(0);
+        let Slowness { thresholds, pairs, slow_pairs, transfer_us, .. } = &mut self.slowness;
         if pairs.len() < MAX_PAIRS || pairs.contains_key(&pair) {
+            if tokens >= MIN_TRANSFER_TOKENS {
+                // A lower bound: the least that the path took, over all tokens, whether they had to move or not.
+                let us = sample.least_ms * 1e3 / tokens as f64;
+                let before = transfer_us.get(&pair).filter(|(at, _)| now.ms_since(*at) < TRANSFER_EXPIRY_MS);
+                transfer_us.insert(pair, (now, before.map_or(us, |(_, before)| before.midpoint(us))));
+            }
             let track = pairs.entry(pair).or_default();
             track.hand_over(thresholds, now, sample);
             if track.settle_handovers(thresholds, now).is_degraded() {

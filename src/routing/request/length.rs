@@ -12,7 +12,7 @@ impl Request {
     /// The rejection of a prompt that must have more than `limit` tokens.
     pub(crate) fn reject_if_longer_than(&self, limit: u64) -> Option<Rejection> {
         // A word and its space have at least two bytes.
-        if self.demand.tokens * BYTES_PER_TOKEN / 2 < limit || self.demand.unsplittable.is_some() {
+        if self.demand.block_tokens * BYTES_PER_TOKEN / 2 < limit || self.demand.unsplittable.is_some() {
             return None;
         }
         let (field, prompt) = self.prompt()?;

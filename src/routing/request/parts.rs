@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-use super::{Additions, BadBody, Leg, Prompts, Request};
+use super::{Additions, BadBody, Leg, Prompt, Request, is_prompt_list};
 use crate::routing::Route;
 
 /// The most prompts times choices. A larger request goes to one engine.
@@ -45,9 +45,10 @@ impl Request {
         let (prompts, longest) = match list {
             None => (vec![prompt.clone()], self.demand.tokens),
             Some(list) => {
-                let longest = list.iter().try_fold(0, |longest, item| match Prompts::of(item.get()) {
-                    Prompts::One(tokens) => Some(tokens.max(longest)),
-                    Prompts::Many(_) => None,
+                let longest = list.iter().try_fold(0, |longest: u64, item| {
+                    let mut text = Prompt::default();
+                    text.add(prompt_field, item.get());
+                    (!is_prompt_list(item.get())).then(|| longest.max(text.tokens()))
                 });
                 (list.iter().map(|item| prompt.slice_ref(item.get().as_bytes())).collect(), longest?)
             }

@@ -134,11 +134,39 @@ fn data_fields_count_as_media_but_the_word_data_does_not() {
 
 #[test]
 fn template_fields_count_as_part_of_the_prompt() {
-    let request = parse(Route::Messages, &json!({"system": "s".repeat(4_000), "messages": [], "model": "m"}));
-    assert_eq!(
-        (request.demand.tokens, request.demand.cached_tokens(0), request.demand.cached_tokens(64)),
-        (1_000, 0, 1_000)
-    );
+    let request = |tools: &str, system: &str, user: &str| {
+        let messages = json!([{"role": "user", "content": user.repeat(4_000)}]);
+        let body =
+            json!({"tools": [{"name": tools.repeat(4_000)}], "system": system.repeat(4_000), "messages": messages});
+        parse(Route::Messages, &body).demand
+    };
+    let first = request("t", "s", "u");
+    let shared =
+        |other: Demand| first.blocks.iter().zip(&*other.blocks).take_while(|(one, other)| one == other).count();
+    assert_eq!((first.tokens, first.blocks.len()), (3_007, 46));
+    assert_eq!([request("t", "s", "x"), request("t", "x", "u"), request("x", "s", "u")].map(shared), [31, 15, 0]);
+}
+
+#[test]
+fn requests_that_an_engine_caches_apart_share_no_block() {
+    let first_block =
+        |field: &str| parse(Route::Completions, &json!({"prompt": "a".repeat(300), field: "x"})).demand.blocks[0];
+    assert_eq!(first_block("user"), first_block("seed"));
+    for field in CACHE_FIELDS.into_iter().chain(["model"]) {
+        assert_ne!(first_block(field), first_block("user"), "{field}");
+    }
+}
+
+#[test]
+fn each_route_has_its_limit_on_output_tokens() {
+    for (route, body, limit) in [
+        (Route::Chat, json!({"messages": [], "max_tokens": 5, "max_completion_tokens": 9}), Some(9)),
+        (Route::Chat, json!({"messages": [], "max_tokens": -1}), None),
+        (Route::Responses, json!({"input": "a", "max_output_tokens": 9}), Some(9)),
+        (Route::Generate, json!({"text": "a", "sampling_params": {"max_new_tokens": 9}}), Some(9)),
+    ] {
+        assert_eq!(parse(route, &body).demand.max_output_tokens, limit, "{body}");
+    }
 }
 
 #[test]
@@ -160,9 +188,10 @@ fn each_route_has_its_own_limit_field_and_restrictions() {
     assert_eq!(body_of(&responses, Leg::Prefill)["return_token_ids"], Value::Null);
     let messages = parse(Route::Messages, &json!({"messages": [], "max_tokens": 9, "system": "s"}));
     assert_eq!(body_of(&messages, Leg::Prefill)["max_tokens"], 1);
-    let stored = json!({"input": "a", "previous_response_id": "r"}).to_string();
-    let error = Request::parse(Route::Responses, stored.into()).unwrap_err();
-    assert_eq!(error.field(), Some("previous_response_id"));
+    let continued = parse(Route::Responses, &json!({"input": "a", "previous_response_id": "r"})).demand;
+    assert_eq!(continued.unsplittable, Some(Unsplittable::PreviousResponse));
+    let background = json!({"input": "a", "background": true}).to_string();
+    assert_eq!(Request::parse(Route::Responses, background.into()).unwrap_err().field(), Some("background"));
     let embeddings = parse(Route::Auxiliary("/v1/embeddings"), &json!({"input": "a", "model": "m"}));
     assert!(embeddings.demand.unsplittable.is_some() && embeddings.demand.model.as_deref() == Some("m"));
 }
@@ -247,10 +276,10 @@ fn native_routes_have_their_own_prompt_fields_and_options() {
     for (body, tokens, unsplittable) in [
         (json!({"text": "a".repeat(398)}), 100, None),
         (json!({"text": null, "input_ids": vec![7; 300]}), 300, None),
-        (json!({"text": "a", "sampling_params": {"n": 1}}), 0, None),
-        (json!({"text": "a", "sampling_params": {"n": 2}}), 0, Some(Unsplittable::SeveralChoices)),
-        (json!({"text": "a", "sampling_params": [{}]}), 0, Some(Unsplittable::PromptList)),
-        (json!({"text": ["a", "b"]}), 2, Some(Unsplittable::PromptList)),
+        (json!({"text": "a", "sampling_params": {"n": 1}}), 1, None),
+        (json!({"text": "a", "sampling_params": {"n": 2}}), 1, Some(Unsplittable::SeveralChoices)),
+        (json!({"text": "a", "sampling_params": [{}]}), 1, Some(Unsplittable::PromptList)),
+        (json!({"text": ["a", "b"]}), 1, Some(Unsplittable::PromptList)),
         (json!({"input_embeds": [[0.5]]}), 0, Some(Unsplittable::Embeddings)),
     ] {
         let demand = parse(Route::Generate, &body).demand;

@@ -39,6 +39,11 @@ impl RequestState {
                 return self.aggregate(now, fleet, NotSplit::NoPrefill);
             }
             Cause::Unsupported => (false, false),
+            Cause::TooLong => {
+                let longer = fleet.longer_context(&self.demand, target, matches!(leg, FailedLeg::Prefill(_)));
+                self.demand.min_context = self.demand.min_context.max(longer.unwrap_or(0));
+                (false, false)
+            }
             Cause::NoKv | Cause::KvUnreachable => {
                 fleet.mark_no_kv(now, target);
                 (false, false)

@@ -2,9 +2,9 @@
 
 use super::{DecodePlan, RequestState, Resume, Stage};
 use crate::core::Mono;
-use crate::routing::fleet::{DecodeSearch, EngineId, NoEndpoint, Scope};
+use crate::routing::fleet::{Choice, DecodeSearch, EngineId, NoEndpoint, Scope};
 use crate::routing::{
-    Cause, Exclusions, Failure, Fleet, NoPlacement, NotSplit, Placement, PlacementQuery, Policy, Step, Target,
+    Cause, Exclusions, Failure, Fleet, NoPlacement, NotSplit, Placement, PlacementQuery, Policy, Rules, Step, Target,
 };
 
 /// How often a request that may not be aggregated asks again for a decode endpoint that should be there. One late
@@ -17,7 +17,7 @@ const NO_DECODE: &str = "no compatible decode engine has capacity";
 
 /// The decode endpoint of an attempt, and how it was chosen.
 pub(super) struct DecodeChoice {
-    pub(super) target: Target,
+    pub(super) choice: Choice,
     pub(super) why: String,
     /// Set if an agent chose its host.
     pub(super) placement: Option<Placement>,
@@ -28,6 +28,10 @@ impl RequestState {
     pub(super) fn split(&mut self, now: Mono, fleet: &mut Fleet) -> Step {
         if fleet.has_only_unpaired_prefill(&self.demand) {
             return self.aggregate(now, fleet, NotSplit::NoPath);
+        }
+        self.local_costs = self.may_stay_local(fleet).then(|| fleet.cheaper_locally(now, &self.demand)).flatten();
+        if self.local_costs.is_some() {
+            return self.aggregate(now, fleet, NotSplit::Short);
         }
         let is_full = fleet.is_decode_full(now, &self.demand);
         let mut excluded = self.failed_prefill.clone();
@@ -54,13 +58,24 @@ impl RequestState {
             self.stage = Stage::Placing { prefill: prefill.clone() };
             return Step::Place { prefill, query };
         }
-        self.prefill(now, prefill, DecodePlan::Agent, Some(query))
+        self.prefill(prefill, DecodePlan::Agent, Some(query))
+    }
+
+    /// Whether costs decide between splitting and serving locally. After an attempt of either kind, it is split.
+    fn may_stay_local(&self, fleet: &Fleet) -> bool {
+        let Rules { splits_by_cost, policy, prefill_policy, decode_policy, .. } = self.rules;
+        splits_by_cost
+            && self.attempt_count == 0
+            && [policy, prefill_policy, decode_policy] == [Policy::Seam; 3]
+            && self.rules.allows_aggregated(fleet, &self.demand)
     }
 
     /// What the agent of `prefill` has to know.
     pub(crate) fn placement_query(&self, now: Mono, fleet: &Fleet, prefill: EngineId) -> PlacementQuery {
-        let exclude = fleet.unsuitable_hosts(now, &self.demand, prefill, &self.excluded_decodes(prefill));
-        PlacementQuery { kv_bytes: fleet.kv_bytes(&self.demand), exclude, costs: Vec::new() }
+        let (demand, excluded) = (&self.demand, &self.excluded_decodes(prefill));
+        let search = DecodeSearch { demand, prefill, policy: Policy::Seam, excluded, scope: Scope::Any };
+        let (exclude, costs) = (fleet.unsuitable_hosts(now, demand, prefill, excluded), fleet.host_costs(now, &search));
+        PlacementQuery { kv_bytes: fleet.kv_bytes(demand), exclude, costs }
     }
 
     pub(super) fn on_placed(
@@ -75,7 +90,7 @@ impl RequestState {
                 let choice = self.choose_on_host(now, fleet, &prefill, placement);
                 self.start_concurrent(now, fleet, prefill, choice)
             }
-            Ok(placement) => self.prefill(now, prefill, DecodePlan::Placed(placement), None),
+            Ok(placement) => self.prefill(prefill, DecodePlan::Placed(placement), None),
             Err(refusal) => {
                 let (scope, message) = fallback(now, fleet, &prefill, refusal);
                 self.split_without_agent(now, fleet, prefill, false, (scope, &message))
@@ -112,16 +127,16 @@ impl RequestState {
 
     /// The prefill leg of a concurrent attempt has succeeded.
     pub(crate) fn finish_concurrent_prefill(&mut self, now: Mono, fleet: &mut Fleet) {
-        if let Stage::Concurrent { prefill, decode, since } = &self.stage {
-            fleet.release_prefill_tokens(prefill);
-            fleet.record_prefill(now, prefill, *since);
+        if let Stage::Concurrent { prefill, decode } = &self.stage {
+            fleet.now = now;
+            fleet.finish_prompt(prefill);
             self.stage = Stage::Decoding { prefill: prefill.clone(), decode: decode.clone() };
         }
     }
 
     /// The client has disconnected. Call it before [`end`](Self::end).
     pub(crate) fn cancel(&self, now: Mono, fleet: &mut Fleet) {
-        if let Stage::Concurrent { prefill, decode, .. } = &self.stage {
+        if let Stage::Concurrent { prefill, decode } = &self.stage {
             fleet.hold_cancelled_slot(now, prefill, decode);
         }
     }
@@ -140,13 +155,13 @@ impl RequestState {
             false => self.choose_decode(now, fleet, &prefill, (scope, context)),
         };
         if choice.is_ok() && !prefill.engine.pairing.connector.is_concurrent() {
-            return self.prefill(now, prefill, DecodePlan::Router, None);
+            return self.prefill(prefill, DecodePlan::Router, None);
         }
         self.start_concurrent(now, fleet, prefill, choice)
     }
 
-    fn prefill(&mut self, now: Mono, prefill: Target, plan: DecodePlan, query: Option<PlacementQuery>) -> Step {
-        self.stage = Stage::Prefilling { prefill: prefill.clone(), plan, since: now };
+    fn prefill(&mut self, prefill: Target, plan: DecodePlan, query: Option<PlacementQuery>) -> Step {
+        self.stage = Stage::Prefilling { prefill: prefill.clone(), plan };
         Step::Prefill { prefill, query }
     }
 
@@ -162,7 +177,7 @@ impl RequestState {
             Ok(choice) => {
                 let (decode, is_placed) = self.reserve_decode(now, fleet, &prefill, choice);
                 fleet.release_decode_claim(&prefill);
-                self.stage = Stage::Concurrent { prefill: prefill.clone(), decode: decode.clone(), since: now };
+                self.stage = Stage::Concurrent { prefill: prefill.clone(), decode: decode.clone() };
                 Step::Concurrent { prefill, decode, is_placed }
             }
             Err(message) => {
@@ -185,9 +200,9 @@ impl RequestState {
         prefill: &Target,
         choice: DecodeChoice,
     ) -> (Target, bool) {
-        let DecodeChoice { target, why, placement } = choice;
-        fleet.reserve_decode(now, prefill, &target);
-        let is_placed = placement.is_some();
+        let DecodeChoice { choice, why, placement } = choice;
+        fleet.reserve_decode(now, &self.demand, prefill, &choice);
+        let (target, is_placed) = (choice.target, placement.is_some());
         self.note(|attempt| {
             (attempt.decode, attempt.decode_why) = (Some(target.engine.name.clone()), why);
             (attempt.decision, attempt.lease) = placement.map_or((None, None), |it| (it.decision, it.lease));
@@ -211,7 +226,7 @@ impl RequestState {
         };
         let outcome = std::mem::take(&mut placement.why);
         let why = if pick.has_alternatives() { format!("{outcome}; {}", pick.explain(&self.demand)) } else { outcome };
-        Ok(DecodeChoice { target: pick.target(&self.demand), why, placement: Some(placement) })
+        Ok(DecodeChoice { choice: pick.choice(&self.demand), why, placement: Some(placement) })
     }
 
     /// The router's own choice. `context` says why no agent chose, and is the error if there is no endpoint.
@@ -230,7 +245,7 @@ impl RequestState {
         } else {
             format!("{context}; {}", pick.explain(&self.demand))
         };
-        Ok(DecodeChoice { target: pick.target(&self.demand), why, placement: None })
+        Ok(DecodeChoice { choice: pick.choice(&self.demand), why, placement: None })
     }
 
     fn decode_search<'a>(&'a self, prefill: &Target, excluded: &'a Exclusions, scope: Scope<'a>) -> DecodeSearch<'a> {
@@ -263,7 +278,7 @@ fn fallback(now: Mono, fleet: &mut Fleet, prefill: &Target, refusal: NoPlacement
 
 /// One of two concurrent legs has failed, and the gateway has closed the other.
 pub(super) fn abort_concurrent(now: Mono, fleet: &mut Fleet, prefill: &Target, decode: &Target, failure: &Failure) {
-    fleet.release_prefill_tokens(prefill);
+    fleet.release_prompt(prefill);
     fleet.release_response(decode);
     // After an error response or a failed connect, no transfer is in progress.
     if matches!(failure.cause, Cause::Disconnected | Cause::Lost) {

@@ -2,6 +2,7 @@
 
 use super::{RequestState, Resume, Stage};
 use crate::core::Mono;
+use crate::routing::fleet::Waiter;
 use crate::routing::{Fleet, NotSplit, RejectReason, Step};
 
 /// The time to try every engine once, however short `gateway.wait` is, in milliseconds.
@@ -9,6 +10,10 @@ const ROUND_MS: u64 = 1_000;
 /// How long a request of a patient class waits in a queue where others have just timed out, in milliseconds. A longer
 /// queue would complete no more requests, and would outlast the overload.
 const OVERLOAD_WAIT_MS: u64 = 2_000;
+
+/// A request is shed on arrival if its expected wait is at least this percentage of what it may wait. The margin is for
+/// the error of the estimate.
+const SHED_FROM_PERCENT: u64 = 150;
 
 pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
 
@@ -21,6 +26,8 @@ impl RequestState {
 
     /// Starts an attempt if the deadline, the queue and the retry budget allow it.
     pub(super) fn resume(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume) -> Step {
+        // The reason for staying local was one endpoint's cache, and that endpoint has not served it.
+        let resume = Resume { split: self.local_costs.take().is_some() || resume.split, ..resume };
         let needs_estimate = resume.split && self.deadline.is_some();
         let prefill_ms = if needs_estimate { fleet.fastest_prefill_ms(now, &self.demand) } else { 0 };
         if let Some(rejection) = self.reject_if_late(now, prefill_ms) {
@@ -34,15 +41,19 @@ impl RequestState {
         {
             return self.wait(now, fleet, resume, Some(refill_at));
         }
-        match resume.split {
+        let step = match resume.split {
             true => self.split(now, fleet),
             false => self.aggregate(now, fleet, self.not_split.unwrap_or(NotSplit::NoPath)),
+        };
+        if !matches!(step, Step::Wait(_) | Step::Reject(_)) && !std::mem::replace(&mut self.is_charged, true) {
+            fleet.queues.charge(&self.ticket, &self.demand);
         }
+        step
     }
 
     pub(super) fn on_waited(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume) -> Step {
         fleet.queues.leave(&self.ticket);
-        let is_far_back = self.class.leaves > 0.0 && fleet.queues.is_far_back(&self.ticket);
+        let is_far_back = fleet.queues.is_far_back(&self.ticket);
         if is_far_back || resume.split && !resume.is_retry && fleet.is_decode_full(now, &self.demand) {
             return self.wait(now, fleet, resume, None);
         }
@@ -52,6 +63,9 @@ impl RequestState {
     /// Queues the request until the fleet changes, or until `wake_at`.
     pub(super) fn wait(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume, wake_at: Option<Mono>) -> Step {
         if let Some(rejection) = self.reject_if_late(now, 0) {
+            return rejection;
+        }
+        if let Some(rejection) = self.waiting_since.is_none().then(|| self.shed(now, fleet)).flatten() {
             return rejection;
         }
         let since = *self.waiting_since.get_or_insert(now);
@@ -70,11 +84,30 @@ impl RequestState {
             );
             return self.reject(RejectReason::WaitTimeout, message);
         }
-        if !fleet.queues.enter(&self.ticket) {
+        if !fleet.queues.enter(now, &self.ticket, Waiter { tokens: self.demand.tokens, since }) {
             return self.reject(RejectReason::QueueFull, QUEUE_FULL.to_owned());
         }
         self.stage = Stage::Waiting(resume);
         Step::Wait(wake_at.into_iter().chain(self.deadline).fold(until, Mono::min))
+    }
+
+    /// Rejects a request at once if the queue, at its present rate, would not reach it in time.
+    fn shed(&mut self, now: Mono, fleet: &Fleet) -> Option<Step> {
+        let expected_ms = fleet.queues.expected_wait_ms(now, &self.ticket)?;
+        let at_least_ms = expected_ms * 100 / SHED_FROM_PERCENT;
+        if let Some(left) = self.deadline.map(|at| at.ms_since(now)).filter(|left| *left <= at_least_ms) {
+            let message =
+                format!("x-seam-deadline-ms: {left} ms are left, and the queue would take about {expected_ms} ms");
+            return Some(self.reject(RejectReason::Deadline, message));
+        }
+        (self.rules.wait_ms <= at_least_ms).then(|| {
+            let message = format!(
+                "all engines are at capacity, and the queue would take about {} s, longer than gateway.wait; retry \
+                 later, or add engines",
+                expected_ms.div_ceil(1_000)
+            );
+            self.reject(RejectReason::WaitTimeout, message)
+        })
     }
 
     /// Rejects a request whose deadline is less than `needed_ms` away.

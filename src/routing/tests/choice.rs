@@ -7,9 +7,7 @@ fn a_prompt_goes_where_it_is_cached_unless_too_much_is_queued_there() {
     let mut gateway = mesh();
     assert_eq!(gateway.start(&long('a')), "prefill p0");
     assert_eq!(gateway.start(&long('b')), "prefill p1", "1,000 tokens are queued on p0");
-    for _ in 0..3 {
-        assert_eq!(gateway.start(&long('a')), "prefill p0");
-    }
+    assert_eq!(gateway.start(&long('a')), "prefill p0");
     gateway.send(peer_input(json!({"work": {"p0": {"tokens": 9_000}}})));
     assert_eq!(gateway.start(&long('a')), "prefill p1");
 }
@@ -65,7 +63,7 @@ fn running_prefills_claim_the_free_decode_sessions() {
     gateway.change("d0", |status| status.load.running = 4);
     gateway.change("d1", |status| status.load.running = 2);
     let first = gateway.begin(&long('a'), "prefill p0");
-    gateway.begin(&long('a'), "prefill p0");
+    gateway.begin(&long('b'), "prefill p1");
     assert_eq!(gateway.route(&long('a')), "place p0");
     gateway.end(first);
     assert_eq!(gateway.route(&long('a')), "prefill p0");
@@ -81,21 +79,37 @@ fn aggregated_requests_weigh_load_by_token_time() {
     }
 }
 
-#[test]
-fn a_decode_engine_computes_two_long_prompts_at_once() {
-    let mut gateway = Gateway::with_agents([("d0", decode()), ("d1", decode())]);
-    let first = gateway.begin(&long('a'), "aggregated d0");
-    let steps = ['b', 'c', 'd', 'e'].map(|letter| gateway.start(&long(letter)));
-    assert_eq!(steps, ["aggregated d1", "aggregated d0", "aggregated d1", "wait"]);
-    gateway.send(Input::FirstByte(first));
-    assert_eq!(gateway.start(&long('f')), "aggregated d0");
+/// Two decode engines whose prefill engine is down.
+fn without_prefill() -> Gateway {
+    Gateway::with_agents([("p0", EngineStatus { state: State::Dead, ..prefill() }), ("d0", decode()), ("d1", decode())])
 }
 
 #[test]
-fn an_engine_without_a_connector_has_no_such_limit() {
-    let mut gateway = Gateway::direct([("w0", worker())]);
-    assert_eq!(['a', 'b', 'c', 'd'].map(|letter| gateway.start(&long(letter))), ["aggregated w0"; 4]);
-    assert_eq!(gateway.start(&long('e')), "wait");
+fn a_decode_engine_computes_two_long_prompts_at_once() {
+    let mut gateway = without_prefill();
+    let first = gateway.begin(&long('a'), "aggregated d0");
+    let steps = ['b', 'c', 'd'].map(|letter| gateway.start(&long(letter)));
+    assert_eq!(steps, ["aggregated d1", "aggregated d0", "aggregated d1"]);
+    let fifth = gateway.begin(&long('e'), "wait");
+    gateway.send(Input::FirstByte(first));
+    assert_eq!(gateway.next(fifth, StepResult::Waited), "aggregated d0");
+}
+
+#[test]
+fn a_prompt_whose_response_is_not_streamed_counts_only_for_its_expected_time() {
+    let (mut gateway, whole) = (without_prefill(), |letter| Demand { is_streamed: false, ..long(letter) });
+    ['a', 'b', 'c', 'd'].into_iter().for_each(|letter| _ = gateway.start(&whole(letter)));
+    let fifth = gateway.begin(&whole('e'), "wait");
+    assert_eq!(gateway.at(250).next(fifth, StepResult::Waited), "aggregated d0");
+}
+
+#[test]
+fn a_fleet_without_prefill_engines_has_no_such_limit() {
+    for status in [worker(), decode()] {
+        let mut gateway = Gateway::direct([("w0", status)]);
+        assert_eq!(['a', 'b', 'c', 'd'].map(|letter| gateway.start(&long(letter))), ["aggregated w0"; 4]);
+        assert_eq!(gateway.start(&long('e')), "wait");
+    }
 }
 
 #[test]

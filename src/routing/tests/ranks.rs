@@ -52,17 +52,15 @@ fn a_popular_prefix_does_not_crowd_one_rank() {
     let mut status = worker();
     status.load.max_sessions = 0;
     let (mut gateway, popular) = (Gateway::direct([("w0", ranked(status, 0..2))]), prompt(&"a".repeat(40_000)));
-    for _ in 0..5 {
-        let request = gateway.begin(&popular, "aggregated w0 rank 0");
-        gateway.send(Input::FirstByte(request));
-    }
-    assert_eq!(gateway.route(&popular), "aggregated w0 rank 1");
+    let steps = [(); 12].map(|()| gateway.stream(&popular, 0).1);
+    assert_eq!(steps[..11], ["aggregated w0 rank 0"; 11], "they have waited 20 + 40 + … + 200 ms, for a prefix of 1 s");
+    assert_eq!(steps[11], "aggregated w0 rank 1");
 }
 
 #[test]
 fn each_leg_names_its_rank() {
     let mut gateway = Gateway::with_agents([("p0", ranked(prefill(), 0..2)), ("d0", ranked(decode(), 0..2))]);
-    for (letter, prefill_rank, decode_rank) in [('a', 0, 0), ('b', 1, 1), ('b', 1, 0)] {
+    for (letter, prefill_rank, decode_rank) in [('a', 0, 0), ('b', 1, 1), ('a', 0, 0)] {
         let request = gateway.begin(&long(letter), &format!("prefill p0 rank {prefill_rank}"));
         let expected = format!("decode d0 rank {decode_rank} from p0 rank {prefill_rank}");
         assert_eq!(gateway.next(request, prefilled_for("d0")), expected);

@@ -151,6 +151,7 @@ impl Poller {
             ranks: self.listed_ranks.clone(),
             max_prompt_tokens: settings.max_prompt_tokens,
         };
+        status.lacks_prefix_cache = settings.lacks_prefix_cache;
         status.priority = settings.priority.unwrap_or(if entry.priority { Priority::LowFirst } else { Priority::None });
         let is_up = status.state == State::Up;
         match settings.mode {

@@ -18,7 +18,7 @@ use super::stream_start::{ABORTED, StreamStart, output_tokens, stream_start, was
 use super::{FromEngine, Gateway, headers};
 use crate::agent::serve::http::Answer;
 use crate::engines::adapter::RankSelector;
-use crate::routing::{Additions, Cause, Failure, Leg, Request, Target};
+use crate::routing::{Additions, Cause, Demand, Failure, Fleet, Leg, Request, Target};
 
 /// The limit on a response that is read whole. A prefill response may have the logprobs of its prompt.
 const MAX_BUFFERED: usize = 64 << 20;
@@ -85,15 +85,19 @@ impl<'a> Call<'a> {
     /// Sends a prefill leg, and returns its whole response.
     pub(super) async fn prefill(&self, leg: Leg<'_>) -> Result<Outcome<Bytes>, CallError> {
         let response = self.unless_lost(pin!(self.read_whole(leg))).await?;
-        if response.status().is_success() { Ok(Outcome::Served(response.into_body())) } else { self.blame(response) }
+        if response.status().is_success() {
+            Ok(Outcome::Served(response.into_body()))
+        } else {
+            self.blame(response, true)
+        }
     }
 
     /// Sends a leg, and waits for the first bytes of its response. A client error counts as a response.
     pub(super) async fn start(&self, leg: Leg<'_>) -> Result<Outcome<Started>, CallError> {
         let started = async {
             let response = self.send(leg, false).await?;
-            if self.engine_failure(response.status()).is_some() {
-                return self.blame(collect(response, MAX_ERROR).await?);
+            if self.engine_failure(response.status()).is_some() || self.may_fit_elsewhere(response.status(), false) {
+                return self.blame(collect(response, MAX_ERROR).await?, false);
             }
             let (parts, mut rest) = response.into_parts();
             let is_stream = headers::is_stream(&parts.headers);
@@ -107,7 +111,7 @@ impl<'a> Call<'a> {
                 match if is_stream { stream_start(&start) } else { StreamStart::Content } {
                     StreamStart::Preamble if start.len() < MAX_HELD_BACK => {}
                     StreamStart::Preamble | StreamStart::Content => break,
-                    StreamStart::Error(error) => return self.blame(error_response(&error)),
+                    StreamStart::Error(error) => return self.blame(error_response(&error), false),
                 }
             }
             if start.is_empty() && parts.status.is_success() && !self.request.demand.route.is_auxiliary() {
@@ -194,10 +198,12 @@ impl<'a> Call<'a> {
 
     /// The failure that a status means; `None` for a success, or if the client is at fault.
     fn engine_failure(&self, status: StatusCode) -> Option<Failure> {
-        let is_optional_route = self.request.demand.route.is_auxiliary() || self.request.demand.route.is_native();
+        let Demand { route, previous_response, .. } = self.request.demand;
+        // Only one engine has a stored response, and this gateway may not know which.
+        let may_be_elsewhere = route.is_auxiliary() || route.is_native() || previous_response.is_some();
         let cause = match status {
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => Cause::Overloaded,
-            StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED if is_optional_route => Cause::Unsupported,
+            StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED if may_be_elsewhere => Cause::Unsupported,
             // Engines do not redirect, but a proxy in front of one may.
             status if status.is_server_error() || status.is_redirection() => Cause::ServerError,
             _ => return None,
@@ -205,13 +211,28 @@ impl<'a> Call<'a> {
         Some(cause.because(format!("the engine returned {status}")))
     }
 
+    /// Whether a request that got this status may be too long for this engine, but not for another.
+    fn may_fit_elsewhere(&self, status: StatusCode, is_prefill: bool) -> bool {
+        let longer = |fleet: &Fleet, _| fleet.longer_context(&self.request.demand, self.target, is_prefill);
+        status == StatusCode::BAD_REQUEST && self.gateway.links.router.read(longer).is_some()
+    }
+
     /// Decides whether an error response is the engine's fault or the client's.
-    fn blame<T>(&self, response: Response<Bytes>) -> Result<Outcome<T>, CallError> {
-        match self.engine_failure(response.status()) {
+    fn blame<T>(&self, response: Response<Bytes>, is_prefill: bool) -> Result<Outcome<T>, CallError> {
+        let is_too_long = is_about_length(response.body()) && self.may_fit_elsewhere(response.status(), is_prefill);
+        let too_long =
+            || is_too_long.then(|| Cause::TooLong.because("the request exceeds the engine's context length"));
+        match self.engine_failure(response.status()).or_else(too_long) {
             Some(failure) => Err(CallError { failure, response: Some(Box::new(response)) }),
             None => Ok(Outcome::ClientError(Box::new(response))),
         }
     }
+}
+
+/// Engines give this error no code of its own.
+fn is_about_length(error: &[u8]) -> bool {
+    const PHRASES: [&str; 4] = ["context length", "model length", "max_model_len", "maximum allowed length"];
+    PHRASES.iter().any(|phrase| memchr::memmem::find(error, phrase.as_bytes()).is_some())
 }
 
 /// The response that an engine would have sent for this error, had it not already sent 200 and begun a stream.

@@ -30,6 +30,9 @@ static RESERVED: [HeaderName; 6] =
     [HOST, CONTENT_LENGTH, EXPECT, REQUEST_ID, RANK, HeaderName::from_static("x-vllm-priority")];
 /// Lists the gateways that a request has passed, to detect loops.
 const PASSED: HeaderName = HeaderName::from_static("x-seam-gateways");
+/// Name a conversation that should stay on its endpoint. The second is sglang-router's.
+const SESSION: [HeaderName; 2] =
+    [HeaderName::from_static("x-session-id"), HeaderName::from_static("x-smg-routing-key")];
 /// A longer request id is ignored.
 const MAX_ID: usize = 1_024;
 
@@ -37,6 +40,19 @@ const MAX_ID: usize = 1_024;
 pub(super) fn request_id(headers: &HeaderMap) -> Option<String> {
     let id = headers.get(REQUEST_ID)?.to_str().ok()?.trim();
     (!id.is_empty() && id.len() <= MAX_ID).then(|| id.to_owned())
+}
+
+/// The client's key for its session.
+pub(super) fn session(headers: &HeaderMap) -> Option<&[u8]> {
+    SESSION.into_iter().filter_map(|name| headers.get(name)).map(HeaderValue::as_bytes).find(|key| !key.is_empty())
+}
+
+/// A number that stands for a client: for the name of its key at the gateway, or else for the key that it sends to the
+/// engines. The hash is cryptographic, so that the router's state does not give that key away.
+pub(super) fn client(headers: &HeaderMap, name: Option<&str>) -> u64 {
+    let key = || headers.get(AUTHORIZATION).or_else(|| headers.get(API_KEY)).map(HeaderValue::as_bytes);
+    let hash = name.map(str::as_bytes).or_else(key).map(blake3::hash);
+    hash.and_then(|hash| hash.as_bytes().first_chunk().copied()).map_or(0, u64::from_le_bytes)
 }
 
 /// Whether a request has passed this gateway already.

@@ -49,7 +49,7 @@ pub(super) async fn serve(
     client: Option<String>,
     request: HttpRequest,
 ) -> Response {
-    let (mut caller, request, permit) = match accept(&gateway, route, client, request).await {
+    let (mut caller, mut request, permit) = match accept(&gateway, route, client, request).await {
         Ok(accepted) => accepted,
         Err(error) => {
             gateway.links.metrics.gateway_answered(&gateway.default_workload(), error.status.as_u16(), None, None);
@@ -58,6 +58,7 @@ pub(super) async fn serve(
         }
     };
     let span = traces::begin(&gateway, &mut caller.headers);
+    gateway.links.router.read_router(|router| router.fleet().calibrate(&mut request.demand));
     let accounting = Accounting::open(&gateway, id, &caller, &request.demand, span);
     let parts = request.parts().filter(|parts| {
         gateway

@@ -9,6 +9,7 @@ use std::time::Duration;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use hyper::body::Frame;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 
@@ -25,13 +26,16 @@ use crate::core::Mono;
 use crate::model::RequestId;
 use crate::routing::{
     Cause, EndpointId, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason,
-    Rejection, Request, Step, StepResult, Target,
+    Rejection, Request, Route, Step, StepResult, Target, Usage, response_key,
 };
 
 /// A waiting request looks for capacity at least this often, because the end of a backoff sends no notification.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// And at most this often, so that a long queue does not scan the fleet on every change.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The first few in the queue may look more often, because nobody else takes the capacity that is theirs.
+const FRONT_OF_QUEUE: usize = 8;
+const FRONT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A request in flight. Dropping it at any point releases all that it holds.
 pub(super) struct Proxy {
@@ -50,6 +54,9 @@ pub(super) struct Proxy {
     responder: Option<(EndpointId, bool)>,
     /// The last error response of an engine, which says more than the gateway's own.
     last_error: Option<Box<Response<Bytes>>>,
+    route: Route,
+    /// No engine has reported the usage of its prompt yet.
+    awaits_usage: bool,
     is_over: bool,
 }
 
@@ -81,13 +88,9 @@ impl Proxy {
     ) -> Response {
         let ((id, name), request) = (gateway.next_request(), Arc::new(request));
         let mut changes = gateway.links.router.subscribe();
-        let mut input = Input::Begin {
-            request: id,
-            name,
-            demand: request.demand.clone(),
-            class: caller.class,
-            deadline: caller.deadline,
-        };
+        let mut demand = request.demand.clone();
+        demand.identify(headers::client(&caller.headers, caller.name.as_deref()), headers::session(&caller.headers));
+        let mut input = Input::Begin { request: id, name, demand, class: caller.class, deadline: caller.deadline };
         // Boxed, because it moves into the response body.
         let mut proxy = Box::new(Self {
             gateway,
@@ -101,6 +104,8 @@ impl Proxy {
             lease: None,
             responder: None,
             last_error: None,
+            route: request.demand.route,
+            awaits_usage: !request.demand.blocks.is_empty(),
             is_over: false,
         });
         let limit = proxy.gateway.links.router.read_router(|router| router.fleet().max_prompt_tokens(&request.demand));
@@ -140,7 +145,7 @@ impl Proxy {
             };
             if let Some((target, failure)) = step.failure(&result) {
                 proxy.gateway.links.metrics.gateway_retried(failure.cause.label());
-                if !matches!(failure.cause, Cause::Overloaded | Cause::Unsupported) {
+                if !matches!(failure.cause, Cause::Overloaded | Cause::Unsupported | Cause::TooLong) {
                     tracing::warn!(request_id = attempt.name, engine = %target, %failure, "request to an engine failed");
                 }
             }
@@ -218,7 +223,8 @@ impl Proxy {
         self.set_phase(Some(Phase::Waiting));
         let until = self.gateway.links.clock.instant(until).min(Instant::now() + MAX_POLL_INTERVAL);
         let _ = tokio::time::timeout_at(until, changes.changed()).await;
-        tokio::time::sleep(MIN_POLL_INTERVAL).await;
+        let is_at_front = self.gateway.links.router.read_router(|it| it.is_among_first(self.id, FRONT_OF_QUEUE));
+        tokio::time::sleep(if is_at_front { FRONT_POLL_INTERVAL } else { MIN_POLL_INTERVAL }).await;
         Next::Report(StepResult::Waited)
     }
 
@@ -243,8 +249,17 @@ impl Proxy {
     fn relay(mut self: Box<Self>, Started { mut parts, first, rest, .. }: Started) -> Response {
         headers::to_client(&mut parts.headers);
         parts.extensions.insert(FromEngine);
+        if !parts.status.is_success() {
+            self.gateway.links.router.step(Input::Invalid(self.id));
+        }
         if let Some(Output::Routed(_, trace)) = self.gateway.links.router.step(Input::FirstByte(self.id)) {
             self.accounting.add_trace(trace);
+        }
+        if let Some(start) = first.as_ref().and_then(Frame::data_ref).filter(|_| parts.status.is_success()) {
+            self.read_usage(start);
+            if let Some(key) = (self.route == Route::Responses).then(|| response_key(start)).flatten() {
+                self.gateway.links.router.step(Input::Stored(self.id, key));
+            }
         }
         self.accounting.first_byte(parts.status);
         // A stream may last for minutes, and needs nothing of what the client sent.
@@ -254,6 +269,14 @@ impl Proxy {
             caller.headers = HeaderMap::new();
         }
         Response::from_parts(parts, Relay::body(first, rest, self))
+    }
+
+    /// Tells the router the usage of the prompt, if this part of a response has it.
+    pub(super) fn read_usage(&mut self, part: &[u8]) {
+        if let Some(usage) = self.awaits_usage.then(|| Usage::find(self.route, part)).flatten() {
+            self.awaits_usage = false;
+            self.gateway.links.router.step(Input::Usage(self.id, usage));
+        }
     }
 
     fn reject(&mut self, rejection: Rejection) -> Response {

@@ -68,6 +68,11 @@ impl hyper::body::Body for Relay {
             return Poll::Ready(Some(Ok(first)));
         }
         let polled = Pin::new(&mut self.rest).poll_frame(context);
+        if let Poll::Ready(Some(Ok(frame))) = &polled
+            && let Some(data) = frame.data_ref()
+        {
+            self.proxy.read_usage(data);
+        }
         match &polled {
             Poll::Ready(Some(Ok(frame))) if frame.data_ref().is_some_and(|data| was_aborted(data)) => {
                 self.proxy.end(Ending::EngineAborted);

@@ -8,9 +8,16 @@ use crate::model::NodeName;
 use crate::routing::{EngineView, RankView};
 
 /// The slow and ejected ranks of the last update, with their condition.
-pub(super) type Avoided = BTreeMap<(NodeName, u32), &'static str>;
+type Avoided = BTreeMap<(NodeName, u32), &'static str>;
 
-pub(super) fn update(links: &Links, avoided: &mut Avoided) {
+/// What the last update found.
+#[derive(Default)]
+pub(super) struct Previous {
+    avoided: Avoided,
+    forgotten_sessions: u64,
+}
+
+pub(super) fn update(links: &Links, previous: &mut Previous) {
     let (engines, unreported) = links.router.read(|fleet, now| (fleet.views(now), fleet.unreported_hosts()));
     set_engine_up(links, &engines);
     if links.gateway.get().is_none() {
@@ -25,7 +32,12 @@ pub(super) fn update(links: &Links, avoided: &mut Avoided) {
         let ranks = engines.iter().flat_map(|engine| &engine.ranks).filter(|rank| rank.condition() == condition);
         links.metrics.set("seam_gateway_endpoints", &[condition], ranks.count() as f64);
     }
-    log_changes(&engines, avoided);
+    let forgotten = links.router.read(|fleet, _| fleet.forgotten_sessions());
+    if forgotten > previous.forgotten_sessions {
+        links.metrics.dropped_many("gateway_sessions", forgotten - previous.forgotten_sessions);
+        previous.forgotten_sessions = forgotten;
+    }
+    log_changes(&engines, &mut previous.avoided);
 }
 
 /// For the engines that this agent polls, for the mesh or for its own gateway.

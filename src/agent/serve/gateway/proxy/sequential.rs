@@ -21,6 +21,7 @@ impl Proxy {
         self.set_phase(Some(Phase::Prefill));
         let returns_offer = prefill.engine.pairing.connector.returns_parameters();
         let (asks, mut held) = (query.is_some(), self.placement.take().map(Ok));
+        let mut response = None;
         let outcome = {
             let call = self.call(attempt, &prefill);
             let mut prefilling = pin!(call.prefill(if returns_offer { Leg::Prefill } else { Leg::PrefillToCache }));
@@ -40,6 +41,9 @@ impl Proxy {
                     }
                 }
             };
+            if let Ok(Outcome::Served(body)) = &outcome {
+                response = Some(body.clone());
+            }
             // From here on the KV cache has an owner, even if the client leaves during the next wait.
             let outcome = outcome.and_then(|outcome| match outcome {
                 Outcome::Served(response) if returns_offer => Ok(Outcome::Served(Some(HeldKv {
@@ -61,6 +65,7 @@ impl Proxy {
         match outcome {
             Ok(Outcome::Served(kv)) => {
                 self.kv = kv;
+                self.read_usage(&response.unwrap_or_default());
                 Next::Report(StepResult::Prefilled(held.map(|placed| self.hold(placed))))
             }
             Ok(Outcome::ClientError(response)) => Next::ClientError(response),

@@ -1,0 +1,195 @@
+//! The cost of serving a request on one endpoint. Every choice takes the endpoint with the lowest.
+//!
+//! The weights were chosen on two thirds of Mooncake's conversation trace. Halving or doubling any one of them changed
+//! the mean time to the first token by less than 3 %.
+
+use std::fmt;
+
+/// How much more a computed token costs than its own time: it also delays later prompts, and evicts cached ones.
+const CACHE_WEIGHT: u64 = 4;
+/// What each response in the batch costs, in microseconds.
+const RESPONSE_US: f64 = 20_000.0;
+/// An engine computes this many prompt tokens beside a decode step without making the step much longer.
+const UNNOTICED_TOKENS: u64 = 256;
+/// What leaving the endpoint of a session costs, in microseconds. It is the bound on a session's extra load.
+const SESSION_US: u64 = 300_000;
+/// The fixed time of a second call and a KV transfer, in microseconds.
+pub(super) const SPLIT_US: u64 = 20_000;
+
+/// What an endpoint would do for a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Work {
+    /// Compute the prompt.
+    Prefill,
+    /// Fetch the KV cache over a path that takes this long per token, and generate the response.
+    Decode { transfer_us: u64 },
+    /// Both, on an engine that is meant for that.
+    Whole,
+    /// Both, on a decode engine, whose streams disaggregation is meant to protect.
+    Local,
+}
+
+impl Work {
+    /// The share of a prompt's time that counts for each response that it stalls, in percent.
+    fn stall_percent(self) -> u64 {
+        match self {
+            Self::Prefill | Self::Decode { .. } => 0,
+            Self::Whole => 4,
+            Self::Local => 25,
+        }
+    }
+}
+
+/// All that the cost on one endpoint depends on, apart from the prompt.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Quote {
+    pub(super) work: Work,
+    /// The time until it has computed the prompts that it already has, in microseconds.
+    pub(super) queue_us: u64,
+    /// Its time per prompt token, in microseconds.
+    pub(super) pace_us: u64,
+    /// The same of a typical endpoint with its model.
+    pub(super) usual_pace_us: u64,
+    /// The responses that it would generate, this one included.
+    pub(super) responses: u64,
+    /// Its time per output token, divided by that of a typical endpoint.
+    pub(super) slowdown: f64,
+    /// The request belongs to a session on another endpoint.
+    pub(super) leaves_session: bool,
+}
+
+/// The terms of a cost, in microseconds. Those that do not apply to the [`Work`] are 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Cost {
+    /// Waiting for earlier prompts.
+    queue: u64,
+    /// Computing the tokens that are not cached.
+    compute: u64,
+    /// See [`CACHE_WEIGHT`].
+    cache: u64,
+    /// Holding up the running responses meanwhile.
+    stall: u64,
+    /// Fetching the KV cache of the tokens that are not cached.
+    transfer: u64,
+    /// Sharing the batch.
+    batch: u64,
+    /// See [`SESSION_US`].
+    session: u64,
+}
+
+impl Quote {
+    /// The cost of a prompt of which the endpoint lacks this many tokens. No product overflows: a body has at most
+    /// 2^35 tokens, and a pace is at most a second.
+    #[inline]
+    pub(super) fn cost(&self, uncached_tokens: u64) -> Cost {
+        let session = if self.leaves_session { SESSION_US } else { 0 };
+        let batch = || (self.responses as f64 * self.slowdown * RESPONSE_US).min(1e15) as u64;
+        let prompt = || Cost {
+            queue: self.queue_us,
+            compute: uncached_tokens * self.pace_us,
+            cache: uncached_tokens * self.usual_pace_us * CACHE_WEIGHT,
+            session,
+            ..Cost::default()
+        };
+        match self.work {
+            Work::Prefill => prompt(),
+            Work::Decode { transfer_us } => {
+                Cost { transfer: uncached_tokens * transfer_us, batch: batch(), session, ..Cost::default() }
+            }
+            Work::Whole | Work::Local => {
+                let stalled_us = uncached_tokens.saturating_sub(UNNOTICED_TOKENS) * self.pace_us;
+                let stall = stalled_us.saturating_mul(self.responses * self.work.stall_percent()) / 100;
+                Cost { stall, batch: batch(), ..prompt() }
+            }
+        }
+    }
+
+    /// The most that one cached token saves, in microseconds. At least 1.
+    #[inline]
+    pub(super) fn max_saving_us(&self) -> u64 {
+        let stall = (self.pace_us * self.responses * self.work.stall_percent()).div_ceil(100);
+        match self.work {
+            Work::Decode { transfer_us } => transfer_us.max(1),
+            Work::Prefill | Work::Whole | Work::Local => self.pace_us + self.usual_pace_us * CACHE_WEIGHT + stall,
+        }
+    }
+}
+
+impl Cost {
+    #[inline]
+    pub(super) fn total_us(&self) -> u64 {
+        self.load_us() + self.compute + self.cache + self.stall + self.transfer + self.session
+    }
+
+    /// The part that is due to other requests.
+    #[inline]
+    pub(super) fn load_us(&self) -> u64 {
+        self.queue + self.batch
+    }
+}
+
+/// Such as `520 ms = compute 100 + cache 400 + batch 20`. Terms below half a millisecond are left out.
+impl fmt::Display for Cost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { queue, compute, cache, stall, transfer, batch, session } = *self;
+        let terms = [
+            ("queue ", queue),
+            ("compute ", compute),
+            ("cache ", cache),
+            ("stall ", stall),
+            ("transfer ", transfer),
+            ("batch ", batch),
+            ("session ", session),
+        ];
+        let terms = terms.map(|(name, us)| (name, (us + 500) / 1_000));
+        write!(f, "{} ms", terms.iter().map(|(_, ms)| ms).sum::<u64>())?;
+        for (at, (name, ms)) in terms.iter().filter(|(_, ms)| *ms > 0).enumerate() {
+            f.write_str(if at == 0 { " = " } else { " + " })?;
+            f.write_str(name)?;
+            ms.fmt(f)?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const BUSY: Quote = Quote {
+        work: Work::Prefill,
+        queue_us: 70_000,
+        pace_us: 200,
+        usual_pace_us: 100,
+        responses: 5,
+        slowdown: 1.5,
+        leaves_session: false,
+    };
+
+    #[test]
+    fn each_kind_of_work_has_its_own_terms() {
+        let text = |work| Quote { work, ..BUSY }.cost(1_256).to_string();
+        assert_eq!(text(Work::Prefill), "823 ms = queue 70 + compute 251 + cache 502");
+        assert_eq!(text(Work::Decode { transfer_us: 4 }), "155 ms = transfer 5 + batch 150");
+        assert_eq!(text(Work::Whole), "1013 ms = queue 70 + compute 251 + cache 502 + stall 40 + batch 150");
+        assert_eq!(text(Work::Local), "1223 ms = queue 70 + compute 251 + cache 502 + stall 250 + batch 150");
+        assert_eq!(Quote { queue_us: 0, ..BUSY }.cost(0).to_string(), "0 ms");
+        assert_eq!(Quote { queue_us: 0, leaves_session: true, ..BUSY }.cost(0).to_string(), "300 ms = session 300");
+    }
+
+    proptest! {
+        /// The search skips endpoints by this bound.
+        #[test]
+        fn cached_tokens_never_save_more_than_the_bound(
+            work in prop::sample::select(vec![Work::Prefill, Work::Decode { transfer_us: 7 }, Work::Whole, Work::Local]),
+            (pace_us, usual_pace_us, responses) in (1..5_000_u64, 1..5_000_u64, 1..600_u64),
+            (uncached, cached) in (0..100_000_u64, 0..100_000_u64),
+        ) {
+            let quote = Quote { work, pace_us, usual_pace_us, responses, ..BUSY };
+            let saved = quote.cost(uncached + cached).total_us() - quote.cost(uncached).total_us();
+            prop_assert!(saved <= cached * quote.max_saving_us());
+        }
+    }
+}

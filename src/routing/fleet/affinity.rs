@@ -1,0 +1,83 @@
+//! What draws a request to an endpoint besides its prompt: its session and its previous response. And what frees it
+//! from one: a prefix that is too popular for the endpoints that have it.
+
+use serde::{Deserialize, Serialize};
+
+use super::search::Purpose;
+use super::{EndpointId, EngineId, Fleet, Target};
+use crate::core::Mono;
+use crate::routing::Demand;
+use crate::routing::recent::Recent;
+
+/// The endpoints that last served a session.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct Session {
+    prefill: Option<EndpointId>,
+    response: Option<EndpointId>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Affinity {
+    sessions: Recent<Session>,
+    /// The engine that has stored each response.
+    responses: Recent<EngineId>,
+    /// By the last block of a prefix: how much longer its requests have waited than they would have on the least loaded
+    /// endpoint, in microseconds.
+    waited_us: Recent<u64>,
+}
+
+impl Affinity {
+    pub(super) fn session_endpoint(&self, demand: &Demand, purpose: Purpose) -> Option<EndpointId> {
+        let session = self.sessions.get(demand.session?)?;
+        if purpose == Purpose::Prefill { session.prefill } else { session.response }
+    }
+
+    pub(super) fn move_session(&mut self, now: Mono, demand: &Demand, purpose: Purpose, endpoint: EndpointId) {
+        let Some(key) = demand.session else { return };
+        let mut session = self.sessions.get(key).unwrap_or_default();
+        *if purpose == Purpose::Prefill { &mut session.prefill } else { &mut session.response } = Some(endpoint);
+        self.sessions.insert(now, key, session);
+    }
+
+    /// The engine that has the response which the request continues, if that is known.
+    pub(super) fn storing_engine(&self, demand: &Demand) -> Option<EngineId> {
+        self.responses.get(demand.previous_response?)
+    }
+
+    /// Whether waiting for a prefix has cost as much as computing it once more. This is the rule of ski rental: whatever
+    /// requests follow, it costs at most twice what the best choice would have.
+    pub(super) fn is_hot(&self, last_block: u64, compute_us: u64) -> bool {
+        self.waited_us.get(last_block).is_some_and(|waited_us| waited_us >= compute_us)
+    }
+
+    pub(super) fn record(&mut self, now: Mono, prefix: PrefixUse) {
+        match prefix {
+            PrefixUse::Waited { last_block, us } => {
+                let before = self.waited_us.get(last_block).unwrap_or(0);
+                self.waited_us.insert(now, last_block, before.saturating_add(us));
+            }
+            PrefixUse::Spread { last_block } => self.waited_us.remove(last_block),
+        }
+    }
+}
+
+/// What a choice means for the popularity of the request's cached prefix.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum PrefixUse {
+    /// The request took an endpoint with more load, to have it.
+    Waited { last_block: u64, us: u64 },
+    /// Another endpoint computes it.
+    Spread { last_block: u64 },
+}
+
+impl Fleet {
+    /// `target` has generated, and perhaps stored, the response with this key.
+    pub(in crate::routing) fn record_response(&mut self, now: Mono, key: u64, target: &Target) {
+        self.affinity.responses.insert(now, key, target.endpoint.engine);
+    }
+
+    /// The sessions and responses that were forgotten for lack of space, since the start.
+    pub(crate) fn forgotten_sessions(&self) -> u64 {
+        self.affinity.sessions.dropped_early() + self.affinity.responses.dropped_early()
+    }
+}

@@ -1,0 +1,53 @@
+//! Corrects the gateway's estimates by the usage that engines report: the size of prompts, and what is cached.
+
+use super::{Fleet, Target};
+use crate::routing::{Demand, Usage};
+
+/// The tokens of a shorter prompt are mostly those of its template.
+const MIN_SIZE_TOKENS: u64 = 256;
+/// The weight of a new sample in the moving average.
+const WEIGHT: f64 = 0.125;
+/// No tokenizer has fewer or more tokens in four bytes.
+const RATIOS: (f64, f64) = (0.1, 4.0);
+/// A shorter prefix may be missing only because the engine's blocks are larger.
+const MIN_MISS_TOKENS: u64 = 512;
+
+impl Fleet {
+    /// Scales the size of a text prompt by what its model's engines have counted. Calling it again has no effect.
+    pub(crate) fn calibrate(&self, demand: &mut Demand) {
+        if let Some(ratio) = self.token_ratios.get(demand.model.as_deref().unwrap_or("")).filter(|_| demand.is_text) {
+            demand.tokens = (demand.block_tokens as f64 * ratio).ceil() as u64;
+        }
+    }
+
+    /// `computed_on` is the endpoint that reported it, unless that has fetched the prompt from another.
+    pub(in crate::routing) fn record_usage(&mut self, demand: &Demand, usage: Usage, computed_on: Option<&Target>) {
+        if demand.is_text && demand.block_tokens >= MIN_SIZE_TOKENS {
+            let sample = (usage.prompt_tokens as f64 / demand.block_tokens as f64).clamp(RATIOS.0, RATIOS.1);
+            let model = demand.model.as_deref().unwrap_or("");
+            match self.token_ratios.get_mut(model) {
+                Some(ratio) => *ratio += WEIGHT * (sample - *ratio),
+                None => _ = self.token_ratios.insert(model.to_owned(), sample),
+            }
+        }
+        let Some((target, cached)) = computed_on.zip(usage.cached_tokens) else { return };
+        // As a share of the prompt, so that an error in its size is no miss.
+        let expected =
+            demand.tokens.saturating_sub(target.uncached_tokens) * usage.prompt_tokens / demand.tokens.max(1);
+        if expected >= MIN_MISS_TOKENS
+            && cached < expected / 2
+            && let Some(last_use) = target.prefix_use
+            && let Some(endpoint) = self.endpoint_mut(target.endpoint)
+        {
+            // The engine evicts in the same order as the index, so all that is older has gone too.
+            endpoint.prefixes.evict_through(last_use);
+        }
+    }
+
+    /// Keeps the ratios bounded by the models that engines have.
+    pub(super) fn expire_token_ratios(&mut self) {
+        let mut ratios = std::mem::take(&mut self.token_ratios);
+        ratios.retain(|model, _| model.is_empty() || self.has_model(model));
+        self.token_ratios = ratios;
+    }
+}

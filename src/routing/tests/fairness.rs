@@ -1,0 +1,99 @@
+//! The order of the queue within a class, and early shedding.
+
+use super::*;
+
+/// One engine with one session, which is in use. Returns the request that has it.
+fn full() -> (Gateway, u64) {
+    let mut status = worker();
+    status.load.max_sessions = 1;
+    let mut gateway = Gateway::direct([("w0", status)]);
+    let running = gateway.begin(&short(), "aggregated w0");
+    (gateway, running)
+}
+
+fn of_client(client: char, tokens: usize) -> Demand {
+    Demand { client: client.into(), max_output_tokens: Some(100), ..runs(&[(client, tokens - 100)]) }
+}
+
+/// Frees the session and lets all waiting requests look for it, newest first. Returns the one that got it.
+fn next_served(gateway: &mut Gateway, running: u64, waiting: &mut Vec<u64>) -> u64 {
+    gateway.end(running);
+    let served =
+        Vec::from_iter(waiting.iter().rev().copied().filter(|it| gateway.next(*it, StepResult::Waited) != "wait"));
+    assert_eq!(served.len(), 1);
+    waiting.retain(|request| *request != served[0]);
+    served[0]
+}
+
+#[test]
+fn clients_take_turns_by_tokens_and_each_is_served_in_order_of_arrival() {
+    let (mut gateway, mut running) = full();
+    let clients = "HHHLLLLLLL";
+    let enqueue = |client| gateway.begin(&of_client(client, if client == 'H' { 900 } else { 300 }), "wait");
+    let mut waiting = Vec::from_iter(clients.chars().map(enqueue));
+    let order = [(); 10].map(|()| {
+        running = next_served(&mut gateway, running, &mut waiting);
+        running
+    });
+    assert_eq!(order, [1, 4, 5, 6, 2, 7, 8, 9, 3, 10]);
+}
+
+#[test]
+fn a_newcomer_does_not_take_the_session_that_was_freed_for_a_waiting_request() {
+    let (mut gateway, running) = full();
+    let waiting = gateway.begin(&short(), "wait");
+    gateway.end(running);
+    assert_eq!(gateway.start(&short()), "wait");
+    assert_eq!(gateway.next(waiting, StepResult::Waited), "aggregated w0");
+}
+
+#[test]
+fn a_client_cannot_save_up_turns() {
+    let (mut gateway, mut running) = full();
+    let mut waiting = Vec::from_iter((0..8).map(|_| gateway.begin(&of_client('A', 300), "wait")));
+    for _ in 0..4 {
+        running = next_served(&mut gateway, running, &mut waiting);
+    }
+    waiting.extend((0..3).map(|_| gateway.begin(&of_client('B', 300), "wait")));
+    let order = [(); 5].map(|()| {
+        running = next_served(&mut gateway, running, &mut waiting);
+        running
+    });
+    assert_eq!(order, [9, 5, 10, 6, 11]);
+}
+
+#[test]
+fn small_requests_overtake_a_large_one_only_for_a_while() {
+    let mut status = unlimited(worker());
+    (status.load.running, status.load.kv_tokens_free) = (1, 900);
+    let mut gateway = Gateway::direct([("w0", status)]);
+    let large = gateway.begin(&long('a'), "wait");
+    assert_eq!(gateway.at(1_999).route(&short()), "aggregated w0");
+    let small = gateway.at(2_000).begin(&short(), "wait");
+    gateway.change("w0", |status| status.load.kv_tokens_free = 1_100);
+    assert_eq!([large, small].map(|request| gateway.next(request, StepResult::Waited)), ["aggregated w0"; 2]);
+}
+
+#[test]
+fn a_queue_for_one_model_does_not_hold_up_another() {
+    let (mut gateway, _) = full();
+    gateway.poll("w1", EngineStatus { models: vec![model("other")], ..worker() });
+    (0..10).for_each(|_| _ = gateway.begin(&short(), "wait"));
+    assert_eq!(gateway.route(&Demand { model: Some("other".into()), ..short() }), "aggregated w1");
+}
+
+#[test]
+fn under_sustained_overload_a_request_that_would_time_out_is_shed_at_once() {
+    let (mut gateway, mut running) = full();
+    let heavy = of_client('H', 300);
+    let mut waiting = Vec::from_iter((0..110).map(|_| gateway.begin(&heavy, "wait")));
+    for _ in 0..16 {
+        running = next_served(gateway.after(500), running, &mut waiting);
+    }
+    let shed = gateway.begin(&heavy, "503 engines_full");
+    assert!(gateway.message(shed).contains("the queue would take about 47 s"), "{}", gateway.message(shed));
+    assert_eq!(gateway.route(&of_client('L', 300)), "wait", "another client is next");
+    waiting.drain(20..).for_each(|request| _ = gateway.end(request));
+    assert_eq!(gateway.route(&heavy), "wait");
+    assert_eq!(gateway.begin_as(&heavy, Class::FIRST, Some(gateway.now.plus_ms(5_000))).1, "504 deadline_exceeded");
+}
