@@ -23,6 +23,7 @@ mod response;
 mod server;
 mod status;
 mod store;
+mod tokenize;
 mod transfer;
 
 use std::io;

@@ -89,6 +89,7 @@ async fn faults_are_set_for_the_engine_or_one_rank_and_bad_ones_change_nothing()
         (json!({"stall": "yes"}), "stall: invalid type"),
         (json!({"error_status": 200}), "allowed 400 to 599"),
         (json!({"slow_fetch_ms": {"p": u64::MAX}}), "0 to 3600000 ms"),
+        (json!({"slow_link": {"p": 0.5}}), "slow_link: allowed at most 256 engines, with 1 to 10000 each"),
         (json!({"stal": true}), "unknown field `stal`, expected one of `slow`, `stall`"),
         (json!([]), "expected a JSON object"),
     ] {

@@ -242,3 +242,77 @@ async fn sglang_has_its_native_route_and_reports_each_rank() {
     engine.set_faults(|faults| faults.sleep = true);
     assert_eq!((read(&engine, "/ready").await.status, read(&engine, "/health").await.status), (503, 200));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_prefill_stalls_the_batch_whatever_the_stream_interval() {
+    for stream_interval in [1, 1_000] {
+        let (prefill_time, token_time) = (Duration::from_secs(1), Duration::from_millis(100));
+        let engine = Engine::start(Options { prefill_time, token_time, stream_interval, ..options() }).unwrap();
+        // The first decodes for 10 s. The second is prefilled for 20 s meanwhile, during which a step takes 1.124 s.
+        let bodies =
+            [json!({"prompt": "x", "max_tokens": 101}), json!({"prompt": "y".repeat(80_000), "max_tokens": 1})];
+        let start = tokio::time::Instant::now();
+        // A paused clock jumps to the first timer, so yield until the engine has come this far.
+        let send_after = async |output_tokens: u64, body: &Value| {
+            while engine.counters()[0].output_tokens < output_tokens {
+                tokio::time::advance(Duration::from_micros(10)).await;
+            }
+            send(&engine, PLAIN, body).await
+        };
+        tokio::join!(send_after(0, &bodies[0]), send_after(1, &bodies[1]), async {
+            while engine.counters()[0].requests < 2 {
+                tokio::task::yield_now().await;
+            }
+        });
+        let seconds = start.elapsed().as_secs();
+        assert!((27..=29).contains(&seconds), "{seconds} s at interval {stream_interval}");
+    }
+}
+
+#[tokio::test]
+async fn fetches_over_a_slow_link_take_longer_and_queue() {
+    let prefill = start(Kind::Vllm, Role::Prefill, 1);
+    let fetch_latency = Duration::from_millis(1);
+    let decode = Engine::start(Options { role: Role::Decode, fetch_latency, ..options() }).unwrap();
+    decode.set_faults(|faults| _ = faults.slow_link.insert(prefill.name().to_owned(), 100.0));
+    let split = async |body: Value| {
+        let leg = with(body.clone(), &json!({"kv_transfer_params": {"do_remote_decode": true}}));
+        let params = json!({"kv_transfer_params": send(&prefill, PLAIN, &leg).await.json()["kv_transfer_params"]});
+        assert_eq!(send(&decode, PLAIN, &with(body.clone(), &params)).await.choice(0), expected_text(&body));
+    };
+    let began = std::time::Instant::now();
+    tokio::join!(split(plain(0)), split(plain(1)), split(plain(2)));
+    assert!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
+}
+
+#[tokio::test]
+async fn vllm_tokenizes_and_renders_a_prompt_as_it_would_for_generation() {
+    let engine = start(Kind::Vllm, Role::Both, 1);
+    for (path, body, pointer) in [(CHAT, chat(0), "/token_ids"), (PLAIN, plain(0), "/0/token_ids")] {
+        let tokenized = send(&engine, "/tokenize", &body).await.json();
+        let rendered = send(&engine, &format!("{path}/render"), &body).await.json();
+        assert_eq!(rendered.pointer(pointer), Some(&tokenized["tokens"]));
+        let body = with(body, &json!({"stream": false}));
+        assert_eq!(send(&engine, path, &body).await.json()["usage"]["prompt_tokens"], tokenized["count"]);
+    }
+    assert_eq!(send(&engine, "/tokenize", &json!({})).await.status, 400);
+    assert_eq!(send(&engine, "/tokenize", &json!({"model": "other", "prompt": "a"})).await.status, 404);
+}
+
+#[tokio::test]
+async fn each_engine_reports_its_load_and_empties_its_cache_on_its_own_routes() {
+    let body = json!({"prompt": "x".repeat(400), "max_tokens": 2});
+    for (kind, reset, load, pointer) in [
+        (Kind::Vllm, "/reset_prefix_cache", "/load", "/server_load"),
+        (Kind::Sglang, "/flush_cache", "/get_load", "/0/num_reqs"),
+    ] {
+        let engine = start(kind, Role::Both, 1);
+        assert_eq!(read(&engine, load).await.json().pointer(pointer), Some(&json!(0)));
+        send(&engine, PLAIN, &body).await;
+        assert_eq!(send(&engine, reset, &json!({})).await.status, 200);
+        for cached in [0, 96] {
+            let usage = &send(&engine, PLAIN, &body).await.json()["usage"];
+            assert_eq!(usage["prompt_tokens_details"]["cached_tokens"], cached);
+        }
+    }
+}

@@ -31,6 +31,8 @@ pub struct Faults {
     pub loading: bool,
     /// Milliseconds added to each KV fetch from the engines with these names.
     pub slow_fetch_ms: BTreeMap<String, u64>,
+    /// KV fetches from the engines with these names take this many times as long, and queue for the link.
+    pub slow_link: BTreeMap<String, f64>,
     /// A decode leg does not wait for its KV, and responds with wrong text and status 200.
     pub skip_fetch: bool,
     /// Reported as running in addition to the real requests, as if another gateway had sent them.
@@ -50,6 +52,7 @@ impl Default for Faults {
             unhealthy: false,
             loading: false,
             slow_fetch_ms: BTreeMap::new(),
+            slow_link: BTreeMap::new(),
             skip_fetch: false,
             extra_running: 0,
             extra_waiting: 0,
@@ -77,6 +80,10 @@ impl Faults {
         let max_ms = MAX_TIME.as_secs() * 1_000;
         if self.slow_fetch_ms.len() > MAX_SLOW_PEERS || self.slow_fetch_ms.values().any(|ms| *ms > max_ms) {
             return Err(format!("slow_fetch_ms: allowed at most {MAX_SLOW_PEERS} engines, with 0 to {max_ms} ms each"));
+        }
+        let is_valid = |factor: &f64| (1.0..=MAX_SLOW).contains(factor);
+        if self.slow_link.len() > MAX_SLOW_PEERS || !self.slow_link.values().all(is_valid) {
+            return Err(format!("slow_link: allowed at most {MAX_SLOW_PEERS} engines, with 1 to {MAX_SLOW} each"));
         }
         Ok(())
     }

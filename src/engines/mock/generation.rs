@@ -249,6 +249,7 @@ impl Generation {
         lock(&rank.stats).histograms.queue.observe(self.arrived.elapsed().as_secs_f64(), 1);
         let faults = self.connection.shared.faults_of(rank);
         source.query.slow_fetch_ms = faults.slow_fetch_ms;
+        source.query.slow_link = faults.slow_link;
         // Every sequence reads the same remote blocks, and the first read frees them.
         for (index, prompt) in self.request.sequences().enumerate() {
             let local = rank.cached_tokens(prompt, options);
@@ -275,16 +276,39 @@ impl Generation {
         Ok(())
     }
 
-    /// Takes the time of `count` decode steps at the current batch size.
+    /// Takes the time of `count` decode steps. A single step keeps the length that it began with. Several follow the
+    /// batch and the prefills as those change, so the stream interval does not affect how long a response takes.
     async fn decode_steps(&mut self, count: usize) {
+        let mut from = self.due + self.due.elapsed().saturating_sub(MAX_CATCH_UP);
+        let mut steps = count as f64;
+        let due = loop {
+            let (batch, prefill) = (self.rank.running.changed(), self.rank.prefilling.changed());
+            let step = self.step_time();
+            let due = from + scaled(step, steps);
+            if count == 1 || due <= Instant::now() {
+                break due;
+            }
+            tokio::select! {
+                biased;
+                () = sleep_until(due) => break due,
+                () = batch => {}
+                () = prefill => {}
+            }
+            let now = Instant::now().min(due);
+            steps -= (now - from).as_secs_f64() / step.as_secs_f64();
+            from = now;
+        };
+        self.due = self.work_until(due).await;
+    }
+
+    /// The length of a decode step with the rank's current batch and prefill.
+    fn step_time(&self) -> Duration {
         let (shared, rank) = (&self.connection.shared, &self.rank);
         let chunk = rank.prefilling.get().min(PREFILL_CHUNK_TOKENS);
         let step = shared.options.token_time
             + scaled(shared.options.batch_time, rank.running.get().saturating_sub(1) as f64)
             + scaled(shared.options.prefill_time, chunk as f64 / 1_000.0);
-        let behind = self.due.elapsed().saturating_sub(MAX_CATCH_UP);
-        let due = self.due + behind + scaled(step, count as f64 * shared.faults_of(rank).slow);
-        self.due = self.work_until(due).await;
+        scaled(step, shared.faults_of(rank).slow)
     }
 
     /// Sleeps until `due`, and then for as long as the rank is paused. Returns when the work counts as done.

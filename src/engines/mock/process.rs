@@ -27,6 +27,8 @@ pub(super) struct Shared {
     pub(super) faults: watch::Sender<Vec<Faults>>,
     pub(super) log: Mutex<RequestLog>,
     pub(super) store: KvStore,
+    /// Held by the fetch that is using a link with the fault `slow_link`.
+    pub(super) slow_link: tokio::sync::Mutex<()>,
     /// Whether the engine is down with no restart pending.
     pub(super) exited: watch::Sender<bool>,
     /// The parent of every incarnation's `exit`.
@@ -43,6 +45,7 @@ impl Shared {
             faults: watch::Sender::new(vec![options.faults.clone(); options.ranks]),
             log: Mutex::default(),
             store: KvStore::new(options.effective_kv_timeout()),
+            slow_link: tokio::sync::Mutex::default(),
             exited: watch::Sender::new(false),
             options,
             address,

@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use serde::Serialize;
-use tokio::sync::Semaphore;
+use tokio::sync::futures::Notified;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use super::cache::PrefixCache;
@@ -91,6 +92,10 @@ impl Rank {
         }
     }
 
+    pub(super) fn clear_cache(&self) {
+        *lock(&self.cache) = PrefixCache::default();
+    }
+
     pub(super) fn used_blocks(&self, options: &Options) -> usize {
         options.blocks() - self.blocks.available_permits()
     }
@@ -98,16 +103,27 @@ impl Rank {
 
 /// A count that stays right when a request is cancelled, because guards undo their additions.
 #[derive(Default)]
-pub(super) struct Gauge(Arc<AtomicUsize>);
+pub(super) struct Gauge(Arc<Count>);
+
+#[derive(Default)]
+struct Count {
+    value: AtomicUsize,
+    changed: Notify,
+}
 
 pub(super) struct GaugeGuard {
-    gauge: Arc<AtomicUsize>,
+    gauge: Arc<Count>,
     amount: usize,
 }
 
 impl Gauge {
     pub(super) fn get(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
+        self.0.value.load(Ordering::Relaxed)
+    }
+
+    /// Completes at the first change after this call.
+    pub(super) fn changed(&self) -> Notified<'_> {
+        self.0.changed.notified()
     }
 
     pub(super) fn add(&self, amount: usize) -> GaugeGuard {
@@ -119,13 +135,15 @@ impl Gauge {
 
 impl GaugeGuard {
     pub(super) fn grow(&mut self, amount: usize) {
-        self.gauge.fetch_add(amount, Ordering::Relaxed);
+        self.gauge.value.fetch_add(amount, Ordering::Relaxed);
+        self.gauge.changed.notify_waiters();
         self.amount += amount;
     }
 }
 
 impl Drop for GaugeGuard {
     fn drop(&mut self) {
-        self.gauge.fetch_sub(self.amount, Ordering::Relaxed);
+        self.gauge.value.fetch_sub(self.amount, Ordering::Relaxed);
+        self.gauge.changed.notify_waiters();
     }
 }

@@ -72,7 +72,7 @@ impl Route {
         }
     }
 
-    fn prompts(self, body: &Value, tokenizer: &Tokenizer<'_>) -> Option<Vec<Prompt>> {
+    pub(super) fn prompts(self, body: &Value, tokenizer: &Tokenizer<'_>) -> Option<Vec<Prompt>> {
         let prompt = match (self, field(body, self.prompt_field())) {
             (Self::SglangGenerate, Value::Null) => return tokenizer.batch(field(body, "input_ids")),
             (Self::Completions | Self::SglangGenerate, prompts) => return tokenizer.batch(prompts),

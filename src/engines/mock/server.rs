@@ -26,7 +26,7 @@ use super::process::{Connection, Process, Shared};
 use super::rank::{GaugeGuard, Rank};
 use super::request::{Request, Route, flag};
 use super::response::{Responder, error_events};
-use super::{Connector, Faults, Kind, control, field, lock, status};
+use super::{Connector, Faults, Kind, control, field, lock, status, tokenize};
 
 pub(super) type Response = hyper::Response<UnsyncBoxBody<Bytes, Infallible>>;
 
@@ -127,7 +127,9 @@ async fn handle(connection: &Arc<Connection>, request: hyper::Request<Incoming>)
         Some(route) if head.method == Method::POST => generate(connection, route, &head, &body, body_bytes).await,
         route => {
             shared.wait_while(None, |faults| faults.hang).await;
-            gate(shared, &head).unwrap_or_else(|| status::handle(connection, &head, route.is_some()))
+            gate(shared, &head)
+                .or_else(|| tokenize::handle(&shared.options, &head, &body))
+                .unwrap_or_else(|| status::handle(connection, &head, route.is_some()))
         }
     }
 }

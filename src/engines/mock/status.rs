@@ -1,4 +1,4 @@
-//! The routes on which an engine reports its health, settings and load.
+//! The routes on which an engine reports its health, settings and load, and the one that empties its prefix caches.
 
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
@@ -12,6 +12,13 @@ use super::{Connector, Kind, Options, Role};
 /// Responds to anything but a generation request. `is_generation_path` is for one with the wrong method.
 pub(super) fn handle(connection: &Connection, head: &Parts, is_generation_path: bool) -> Response {
     let detail = |status: StatusCode| response(status, JSON, json!({"detail": status.canonical_reason()}).to_string());
+    let reset_path = if connection.shared.options.kind == Kind::Vllm { "/reset_prefix_cache" } else { "/flush_cache" };
+    if head.method == Method::POST && head.uri.path() == reset_path {
+        for rank in &connection.process.ranks {
+            rank.clear_cache();
+        }
+        return response(StatusCode::OK, "text/plain", String::new());
+    }
     match get(connection, head.uri.path()) {
         Some(response) if head.method == Method::GET => response,
         None if !is_generation_path => detail(StatusCode::NOT_FOUND),
@@ -39,6 +46,7 @@ fn get(connection: &Connection, path: &str) -> Option<Response> {
         }
         (_, "/v1/models") => models(connection),
         (Kind::Vllm, "/version") => json!({"version": options.version.as_deref().unwrap_or("0.32.0")}),
+        (Kind::Vllm, "/load") => json!({"server_load": connection.process.in_flight.get()}),
         (Kind::Vllm, "/query") if options.vllm_connector() == Some(Connector::Mooncake) => {
             let ranks = connection.process.ranks.iter();
             ranks.map(|rank| (rank.global.to_string(), json!({"engine_id": rank.engine_id}))).collect()
@@ -47,6 +55,7 @@ fn get(connection: &Connection, path: &str) -> Option<Response> {
             server_info(options, shared.address.port())
         }
         (Kind::Sglang, "/v1/loads") => loads(connection),
+        (Kind::Sglang, "/get_load") => metrics::snapshots(connection).iter().map(legacy_load).collect(),
         _ => return None,
     };
     Some(ok(&body))
@@ -99,4 +108,12 @@ fn loads(connection: &Connection) -> Value {
         })
     };
     json!({"loads": metrics::snapshots(connection).into_iter().map(load).collect::<Value>()})
+}
+
+/// The older form of a rank's load, which sglang-router polls.
+fn legacy_load(rank: &Snapshot) -> Value {
+    json!({
+        "dp_rank": rank.global, "num_reqs": rank.running + rank.waiting, "num_waiting_reqs": rank.waiting,
+        "num_tokens": rank.used_tokens
+    })
 }

@@ -11,9 +11,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep};
 
 use super::error::ApiError;
-use super::options::MAX_TIME;
+use super::options::{MAX_TIME, scaled};
 use super::process::{Connection, Process};
 use super::store::TransferError;
 
@@ -46,6 +47,9 @@ pub(super) struct Query {
     pub(super) time_us: u64,
     /// The decode rank's fault of this name; the prefill engine looks itself up.
     pub(super) slow_fetch_ms: BTreeMap<String, u64>,
+    /// Likewise.
+    #[serde(default)]
+    pub(super) slow_link: BTreeMap<String, f64>,
 }
 
 /// The response body of a fetch.
@@ -82,9 +86,14 @@ pub(super) async fn serve(connection: &Connection, query: &Query) -> Result<Fetc
         shared.store.wait(&mut progress, |progress| progress.computed).await?;
     }
     let extra = Duration::from_millis(query.slow_fetch_ms.get(&shared.name).copied().unwrap_or_default());
-    let time = (Duration::from_micros(query.time_us) + extra).min(MAX_TIME);
-    if !time.is_zero() {
-        tokio::time::sleep(time).await;
+    let mut time = (Duration::from_micros(query.time_us) + extra).min(MAX_TIME);
+    if let Some(&factor) = query.slow_link.get(&shared.name) {
+        let began = Instant::now();
+        let _link = shared.slow_link.lock().await;
+        sleep(scaled(time, factor)).await;
+        time = began.elapsed();
+    } else if !time.is_zero() {
+        sleep(time).await;
     }
     let kv = shared.store.take(query.key, rank)?;
     if query.concurrent && kv.is_none() {

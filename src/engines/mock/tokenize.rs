@@ -1,0 +1,51 @@
+//! vLLM's routes that return the tokens of a prompt without generating. Routers call them to match prefixes.
+
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode};
+use serde_json::Value;
+
+use super::error::ApiError;
+use super::prompt::{Prompt, Tokenizer};
+use super::request::Route;
+use super::server::{JSON, Response, error_response, response};
+use super::{Kind, Options, field};
+
+/// `None` if the request is for another route.
+pub(super) fn handle(options: &Options, head: &Parts, body: &[u8]) -> Option<Response> {
+    let rendered = match head.uri.path() {
+        _ if options.kind != Kind::Vllm || head.method != Method::POST => return None,
+        "/tokenize" => None,
+        "/v1/chat/completions/render" => Some(Route::Chat),
+        "/v1/completions/render" => Some(Route::Completions),
+        _ => return None,
+    };
+    let body: Value = serde_json::from_slice(body).unwrap_or_default();
+    Some(match tokens(options, rendered, &body) {
+        Ok(text) => response(StatusCode::OK, JSON, text),
+        Err(error) => error_response(&error),
+    })
+}
+
+/// The response body of the render route of `rendered`, or else of `/tokenize`.
+fn tokens(options: &Options, rendered: Option<Route>, body: &Value) -> Result<String, ApiError> {
+    let model = field(body, "model").as_str().unwrap_or(options.model());
+    if !options.models.iter().chain(&options.adapters).any(|known| known == model) {
+        return Err(ApiError::new(StatusCode::NOT_FOUND, "The model does not exist."));
+    }
+    let route = rendered.unwrap_or(if field(body, "messages").is_null() { Route::Completions } else { Route::Chat });
+    let prompts = route.prompts(body, &Tokenizer { model, block_tokens: usize::MAX }).unwrap_or_default();
+    // Written as text, because a JSON tree of a long prompt's tokens is costly.
+    let ids = |prompt: &Prompt| serde_json::to_string(&prompt.tokens).unwrap_or_default();
+    let render = |prompt: &Prompt| {
+        format!(r#"{{"request_id":"render","model":"{model}","token_ids":{},"sampling_params":{{}}}}"#, ids(prompt))
+    };
+    match (rendered, prompts.as_slice()) {
+        (None, [prompt]) => {
+            let (count, limit) = (prompt.tokens.len(), options.context_tokens());
+            Ok(format!(r#"{{"count":{count},"max_model_len":{limit},"tokens":{}}}"#, ids(prompt)))
+        }
+        (Some(Route::Chat), [prompt]) => Ok(render(prompt)),
+        (Some(_), [_, ..]) => Ok(format!("[{}]", prompts.iter().map(render).collect::<Vec<_>>().join(","))),
+        _ => Err(ApiError::bad_request("prompt or messages: missing, empty or of the wrong type")),
+    }
+}
