@@ -1,0 +1,72 @@
+"""Starts the processes of a heat, calls their HTTP APIs, and ends them."""
+
+import contextlib
+import http.client
+import json
+import os
+import signal
+import subprocess
+import time
+from pathlib import Path
+from typing import Any
+
+START_TIMEOUT_S = 90
+
+
+class HeatError(Exception):
+    """The heat could not be run, so it has no result."""
+
+
+class Processes:
+    """Each process leads a process group, and logs to a file in `folder`."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.children: dict[str, subprocess.Popen[bytes]] = {}
+
+    def start(self, name: str, command: list[str], **variables: str) -> None:
+        # The caller's proxies and Seam settings must not reach the programs under test.
+        env = {"PATH": os.environ["PATH"], "HOME": str(self.folder), **variables}
+        with (self.folder / f"{name}.log").open("w") as log:
+            self.children[name] = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=env, cwd=self.folder, process_group=0
+            )
+
+    def check(self) -> None:
+        for name, child in self.children.items():
+            if child.poll() is not None:
+                raise HeatError(f"{name} exited with status {child.returncode}")
+
+    def wait_for_port(self, port: int) -> None:
+        deadline = time.monotonic() + START_TIMEOUT_S
+        while time.monotonic() < deadline:
+            self.check()
+            with contextlib.suppress(OSError), contextlib.closing(http.client.HTTPConnection("127.0.0.1", port)) as to:
+                return to.connect()
+            time.sleep(0.1)
+        raise HeatError(f"nothing listens on port {port} after {START_TIMEOUT_S} s")
+
+    def cpu_s(self) -> float:
+        ticks = 0
+        for child in self.children.values():
+            with contextlib.suppress(OSError):
+                fields = Path(f"/proc/{child.pid}/stat").read_text().rpartition(")")[2].split()
+                ticks += int(fields[11]) + int(fields[12])
+        return ticks / os.sysconf("SC_CLK_TCK")
+
+    def close(self) -> None:
+        for child in self.children.values():
+            if child.returncode is None:
+                os.killpg(child.pid, signal.SIGKILL)
+                child.wait()
+
+
+def call(port: int, method: str, path: str, body: object = None) -> Any:
+    """Returns the JSON of a successful response."""
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=10)) as to:
+        to.request(method, path, None if body is None else json.dumps(body), {"content-type": "application/json"})
+        response = to.getresponse()
+        text = response.read()
+    if response.status >= 300:
+        raise HeatError(f"{method} {path} on port {port}: status {response.status}: {text[:200]!r}")
+    return json.loads(text)

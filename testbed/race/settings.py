@@ -1,0 +1,33 @@
+"""The other routers' versions, and the settings with which each runs in each shape."""
+
+VERSIONS = {"vllm-router": "0.1.17", "smg": "1.13.0", "sglang-router": "0.3.2"}
+SEAM = ("seam", "seam-agents")
+ROUTERS = (*SEAM, *VERSIONS)
+
+FLAGS = {
+    "cache": "--policy cache_aware",
+    "cache-4": "--policy cache_aware --balance-abs-threshold 4",
+    "cache-8": "--policy cache_aware --balance-abs-threshold 8",
+    "cache-16": "--policy cache_aware --balance-abs-threshold 16",
+    # A match that is no more than the shared system prompt does not count.
+    "strict": "--policy cache_aware --cache-threshold 0.7",
+    "strict-8": "--policy cache_aware --cache-threshold 0.7 --balance-abs-threshold 8",
+    "two": "--policy power_of_two",
+}
+
+# For each shape, the settings of vllm-router, smg and sglang-router. README.md says how they were chosen.
+BEST = {
+    "pd": ("cache-4", "cache-4", "two"),
+    "plain": ("cache", "cache-8", "cache"),
+    "ranks": ("cache", "cache", "cache"),
+    "plain-slow": ("cache-8", "cache-8", "cache-8"),
+    "slow-pair": ("cache-4", "cache-4", "two"),
+    "slow-decode": ("cache-4", "cache-4", "two"),
+    "doubling": ("cache-8", "cache-8", "cache-8"),
+    "agents": ("strict-8", "strict-8", "strict-8"),
+}
+
+
+def best(router: str, shape: str) -> str:
+    """The name of a router's settings; empty for Seam, which runs with its defaults."""
+    return dict(zip(VERSIONS, BEST[shape], strict=True)).get(router, "")
