@@ -270,6 +270,17 @@ async fn a_prefill_stalls_the_batch_whatever_the_stream_interval() {
 }
 
 #[tokio::test]
+async fn tokens_are_counted_before_their_stream_event_is_complete() {
+    let token_time = Duration::from_secs(1) / 10;
+    let engine = Engine::start(Options { token_time, stream_interval: 1_000, ..options() }).unwrap();
+    let body = json!({"prompt": "x", "max_tokens": 1_000});
+    tokio::select! {
+        reply = send(&engine, PLAIN, &body) => panic!("{reply:?}"),
+        () = until("tokens are counted", async || engine.counters()[0].output_tokens > 1) => {}
+    }
+}
+
+#[tokio::test]
 async fn fetches_over_a_slow_link_take_longer_and_queue() {
     let prefill = start(Kind::Vllm, Role::Prefill, 1);
     let fetch_latency = Duration::from_millis(1);

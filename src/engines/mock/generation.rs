@@ -21,6 +21,8 @@ use super::{Faults, lock};
 const PREFILL_CHUNK_TOKENS: usize = 1_024;
 /// How far decoding may catch up after a late timer, so that its average rate is right.
 const MAX_CATCH_UP: Duration = Duration::from_millis(5);
+/// How far the metrics may lag while a stream event of many tokens is being generated.
+const MAX_METRICS_LAG: Duration = Duration::from_millis(500);
 /// How often a request that waits for KV blocks looks for expired KV.
 const EXPIRY_POLL: Duration = Duration::from_millis(100);
 /// Used only for the transfer metrics.
@@ -107,21 +109,19 @@ impl Generation {
 
     /// Generates the next tokens of every sequence: the first token alone, then a stream interval at a time.
     pub(super) async fn advance(&mut self) {
-        let (is_first, began) = (self.generated == 0, Instant::now());
+        let is_first = self.generated == 0;
         let interval = if is_first { 1 } else { self.connection.shared.options.stream_interval };
         let count = interval.min(self.request.output_tokens - self.generated);
-        if !is_first {
-            self.decode_steps(count).await;
+        if is_first {
+            lock(&self.rank.stats).counters.output_tokens += self.sequences.len() as u64;
+        } else {
+            let (recorded, since) = self.decode_steps(count).await;
+            self.record_steps(count - recorded, since);
         }
         self.sequences.iter_mut().for_each(|sequence| sequence.generate(count));
         self.generated += count;
-        let tokens = (count * self.sequences.len()) as u64;
-        let mut stats = lock(&self.rank.stats);
-        stats.counters.output_tokens += tokens;
-        if !is_first {
-            stats.histograms.inter_token.observe(began.elapsed().as_secs_f64() / count as f64, tokens);
-        }
         if self.is_finished() {
+            let mut stats = lock(&self.rank.stats);
             stats.counters.finished += self.sequences.len() as u64;
             stats.histograms.end_to_end.observe(self.arrived.elapsed().as_secs_f64(), 1);
         }
@@ -278,7 +278,10 @@ impl Generation {
 
     /// Takes the time of `count` decode steps. A single step keeps the length that it began with. Several follow the
     /// batch and the prefills as those change, so the stream interval does not affect how long a response takes.
-    async fn decode_steps(&mut self, count: usize) {
+    ///
+    /// Records progress on the way, but never the last step. Returns how many steps it has recorded, and until when.
+    async fn decode_steps(&mut self, count: usize) -> (usize, Instant) {
+        let (mut recorded, mut since) = (0, Instant::now());
         let mut from = self.due + self.due.elapsed().saturating_sub(MAX_CATCH_UP);
         let mut steps = count as f64;
         let due = loop {
@@ -293,12 +296,26 @@ impl Generation {
                 () = sleep_until(due) => break due,
                 () = batch => {}
                 () = prefill => {}
+                () = sleep(MAX_METRICS_LAG) => {}
             }
             let now = Instant::now().min(due);
             steps -= (now - from).as_secs_f64() / step.as_secs_f64();
             from = now;
+            let done = ((count as f64 - steps) as usize).min(count - 1);
+            if done > recorded {
+                self.record_steps(done - recorded, since);
+                (recorded, since) = (done, now);
+            }
         };
         self.due = self.work_until(due).await;
+        (recorded, since)
+    }
+
+    fn record_steps(&self, steps: usize, since: Instant) {
+        let tokens = (steps * self.sequences.len()) as u64;
+        let mut stats = lock(&self.rank.stats);
+        stats.counters.output_tokens += tokens;
+        stats.histograms.inter_token.observe(since.elapsed().as_secs_f64() / steps as f64, tokens);
     }
 
     /// The length of a decode step with the rank's current batch and prefill.
