@@ -17,7 +17,7 @@ FLAGS = {
     "fetch-latency-ms": 2,
     "fetch-ms": 3.333,
     # An event for every token would cost more CPU than everything else together.
-    "stream-interval": 64,
+    "stream-interval": 256,
 }
 # A GPU that throttles, or shares its host with another job.
 SLOW_ENGINE = 4

@@ -19,7 +19,7 @@ from statistics import fmean
 import load
 import traffic
 from fleet import Fleet
-from processes import START_TIMEOUT_S, HeatError, Processes
+from processes import START_TIMEOUT_S, HeatError, Processes, machine_ticks
 from results import Result
 from routers import KINDS, PORT, Router
 from shapes import SHAPES
@@ -61,16 +61,24 @@ def wait_until_serving(router: Router) -> None:
         time.sleep(0.25)
 
 
-async def replay(requests: list[Request], event_s: float, fleet: Fleet, router: Router) -> list[load.Outcome]:
+async def replay(requests: list[Request], seconds: int, fleet: Fleet, router: Router) -> tuple[list[load.Outcome], int]:
+    """Returns the outcomes, and how busy the machine's CPUs were in percent."""
+
+    async def machine_busy() -> int:
+        idle_before, total_before = machine_ticks()
+        await asyncio.sleep(seconds)
+        idle, total = machine_ticks()
+        return round(100 - 100 * (idle - idle_before) / (total - total_before))
+
     async def event() -> None:
-        await asyncio.sleep(event_s)
+        await asyncio.sleep(seconds / 2)
         if fleet.shape.has_fault:
             await asyncio.to_thread(fleet.inject_fault)
         for engine in fleet.shape.added_engines():
             await asyncio.to_thread(router.add, engine)
 
-    outcomes, _ = await asyncio.gather(load.replay(PORT, requests), event())
-    return outcomes
+    outcomes, busy, _ = await asyncio.gather(load.replay(PORT, requests), machine_busy(), event())
+    return outcomes, busy
 
 
 def measure(requests: list[Request], seconds: int, fleet: Fleet, router: Router) -> Result:
@@ -78,7 +86,7 @@ def measure(requests: list[Request], seconds: int, fleet: Fleet, router: Router)
         return {"router": router.processes.cpu_s(), "engines": fleet.processes.cpu_s(), "load": time.process_time()}
 
     counters, cpu = fleet.counters(), cpu_s()
-    outcomes = asyncio.run(replay(requests, seconds / 2, fleet, router))
+    outcomes, busy = asyncio.run(replay(requests, seconds, fleet, router))
     fleet.processes.check()
     ranks = [after - before for before, after in zip(counters, fleet.counters(), strict=True)]
     total = sum(ranks, Counter[str]())
@@ -98,6 +106,7 @@ def measure(requests: list[Request], seconds: int, fleet: Fleet, router: Router)
         "failed": failures.total(),
         "failures": failures,
         "late_p99": quantile_ms([outcome.late_s for outcome in outcomes], 0.99),
+        "cpu_busy": busy,
         "cpu_s": {name: round(used - cpu[name], 2) for name, used in cpu_s().items()},
         "fetched_tokens": total["fetched_tokens"],
         "requests_by_rank": [rank["requests"] for rank in ranks],

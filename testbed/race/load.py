@@ -41,6 +41,7 @@ class Response(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         cast(asyncio.Transport, transport).write(self.wire)
+        del self.wire
 
     def data_received(self, data: bytes) -> None:
         self.data += data

@@ -61,6 +61,13 @@ class Processes:
                 child.wait()
 
 
+def machine_ticks() -> tuple[int, int]:
+    """The clock ticks that all CPUs together have spent idle, and in total."""
+    with open("/proc/stat") as stat:
+        ticks = [int(field) for field in stat.readline().split()[1:9]]
+    return ticks[3] + ticks[4], sum(ticks)
+
+
 def call(port: int, method: str, path: str, body: object = None) -> Any:
     """Returns the JSON of a successful response."""
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=10)) as to:

@@ -18,8 +18,10 @@ LABELS = {
 GOALS = {"first_mean": 0.9, "first_p99": 0.9, "whole_mean": 1.0, "whole_p99": 1.0}
 AFTER_FAULT_GOAL = 0.5
 HIT_POINTS = 2.0
-# A load generator that is later than this was short of CPU, and so were the routers.
+# Beyond either, the heat's processes were waiting for CPU. The scheduler favours the load generator, which mostly
+# sleeps, so its lateness alone would miss that.
 MAX_LATE_MS = 20
+MAX_CPU_BUSY = 70
 
 Row = Sequence[str]
 
@@ -41,6 +43,7 @@ def figures_row(entrant: Entrant) -> Row:
         f"{sum(entrant.values('failed')):.0f}",
         f"{min(firsts):,.0f} to {max(firsts):,.0f}",
         f"{max(entrant.values('late_p99')):.0f}",
+        f"{max(entrant.values('cpu_busy'))}",
     ]
 
 
@@ -82,15 +85,17 @@ def setup(standings: list[Standing]) -> str:
     text += f"{each('Part {part} of the Mooncake trace, {seconds} s of load in each heat')}; "
     text += f"heats at once: {each('{jobs} on {cpus} CPUs')}.\n\n"
     text += "Times are milliseconds, averaged over the rounds. A failed request counts as 30 s; `failed` is the sum "
-    text += "of all rounds. `late` is the load generator's worst p99 delay in sending."
-    if late := sum(result["late_p99"] > MAX_LATE_MS for result in heats):
-        text += f"\n\n**The machine was overloaded in {late} of {len(heats)} heats:** `late` exceeded {MAX_LATE_MS} ms."
+    text += "of all rounds. `late` is the load generator's worst p99 delay in sending, "
+    text += "and `CPU` the machine's highest load."
+    if count := sum(result["late_p99"] > MAX_LATE_MS or result["cpu_busy"] > MAX_CPU_BUSY for result in heats):
+        text += f"\n\n**The machine was overloaded in {count} of {len(heats)} heats:** "
+        text += f"`late` exceeded {MAX_LATE_MS} ms, or `CPU` {MAX_CPU_BUSY} %."
     return text
 
 
 def markdown(standings: list[Standing]) -> str:
     parts = ["# The race", setup(standings)]
-    head = ["router", "rounds", *LABELS.values(), "failed", "first token, mean by round", "late"]
+    head = ["router", "rounds", *LABELS.values(), "failed", "first token, mean by round", "late", "CPU, %"]
     for standing in standings:
         heat = standing.entrants[0].rounds[0]
         parts += [
