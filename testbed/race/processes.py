@@ -18,7 +18,10 @@ class HeatError(Exception):
 
 
 class Processes:
-    """Each process leads a process group, and logs to a file in `folder`."""
+    """Each process logs to a file in `folder`.
+
+    It has its own session, and so its own share of the CPUs where Linux schedules by session (autogroup).
+    """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -29,7 +32,13 @@ class Processes:
         env = {"PATH": os.environ["PATH"], "HOME": str(self.folder), **variables}
         with (self.folder / f"{name}.log").open("w") as log:
             self.children[name] = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=env, cwd=self.folder, process_group=0
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                env=env,
+                cwd=self.folder,
+                start_new_session=True,
             )
 
     def check(self) -> None:

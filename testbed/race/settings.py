@@ -12,6 +12,7 @@ FLAGS = {
     # A match that is no more than the shared system prompt does not count.
     "strict": "--policy cache_aware --cache-threshold 0.7",
     "strict-8": "--policy cache_aware --cache-threshold 0.7 --balance-abs-threshold 8",
+    "cache-4-two": "--policy cache_aware --balance-abs-threshold 4 --decode-policy power_of_two",
     "two": "--policy power_of_two",
 }
 
