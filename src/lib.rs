@@ -72,6 +72,8 @@ pub mod unstable {
     pub use crate::doctor::engine::examine_all as examine_engines;
     #[cfg(feature = "agent")]
     pub use crate::engines::mock;
+    #[cfg(feature = "agent")]
+    pub use crate::replay::costs::{gateway_costs, retry_item};
 
     pub mod engines {
         pub use crate::engines::*;

@@ -17,6 +17,9 @@ mod assessment;
 mod blame;
 mod candidate;
 mod core;
+#[cfg(feature = "agent")]
+mod costed;
+mod costs;
 pub mod decide;
 mod demand;
 mod exclude;
@@ -39,6 +42,9 @@ mod transfers;
 pub mod view;
 
 pub use self::core::{Policy, Settings};
+#[cfg(feature = "agent")]
+pub(crate) use costed::{CostedInput, CostedPolicy};
+pub(crate) use costs::Costs;
 pub(crate) use exclude::is_of_health;
 pub use messages::{Input, Output, Plan, RouteProblem, TransferProblem};
 pub use round::round4;

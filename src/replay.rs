@@ -23,6 +23,7 @@
 
 mod choices;
 mod columns;
+pub(crate) mod costs;
 pub mod journal;
 mod judge;
 mod known;

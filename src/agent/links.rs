@@ -34,7 +34,7 @@ use crate::host::probes::Hints;
 use crate::ledger::Ledger;
 use crate::metrics::Metrics;
 use crate::model::{Generation, NodeName, NodeRecord, PathId, PoolName};
-use crate::policy::Policy;
+use crate::policy::CostedPolicy;
 use crate::{health, ledger, policy};
 
 /// Lease calls that are made again after a pause, at once; of more only the first tries are made.
@@ -82,7 +82,7 @@ pub(crate) struct Links {
     pub(crate) journal: OnceLock<Journal>,
     pub(crate) mesh: OnceLock<MeshHandle>,
     pub(crate) health: Link<HealthCore, Infallible>,
-    pub(crate) policy: Link<Policy, PolicyAnswer>,
+    pub(crate) policy: Link<CostedPolicy, PolicyAnswer>,
     pub(crate) ledger: Link<Ledger, LedgerAnswer>,
     pub(crate) transfers: OnceLock<Transfers>,
     pub(crate) rails: OnceLock<Rails>,
@@ -182,12 +182,12 @@ impl Links {
 
     /// Tells the policy what it must know.
     pub(crate) fn tell_policy(&self, input: policy::Input) {
-        tell("policy", &self.metrics, &self.policy, input);
+        tell("policy", &self.metrics, &self.policy, input.into());
     }
 
     /// Offers the policy a report: the next one says it again.
     pub(crate) fn offer_policy(&self, input: policy::Input) {
-        offer("policy", &self.metrics, &self.policy, input);
+        offer("policy", &self.metrics, &self.policy, input.into());
     }
 
     /// As [`tell_ledger`](Self::tell_ledger), if this host has one.

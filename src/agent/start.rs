@@ -27,7 +27,7 @@ use crate::ledger::Ledger;
 use crate::metrics::Metrics;
 use crate::model::{Generation, HostEngine, HostRecord, NodeRecord, RailRecord};
 use crate::net::{NodeIdentity, ResetSecret, TlsError};
-use crate::policy::Policy;
+use crate::policy::{CostedPolicy, Policy};
 
 pub(super) fn prepare_journal(
     config: &Config,
@@ -152,10 +152,11 @@ pub(super) async fn start_cores(
 ) -> Result<(), StartError> {
     let (clock, cell) = (links.clock, supervisor.get_cell());
     let policy = Policy::new(generation, settings::own(config, &own.rails), settings::policy(config));
+    let tape = links.journal.get().and_then(journal::Journal::policy_tape);
     let policy =
-        Owner::spawn(cell.clone(), clock, (policy, links.tape()), PolicyEffects::new(links.clone()), MAX_WAITING)
+        Owner::spawn(cell.clone(), clock, (CostedPolicy(policy), tape), PolicyEffects::new(links.clone()), MAX_WAITING)
             .await?;
-    policy.tell(crate::policy::Input::Peer { generation, record: Arc::new(own.clone()) });
+    policy.tell(crate::policy::Input::Peer { generation, record: Arc::new(own.clone()) }.into());
     let _ = links.policy.set(policy);
     if let Some(terms) = settings::ledger(config, None) {
         let ledger = Ledger::new(config.node.name.clone(), generation, terms);

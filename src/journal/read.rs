@@ -8,6 +8,7 @@ use super::pack::Unpacker;
 use super::stored::Reading;
 use super::{Damage, Entry, Header, JournalError, Skipped};
 use crate::codec::{self, Blob, CodecError};
+use crate::policy::Costs;
 
 /// Reads one segment of any format, entry by entry, in memory bounded by one entry.
 pub struct Reader<R> {
@@ -101,6 +102,11 @@ impl<R: Read> Reader<R> {
     /// there. Nothing where this build wrote it.
     pub(crate) fn take_said(&mut self) -> Vec<Blob> {
         std::mem::take(&mut self.reading.said)
+    }
+
+    /// The gateway's costs in the turn that was read last.
+    pub(crate) fn take_costs(&mut self) -> Costs {
+        std::mem::take(&mut self.reading.costs)
     }
 
     fn read(&mut self) -> Result<Option<Entry>, Damage> {

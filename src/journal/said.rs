@@ -13,7 +13,7 @@ use crate::mesh::{self, Member, MemberState, MeshCore, MeshEvent};
 use crate::model::{Generation, LeaseId, NodeName, PathId, PathState};
 use crate::policy::overrides::OverrideTarget;
 use crate::policy::record::DecisionRecord;
-use crate::policy::{self, Policy};
+use crate::policy::{self, CostedInput, CostedPolicy, Policy};
 
 /// One output that matters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -184,6 +184,23 @@ impl Taped for Policy {
             | policy::Output::Stop { .. }
             | policy::Output::Done { .. } => None,
         }
+    }
+}
+
+impl Taped for CostedPolicy {
+    const PART: Part = Policy::PART;
+
+    fn taped_snapshot(&self) -> Snapshot {
+        self.0.taped_snapshot()
+    }
+
+    /// The costs are stored beside the input.
+    fn taped_input(costed: CostedInput) -> Input {
+        Policy::taped_input(costed.input)
+    }
+
+    fn said(output: &policy::Output) -> Option<Said> {
+        Policy::said(output)
     }
 }
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::{Entry, Gap, Part, Said, Turn, Unknown};
 use crate::codec::{self, Blob, CodecError};
 use crate::core::Now;
+use crate::policy::Costs;
 
 /// Sorts of things kept by name that were skipped; further ones are counted as `others`.
 const MAX_NAMES: usize = 32;
@@ -34,6 +35,9 @@ pub(super) enum Stored<'a> {
         said: Vec<Piece<'a>>,
         #[serde(default, skip_serializing_if = "is_zero")]
         digest: u64,
+        /// The gateway's costs that came with a request to the policy.
+        #[serde(default, skip_serializing_if = "Costs::is_empty")]
+        costs: Cow<'a, Costs>,
     },
     Gap(Gap),
     Panicked {
@@ -72,8 +76,13 @@ impl<'de: 'a, 'a> Deserialize<'de> for Piece<'a> {
     }
 }
 
-/// Appends an entry, or the head of a snapshot, to `bytes`. `pieces` is overwritten.
-pub(super) fn append(entry: &Entry, pieces: &mut Vec<u8>, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
+/// Appends an entry, or the head of a snapshot, to `bytes`. `costs` go with a turn. `pieces` is overwritten.
+pub(super) fn append(
+    entry: &Entry,
+    costs: &Costs,
+    pieces: &mut Vec<u8>,
+    bytes: &mut Vec<u8>,
+) -> Result<(), CodecError> {
     pieces.clear();
     let mut ends = Vec::new();
     match entry {
@@ -101,7 +110,14 @@ pub(super) fn append(entry: &Entry, pieces: &mut Vec<u8>, bytes: &mut Vec<u8>) -
         Entry::Snapshot(snapshot) => Stored::Snapshot { part: part(snapshot.part()) },
         Entry::Turn(Turn { now, input, digest, .. }) => {
             let (part, input) = (part(input.part()), first());
-            Stored::Turn { part, now: *now, input, said: pieces.collect(), digest: *digest }
+            Stored::Turn {
+                part,
+                now: *now,
+                input,
+                said: pieces.collect(),
+                digest: *digest,
+                costs: Cow::Borrowed(costs),
+            }
         }
         Entry::Gap(gap) => Stored::Gap(gap.clone()),
         Entry::Panicked(input, now) => Stored::Panicked { part: part(input.part()), now: *now, input: first() },
@@ -159,11 +175,13 @@ pub(super) struct Reading {
     pub(super) skipped: Skipped,
     /// Of a turn that another build wrote, what was said and is understood, with the fields that it had there.
     pub(super) said: Vec<Blob>,
+    /// The gateway's costs in the turn that was read last.
+    pub(super) costs: Costs,
 }
 
 impl Reading {
     pub(super) fn new(foreign: bool, lenient: bool) -> Self {
-        Self { foreign, lenient, skipped: Skipped::default(), said: Vec::new() }
+        Self { foreign, lenient, skipped: Skipped::default(), said: Vec::new(), costs: Costs::default() }
     }
 
     /// The entry of these bytes; none if it is of a kind, or of a core, that came later.
@@ -177,6 +195,7 @@ impl Reading {
     /// The entry of these pieces; `body` is a snapshot's state.
     pub(super) fn understood(&mut self, stored: Stored<'_>, body: &[u8]) -> Result<Option<Entry>, CodecError> {
         self.said.clear();
+        self.costs = Costs::default();
         let part = match &stored {
             Stored::Snapshot { part } | Stored::Turn { part, .. } | Stored::Panicked { part, .. } => {
                 match Part::ALL.iter().find(|known| known.as_str() == part) {
@@ -195,7 +214,8 @@ impl Reading {
         };
         let mut unknown = Unknown { part, now: None, said: Vec::new(), panicked: false };
         Ok(Some(match stored {
-            Stored::Turn { now, input, said: pieces, digest, .. } => {
+            Stored::Turn { now, input, said: pieces, digest, costs, .. } => {
+                self.costs = costs.into_owned();
                 let mut said = Vec::with_capacity(pieces.len());
                 for piece in pieces {
                     let Some(understood) = self.piece::<Said>("output", &piece.0)? else { continue };

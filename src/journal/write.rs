@@ -6,6 +6,7 @@ use super::frame::{write_entry, write_prologue};
 use super::pack::Packer;
 use super::{Entry, Header, stored};
 use crate::codec;
+use crate::policy::Costs;
 
 /// Writes one segment. Entries are packed together: what was appended is in the segment after the next
 /// [`flush`](Self::flush), and is lost if it is dropped before.
@@ -40,8 +41,13 @@ impl<W: Write> Writer<W> {
     /// Those of `out`; an entry of more than [`MAX_ENTRY`](super::MAX_ENTRY) bytes is
     /// [`InvalidInput`](io::ErrorKind::InvalidInput).
     pub fn append(&mut self, entry: &Entry) -> io::Result<u64> {
+        self.append_with_costs(entry, &Costs::default())
+    }
+
+    /// As [`append`](Self::append), for a turn of the policy that came with the gateway's costs.
+    pub(crate) fn append_with_costs(&mut self, entry: &Entry, costs: &Costs) -> io::Result<u64> {
         self.bytes.clear();
-        stored::append(entry, &mut self.pieces, &mut self.bytes)
+        stored::append(entry, costs, &mut self.pieces, &mut self.bytes)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let before = self.packer.appended();
         let written = match entry {

@@ -1,6 +1,6 @@
 //! Asking decode hosts for leases. The mesh profile asks two at once where both are as good as far
 //! as is known, keeps the one whose quote promises the earlier end, and hands the other back; the
-//! reference asks one after the other.
+//! reference asks one after the other. Where the gateway sent [`Costs`], they come before the quotes.
 //!
 //! ```text
 //! decide ──▶ ask 1 or 2 hosts ──granted──▶ offer ──all answered, or waited──▶ lease
@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use super::costs::{self, Costs};
 use super::decide::{Candidate, Decision, Verdict};
 use super::record::DecisionRecord;
 use super::requests::{Asking, Bar, Ended, Entry, Offer, OpenAsk, Stage, Waiter};
@@ -139,7 +140,7 @@ impl Policy {
                 if lease.id.node == node && lease.kv_bytes >= entry.request.kv_bytes {
                     // It holds no longer than was asked for, whatever the host says.
                     lease.ttl_ms = lease.ttl_ms.min(self.settings.lease_ttl_ms);
-                    self.offered(&mut asking, answered, lease, &quote, out);
+                    self.offered(&mut asking, &entry.costs, answered, lease, &quote, out);
                 } else {
                     if lease.id.node == node {
                         out.push(Output::GiveUp(lease.id));
@@ -166,7 +167,15 @@ impl Policy {
     }
 
     /// A host grants: the better offer stays, the other goes back.
-    fn offered(&mut self, asking: &mut Asking, answered: OpenAsk, lease: Lease, quote: &Quote, out: &mut Vec<Output>) {
+    fn offered(
+        &mut self,
+        asking: &mut Asking,
+        costs: &Costs,
+        answered: OpenAsk,
+        lease: Lease,
+        quote: &Quote,
+        out: &mut Vec<Output>,
+    ) {
         let OpenAsk { path, place, .. } = answered;
         let Some(predicted_ms) = self.view.predict(&path, lease.kv_bytes, Some(quote)) else {
             // The host left the mesh between its grant and its answer.
@@ -184,9 +193,15 @@ impl Policy {
                     let extra_ms = if asking.draft.is_fuller(&offer.path) { FULLER_BY_MS } else { 0.0 };
                     (offer.cost_ms(other) + extra_ms, offer.place)
                 };
-                let is_better = cost(&new, &old) < cost(&old, &new);
+                let by_gateway = costs.unequal(&new.path.destination, &old.path.destination);
+                let is_better = match by_gateway {
+                    Some((new_ms, old_ms)) => new_ms < old_ms,
+                    None => cost(&new, &old) < cost(&old, &new),
+                };
                 let (kept, back) = if is_better { (new, old) } else { (old, new) };
-                if kept.token_time_ms.or(back.token_time_ms).is_some() && !asking.draft.is_fuller(&back.path) {
+                if let Some((one_ms, other_ms)) = by_gateway {
+                    asking.draft.outbid(&back.path, costs::describe_loss(one_ms.max(other_ms), one_ms.min(other_ms)));
+                } else if kept.token_time_ms.or(back.token_time_ms).is_some() && !asking.draft.is_fuller(&back.path) {
                     let (sessions, its_ms, kept_ms) = (back.sessions, back.cost_ms(&kept), kept.cost_ms(&back));
                     let why = format!(
                         "its quote promised {its_ms:.2} ms ≥ {kept_ms:.2} ms, with a token for each session ({sessions})"

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::Costs;
 use super::messages::{Input, Output};
 use super::overrides::{MAX_OVERRIDE_TTL_MS, Overrides};
 use super::routes::{Question, Routes};
@@ -79,6 +80,27 @@ impl Core for Policy {
     type Snapshot = Self;
 
     fn step(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
+        self.step_with_costs(now, input, Costs::default(), out);
+    }
+
+    fn deadline(&self) -> Option<Mono> {
+        [self.routes.deadline(), self.overrides.deadline()].into_iter().flatten().min()
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        let Routes { requests, next_ask } = snapshot.routes;
+        let routes = Routes { requests: requests.restored(), next_ask };
+        Self { view: snapshot.view.restored(), routes, ..snapshot }
+    }
+}
+
+impl Policy {
+    /// Takes one input. Only [`Input::Route`] and [`Input::Serve`] use `costs`.
+    pub(crate) fn step_with_costs(&mut self, now: Now, input: Input, costs: Costs, out: &mut Vec<Output>) {
         self.turn += 1;
         self.fire(now, out);
         out.extend(self.overrides.expire(now.mono).into_iter().map(Output::OverrideEnded));
@@ -99,10 +121,10 @@ impl Core for Policy {
             Input::Paths { observer, record } => self.view.observed(&observer, &record),
             Input::Report(report) => self.view.report(now, &report),
             Input::Route { key, request_id, request, traceparent } => {
-                self.route(now, key, request_id, Question { request, traceparent, in_any_case: false }, out);
+                self.route(now, key, request_id, Question { request, traceparent, costs, in_any_case: false }, out);
             }
             Input::Serve { key, request_id, request, traceparent } => {
-                self.route(now, key, request_id, Question { request, traceparent, in_any_case: true }, out);
+                self.route(now, key, request_id, Question { request, traceparent, costs, in_any_case: true }, out);
             }
             Input::LeaseAnswer { ask, reply } => self.lease_answered(now, ask, reply, out),
             Input::TransferStart { key, lease, bytes } => self.transfer_start(now, key, &lease, bytes, out),
@@ -133,22 +155,6 @@ impl Core for Policy {
         }
     }
 
-    fn deadline(&self) -> Option<Mono> {
-        [self.routes.deadline(), self.overrides.deadline()].into_iter().flatten().min()
-    }
-
-    fn snapshot(&self) -> Self {
-        self.clone()
-    }
-
-    fn restore(snapshot: Self) -> Self {
-        let Routes { requests, next_ask } = snapshot.routes;
-        let routes = Routes { requests: requests.restored(), next_ask };
-        Self { view: snapshot.view.restored(), routes, ..snapshot }
-    }
-}
-
-impl Policy {
     /// The policy of one life of one node.
     #[must_use]
     pub fn new(generation: Generation, own: Own, settings: Settings) -> Self {

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::fmt::Write as _;
 
+use super::costs;
 use super::record::{CandidateRecord, DecisionRecord};
 use super::round::round4;
 use super::select::{SelectionPolicy, Skipped};
@@ -20,6 +21,9 @@ pub fn explain(record: &DecisionRecord) -> String {
     page.line(2, &demand(&record.workload));
     if let Some(policy) = record.candidates.iter().find_map(|candidate| candidate.selection_policy) {
         page.line(2, ranking(record.profile, policy));
+    }
+    if record.candidates.iter().any(|candidate| costs::noted_ms(candidate).is_some()) {
+        page.line(2, "among those as healthy as the best, the gateway's cost decides instead of load and tie");
     }
     if let Some(lease) = &record.lease {
         page.line(2, &format!("lease {} for {} bytes, {} ms to deliver", lease.id, lease.kv_bytes, lease.ttl_ms));
@@ -198,7 +202,19 @@ fn borne(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
 /// What the candidate was worse in than `best`, with both numbers.
 fn worse(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateRecord>) -> String {
     let Some(best) = best else { return skipped.to_string() };
+    let (cost_ms, best_ms) = (costs::noted_ms(candidate), costs::noted_ms(best));
+    if let (Skipped::SlowerQuote, Some(cost_ms), Some(best_ms)) = (skipped, cost_ms, best_ms)
+        && cost_ms > best_ms
+    {
+        return costs::describe_loss(cost_ms, best_ms);
+    }
     match skipped {
+        // It was ranked against the best by load, which a cheaper host then replaced.
+        Skipped::HigherUtilization
+            if best_ms.is_some() && candidate.capacity.utilization <= best.capacity.utilization =>
+        {
+            format!("utilization {:.4} > that of a host as healthy as the chosen one", candidate.capacity.utilization)
+        }
         Skipped::HealthySpared => format!("it is healthy, and is spared while {} will do", best.path_state),
         Skipped::SoftSaturated => format!(
             "soft saturated, {} active ≥ soft limit {}",
@@ -225,8 +241,8 @@ fn worse(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateR
         },
         Skipped::SlowerTokens => slower_tokens(candidate),
         Skipped::SlowerQuote => match (&candidate.detail, candidate.predicted_ms, best.predicted_ms) {
-            (Some(detail), ..) => detail.to_string(),
-            (None, Some(this), Some(that)) => format!("its quote promised {this:.2} ms > {that:.2} ms"),
+            (Some(detail), ..) if cost_ms.is_none() => detail.to_string(),
+            (_, Some(this), Some(that)) => format!("its quote promised {this:.2} ms > {that:.2} ms"),
             _ => "its quote promised a later end".to_owned(),
         },
         Skipped::LaterBackend => "as good as the chosen one, whose backend is configured first".to_owned(),
@@ -328,6 +344,9 @@ fn evidence(candidate: &CandidateRecord) -> String {
     );
     if let Some(predicted_ms) = candidate.predicted_ms {
         let _ = write!(text, "; predicted {predicted_ms:.2} ms");
+    }
+    if let Some(cost_ms) = costs::noted_ms(candidate) {
+        let _ = write!(text, "; gateway cost {cost_ms} ms");
     }
     if let Some(ratio) = candidate.health.bandwidth_ratio {
         let _ = write!(text, "; bandwidth {:.0} %", ratio * 100.0);

@@ -176,7 +176,8 @@ pub struct CandidateRecord {
     pub selection_vector: SelectionVector,
     /// Whether it was chosen.
     pub chosen: bool,
-    /// What this request has learned of it, in words: a refused lease, a failed attempt, a silent engine.
+    /// What this request has learned of it, in words: a refused lease, a failed attempt, a silent engine, the
+    /// gateway's cost.
     pub detail: Option<Arc<str>>,
     /// What it was worse in than the chosen one, where it was admissible and not chosen.
     pub skipped_reason: Option<Skipped>,

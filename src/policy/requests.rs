@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::costs::Costs;
 use super::decide::Verdict;
 use super::record::DecisionRecord;
 use crate::api::RouteRequest;
@@ -22,6 +23,9 @@ pub(super) struct Entry {
     pub(super) request: RouteRequest,
     pub(super) workload: Arc<Workload>,
     pub(super) traceparent: Option<Arc<str>>,
+    /// The gateway's costs, kept for deciding again until the request is closed. Empty in the reference profile.
+    #[serde(default, skip_serializing_if = "Costs::is_empty")]
+    pub(super) costs: Costs,
     /// What the caller was told; the same question gets it again.
     pub(super) answer: Option<Arc<DecisionRecord>>,
     /// How many callers were told, as far as is known.

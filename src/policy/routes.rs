@@ -9,9 +9,11 @@
 
 use std::sync::Arc;
 
+use super::costs::{self, Costs};
 use super::decide::{Candidate, Terms, Verdict, decide};
 use super::record::{Context, DecisionRecord};
 use super::requests::{Asking, Ended, Entry, Requests, Stage, Waiter};
+use super::rules::Rules;
 use super::view::Demand;
 use super::{Output, Policy, RouteProblem, TransferProblem, asking, full, tie};
 use crate::api::RouteRequest;
@@ -51,6 +53,7 @@ impl Routes {
 pub(super) struct Question {
     pub(super) request: RouteRequest,
     pub(super) traceparent: Option<Arc<str>>,
+    pub(super) costs: Costs,
     /// Where nothing is admissible the least bad is taken, whatever the class says.
     pub(super) in_any_case: bool,
 }
@@ -103,7 +106,7 @@ impl Policy {
         question: Question,
         out: &mut Vec<Output>,
     ) -> Result<(), RouteProblem> {
-        let Question { request, traceparent, in_any_case } = question;
+        let Question { request, traceparent, costs, in_any_case } = question;
         let workload = self.settings.workloads.iter().find(|workload| workload.name == request.workload).cloned();
         let Some(mut workload) = workload else {
             let known: Vec<&str> = self.settings.workloads.iter().map(|workload| workload.name.as_str()).collect();
@@ -133,6 +136,7 @@ impl Policy {
         let entry = Entry {
             workload,
             traceparent,
+            costs: if self.settings.profile == Profile::Mesh { costs } else { Costs::default() },
             answer: None,
             told: 0,
             last: None,
@@ -203,7 +207,7 @@ impl Policy {
             true => decide(&terms, &candidates),
             false => full::decide(&terms, entry.rounds == 0, &mut candidates),
         };
-        let asked = asking::whom_to_ask(self.settings.profile, self.settings.mover, &candidates, &decision);
+        let mut asked = asking::whom_to_ask(self.settings.profile, self.settings.mover, &candidates, &decision);
         let context = Context {
             id: DecisionId { node: self.own.node.clone(), generation: self.generation, input: self.decided },
             ts: Some(now.wall_ms),
@@ -219,6 +223,13 @@ impl Policy {
             mover: Some(self.settings.mover),
         };
         let mut record = DecisionRecord::new(context, &candidates, &decision);
+        if !entry.costs.is_empty()
+            && let Some(live) = Rules::of(self.settings.profile, &self.settings.thresholds).live
+        {
+            let by_cost =
+                costs::choose(&entry.costs, &live, self.settings.mover, (&candidates, &decision), &mut record);
+            asked = by_cost.unwrap_or(asked);
+        }
         for bar in &entry.bars {
             for (candidate, line) in candidates.iter().zip(&mut record.candidates) {
                 if bar.meets(candidate) {
@@ -405,6 +416,7 @@ impl Policy {
     pub(super) fn close(&mut self, now: Now, id: &RequestId, mut entry: Entry, how: Ended) {
         entry.stage = Stage::Closed(how);
         entry.bars = Vec::new();
+        entry.costs = Costs::default();
         if how != Ended::Delivered {
             // Nobody is given it again, and it is most of what a request takes.
             entry.answer = None;

@@ -51,7 +51,7 @@ coded!(
         LastResort = "last_resort",
         /// Its tokens take longer than is usual in its pool.
         SlowerTokens = "slower_tokens",
-        /// Its host granted a lease too, and its quote promised a later end.
+        /// Its host granted a lease too, and its quote promised a later end; or the gateway's cost is higher there.
         SlowerQuote = "slower_quote",
         /// Nothing: the hash that breaks ties put it behind.
         TieHash = "tie_hash",

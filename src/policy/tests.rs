@@ -1,6 +1,7 @@
 //! The policy core as a whole: requests, leases and transfers over a view of two decode hosts.
 
 mod asking;
+mod costs;
 mod late;
 mod names;
 mod transfers;

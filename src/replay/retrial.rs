@@ -37,8 +37,8 @@ use crate::health::score::ThresholdError;
 use crate::health::{SampleKind, SampleOutcome};
 use crate::journal::{Entry, Input, Part, Said, Snapshot, Turn};
 use crate::model::{PathId, RequestId};
-use crate::policy;
 use crate::policy::record::{CandidateRecord, DecisionRecord};
+use crate::policy::{self, Costs};
 use crate::rivals::{Ask, Choosable, Finished, Policy, Rival, Sight};
 use crate::trace::TraceError;
 use book::{Book, Observed, Tried};
@@ -225,6 +225,10 @@ impl Retrial {
 
     /// Takes the life's next entry.
     pub fn entry(&mut self, entry: Entry) {
+        self.entry_with_costs(entry, &Costs::default());
+    }
+
+    pub(super) fn entry_with_costs(&mut self, entry: Entry, costs: &Costs) {
         match entry {
             Entry::Snapshot(snapshot) => {
                 let now = self.book.now();
@@ -236,7 +240,7 @@ impl Retrial {
                     world.begin(now, &snapshot);
                 }
             }
-            Entry::Turn(turn) => self.turn(turn),
+            Entry::Turn(turn) => self.turn(turn, costs),
             Entry::Gap(gap) => self.interrupt(gap.part),
             Entry::Unknown(unknown) => self.interrupt(unknown.part),
             Entry::Panicked(..) | Entry::Heard(..) | Entry::Closed(_) => {}
@@ -276,7 +280,7 @@ impl Retrial {
         }
     }
 
-    fn turn(&mut self, turn: Turn) {
+    fn turn(&mut self, turn: Turn, costs: &Costs) {
         let Turn { now, input, said, .. } = turn;
         self.began.get_or_insert(now);
         if self.imported.is_some()
@@ -305,7 +309,7 @@ impl Retrial {
             }
             Input::Policy(question @ (policy::Input::Route { .. } | policy::Input::Serve { .. })) => {
                 if self.imported.is_none() {
-                    self.question(now, &question);
+                    self.question(now, &question, costs);
                 }
             }
             Input::Policy(input) => {
@@ -337,14 +341,14 @@ impl Retrial {
         let Some(mut stream) = self.stream.take() else { return Ok(()) };
         while let Some((at, question)) = stream.next(now)? {
             self.book.reach(at);
-            self.question(at, &question);
+            self.question(at, &question, &Costs::default());
             self.close_until(Some(at));
         }
         self.stream = Some(stream);
         Ok(())
     }
 
-    fn question(&mut self, now: Now, question: &policy::Input) {
+    fn question(&mut self, now: Now, question: &policy::Input, costs: &Costs) {
         let (policy::Input::Route { request_id, request, .. } | policy::Input::Serve { request_id, request, .. }) =
             question
         else {
@@ -353,7 +357,7 @@ impl Retrial {
         if request.dry_run || self.book.knows(request_id) {
             return;
         }
-        let seam = match self.recorded.decide(now, question) {
+        let seam = match self.recorded.decide(now, question, costs) {
             Some(Ok(seam)) => seam,
             Some(Err(problem)) => return self.refused(&problem),
             None => {
@@ -362,7 +366,7 @@ impl Retrial {
             }
         };
         let changed = match &mut self.changed {
-            Some(world) => match world.decide(now, question) {
+            Some(world) => match world.decide(now, question, costs) {
                 Some(answer) => Some(answer.map_err(|problem| words(&problem))),
                 None => {
                     self.not_tried += 1;

@@ -40,11 +40,12 @@ use crate::host::Heard;
 use crate::metrics::Metrics;
 use crate::model::{Generation, NodeName};
 use crate::policy::record::DecisionRecord;
+use crate::policy::{CostedPolicy, Costs};
 use control::Control;
 pub(crate) use control::flush_all;
 use lines::Lines;
 use queue::Sender;
-use recorder::Recorder;
+use recorder::{Recorder, TakeCosts};
 use segments::Segments;
 use writer::Writer;
 
@@ -159,7 +160,17 @@ impl Journal {
     /// The tape of one core; none if tapes are not kept. Each core has one, from its first turn on.
     #[must_use]
     pub fn tape<C: Recorded>(&self) -> TapeOf<C> {
-        self.tapes.then(|| Box::new(Recorder::new(self.sender.clone(), self.metrics.clone())) as Box<dyn Tape<C>>)
+        self.recorder::<C>(|_| Costs::default())
+    }
+
+    /// The policy's tape, which also keeps the gateway's costs.
+    pub(crate) fn policy_tape(&self) -> TapeOf<CostedPolicy> {
+        self.recorder::<CostedPolicy>(|input| std::mem::take(&mut input.costs))
+    }
+
+    fn recorder<C: Recorded>(&self, take_costs: TakeCosts<C::Input>) -> TapeOf<C> {
+        let recorder = || Recorder::<C>::new(self.sender.clone(), self.metrics.clone(), take_costs);
+        self.tapes.then(|| Box::new(recorder()) as Box<dyn Tape<C>>)
     }
 
     /// A decision was made.

@@ -11,7 +11,7 @@ use crate::agent::serve::store::Event;
 use crate::core::Now;
 use crate::host::errands::{policy_said, unheard};
 use crate::policy::record::DecisionRecord;
-use crate::policy::{Input, Output, Policy};
+use crate::policy::{CostedInput, CostedPolicy, Input, Output};
 pub(crate) use answer::Answer;
 
 /// Acts on what the policy says.
@@ -41,11 +41,11 @@ impl PolicyEffects {
 }
 
 impl Effects for PolicyEffects {
-    type Core = Policy;
+    type Core = CostedPolicy;
     type Answer = Answer;
 
-    fn tick() -> Input {
-        Input::Tick
+    fn tick() -> CostedInput {
+        Input::Tick.into()
     }
 
     fn took(&mut self, elapsed: Duration) {
@@ -60,7 +60,7 @@ impl Effects for PolicyEffects {
         }
     }
 
-    fn perform(&mut self, _: &Policy, now: Now, output: Output) -> Option<(u64, Answer)> {
+    fn perform(&mut self, _: &CostedPolicy, now: Now, output: Output) -> Option<(u64, Answer)> {
         match &output {
             Output::Decided(record) => self.keep(record),
             Output::OverrideEnded(target) => {

@@ -13,6 +13,7 @@ use crate::agent::serve::store::DecisionFilter;
 use crate::api::SampleReport;
 use crate::health::Handover;
 use crate::model::{DecisionId, LeaseId, ModelName, NodeName, Order, Outcome, RequestId, WorkloadName};
+use crate::policy::Costs;
 use crate::policy::record::DecisionRecord;
 pub(crate) use answer::{HEARTBEAT, say};
 
@@ -104,6 +105,9 @@ pub(crate) struct RouteQuestion {
     /// The answer is to have the whole record.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) with_record: bool,
+    /// The gateway's cost of the request on each decode host. Agents of 0.2 ignore it.
+    #[serde(default, skip_serializing_if = "Costs::is_empty")]
+    pub(crate) costs: Costs,
 }
 
 /// The answer to [`Question::Route`].
@@ -137,4 +141,22 @@ pub(crate) struct Refused {
 pub(crate) struct Heard {
     /// Of how many leases it was true.
     pub(crate) changed: usize,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn costs_are_optional_and_unknown_fields_are_skipped() {
+        let again = |more: &str| {
+            let text = format!(r#"{{"ask":"route","workload":"batch","kv_bytes":1,"request_id":"r"{more}}}"#);
+            (serde_json::to_string(&serde_json::from_str::<Question>(&text).unwrap()).unwrap(), text)
+        };
+        for more in ["", r#","costs":[["d0",80],["d1",50]]"#] {
+            let (written, read) = again(more);
+            assert_eq!(written, read);
+        }
+        assert_eq!(again(r#","later":[["d0",80]]"#).0, again("").0);
+    }
 }

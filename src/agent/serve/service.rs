@@ -31,7 +31,7 @@ use crate::console::{Kind, OrderRequest};
 use crate::ledger::{self, EngineWord};
 use crate::model::{Action, Generation, LeaseCall, LeaseCallReply, LeaseId, NodeName, NodeRecord, RailName, RequestId};
 use crate::policy::record::DecisionRecord;
-use crate::policy::{self, RouteProblem};
+use crate::policy::{self, CostedInput, Costs, RouteProblem};
 use crate::transport::mock::Faults;
 pub(crate) use elsewhere::Holders;
 pub(crate) use engines::NewEngine;
@@ -106,7 +106,7 @@ impl Service {
             return self.decide_elsewhere(request, traceparent).await;
         }
         agency.sends_kv(&request)?;
-        self.decide_here(request, traceparent, false).await
+        self.decide_here(request, traceparent, false, Costs::default()).await
     }
 
     /// Decides for this host's own paths. `in_any_case`: where nothing is admissible the least bad is taken,
@@ -116,6 +116,7 @@ impl Service {
         request: RouteRequest,
         traceparent: Option<Arc<str>>,
         in_any_case: bool,
+        costs: Costs,
     ) -> Result<Arc<DecisionRecord>, ServiceError> {
         let agency = self.agency()?;
         if agency.closing.load(Ordering::Acquire) {
@@ -126,9 +127,12 @@ impl Service {
             Some(id) => id.clone(),
             None => agency.make_up_id()?,
         };
-        let question = move |key| match in_any_case {
-            true => policy::Input::Serve { key, request_id, request, traceparent },
-            false => policy::Input::Route { key, request_id, request, traceparent },
+        let question = move |key| {
+            let input = match in_any_case {
+                true => policy::Input::Serve { key, request_id, request, traceparent },
+                false => policy::Input::Route { key, request_id, request, traceparent },
+            };
+            CostedInput { input, costs }
         };
         let policy = agency.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
         let answer = agency.answer_of_policy(policy.ask_for(question).await)?;
@@ -438,7 +442,7 @@ impl Agency {
         question: impl FnOnce(u64) -> policy::Input + Send + 'static,
     ) -> Result<PolicyAnswer, ServiceError> {
         let policy = self.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
-        self.answer_of_policy(policy.ask(question).await)
+        self.answer_of_policy(policy.ask(move |key| question(key).into()).await)
     }
 
     fn answer_of_policy(&self, answer: Result<Option<PolicyAnswer>, Full>) -> Result<PolicyAnswer, ServiceError> {

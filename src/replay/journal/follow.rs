@@ -19,7 +19,7 @@ use crate::journal::{Header, Input, Said, Snapshot, Taped, Turn, digest};
 use crate::ledger::Ledger;
 use crate::mesh::MeshCore;
 use crate::model::coded;
-use crate::policy::Policy;
+use crate::policy::{CostedInput, CostedPolicy, Costs};
 
 coded!(
     /// Why a turn of a core cannot be verified: nobody knows the state in which the core took it.
@@ -64,7 +64,7 @@ pub(super) trait Played: Taped {
     /// None where the snapshot is not enough, or another core's.
     fn restored(snapshot: Snapshot) -> Option<Self>;
 
-    fn told(input: Input) -> Option<Self::Input>;
+    fn told(input: Input, costs: Costs) -> Option<Self::Input>;
 }
 
 /// One core's tape as far as it has been played.
@@ -159,6 +159,7 @@ impl<C: Played> Track<C> {
         axis: Axis,
         place: &Place,
         turn: Turn,
+        costs: Costs,
         recorded: &[Blob],
         hash: &mut blake3::Hasher,
     ) -> Option<String> {
@@ -173,7 +174,7 @@ impl<C: Played> Track<C> {
                 return None;
             }
         };
-        let input = C::told(turn.input)?;
+        let input = C::told(turn.input, costs)?;
         self.out.clear();
         let stepped = guarded(|| core.step(turn.now, input.clone(), &mut self.out));
         if let Err(message) = stepped {
@@ -278,21 +279,21 @@ impl Played for HealthCore {
         Some(Self::restore(*snapshot))
     }
 
-    fn told(input: Input) -> Option<Self::Input> {
+    fn told(input: Input, _: Costs) -> Option<Self::Input> {
         let Input::Health(input) = input else { return None };
         Some(input)
     }
 }
 
-impl Played for Policy {
+impl Played for CostedPolicy {
     fn restored(snapshot: Snapshot) -> Option<Self> {
         let Snapshot::Policy(snapshot) = snapshot else { return None };
         Some(Self::restore(*snapshot))
     }
 
-    fn told(input: Input) -> Option<Self::Input> {
+    fn told(input: Input, costs: Costs) -> Option<Self::Input> {
         let Input::Policy(input) = input else { return None };
-        Some(input)
+        Some(CostedInput { input, costs })
     }
 }
 
@@ -302,7 +303,7 @@ impl Played for Ledger {
         Some(Self::restore(*snapshot))
     }
 
-    fn told(input: Input) -> Option<Self::Input> {
+    fn told(input: Input, _: Costs) -> Option<Self::Input> {
         let Input::Ledger(input) = input else { return None };
         Some(input)
     }
@@ -314,7 +315,7 @@ impl Played for MeshCore {
         Some(Self::restore(*snapshot))
     }
 
-    fn told(input: Input) -> Option<Self::Input> {
+    fn told(input: Input, _: Costs) -> Option<Self::Input> {
         let Input::Mesh(input) = input else { return None };
         Some(input)
     }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::history::SegmentFile;
 use crate::codec::Blob;
 use crate::journal::{Damage, Entry, FORMAT, Header, JournalError, Reader, Skipped};
+use crate::policy::Costs;
 
 /// Bytes read at once.
 const BUFFER: usize = 256 * 1024;
@@ -24,11 +25,13 @@ pub struct Item {
     pub what: What,
     /// What was said in a turn that another build wrote, as that has it.
     pub(super) said: Vec<Blob>,
+    /// The gateway's costs that came with a turn of the policy.
+    pub(crate) costs: Costs,
 }
 
 impl Item {
     fn new(place: Place, what: What) -> Self {
-        Self { place, what, said: Vec::new() }
+        Self { place, what, said: Vec::new(), costs: Costs::default() }
     }
 }
 
@@ -219,7 +222,8 @@ impl<R: Read> Iterator for SegmentItems<R> {
         let place = Place { path: Arc::clone(&self.path), at: self.reader.at() };
         let what = match self.reader.next_entry().transpose() {
             Some(Ok(entry)) => {
-                return Some(Item { place, what: What::Entry(entry), said: self.reader.take_said() });
+                let (said, costs) = (self.reader.take_said(), self.reader.take_costs());
+                return Some(Item { place, what: What::Entry(entry), said, costs });
             }
             Some(Err(damage)) => What::Broken(Broken { fault: Fault::Reading(damage), newest: self.newest }),
             None if self.told || self.reader.skipped().is_empty() => return None,

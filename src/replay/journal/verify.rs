@@ -10,7 +10,7 @@ use crate::journal::{Entry, Header, Input, Part, Snapshot};
 use crate::ledger::Ledger;
 use crate::mesh::MeshCore;
 use crate::model::{Generation, NodeName};
-use crate::policy::Policy;
+use crate::policy::CostedPolicy;
 
 /// Plays the tapes of one life's cores again and compares every turn with what was recorded.
 ///
@@ -20,7 +20,7 @@ use crate::policy::Policy;
 pub struct Verifier {
     overview: Overview,
     health: Track<HealthCore>,
-    policy: Track<Policy>,
+    policy: Track<CostedPolicy>,
     ledger: Track<Ledger>,
     mesh: Track<MeshCore>,
     hash: blake3::Hasher,
@@ -46,7 +46,7 @@ impl Verifier {
     pub fn take(&mut self, item: Item) {
         self.overview.take(&item);
         let axis = self.overview.tally.axis();
-        let Item { place, what, said } = item;
+        let Item { place, what, said, costs } = item;
         match what {
             What::Segment(header) => self.segment(&header),
             What::Missing(_) => self.lose_all(Lost::Missing),
@@ -55,10 +55,10 @@ impl Verifier {
             What::Entry(Entry::Turn(turn)) => {
                 let hash = &mut self.hash;
                 let departure = match &turn.input {
-                    Input::Health(_) => self.health.turn(axis, &place, turn, &said, hash),
-                    Input::Policy(_) => self.policy.turn(axis, &place, turn, &said, hash),
-                    Input::Ledger(_) => self.ledger.turn(axis, &place, turn, &said, hash),
-                    Input::Mesh(_) => self.mesh.turn(axis, &place, turn, &said, hash),
+                    Input::Health(_) => self.health.turn(axis, &place, turn, costs, &said, hash),
+                    Input::Policy(_) => self.policy.turn(axis, &place, turn, costs, &said, hash),
+                    Input::Ledger(_) => self.ledger.turn(axis, &place, turn, costs, &said, hash),
+                    Input::Mesh(_) => self.mesh.turn(axis, &place, turn, costs, &said, hash),
                 };
                 if let Some(departure) = departure {
                     self.overview.note(Noted::OtherRules, &place, departure);

@@ -8,7 +8,7 @@ use crate::core::{Core, Mono, Now};
 use crate::health::{self, HealthCore};
 use crate::journal::{Part, Snapshot};
 use crate::policy::record::DecisionRecord;
-use crate::policy::{self, Policy, RouteProblem};
+use crate::policy::{self, Costs, Policy, RouteProblem};
 
 /// A decision, or why there is none.
 pub(super) type Answer = Result<Arc<DecisionRecord>, RouteProblem>;
@@ -127,7 +127,7 @@ impl World {
 
     /// What would be chosen for a question, or why it is refused; none while too little is known to
     /// answer it.
-    pub(super) fn decide(&mut self, now: Now, question: &policy::Input) -> Option<Answer> {
+    pub(super) fn decide(&mut self, now: Now, question: &policy::Input, costs: &Costs) -> Option<Answer> {
         let now = self.forward(now);
         let mut question = question.clone();
         let (policy::Input::Route { request, .. } | policy::Input::Serve { request, .. }) = &mut question else {
@@ -135,7 +135,7 @@ impl World {
         };
         request.dry_run = true;
         let core = self.policy.as_mut()?;
-        core.step(now, question, &mut self.answers);
+        core.step_with_costs(now, question, costs.clone(), &mut self.answers);
         self.answers.drain(..).find_map(|output| match output {
             policy::Output::Answer { result, .. } => Some(result),
             _ => None,

@@ -13,6 +13,7 @@ use super::{Epoch, first_epoch};
 use crate::core::Now;
 use crate::host::Heard;
 use crate::journal::{Entry, Input, Part, Snapshot};
+use crate::policy::Costs;
 use crate::policy::record::DecisionRecord;
 
 /// Entries that wait for the writer.
@@ -42,8 +43,8 @@ pub(super) enum Message {
 pub(super) trait Taken: Send {
     fn part(&self) -> Part;
     fn now(&self) -> Now;
-    /// `scratch` is overwritten.
-    fn entry(self: Box<Self>, scratch: &mut Vec<u8>) -> Entry;
+    /// The entry, and the gateway's costs that are stored with it. `scratch` is overwritten.
+    fn entry(self: Box<Self>, scratch: &mut Vec<u8>) -> (Entry, Costs);
 }
 
 /// What a core is before its next turn.

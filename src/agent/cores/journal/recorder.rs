@@ -11,11 +11,16 @@ use super::weight::Recorded;
 use crate::core::Now;
 use crate::journal::{Entry, Part, Turn};
 use crate::metrics::Metrics;
+use crate::policy::Costs;
+
+/// Takes the gateway's costs out of an input. It is no method of [`Recorded`], which is released.
+pub(super) type TakeCosts<I> = fn(&mut I) -> Costs;
 
 /// Clones turns and sends them on.
 pub(super) struct Recorder<C: Recorded> {
     sender: Sender,
     metrics: Arc<Metrics>,
+    take_costs: TakeCosts<C::Input>,
     /// The segment in which the core's last snapshot stands, or a later one; 0 before the first.
     epoch: u64,
     /// Turns that did not fit the queue: no further one is sent before a snapshot.
@@ -25,8 +30,8 @@ pub(super) struct Recorder<C: Recorded> {
 }
 
 impl<C: Recorded> Recorder<C> {
-    pub(super) fn new(sender: Sender, metrics: Arc<Metrics>) -> Self {
-        Self { sender, metrics, epoch: 0, lost: None, open: None }
+    pub(super) fn new(sender: Sender, metrics: Arc<Metrics>, take_costs: TakeCosts<C::Input>) -> Self {
+        Self { sender, metrics, take_costs, epoch: 0, lost: None, open: None }
     }
 
     /// Sends what the core is, where a segment has begun or turns were lost since it was sent last. Says
@@ -62,10 +67,11 @@ impl<C: Recorded> Tape<C> for Recorder<C> {
     }
 
     fn end(&mut self, outputs: &[C::Output]) {
-        let Some((now, input, place)) = self.open.take() else { return };
+        let Some((now, mut input, place)) = self.open.take() else { return };
         let Some(mut place) = place else { return self.lose(now) };
         place.grow(C::output_bytes(outputs));
-        let told = Told::<C> { now, input, outputs: outputs.to_vec() };
+        let costs = (self.take_costs)(&mut input);
+        let told = Told::<C> { now, input, costs, outputs: outputs.to_vec() };
         if !self.sender.send(place, Message::Turn(Box::new(told))) {
             self.metrics.dropped(TURNS);
         }
@@ -94,6 +100,7 @@ impl<C: Recorded> Drop for Recorder<C> {
 struct Told<C: Recorded> {
     now: Now,
     input: C::Input,
+    costs: Costs,
     outputs: Vec<C::Output>,
 }
 
@@ -106,8 +113,8 @@ impl<C: Recorded> Taken for Told<C> {
         self.now
     }
 
-    fn entry(self: Box<Self>, scratch: &mut Vec<u8>) -> Entry {
-        let Self { now, input, outputs } = *self;
-        Entry::Turn(Turn::of::<C>(now, input, &outputs, scratch))
+    fn entry(self: Box<Self>, scratch: &mut Vec<u8>) -> (Entry, Costs) {
+        let Self { now, input, costs, outputs } = *self;
+        (Entry::Turn(Turn::of::<C>(now, input, &outputs, scratch)), costs)
     }
 }

@@ -33,6 +33,7 @@ use crate::host::Heard;
 use crate::journal::{Entry, Header, Input, Part, Said, Writer, list, segment_name};
 use crate::metrics::Metrics;
 use crate::model::{Generation, NodeName};
+use crate::policy::Costs;
 
 /// What every segment says of the life.
 pub(super) struct Life {
@@ -107,8 +108,8 @@ impl Segments {
         if self.open.is_none() || self.lost.has(part) {
             return self.lose(part, now);
         }
-        let entry = turn.entry(&mut self.scratch);
-        match self.append(&entry) {
+        let (entry, costs) = turn.entry(&mut self.scratch);
+        match self.append_with_costs(&entry, &costs) {
             true => self.open.iter_mut().for_each(|open| open.unwritten.add(part, now)),
             false => self.lose(part, now),
         }
@@ -248,8 +249,13 @@ impl Segments {
 
     /// Whether the entry was taken; one that is too large is not.
     fn append(&mut self, entry: &Entry) -> bool {
+        self.append_with_costs(entry, &Costs::default())
+    }
+
+    fn append_with_costs(&mut self, entry: &Entry, costs: &Costs) -> bool {
         let Some(open) = &mut self.open else { return false };
-        open.writer.append(entry).inspect_err(|error| tracing::error!(%error, "left out of the journal")).is_ok()
+        let appended = open.writer.append_with_costs(entry, costs);
+        appended.inspect_err(|error| tracing::error!(%error, "left out of the journal")).is_ok()
     }
 
     /// Writes what was gathered if it is much, and turns to the next segment when this one is full.

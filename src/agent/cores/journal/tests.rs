@@ -1,5 +1,6 @@
 //! The journal of one core, with a writer that is moved by hand.
 
+mod costs;
 mod disk;
 mod lines;
 mod losses;

@@ -8,7 +8,7 @@ use crate::ledger::{self, Ledger};
 use crate::mesh::{self, MeshCore, MeshEvent};
 use crate::model::{Extent, HostRecord, LeaseCallReply, LeaseReply, NodeRecord, PathsRecord};
 use crate::policy::record::DecisionRecord;
-use crate::policy::{self, Policy};
+use crate::policy::{self, CostedInput, CostedPolicy, Policy};
 
 /// One path and its health, names shared.
 const PATH_BYTES: usize = 256;
@@ -137,6 +137,20 @@ impl Recorded for Policy {
 
     fn core_bytes(&self) -> usize {
         SETTINGS_BYTES + self.view().path_count() * 2 * PATH_BYTES + self.leases().count() * LEASE_BYTES
+    }
+}
+
+impl Recorded for CostedPolicy {
+    fn input_bytes(costed: &CostedInput) -> usize {
+        Policy::input_bytes(&costed.input) + size_of_val(costed.costs.as_slice())
+    }
+
+    fn output_bytes(outputs: &[policy::Output]) -> usize {
+        Policy::output_bytes(outputs)
+    }
+
+    fn core_bytes(&self) -> usize {
+        self.0.core_bytes()
     }
 }
 

@@ -14,7 +14,7 @@ use crate::console::Kind;
 use crate::core::Mono;
 use crate::model::{Action, Order, PathId, PathState};
 use crate::policy::overrides::{Override, OverrideTarget};
-use crate::policy::{Input, Policy};
+use crate::policy::{CostedPolicy, Input};
 
 /// Whoever gave an order may be gone, or be this very host. So one member after the other is asked for those that it
 /// knows: one a second until so many have been, and then one in so many seconds.
@@ -114,7 +114,7 @@ impl Agency {
     async fn steer_policy(&self, Done { taken_out, .. }: &mut Done) -> Option<()> {
         let (links, config) = (self.links.clone(), self.config.borrow().clone());
         let policy = self.links.policy.get()?;
-        let read = policy.read(move |core: &Policy, now| {
+        let read = policy.read(move |core: &CostedPolicy, now| {
             let wanted = Some(links.policy_settings(&config)).filter(|it| it.workloads != core.settings().workloads);
             let book = links.console.orders.book();
             let out = core.view().paths(now).filter_map(|path| {
@@ -132,14 +132,14 @@ impl Agency {
         }
         let set = async |(said, ends): (Override, Mono)| {
             let ttl_ms = ends.ms_since(self.links.clock.now().mono).max(1);
-            let answer = policy.ask(move |key| Input::Override { key, said, ttl_ms }).await;
+            let answer = policy.ask(move |key| Input::Override { key, said, ttl_ms }.into()).await;
             matches!(answer, Ok(Some(Answer::Done(true)))).then_some(())
         };
         for (path, displaced) in taken_out.clone().into_iter().filter(|(path, _)| !out.contains_key(path)) {
             let target = OverrideTarget::Path(path.clone());
             match displaced {
                 Some(word) => set(word).await?,
-                None => _ = policy.ask(move |key| Input::Withdraw { key, target }).await.ok()??,
+                None => _ = policy.ask(move |key| Input::Withdraw { key, target }.into()).await.ok()??,
             }
             taken_out.remove(&path);
         }

@@ -187,6 +187,7 @@ impl Proxy {
             traceparent: self.caller.headers.get("traceparent").and_then(|value| value.to_str().ok()).map(Into::into),
             in_any_case: true,
             with_record: false,
+            costs: query.costs.into(),
         };
         Leases::place(&self.gateway, host, question).await
     }

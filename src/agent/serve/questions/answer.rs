@@ -163,7 +163,7 @@ async fn route(service: &Service, question: RouteQuestion) -> Routed {
 }
 
 async fn decide(service: &Service, question: RouteQuestion) -> Result<Arc<DecisionRecord>, ServiceError> {
-    let RouteQuestion { traceparent, in_any_case, .. } = question;
+    let RouteQuestion { traceparent, in_any_case, costs, .. } = question;
     let request = RouteRequest {
         workload: question.workload,
         kv_bytes: question.kv_bytes,
@@ -174,5 +174,5 @@ async fn decide(service: &Service, question: RouteQuestion) -> Result<Arc<Decisi
         transfer_budget_ms: question.transfer_budget_ms,
         dry_run: question.dry_run,
     };
-    service.decide_here(request, traceparent, in_any_case).await
+    service.decide_here(request, traceparent, in_any_case, costs).await
 }

@@ -10,6 +10,7 @@ use crate::agent::serve::gateway::ask;
 use crate::agent::serve::questions::{Heard, Question, RouteQuestion, Routed};
 use crate::api::RouteRequest;
 use crate::model::{LeaseId, NodeName, RequestId, Role};
+use crate::policy::Costs;
 use crate::policy::record::DecisionRecord;
 
 /// Leases, and requests, whose holders are remembered.
@@ -184,7 +185,8 @@ impl Service {
                 Err(ServiceError::BadInput { field: "source", detail })
             }
             None => {
-                self.decide_here(RouteRequest { request_id: Some(request_id), ..request }, traceparent, false).await
+                let request = RouteRequest { request_id: Some(request_id), ..request };
+                self.decide_here(request, traceparent, false, Costs::default()).await
             }
         }
     }
@@ -202,6 +204,7 @@ fn question(request: &RouteRequest, request_id: RequestId, traceparent: Option<A
         traceparent,
         in_any_case: false,
         with_record: true,
+        costs: Costs::default(),
     }
 }
 

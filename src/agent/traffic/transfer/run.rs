@@ -236,7 +236,7 @@ async fn ask(
     question: impl FnOnce(u64) -> Input + Send + 'static,
 ) -> Result<Result<Plan, TransferProblem>, ServiceError> {
     let policy = links.policy.get().ok_or(ServiceError::ShuttingDown)?;
-    let asked = policy.ask(question).await.map_err(|full| {
+    let asked = policy.ask(move |key| question(key).into()).await.map_err(|full| {
         links.metrics.dropped("policy");
         ServiceError::Overloaded { what: "policy", limit: full.limit }
     });

@@ -86,12 +86,16 @@ impl Cat {
     }
 
     fn line(&self, life: &Life, item: &Item, entry: &Entry) -> Result<Value, Error> {
+        let (mut entry, costs) = (self.entry(entry)?, seam::unstable::gateway_costs(item));
+        if let Some(fields) = entry.as_object_mut().filter(|_| !costs.is_empty()) {
+            fields.insert("costs".to_owned(), json!(costs));
+        }
         Ok(json!({
             "file": item.place.path.display().to_string(),
             "at": item.place.at,
             "node": life.node,
             "generation": life.generation,
-            "entry": self.entry(entry)?,
+            "entry": entry,
         }))
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use seam::config::WorkloadConfig;
 use seam::model::{Profile, RequestId, Workload};
 use seam::policy::explain::explain;
-use seam::replay::journal::{History, Overview, StrayReport, What, utc};
+use seam::replay::journal::{History, Overview, StrayReport, utc};
 use seam::replay::retrial::{
     Change, Choice, Chooser, ClassRow, Explained, Report, Retrial, Row, Rules, Settings, ThresholdChange,
 };
@@ -180,11 +180,7 @@ fn tried(history: &History, settings: Settings) -> Result<(Report, Vec<Explained
                     lives.push(seen);
                 }
             }
-            match item.what {
-                What::Segment(_) | What::Skipped(_) => {}
-                What::Entry(entry) => retrial.entry(entry),
-                What::Missing(_) | What::Broken(_) => retrial.interrupted(),
-            }
+            seam::unstable::retry_item(&mut retrial, item);
             // The rest would be read in vain.
             if retrial.is_broken() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         },
