@@ -231,7 +231,8 @@ impl Agent {
         let prober = probe::Settings { config: current.clone(), seed: random()? };
         keep(&supervisor, "probe", probe::starter(links.clone(), prober))?;
         tasks.spawn(supervisor::vital("gauges", gauges::keep(links.clone(), node.clone())));
-        let moved = moved(links.clone(), config.clone(), own_record.clone());
+        let _ = links.own_record.set(own_record.clone().into());
+        let moved = moved(links.clone(), config.clone());
         let follow = addresses::follow(Arc::new(config.base.clone()), told, addresses::System, moved);
         tasks.spawn(supervisor::vital("addresses", follow));
         if let Some(mesh) = links.mesh.get() {
@@ -264,7 +265,7 @@ impl Agent {
         let service = Service::of(agency);
         links.router.configure(&config);
         if links.hosted.get().is_some() {
-            tasks.spawn(supervisor::vital("engine", engine::hosted::watch(links.clone(), current.clone())));
+            tasks.spawn(supervisor::vital("engine", engine::hosted::watch(links.clone(), generation, current.clone())));
         }
         if config.gateway.is_some() {
             links.direct.configure(&links, engine::direct::load(&config)?);

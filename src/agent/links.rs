@@ -64,6 +64,8 @@ pub(crate) struct Links {
     pub(crate) arrivals: Arrivals,
     /// The other members that are alive, and the paths to them.
     pub(crate) directory: OnceLock<RwLock<Directory>>,
+    /// What this node tells the mesh about itself.
+    pub(crate) own_record: OnceLock<Mutex<NodeRecord>>,
     pub(crate) doors: Doors,
     /// The engines that this agent reports to the mesh, if it has any.
     pub(crate) hosted: OnceLock<Arc<HostedEngines>>,
@@ -102,6 +104,7 @@ impl Links {
             closed_ports: ClosedPorts::default(),
             arrivals: Arrivals::default(),
             directory: OnceLock::new(),
+            own_record: OnceLock::new(),
             doors: Doors::default(),
             hosted: OnceLock::new(),
             direct: DirectEngines::default(),
@@ -128,6 +131,24 @@ impl Links {
 
     pub(crate) fn pool_of(&self, node: &NodeName) -> Option<PoolName> {
         self.known(|directory| directory.peers().get(node)?.record.pool.clone())
+    }
+
+    pub(crate) fn own_pool(&self) -> Option<PoolName> {
+        self.own_record.get()?.lock().unwrap_or_else(PoisonError::into_inner).pool.clone()
+    }
+
+    /// Changes this node's record. If it differs afterwards, it is published and returned.
+    pub(crate) fn update_own_record(&self, change: impl FnOnce(&mut NodeRecord)) -> Option<NodeRecord> {
+        // Published under the lock, so that the mesh gets concurrent changes in order.
+        let mut record = self.own_record.get()?.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changed = record.clone();
+        change(&mut changed);
+        if changed == *record {
+            return None;
+        }
+        self.mesh.get()?.publish_node(changed.clone());
+        record.clone_from(&changed);
+        Some(changed)
     }
 
     /// The other members that are like this, with their lives.

@@ -124,13 +124,13 @@ pub(super) fn node_record(config: &Config, identity: &NodeIdentity, rails: Vec<R
 }
 
 /// Tells the others where this host is from now on.
-pub(super) fn moved(links: Arc<Links>, config: Arc<AgentConfig>, record: NodeRecord) -> impl Fn(&Addresses) {
+pub(super) fn moved(links: Arc<Links>, config: Arc<AgentConfig>) -> impl Fn(&Addresses) {
     move |told| {
         let (Some(mesh), Some(rails)) = (links.mesh.get(), links.rails.get()) else { return };
         if let Some(addr) = told.mesh {
             mesh.set_addr(addr);
         }
-        mesh.publish_node(NodeRecord { rails: rails::records(&config, rails, told), ..record.clone() });
+        links.update_own_record(|record| record.rails = rails::records(&config, rails, told));
     }
 }
 

@@ -63,6 +63,8 @@ pub struct AgentConfig {
     pub(crate) max_sessions: Option<u32>,
     /// Whether `gateway.local_below_tokens` is set. If it is not, cost decides whether a request is split.
     pub(super) has_split_threshold: bool,
+    /// Whether `decode.pool` is set. If it is not, the host's pool is named after its engine's model.
+    pub(crate) has_pool: bool,
     /// `base.engine` only stands for the first of `engines` that this agent hosts.
     pub(crate) has_implied_engine: bool,
     /// Entries of `engines` that were left out, and why.
@@ -86,6 +88,7 @@ impl From<Config> for AgentConfig {
             max_sessions: base.decode.as_ref().map(|decode| decode.max_sessions),
             // A `Config` does not know which keys were set, so all keep their released meaning.
             has_split_threshold: true,
+            has_pool: true,
             base,
             engines: Vec::new(),
             gateway_options: GatewayOptions::default(),
@@ -128,6 +131,7 @@ impl AgentConfig {
             gateway_options: gateway,
             max_sessions: decode.max_sessions,
             has_split_threshold: document.names("gateway.local_below_tokens"),
+            has_pool: document.names("decode.pool"),
             has_implied_engine,
             ..base.into()
         };
@@ -162,15 +166,16 @@ impl AgentConfig {
         &self.base
     }
 
-    /// The effective configuration. Keys added since 0.2, and `gateway.local_below_tokens`, are written only if they
-    /// are set.
+    /// The effective configuration. Keys added since 0.2, `gateway.local_below_tokens` and `decode.pool` are written
+    /// only if they are set.
     #[must_use]
     pub fn to_toml(&self) -> String {
         let text = self.base.to_toml();
         let has_own_limit = self.base.decode.is_none() && self.max_sessions.is_some();
         let has_added_keys =
             !self.engines.is_empty() || self.gateway_options != GatewayOptions::default() || has_own_limit;
-        if !has_added_keys && !self.rules().splits_by_cost {
+        let has_unset_keys = self.rules().splits_by_cost || (self.base.decode.is_some() && !self.has_pool);
+        if !has_added_keys && !has_unset_keys {
             return text;
         }
         let extended = || {
@@ -186,6 +191,9 @@ impl AgentConfig {
                 if !self.has_split_threshold {
                     gateway.remove("local_below_tokens");
                 }
+            }
+            if let Some(toml::Value::Table(decode)) = table.get_mut("decode").filter(|_| !self.has_pool) {
+                decode.remove("pool");
             }
             if let Some(limit) = self.max_sessions.filter(|_| has_own_limit) {
                 table.insert("decode".to_owned(), toml::toml! { max_sessions = limit }.into());

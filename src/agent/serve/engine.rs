@@ -10,6 +10,7 @@ pub(crate) mod credentials;
 pub(crate) mod direct;
 pub(crate) mod hosted;
 mod poller;
+mod pool;
 pub(crate) mod trial;
 
 use std::time::Duration;

@@ -143,3 +143,16 @@ fn cost_decides_whether_to_split_unless_a_threshold_is_set() {
     assert!(flags(&[]).load().unwrap().rules().splits_by_cost);
     assert!(!flags(&["gateway.local_below_tokens=256"]).load().unwrap().rules().splits_by_cost);
 }
+
+#[test]
+fn a_pool_that_is_set_is_told_from_the_default() {
+    for (section, has_pool) in
+        [("", false), ("[decode]\nmax_sessions = 8", false), ("[decode]\npool = 'default'", true)]
+    {
+        let text = format!("{DECODE_HOST}[engine]\nurl = 'http://127.0.0.1:8000'\n{section}");
+        let config = AgentConfig::from_toml(&text, "d0").unwrap();
+        let again = AgentConfig::from_toml(&config.to_toml(), "again").unwrap();
+        assert_eq!((config.has_pool, again.has_pool), (has_pool, has_pool), "{section}");
+        assert_eq!(again.base, config.base);
+    }
+}

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 use super::poller::{Polled, initial_status, session_limit};
-use super::{POLL_INTERVAL, Poller, credentials, is_news, log_status};
+use super::{POLL_INTERVAL, Poller, credentials, is_news, log_status, pool};
 use crate::agent::links::Links;
 use crate::agent::serve::api::ApiError;
 use crate::agent::settings;
@@ -16,7 +16,7 @@ use crate::config::{AgentConfig, EngineSpec};
 use crate::console::Kind;
 use crate::engines::{Credentials, EngineStatus, Health, Load, State};
 use crate::ledger::{self, EngineWord, Input};
-use crate::model::{LeaseId, NodeName, Role};
+use crate::model::{Generation, LeaseId, NodeName, Role};
 
 /// The limit on leases whose requests no poll has shown yet: more than a ledger holds.
 const MAX_UNPOLLED_LEASES: usize = 65_536;
@@ -181,7 +181,7 @@ fn total_load<'a>(engines: impl Iterator<Item = &'a EngineStatus>) -> Load {
 }
 
 /// Polls the hosted engines; never returns. A reload changes their settings, but not which they are.
-pub(crate) async fn watch(links: Arc<Links>, config: watch::Receiver<Arc<AgentConfig>>) {
+pub(crate) async fn watch(links: Arc<Links>, generation: Generation, config: watch::Receiver<Arc<AgentConfig>>) {
     let Some(hosted) = links.hosted.get() else { return };
     let mut pollers: Vec<Poller> = config.borrow().hosted_engines().iter().map(Poller::new).collect();
     let mut interval = tokio::time::interval(POLL_INTERVAL);
@@ -199,6 +199,9 @@ pub(crate) async fn watch(links: Arc<Links>, config: watch::Receiver<Arc<AgentCo
         for ((spec, old), Polled { status, .. }) in specs.iter().zip(previous.engines()).zip(&mut polled) {
             status.draining = links.doors.operator_closed();
             announce(&links, &config.node.name, &spec.name, &old.status, status);
+        }
+        if !config.has_pool && links.ledger.get().is_some() {
+            pool::follow_models(&links, generation, polled.iter().map(|polled| &polled.status));
         }
         // An engine that usually reports its load, and did not now, has said nothing about these requests.
         let mut healthy = polled.iter().filter(|polled| polled.health == Health::Well).peekable();

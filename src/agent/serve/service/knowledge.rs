@@ -34,7 +34,7 @@ impl Service {
             cluster: config.node.cluster.clone(),
             generation: agency.generation,
             roles: config.node.roles.clone(),
-            pool: config.decode.as_ref().map(|decode| decode.pool.clone()),
+            pool: agency.links.own_pool(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             profile: config.policy.profile.as_str().to_owned(),
             mover: config.transfer.mover.as_str().to_owned(),
