@@ -27,7 +27,7 @@ use crate::ledger::Ledger;
 use crate::metrics::Metrics;
 use crate::model::{Generation, HostEngine, HostRecord, NodeRecord, RailRecord};
 use crate::net::{NodeIdentity, ResetSecret, TlsError};
-use crate::policy::Policy;
+use crate::policy::{CostedPolicy, Policy};
 
 pub(super) fn prepare_journal(
     config: &Config,
@@ -124,13 +124,13 @@ pub(super) fn node_record(config: &Config, identity: &NodeIdentity, rails: Vec<R
 }
 
 /// Tells the others where this host is from now on.
-pub(super) fn moved(links: Arc<Links>, config: Arc<AgentConfig>, record: NodeRecord) -> impl Fn(&Addresses) {
+pub(super) fn moved(links: Arc<Links>, config: Arc<AgentConfig>) -> impl Fn(&Addresses) {
     move |told| {
         let (Some(mesh), Some(rails)) = (links.mesh.get(), links.rails.get()) else { return };
         if let Some(addr) = told.mesh {
             mesh.set_addr(addr);
         }
-        mesh.publish_node(NodeRecord { rails: rails::records(&config, rails, told), ..record.clone() });
+        links.update_own_record(|record| record.rails = rails::records(&config, rails, told));
     }
 }
 
@@ -152,10 +152,11 @@ pub(super) async fn start_cores(
 ) -> Result<(), StartError> {
     let (clock, cell) = (links.clock, supervisor.get_cell());
     let policy = Policy::new(generation, settings::own(config, &own.rails), settings::policy(config));
+    let tape = links.journal.get().and_then(journal::Journal::policy_tape);
     let policy =
-        Owner::spawn(cell.clone(), clock, (policy, links.tape()), PolicyEffects::new(links.clone()), MAX_WAITING)
+        Owner::spawn(cell.clone(), clock, (CostedPolicy(policy), tape), PolicyEffects::new(links.clone()), MAX_WAITING)
             .await?;
-    policy.tell(crate::policy::Input::Peer { generation, record: Arc::new(own.clone()) });
+    policy.tell(crate::policy::Input::Peer { generation, record: Arc::new(own.clone()) }.into());
     let _ = links.policy.set(policy);
     if let Some(terms) = settings::ledger(config, None) {
         let ledger = Ledger::new(config.node.name.clone(), generation, terms);
