@@ -1,7 +1,7 @@
 //! The cost of serving a request on one endpoint. Every choice takes the endpoint with the lowest.
 //!
-//! The weights were chosen on two thirds of Mooncake's conversation trace. Halving or doubling any one of them changed
-//! the mean time to the first token by less than 3 %.
+//! The weights were chosen on the parts of Mooncake's conversation trace that the published race does not use. They are
+//! not sensitive: in a queueing model of that race, half or twice any one changed the mean first token by under 3 %.
 
 use std::fmt;
 

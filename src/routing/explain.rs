@@ -83,7 +83,7 @@ mod tests {
         let first = Attempt {
             name: "g0.1.g7.1".to_owned(),
             prefill: "p0".parse().ok(),
-            prefill_why: "least work of 2: 0 tokens queued, 64 of 400 cached".to_owned(),
+            prefill_why: "lowest cost of 2: 50 ms = compute 10 + cache 40".to_owned(),
             decode: "d0".parse().ok(),
             decision: "p0.1.5".parse().ok(),
             failed: Some("d0: connection refused".to_owned()),
@@ -93,7 +93,7 @@ mod tests {
             name: "g0.1.g7.2".to_owned(),
             prefill_why: "no decode engine could take the KV cache".to_owned(),
             decode: "d1".parse().ok(),
-            decode_why: "least work of 1: 0 requests".to_owned(),
+            decode_why: "lowest cost of 1: 20 ms = batch 20".to_owned(),
             ..Attempt::default()
         };
         let request = RequestRecord {
@@ -118,12 +118,12 @@ request mine at gateway g0: local, no_path, status 200, answered
   /v1/completions from ann (batch, model tiny), a prompt of about 400 tokens
   first byte after 12.5 ms, the last after 90 ms
   attempt 1, known to engines and agents as g0.1.g7.1
-    prefill on p0: least work of 2: 0 tokens queued, 64 of 400 cached
+    prefill on p0: lowest cost of 2: 50 ms = compute 10 + cache 40
     decode on d0: decision p0.1.5
     failed: d0: connection refused
   attempt 2, known to engines and agents as g0.1.g7.2
     not split: no decode engine could take the KV cache
-    decode on d1: least work of 1: 0 requests
+    decode on d1: lowest cost of 1: 20 ms = batch 20
 ";
         assert_eq!(explain(&request), expected);
     }

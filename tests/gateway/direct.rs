@@ -41,7 +41,7 @@ async fn requests_are_split_explained_and_counted_without_agents() {
     let reply = gateway.ask(PLAIN, &plain(9)).await;
     let explained = seam::gateway::explain(&gateway.record(&reply).await);
     assert!(explained.contains(&format!("127.0.0.1-{}", p0.address().port())), "{explained}");
-    assert!(explained.contains("least load of 2"), "{explained}");
+    assert!(explained.contains("lowest cost of 2"), "{explained}");
     gateway.shows("seam_gateway_endpoints{state=\"up\"} 3").await;
     assert_eq!(gateway.client.get::<Overview>("/v1/mesh").await.unwrap().hosts.len(), 4);
     for path in ["/readiness", "/liveness", "/health", "/v1/models/tiny"] {

@@ -8,6 +8,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod affinity;
 mod classes;
 mod client;
 mod clients;

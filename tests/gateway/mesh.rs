@@ -91,11 +91,22 @@ impl Host {
     /// A gateway without a file or agents, once it has polled its engines. `settings` are as for `--set`.
     pub(crate) async fn direct(engines: &[(&Engine, EngineRole)], settings: &[&str]) -> Self {
         let mut source = ConfigSource::default();
-        source.port = Some(0);
         for (engine, role) in engines {
             let bootstrap_port = (*role == EngineRole::Prefill).then(|| engine.address().port());
             source.add_engine(&engine.url().parse().unwrap(), *role, None, bootstrap_port);
         }
+        Self::from_flags(source, settings).await
+    }
+
+    /// The same before ordinary engines with these URLs.
+    pub(crate) async fn pool(urls: &[&str]) -> Self {
+        let mut source = ConfigSource::default();
+        urls.iter().for_each(|url| source.add_engine(&url.parse().unwrap(), EngineRole::Both, None, None));
+        Self::from_flags(source, &[]).await
+    }
+
+    async fn from_flags(mut source: ConfigSource, settings: &[&str]) -> Self {
+        source.port = Some(0);
         settings.iter().chain(&["api.bind=127.0.0.1:0"]).for_each(|setting| source.set(setting).unwrap());
         let agent = start(source.load().unwrap()).await.unwrap();
         first_statuses(&agent, Duration::from_secs(60)).await;

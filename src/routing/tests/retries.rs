@@ -53,7 +53,7 @@ fn an_unreachable_kv_cache_counts_against_the_prefill_engine() {
     assert_eq!(gateway.next(request, unreachable()), "prefill p1");
     assert_eq!(gateway.query(request).unwrap().exclude, []);
     gateway.next(request, prefilled_for("d1"));
-    assert_eq!(gateway.next(request, unreachable()), "aggregated d0");
+    assert_eq!(gateway.next(request, unreachable()), "aggregated d1");
     let trace = gateway.end(request);
     assert_eq!((trace.mode, trace.not_split), (ServingMode::Local, Some(NotSplit::NoPrefill)));
     assert_eq!(trace.attempts[0].failed.as_deref(), Some(DETAIL));

@@ -18,6 +18,7 @@ fn requests_in_flight_and_cached_prefixes_survive_both_changes_of_watcher() {
     let mut gateway = Gateway::direct([("w0", status.clone())]);
     assert_eq!(gateway.route(&short()), "aggregated w0 rank 0");
     let first = gateway.begin(&long('a'), "aggregated w0 rank 1");
+    gateway.send(Input::FirstByte(first));
 
     agent_reports(&mut gateway, status.clone());
     assert_eq!((gateway.engine_names(), gateway.requests()), (vec!["gpu0".to_owned()], vec![0, 1]));
