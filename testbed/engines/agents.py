@@ -10,6 +10,8 @@ from engines import Engine
 from loopback import HOST, free_ports, get, metric
 from processes import Started
 
+# The prompts are short, so that a CPU computes them soon. They are split all the same.
+LOCAL_BELOW_TOKENS = 64
 CONFIG = """\
 [node]
 name = "{name}"
@@ -84,6 +86,7 @@ def start_one_command(programs: Path, state: Path, flags: list[str]) -> Gateway:
     command: list[str | Path] = [
         programs / "seam-agent", *flags,
         "--port", str(port), "--set", f"api.bind={HOST}:{api}",
+        "--set", f"gateway.local_below_tokens={LOCAL_BELOW_TOKENS}",
     ]  # fmt: skip
     process = Started("one-command gateway", command, state / f"gateway-{port}.log")
     agent = Agent(f"http://{HOST}:{api}", process)
@@ -103,7 +106,9 @@ class Mesh:
         return self._start(engine.name, engine.role, api, own)
 
     def start_gateway(self, name: str, port: int, api: int) -> Gateway:
-        agent = self._start(name, "router", api, f'[gateway]\nbind = "{HOST}:{port}"')
+        own = f'[gateway]\nbind = "{HOST}:{port}"\n'
+        own += f"local_below_tokens = {LOCAL_BELOW_TOKENS}"
+        agent = self._start(name, "router", api, own)
         return Gateway(f"http://{HOST}:{port}", agent, self._programs)
 
     def _start(self, name: str, role: str, api: int, own: str) -> Agent:

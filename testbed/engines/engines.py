@@ -1,4 +1,4 @@
-"""vLLM engines on 127.0.0.1: prefill and decode with NIXL, data-parallel, or mocks."""
+"""vLLM engines on 127.0.0.1: prefill and decode with NIXL, ordinary, or mocks."""
 
 import json
 import os
@@ -96,9 +96,8 @@ def start(
     return Engine(name, role, port, process)
 
 
-def start_data_parallel(ranks: int, installed: Path, state: Path) -> Engine:
-    """Starts an engine without a KV connector, with several ranks behind one port."""
-    name = "data-parallel"
+def start_ordinary(name: str, ranks: int, installed: Path, state: Path) -> Engine:
+    """Starts an engine without a KV connector, with its ranks behind one port."""
     [port] = free_ports(1)
     flags = ["--data-parallel-size", str(ranks)]
     flags += ["--kv-cache-memory-bytes", str(RANK_KV_MIB << 20)]

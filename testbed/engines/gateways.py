@@ -25,13 +25,17 @@ def router(cluster: Cluster, policy: str) -> Iterator[str]:
     """The URL of a vllm-router with its defaults."""
     port, metrics = free_ports(2)
     command: list[str | Path] = [
-        cluster.installed / "bin" / "vllm-router", "--vllm-pd-disaggregation",
+        cluster.installed / "bin" / "vllm-router",
         "--policy", policy, "--log-level", "warning",
         "--host", HOST, "--port", str(port),
         "--prometheus-host", HOST, "--prometheus-port", str(metrics),
     ]  # fmt: skip
-    for engine in cluster.engines.values():
-        command += [f"--{engine.role}", engine.url]
+    if cluster.decode:
+        command.append("--vllm-pd-disaggregation")
+        for engine in cluster.engines.values():
+            command += [f"--{engine.role}", engine.url]
+    else:
+        command += ["--worker-urls", *(it.url for it in cluster.engines.values())]
     process = Started("vllm-router", command, cluster.state / f"{policy}.log")
     cluster.processes.append(process)
     url = f"http://{HOST}:{port}"

@@ -8,7 +8,7 @@ cache gives another one.
 import random
 from dataclasses import dataclass
 
-# Long ones, each a single token: engines compute tokens, and the gateway counts bytes.
+# Each is a single token.
 WORDS = (
     "adventure afternoon aircraft alphabet aluminum ambulance apartment architecture "
     "astronaut astronomy backpack basement basketball bathroom bedroom bicycles "

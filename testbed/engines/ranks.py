@@ -13,7 +13,7 @@ import openai
 
 from client import Answer, ask, connect
 from cluster import Cluster
-from engines import BLOCK_TOKENS, Engine, start_data_parallel
+from engines import BLOCK_TOKENS, Engine, start_ordinary
 from figures import heading, row
 from load import Load
 from processes import end_all, wait_until
@@ -22,7 +22,6 @@ from prompts import Prompt, Request, conversations
 RANKS = 2
 CONVERSATIONS = 12
 AT_ONCE = 4
-# For the gateway, a much shorter cached prefix weighs less than one request in flight.
 OPENING_TOKENS = 7 * BLOCK_TOKENS
 # For each rank. Less than half, since a faster rank gets more.
 MIN_FIRST_TURNS = 2
@@ -128,7 +127,7 @@ def check_baseline(cluster: Cluster, engine: Engine) -> None:
 
 def check(cluster: Cluster) -> None:
     heading(f"--data-parallel-size {RANKS}")
-    engine = start_data_parallel(RANKS, cluster.installed, cluster.state)
+    engine = start_ordinary("data-parallel", RANKS, cluster.installed, cluster.state)
     cluster.processes.append(engine.process)
     row("healthy, after seconds", f"{cluster.wait_for(engine):.0f}")
     check_affinity(cluster, engine)

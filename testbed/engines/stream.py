@@ -12,8 +12,7 @@ import aiohttp
 
 from engines import MODEL
 
-# Each is one token, and long: the prompt is split with the gateway's defaults, and a
-# processor computes it soon.
+# Each is one token.
 WORDS = ["government", "information", "development", "university", "environment"]
 PROMPT_WORDS = 100
 ANSWER_TOKENS = 24

@@ -1,0 +1,122 @@
+"""Conversations through Seam and vllm-router, before two ordinary vLLM engines.
+
+All share a system prompt, and have several turns. Cache hits are the engines' own
+counters. Each gateway gets conversations of the same lengths but with other words, so
+that none finds what another left in the caches.
+"""
+
+import argparse
+import random
+import time
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from statistics import fmean
+
+import openai
+from openai.types.chat import ChatCompletionMessageParam
+
+import gateways
+from client import connect
+from cluster import Cluster, running
+from engines import MODEL, start_ordinary
+from load import Load
+from processes import end_all, wait_until
+from prompts import MAX_TOKENS, WORDS
+from ranks import HITS, QUERIES
+
+GATEWAYS = ["seam", "cache_aware", "round_robin"]
+CONVERSATIONS, AT_ONCE, TURNS = 12, 3, 4
+# In tokens. The model's context has 1,024.
+SYSTEM, OPENING, FOLLOW_UP = 192, (64, 384), (16, 64)
+ROUND_LIMIT_S = 600
+
+
+@dataclass
+class Tally:
+    queried: float = 0
+    hit: float = 0
+    first_s: list[float] = field(default_factory=list)
+    whole_s: list[float] = field(default_factory=list)
+
+
+def words(seed: str, count: int) -> str:
+    return " ".join(random.Random(seed).choices(WORDS.split(), k=count))
+
+
+def converse(
+    client: openai.OpenAI, tally: Tally, salt: str, round_: int, number: int
+) -> None:
+    lengths = random.Random(f"{round_} {number}")
+    messages: list[ChatCompletionMessageParam] = [
+        {"role": "system", "content": words(f"{salt} {round_}", SYSTEM)}
+    ]
+    for turn in range(TURNS):
+        count = lengths.randint(*(FOLLOW_UP if turn else OPENING))
+        said = words(f"{salt} {round_} {number} {turn}", count)
+        messages.append({"role": "user", "content": said})
+        began, times, text = time.monotonic(), [], ""
+        with client.chat.completions.create(
+            model=MODEL,
+            messages=messages,
+            max_tokens=MAX_TOKENS,
+            temperature=0,
+            stream=True,
+        ) as stream:
+            for event in stream:
+                times.append(time.monotonic() - began)
+                text += "".join(choice.delta.content or "" for choice in event.choices)
+        tally.first_s.append(times[0])
+        tally.whole_s.append(times[-1])
+        messages.append({"role": "assistant", "content": text})
+
+
+def play(cluster: Cluster, url: str, tally: Tally, salt: str, round_: int) -> None:
+    pool = list(cluster.engines.values())
+
+    def count(name: str) -> float:
+        return sum(engine.metric(name) for engine in pool)
+
+    queried, hit = count(QUERIES), count(HITS)
+    talk = partial(converse, connect(url), tally, salt, round_)
+    Load(talk, range(CONVERSATIONS), AT_ONCE).wait(ROUND_LIMIT_S)
+    wait_until(lambda: all(it.is_idle() for it in pool), 10, "the engines are idle")
+    tally.queried += count(QUERIES) - queried
+    tally.hit += count(HITS) - hit
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="pool", description=__doc__)
+    add = parser.add_argument
+    add("--rounds", type=int, choices=range(1, 11), default=3, metavar="N", help="(3)")
+    add("--installed", type=Path, help=argparse.SUPPRESS)
+    add("--programs", type=Path, help=argparse.SUPPRESS)
+    args = parser.parse_args()
+    tallies = {name: Tally() for name in GATEWAYS}
+    with running(args.installed, args.programs) as cluster:
+        for name in "engine-0", "engine-1":
+            engine = start_ordinary(name, 1, cluster.installed, cluster.state)
+            cluster.engines[name] = engine
+            cluster.processes.append(engine.process)
+        for engine in cluster.engines.values():
+            cluster.wait_for(engine)
+            # An engine's first prompts are slow.
+            converse(connect(engine.url), Tally(), "warm-up", 0, 0)
+        for round_ in range(args.rounds):
+            for name, tally in tallies.items():
+                if name == "seam":
+                    seam = cluster.start_one_command(list(cluster.engines.values()))
+                    play(cluster, seam.url, tally, name, round_)
+                    end_all([seam.agent.process])
+                else:
+                    with gateways.router(cluster, name) as url:
+                        play(cluster, url, tally, name, round_)
+    print("| gateway | cache hits | mean first token | mean whole answer |")
+    print("| --- | --- | --- | --- |")
+    for name, it in tallies.items():
+        times = " | ".join(f"{fmean(s) * 1000:.0f} ms" for s in (it.first_s, it.whole_s))
+        print(f"| {name} | {it.hit / it.queried:.1%} | {times} |")
+
+
+if __name__ == "__main__":
+    main()
