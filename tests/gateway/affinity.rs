@@ -13,7 +13,7 @@ use crate::direct::{aggregated, serves};
 use crate::engines::{Engine, Engines, Leg, Options, options};
 use crate::mesh::{CHAT, Host, PLAIN, listen, long, plain, with};
 
-fn served(engines: &[Arc<Engine>; 2]) -> [usize; 2] {
+fn served(engines: &[Arc<Engine>; 2]) -> [u64; 2] {
     engines.each_ref().map(|engine| engine.legs(Leg::Aggregated))
 }
 
