@@ -10,9 +10,10 @@ FLAGS = {
     "cache-8": "--policy cache_aware --balance-abs-threshold 8",
     "cache-16": "--policy cache_aware --balance-abs-threshold 16",
     # A match that is no more than the shared system prompt does not count.
-    "strict": "--policy cache_aware --cache-threshold 0.7",
     "strict-8": "--policy cache_aware --cache-threshold 0.7 --balance-abs-threshold 8",
     "cache-4-two": "--policy cache_aware --balance-abs-threshold 4 --decode-policy power_of_two",
+    # Only smg has this policy.
+    "cache-4-least": "--policy cache_aware --balance-abs-threshold 4 --decode-policy least_load",
     "two": "--policy power_of_two",
 }
 
@@ -22,10 +23,10 @@ BEST = {
     "plain": ("cache", "cache-8", "cache"),
     "ranks": ("cache", "cache", "cache"),
     "plain-slow": ("cache-8", "cache-8", "cache-8"),
-    "slow-pair": ("cache-4", "cache-4", "two"),
-    "slow-decode": ("cache-4", "cache-4", "two"),
+    "slow-pair": ("cache-4-two", "cache-4-two", "two"),
+    "slow-decode": ("cache-4-two", "cache-4-two", "two"),
     "doubling": ("cache-8", "cache-8", "cache-8"),
-    "agents": ("strict-8", "strict-8", "strict-8"),
+    "agents": ("cache-8", "cache-8", "cache-8"),
 }
 
 
