@@ -35,7 +35,7 @@ impl Work {
         match self {
             Self::Prefill | Self::Decode { .. } => 0,
             Self::Whole => 4,
-            Self::Local => 25,
+            Self::Local => 100,
         }
     }
 }
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(text(Work::Prefill), "823 ms = queue 70 + compute 251 + cache 502");
         assert_eq!(text(Work::Decode { transfer_us: 4 }), "155 ms = transfer 5 + batch 150");
         assert_eq!(text(Work::Whole), "1013 ms = queue 70 + compute 251 + cache 502 + stall 40 + batch 150");
-        assert_eq!(text(Work::Local), "1223 ms = queue 70 + compute 251 + cache 502 + stall 250 + batch 150");
+        assert_eq!(text(Work::Local), "1973 ms = queue 70 + compute 251 + cache 502 + stall 1000 + batch 150");
         assert_eq!(Quote { queue_us: 0, ..BUSY }.cost(0).to_string(), "0 ms");
         assert_eq!(Quote { queue_us: 0, leaves_session: true, ..BUSY }.cost(0).to_string(), "300 ms = session 300");
     }

@@ -153,6 +153,18 @@ impl PrefixIndex {
         }
     }
 
+    /// Removes the blocks of the `count` uses after the one with this number, unless they were used again. Those are the
+    /// end of the prompt that was inserted then.
+    pub(super) fn undo(&mut self, number: u64, count: u64) {
+        let first = self.uses.partition_point(|one| one.number <= number);
+        for one in self.uses.range(first..).take_while(|one| one.number <= number + count) {
+            if self.last_use.get(&one.block) == Some(&one.number) {
+                self.last_use.remove(&one.block);
+                self.tokens = self.tokens.saturating_sub(one.tokens);
+            }
+        }
+    }
+
     /// Evicts the blocks that were not used after the use with this number.
     pub(super) fn evict_through(&mut self, number: u64) {
         while self.uses.front().is_some_and(|oldest| oldest.number <= number) {

@@ -23,8 +23,17 @@ pub use legs::{Additions, Leg};
 pub(crate) use parts::Parts;
 use prompt::Prompt;
 
-/// Engines share no cache between requests that differ in one of these, or in their model.
-const CACHE_FIELDS: [&str; 5] = ["cache_salt", "extra_key", "lora_path", "chat_template", "mm_processor_kwargs"];
+/// Engines share no cache between requests that differ in one of these, or in their model. Options of a chat template
+/// may change the very start of the prompt.
+const CACHE_FIELDS: [&str; 7] = [
+    "cache_salt",
+    "extra_key",
+    "lora_path",
+    "chat_template",
+    "chat_template_kwargs",
+    "reasoning_effort",
+    "mm_processor_kwargs",
+];
 const MAX_FIELDS: usize = 1_000;
 const MAX_MODEL_BYTES: usize = 1_024;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();

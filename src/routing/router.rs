@@ -62,7 +62,7 @@ pub enum Input {
     Result(u64, StepResult),
     /// The prefill leg of a request's [`Step::Concurrent`] has succeeded.
     PrefillDone(u64),
-    /// An engine has found a request invalid, and so has not computed its prompt. [`FirstByte`](Self::FirstByte) follows.
+    /// An engine has found a request invalid, and so has not computed its prompt.
     Invalid(u64),
     /// A request's response has begun, so it is not retried any more.
     FirstByte(u64),
@@ -179,8 +179,8 @@ impl Core for Router {
                 }
             }
             Input::Invalid(request) => {
-                if let Some(target) = self.requests.get(&request).and_then(|state| state.responder()) {
-                    fleet.release_prompt(target);
+                if let Some(state) = self.requests.get(&request) {
+                    state.discard_prompt(fleet);
                 }
             }
             Input::FirstByte(request) => {

@@ -61,6 +61,7 @@ pub(crate) struct RequestState {
     unplaced: u32,
     ticket: Ticket,
     waiting_since: Option<Mono>,
+    has_queued: bool,
     /// Its client has been charged a turn in the queue.
     is_charged: bool,
 }
@@ -123,6 +124,7 @@ impl RequestState {
             unplaced: 0,
             ticket: Ticket::default(),
             waiting_since: None,
+            has_queued: false,
             is_charged: false,
         }
     }
@@ -135,7 +137,7 @@ impl RequestState {
             return self.reject_unknown(now, fleet);
         }
         fleet.calibrate(&mut self.demand);
-        self.ticket = fleet.queues.ticket(&self.demand, self.class.urgency);
+        self.ticket = fleet.ticket(&self.demand, self.class.urgency);
         let is_short = self.demand.tokens < self.rules.local_below_tokens;
         self.is_pooled = fleet.is_pool(&self.demand);
         self.not_split = match self.demand.unsplittable {
@@ -149,6 +151,9 @@ impl RequestState {
     /// Returns the step that follows from the result of the last one.
     pub(crate) fn advance(&mut self, now: Mono, fleet: &mut Fleet, result: StepResult) -> Step {
         fleet.now = now;
+        if matches!(result, StepResult::PrefillFailed(_) | StepResult::Failed(_) | StepResult::LeaseRefused(_)) {
+            self.discard_prompt(fleet);
+        }
         match (std::mem::replace(&mut self.stage, Stage::Done), result) {
             (Stage::Placing { prefill }, StepResult::Placed(placed)) => self.on_placed(now, fleet, prefill, placed),
             (Stage::Prefilling { prefill, plan }, StepResult::Prefilled(placed)) => {
@@ -208,6 +213,16 @@ impl RequestState {
         }
         // A stream may last for minutes, and will not be routed again.
         self.demand.blocks = Blocks::default();
+    }
+
+    /// The endpoint that was to compute the prompt has not, so it has not cached it either.
+    pub(super) fn discard_prompt(&self, fleet: &mut Fleet) {
+        match &self.stage {
+            Stage::Prefilling { prefill: target, .. }
+            | Stage::Concurrent { prefill: target, .. }
+            | Stage::Aggregated { target } => fleet.discard_prompt(target),
+            Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Decoding { .. } | Stage::Done => {}
+        }
     }
 
     /// The engine of the current leg has counted the prompt.

@@ -1,5 +1,9 @@
 //! Corrects the gateway's estimates by the usage that engines report: the size of prompts, and what is cached.
 
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
 use super::{Fleet, Target};
 use crate::routing::{Demand, Usage};
 
@@ -7,10 +11,37 @@ use crate::routing::{Demand, Usage};
 const MIN_SIZE_TOKENS: u64 = 256;
 /// The weight of a new sample in the moving average.
 const WEIGHT: f64 = 0.125;
-/// No tokenizer has fewer or more tokens in four bytes.
-const RATIOS: (f64, f64) = (0.1, 4.0);
+/// No tokenizer has fewer or more tokens in four bytes, so such a count is of something that the gateway does not see.
+const RATIOS: RangeInclusive<f64> = 0.1..=4.0;
 /// A shorter prefix may be missing only because the engine's blocks are larger.
 const MIN_MISS_TOKENS: u64 = 512;
+
+/// One miss may be due to its request, such as one for the logprobs of its prompt.
+const MIN_MISSES: u8 = 3;
+
+/// The prefixes that an engine should have had and did not. It evicts in the same order as the index, so it has nothing
+/// older either.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Misses {
+    count: u8,
+    /// The last use of the oldest one.
+    oldest: u64,
+}
+
+impl Misses {
+    /// Returns the use through which the index is to be evicted, once enough misses agree.
+    fn record(&mut self, last_use: u64, is_hit: bool) -> Option<u64> {
+        if !is_hit {
+            *self = Self {
+                count: self.count + 1,
+                oldest: if self.count == 0 { last_use } else { self.oldest.min(last_use) },
+            };
+        } else if last_use <= self.oldest {
+            *self = Self::default();
+        }
+        (self.count >= MIN_MISSES).then(|| std::mem::take(self).oldest)
+    }
+}
 
 impl Fleet {
     /// Scales the size of a text prompt by what its model's engines have counted. Calling it again has no effect.
@@ -22,8 +53,8 @@ impl Fleet {
 
     /// `computed_on` is the endpoint that reported it, unless that has fetched the prompt from another.
     pub(in crate::routing) fn record_usage(&mut self, demand: &Demand, usage: Usage, computed_on: Option<&Target>) {
-        if demand.is_text && demand.block_tokens >= MIN_SIZE_TOKENS {
-            let sample = (usage.prompt_tokens as f64 / demand.block_tokens as f64).clamp(RATIOS.0, RATIOS.1);
+        let sample = usage.prompt_tokens as f64 / demand.block_tokens.max(1) as f64;
+        if demand.is_text && demand.block_tokens >= MIN_SIZE_TOKENS && RATIOS.contains(&sample) {
             let model = demand.model.as_deref().unwrap_or("");
             match self.token_ratios.get_mut(model) {
                 Some(ratio) => *ratio += WEIGHT * (sample - *ratio),
@@ -35,12 +66,11 @@ impl Fleet {
         let expected =
             demand.tokens.saturating_sub(target.uncached_tokens) * usage.prompt_tokens / demand.tokens.max(1);
         if expected >= MIN_MISS_TOKENS
-            && cached < expected / 2
             && let Some(last_use) = target.prefix_use
             && let Some(endpoint) = self.endpoint_mut(target.endpoint)
+            && let Some(evicted) = endpoint.misses.record(last_use, cached >= expected / 2)
         {
-            // The engine evicts in the same order as the index, so all that is older has gone too.
-            endpoint.prefixes.evict_through(last_use);
+            endpoint.prefixes.evict_through(evicted);
         }
     }
 

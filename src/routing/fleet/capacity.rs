@@ -6,11 +6,26 @@ use crate::core::Mono;
 use crate::routing::{Class, Demand};
 
 /// For this long, smaller requests may overtake one whose prompt fits no KV cache yet, in milliseconds.
-const BACKFILL_MS: u64 = 2_000;
+const BACKFILL_MS: u64 = 1_000;
 /// How many of the requests ahead are checked for that.
 const MAX_BACKFILL_CHECKS: usize = 8;
 
 impl Fleet {
+    /// A new request's position in the queue of its class.
+    pub(in crate::routing) fn ticket(&mut self, demand: &Demand, urgency: u8) -> Ticket {
+        let needed = demand.tokens + demand.max_output_tokens.unwrap_or(0);
+        let is_restricted = self.engines.iter().any(|engine| engine.max_model_len < needed && engine.serves(demand));
+        let lengths = self.engines.iter().filter(|engine| engine.serves(demand)).map(|engine| engine.max_model_len);
+        let enough = || lengths.clone().filter(|length| *length >= needed).min().or_else(|| lengths.clone().max());
+        let kind = Kind {
+            model: demand.model.clone(),
+            native_route: Some(demand.route).filter(|route| route.is_native()),
+            min_model_len: is_restricted.then(enough).flatten(),
+            engine: self.affinity.storing_engine(demand),
+        };
+        self.queues.ticket(kind, demand.client, urgency)
+    }
+
     /// Whether the request has decode endpoints, and all their sessions are in use or claimed by running prefills.
     pub(in crate::routing) fn is_decode_full(&self, now: Mono, demand: &Demand) -> bool {
         let mut engines = self.paired_decodes(demand).peekable();
@@ -54,15 +69,22 @@ impl Fleet {
             return !ranks.is_empty();
         }
         let competes = |kind: &Kind| {
-            let has_route = |engine: &Engine| kind.native_route.is_none_or(|route| engine.has_route(route));
-            engines.iter().any(|engine| engine.has_model(kind.model.as_deref()) && has_route(engine))
+            // Those that can use only some of the engines are owed nothing while these are full.
+            let is_restricted = kind.min_model_len.is_some() || kind.engine.is_some();
+            engines.iter().any(|engine| {
+                engine.has_model(kind.model.as_deref())
+                    && kind.native_route.is_none_or(|route| engine.has_route(route))
+                    && kind.min_model_len.is_none_or(|length| engine.max_model_len >= length)
+                    && kind.engine.is_none_or(|id| engine.id == id)
+                    && (!is_restricted || engine.endpoints.iter().any(|rank| rank.free_sessions() > 0))
+            })
         };
         let is_starving = |waiter: &Waiter| {
             now.ms_since(waiter.since) >= BACKFILL_MS && ranks.iter().all(|rank| rank.is_full(waiter.tokens))
         };
-        let ahead = || self.queues.ahead(ticket, competes);
-        ahead().take(MAX_BACKFILL_CHECKS).any(is_starving)
-            || free <= contenders && ahead().nth(free.saturating_sub(1) as usize).is_some()
+        let ahead = |limit| self.queues.ahead(ticket, competes, limit);
+        let owed = free.max(1).min(contenders + 1) as usize;
+        ahead(MAX_BACKFILL_CHECKS).any(is_starving) || free <= contenders && ahead(owed).count() == owed
     }
 
     /// The sessions that cancelled requests still hold on engines with the request's model.

@@ -11,6 +11,10 @@ use crate::routing::{Demand, Policy};
 
 /// The long prompts that a decode endpoint computes at once beside its decoding, in a fleet with prefill engines.
 const MAX_LONG_PREFILLS: u32 = 2;
+/// A turn with more new tokens stays local only if that is cheaper by [`LOCAL_MARGIN_US`]. Costs are estimates, and in
+/// doubt the streams are protected.
+const SMALL_TURN_TOKENS: u64 = 512;
+const LOCAL_MARGIN_US: u64 = 50_000;
 /// The most hosts whose costs a placement query has.
 const MAX_COSTED_HOSTS: usize = 1_000;
 
@@ -177,7 +181,8 @@ impl Fleet {
         let search = DecodeSearch { demand, prefill: prefill.engine.id, policy, excluded, scope: Scope::Any };
         let split_us = SPLIT_US + prefill.cost.total_us() + self.choose_decode(now, &search)?.cost.total_us();
         let local_us = local.cost.total_us();
-        (local_us < split_us).then_some((local_us / 1_000, split_us / 1_000))
+        let margin_us = if demand.tokens - local.cached_tokens < SMALL_TURN_TOKENS { 0 } else { LOCAL_MARGIN_US };
+        (local_us + margin_us < split_us).then_some((local_us / 1_000, split_us / 1_000))
     }
 
     /// The cost of the request's decode leg on the best endpoint of each host with an agent, in milliseconds, by host.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::EngineId;
+use super::calibration::Misses;
 use super::pace::Pace;
 use super::prompts::Prompts;
 use super::token_time::TokenTime;
@@ -52,6 +53,8 @@ pub(super) struct Endpoint {
     pub(super) global_rank: Option<u32>,
     pub(super) state: State,
     pub(super) load: Load,
+    /// An agent grants its leases, and learns that a response has ended only by polling.
+    pub(super) has_agent: bool,
     pub(super) token_time: TokenTime,
     /// Its token time divided by the median of its peers; `None` if either is unknown.
     pub(super) slowdown: Option<f64>,
@@ -78,6 +81,7 @@ pub(super) struct Endpoint {
     /// The sum of `peers`.
     peer_work: Work,
     pub(super) prefixes: PrefixIndex,
+    pub(super) misses: Misses,
     /// The tokens that its model counts for one of the index; `None` until that is measured.
     pub(super) token_ratio: Option<f64>,
     pub(super) pace: Pace,
@@ -144,12 +148,15 @@ impl Endpoint {
 
     /// The sessions in use. Its own count may be half a second old, so the gateways' counts apply where they are higher.
     pub(super) fn requests(&self) -> u32 {
+        if !self.has_agent {
+            return self.batch_size();
+        }
         let work = self.work();
         self.load.requests().max(work.responses).saturating_add(work.cancelled)
     }
 
-    /// The requests that a new one would share the batch with. Unlike [`requests`](Self::requests), it leaves out those
-    /// that have ended since the last report: a conversation's own last turn must not drive it away from its cache.
+    /// The requests that a new one would share the batch with. It leaves out those that have ended since the last report:
+    /// a conversation's own last turn must not drive it away from its cache.
     pub(super) fn batch_size(&self) -> u32 {
         let (work, ended) = (self.work(), self.ended_responses.min(self.reported_responses));
         self.load.requests().saturating_sub(ended).max(work.responses).saturating_add(work.cancelled)
@@ -159,10 +166,13 @@ impl Endpoint {
         if self.load.max_sessions == 0 { u32::MAX } else { self.load.max_sessions.saturating_sub(self.requests()) }
     }
 
-    /// The free sessions that its agent counts as free too. The agent learns that a response ended only by polling.
+    /// The free sessions that its agent, if it has one, counts as free too.
     pub(super) fn confirmed_free_sessions(&self, tokens: u64) -> u32 {
         if self.is_full(tokens) {
             return 0;
+        }
+        if !self.has_agent {
+            return self.free_sessions();
         }
         let agents_count = self.load.requests().saturating_add(self.unreported_responses.min(self.responses));
         self.free_sessions().saturating_sub(agents_count.saturating_sub(self.requests()))

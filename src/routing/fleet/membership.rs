@@ -296,7 +296,7 @@ impl Engine {
             let is_idle = load.is_read && load.requests() == 0 && has_no_prefill;
             endpoint.idle_since = is_idle.then(|| endpoint.idle_since.unwrap_or(now));
             (endpoint.unreported_responses, endpoint.ended_responses) = (0, 0);
-            endpoint.reported_responses = endpoint.responses;
+            (endpoint.reported_responses, endpoint.has_agent) = (endpoint.responses, self.agent.is_some());
             endpoint.token_time.report(now, load.token_time_ms);
             (endpoint.global_rank, endpoint.state, endpoint.load) = (global_rank, state, load);
         }

@@ -70,7 +70,10 @@ impl Pick<'_> {
         for (applies, remark) in [
             (is_stored_here, "; it has the previous response"),
             (self.is_in_session, "; it has the session"),
-            (matches!(self.prefix_use, Some(PrefixUse::Spread { .. })), "; a hot prefix is computed here too"),
+            (
+                matches!(self.prefix_use, Some(PrefixUse::Spread { .. })),
+                "; that is the lowest apart from a hot prefix, which is computed here too",
+            ),
             (self.tier.is_degraded, "; it is degraded, and no healthy one could take the request"),
         ] {
             text.push_str(if applies { remark } else { "" });

@@ -18,6 +18,8 @@ pub(super) struct Prompt {
     pub(super) is_observed: bool,
     /// The uses of the prefix index before it was added there.
     pub(super) index_uses: u64,
+    /// The blocks that it added there.
+    pub(super) new_blocks: u64,
 }
 
 /// The time that an endpoint took for some tokens, without a pause.
@@ -36,6 +38,8 @@ pub(super) struct Prompts {
     long: u32,
     /// When the endpoint began on the first one.
     since: Mono,
+    /// The runs of prompts up to this one measure nothing, because the queue was not served in order.
+    last_unmeasured: u64,
 }
 
 impl Prompts {
@@ -49,26 +53,53 @@ impl Prompts {
         self.queue.push_back((prompt, Run { since: self.since, tokens: self.tokens + other_tokens }));
     }
 
-    /// Returns the prompt's run, if it was observed and is still there.
-    pub(super) fn remove(&mut self, now: Mono, id: u64) -> Option<Run> {
-        let at = self.queue.binary_search_by_key(&id, |(prompt, _)| prompt.id).ok()?;
-        let (prompt, run) = self.queue.remove(at)?;
-        self.tokens -= prompt.tokens;
-        self.long -= u32::from(prompt.is_long);
+    /// A prompt is computed. Returns its run, if that measures the endpoint's pace.
+    pub(super) fn finish(&mut self, now: Mono, id: u64) -> Option<Run> {
+        let at = self.position(id).filter(|at| self.queue.get(*at).is_some_and(|(prompt, _)| prompt.is_observed));
+        let Some(at) = at else { return self.cancel(now, id).and(None) };
+        if at > 0 {
+            // Those that it overtook wait for something else, such as a download, so their end tells nothing.
+            self.queue.range_mut(..at).for_each(|(prompt, _)| prompt.is_observed = false);
+            self.spoil_runs();
+        }
+        self.since = now;
+        self.take(at).map(|(_, run)| run).filter(|_| id > self.last_unmeasured)
+    }
+
+    /// A prompt will not be computed. Returns it if it was still there.
+    pub(super) fn cancel(&mut self, now: Mono, id: u64) -> Option<Prompt> {
+        let at = self.position(id)?;
+        self.spoil_runs();
         if at == 0 {
             self.since = now;
         }
-        prompt.is_observed.then_some(run)
+        self.take(at).map(|(prompt, _)| prompt)
+    }
+
+    fn position(&self, id: u64) -> Option<usize> {
+        self.queue.binary_search_by_key(&id, |(prompt, _)| prompt.id).ok()
+    }
+
+    fn spoil_runs(&mut self) {
+        self.last_unmeasured = self.queue.back().map_or(self.last_unmeasured, |(last, _)| last.id);
+    }
+
+    fn take(&mut self, at: usize) -> Option<(Prompt, Run)> {
+        let (prompt, run) = self.queue.remove(at)?;
+        self.tokens -= prompt.tokens;
+        self.long -= u32::from(prompt.is_long);
+        Some((prompt, run))
     }
 
     /// Removes the unobserved prompts that are done at this pace.
     pub(super) fn expire(&mut self, now: Mono, pace_us: u64) {
-        while let Some(&(Prompt { id, tokens, is_observed: false, .. }, _)) = self.queue.front() {
+        while let Some(&(Prompt { tokens, is_observed: false, .. }, _)) = self.queue.front() {
             let done_at = self.since.plus_ms(tokens * pace_us / 1_000);
             if done_at > now {
                 break;
             }
-            self.remove(done_at, id);
+            self.since = done_at;
+            self.take(0);
         }
     }
 

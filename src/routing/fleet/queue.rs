@@ -9,11 +9,17 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::EngineId;
 use crate::core::Mono;
 use crate::routing::{Demand, Route};
 
 /// The limit on waiting requests of one urgency. Each has its own, so that batch work cannot crowd out others.
 const MAX_WAITING: usize = 8_192;
+/// A client with fewer requests than this in a full queue still gets in, so that another's backlog does not shut it out.
+const GUARANTEED_WAITING: usize = 8;
+/// The clients that take turns of their own. Further ones share [`SHARED_TURNS`], because each look visits all clients.
+const MAX_CLIENTS: usize = 256;
+const SHARED_TURNS: u64 = 64;
 /// Only this many at the head of a queue look for capacity, because each look scans all endpoints.
 const MAX_POLLING: usize = 256;
 /// How long a queue counts as overloaded after a request timed out in it, in milliseconds.
@@ -31,6 +37,10 @@ pub(super) struct Kind {
     pub(super) model: Option<Arc<str>>,
     /// Its route, if only some kinds of engines have that.
     pub(super) native_route: Option<Route>,
+    /// The shortest context length that is enough for it, if some engine with its model has less.
+    pub(super) min_model_len: Option<u64>,
+    /// The only engine that can serve it, if there is one.
+    pub(super) engine: Option<EngineId>,
 }
 
 /// A request's position in its queue. It keeps that position each time that it leaves to look for capacity.
@@ -74,6 +84,33 @@ impl Queue {
         let turn = self.turns.get(&client).copied().unwrap_or(Turn { tokens: 0, since_ticket: newest_ticket });
         Turn { tokens: turn.tokens.max(self.floor), ..turn }
     }
+
+    fn competing(
+        &self,
+        competes: impl Fn(&Kind) -> bool,
+    ) -> impl Iterator<Item = &BTreeMap<u64, BTreeMap<u64, Waiter>>> {
+        self.waiting.iter().filter(move |(kind, _)| competes(kind)).map(|(_, clients)| clients)
+    }
+
+    /// The requests here that are served before `ticket`, exact up to `limit`. Beyond each client's oldest, it assumes
+    /// that all requests have the same size.
+    fn ahead<'a>(
+        &'a self,
+        ticket: &'a Ticket,
+        competes: impl Fn(&Kind) -> bool + Copy + 'a,
+        limit: usize,
+    ) -> impl Iterator<Item = &'a Waiter> {
+        let own = self.competing(competes).filter_map(|clients| clients.get(&ticket.client));
+        let rounds = own.flat_map(|own| own.range(..ticket.number)).take(limit).count();
+        let own_turn = (self.turn(ticket.client, ticket.number), ticket.client);
+        self.competing(competes).flatten().flat_map(move |(&client, waiters)| {
+            let (below, count) = match client == ticket.client {
+                true => (ticket.number, usize::MAX),
+                false => (u64::MAX, rounds + usize::from((self.turn(client, 0), client) < own_turn)),
+            };
+            waiters.range(..below).take(count).map(|(_, waiter)| waiter)
+        })
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -84,22 +121,27 @@ pub(in crate::routing) struct Queues {
 }
 
 impl Queues {
-    pub(in crate::routing) fn ticket(&mut self, demand: &Demand, urgency: u8) -> Ticket {
+    pub(super) fn ticket(&mut self, kind: Kind, client: u64, urgency: u8) -> Ticket {
         self.tickets += 1;
-        let kind = Kind { model: demand.model.clone(), native_route: Some(demand.route).filter(|it| it.is_native()) };
-        Ticket { urgency, kind, client: demand.client, number: self.tickets }
+        let clients = self.by_urgency.get(&urgency).and_then(|queue| queue.waiting.get(&kind));
+        let is_crowded = clients.is_some_and(|clients| clients.len() >= MAX_CLIENTS && !clients.contains_key(&client));
+        Ticket { urgency, kind, client: if is_crowded { client % SHARED_TURNS } else { client }, number: self.tickets }
     }
 
-    /// Returns false if the queue is full.
-    pub(in crate::routing) fn enter(&mut self, now: Mono, ticket: &Ticket, waiter: Waiter) -> bool {
+    /// Whether a request that has not waited yet is turned away.
+    pub(in crate::routing) fn is_full(&self, ticket: &Ticket) -> bool {
+        self.by_urgency.get(&ticket.urgency).is_some_and(|queue| {
+            let own = queue.waiting.values().filter_map(|clients| clients.get(&ticket.client)).map(BTreeMap::len);
+            let spare = if own.sum::<usize>() < GUARANTEED_WAITING { MAX_CLIENTS * GUARANTEED_WAITING } else { 0 };
+            queue.len >= MAX_WAITING + spare
+        })
+    }
+
+    pub(in crate::routing) fn enter(&mut self, now: Mono, ticket: &Ticket, waiter: Waiter) {
         let queue = self.by_urgency.entry(ticket.urgency).or_insert(Queue { served_since: now, ..Queue::default() });
-        if queue.len >= MAX_WAITING {
-            return false;
-        }
         queue.turns.insert(ticket.client, queue.turn(ticket.client, ticket.number));
         let own = queue.waiting.entry(ticket.kind.clone()).or_default().entry(ticket.client).or_default();
         queue.len += usize::from(own.insert(ticket.number, waiter).is_none());
-        true
     }
 
     pub(in crate::routing) fn leave(&mut self, ticket: &Ticket) {
@@ -115,13 +157,20 @@ impl Queues {
         }
     }
 
-    /// A request is served. That costs its client a turn only while others wait.
+    /// A request is served. That costs its client a turn only while others wait for its model.
     pub(in crate::routing) fn charge(&mut self, ticket: &Ticket, demand: &Demand) {
-        let Some(queue) = self.by_urgency.get_mut(&ticket.urgency).filter(|queue| queue.len > 0) else { return };
+        let Some(queue) = self.by_urgency.get_mut(&ticket.urgency) else { return };
+        let mut kinds = queue.waiting.iter().filter(|(kind, _)| kind.model == ticket.kind.model);
+        let Some((_, clients)) = kinds.next() else { return };
+        let (others, is_leaving) = (clients.len() as u64, !clients.contains_key(&ticket.client));
         let output = demand.max_output_tokens.map_or(MAX_CHARGED_OUTPUT, |limit| limit.clamp(1, MAX_CHARGED_OUTPUT));
         queue.floor = queue.turn(ticket.client, ticket.number).tokens;
         let tokens = queue.floor.saturating_add(demand.tokens + output);
         queue.turns.insert(ticket.client, Turn { tokens, since_ticket: self.tickets });
+        if is_leaving {
+            // Otherwise a stream of new clients, which all start at the floor, would starve those above it.
+            queue.floor = queue.floor.saturating_add((demand.tokens + output) / (others + 1));
+        }
         queue.served += 1;
     }
 
@@ -153,12 +202,14 @@ impl Queues {
         let queue = self.by_urgency.get(&ticket.urgency)?;
         let elapsed_ms = now.ms_since(queue.served_since);
         let is_known = elapsed_ms >= MIN_BACKLOG.0 && queue.served >= MIN_BACKLOG.1;
-        is_known.then(|| self.ahead(ticket, |kind| *kind == ticket.kind).count() as u64 * elapsed_ms / queue.served)
+        // More urgent requests are not counted: they have already lowered the rate.
+        let ahead = || queue.ahead(ticket, |kind| *kind == ticket.kind, usize::MAX).count() as u64;
+        is_known.then(|| ahead() * elapsed_ms / queue.served)
     }
 
     /// Whether at least `count` requests of its kind are ahead of it.
     pub(in crate::routing) fn is_behind(&self, ticket: &Ticket, count: usize) -> bool {
-        self.ahead(ticket, |kind| *kind == ticket.kind).take(count).count() == count
+        self.ahead(ticket, |kind| *kind == ticket.kind, count).count() == count
     }
 
     /// Whether so many are ahead of it that it need not look for capacity.
@@ -179,27 +230,17 @@ impl Queues {
         self.by_urgency.range(urgency..).map(|(_, queue)| queue.len).sum()
     }
 
-    /// The requests that are served before it, of the kinds that compete for its engines. Beyond each client's oldest,
-    /// it assumes that all requests have the same size.
+    /// Up to `limit` of the requests that are served before it, of the kinds that compete for its engines.
     pub(super) fn ahead<'a>(
         &'a self,
         ticket: &'a Ticket,
         competes: impl Fn(&Kind) -> bool + Copy + 'a,
+        limit: usize,
     ) -> impl Iterator<Item = &'a Waiter> {
-        self.by_urgency.range(ticket.urgency..).flat_map(move |(urgency, queue)| {
-            let kinds = move || queue.waiting.iter().filter(move |(kind, _)| competes(kind)).map(|(_, it)| it);
-            let own = kinds().filter_map(|clients| clients.get(&ticket.client));
-            // Counting stops there, because the exact position of a request that is far back makes no difference.
-            let rounds = own.flat_map(|own| own.range(..ticket.number)).take(2 * MAX_POLLING).count();
-            let own_turn = (queue.turn(ticket.client, ticket.number), ticket.client);
-            kinds().flatten().flat_map(move |(&client, waiters)| {
-                let (below, count) = match client == ticket.client {
-                    _ if *urgency > ticket.urgency => (u64::MAX, usize::MAX),
-                    true => (ticket.number, usize::MAX),
-                    false => (u64::MAX, rounds + usize::from((queue.turn(client, 0), client) < own_turn)),
-                };
-                waiters.range(..below).take(count).map(|(_, waiter)| waiter)
-            })
-        })
+        let more_urgent = self.by_urgency.range(ticket.urgency..).filter(|(urgency, _)| **urgency > ticket.urgency);
+        let clients = more_urgent.flat_map(move |(_, queue)| queue.competing(competes)).flat_map(BTreeMap::values);
+        let own =
+            self.by_urgency.get(&ticket.urgency).into_iter().flat_map(move |it| it.ahead(ticket, competes, limit));
+        clients.flat_map(BTreeMap::values).chain(own).take(limit)
     }
 }

@@ -19,7 +19,8 @@ pub(in crate::routing) struct Choice {
 
 impl Pick<'_> {
     pub(in crate::routing) fn choice(&self, demand: &Demand) -> Choice {
-        let is_cached_there = self.engine.obeys_rank(demand) && self.engine.keeps_prompts();
+        let is_cached_there =
+            self.engine.obeys_rank(demand) && self.engine.keeps_prompts() && demand.tokens <= self.engine.max_model_len;
         let remembers_prompt = self.policy == Policy::Seam && is_cached_there && !demand.blocks.is_empty();
         Choice { target: self.target(demand), purpose: self.purpose, prefix_use: self.prefix_use, remembers_prompt }
     }
@@ -78,17 +79,21 @@ impl Fleet {
         self.choices = target.choice;
         let endpoint = self.endpoint_mut(target.endpoint)?;
         endpoint.last_chosen = target.choice;
-        if !matches!(purpose, Purpose::Decode { .. }) {
-            let (id, tokens, index_uses) = (target.choice, target.uncached_tokens, endpoint.prefixes.use_count());
-            let is_observed = *purpose == Purpose::Prefill || demand.is_streamed;
-            endpoint.prompts.push(now, Prompt { id, tokens, is_long, is_observed, index_uses }, endpoint.peer_tokens());
-            endpoint.token_time.add_prompt(now, tokens * endpoint.pace.own_us / 1_000);
-        }
+        let (index_uses, mut new_blocks) = (endpoint.prefixes.use_count(), 0);
         if *remembers_prompt {
             if demand.is_text {
                 endpoint.token_ratio = Some(demand.tokens as f64 / demand.block_tokens.max(1) as f64);
             }
+            let known = endpoint.prefixes.matching(&demand.blocks) as u64;
             endpoint.remember_prompt(&demand.blocks);
+            new_blocks = (endpoint.prefixes.use_count() - index_uses).saturating_sub(known);
+        }
+        if !matches!(purpose, Purpose::Decode { .. }) {
+            let (id, tokens) = (target.choice, target.uncached_tokens);
+            let is_observed = *purpose == Purpose::Prefill || demand.is_streamed;
+            let prompt = Prompt { id, tokens, is_long, is_observed, index_uses, new_blocks };
+            endpoint.prompts.push(now, prompt, endpoint.peer_tokens());
+            endpoint.token_time.add_prompt(now, tokens * endpoint.pace.own_us / 1_000);
         }
         Some(endpoint)
     }
@@ -104,17 +109,28 @@ impl Fleet {
         self.record_success(target, None);
         let now = self.now;
         if let Some(endpoint) = self.endpoint_mut(target.endpoint) {
-            let run = endpoint.prompts.remove(now, target.choice);
+            let run = endpoint.prompts.finish(now, target.choice);
             endpoint.pace.record(now, run);
             endpoint.note_end_of_prompts(now);
         }
     }
 
-    /// A prompt will not be computed. Has no effect if it already was.
+    /// Nobody waits for a prompt any more. Has no effect if it already was.
     pub(in crate::routing) fn release_prompt(&mut self, target: &Target) {
         let now = self.now;
         if let Some(endpoint) = self.endpoint_mut(target.endpoint) {
-            endpoint.prompts.remove(now, target.choice);
+            endpoint.prompts.cancel(now, target.choice);
+            endpoint.note_end_of_prompts(now);
+        }
+    }
+
+    /// The same if the engine has not begun on it. What it added to the prefix index is taken back.
+    pub(in crate::routing) fn discard_prompt(&mut self, target: &Target) {
+        let now = self.now;
+        if let Some(endpoint) = self.endpoint_mut(target.endpoint)
+            && let Some(Prompt { index_uses, new_blocks, .. }) = endpoint.prompts.cancel(now, target.choice)
+        {
+            endpoint.prefixes.undo(index_uses, new_blocks);
             endpoint.note_end_of_prompts(now);
         }
     }

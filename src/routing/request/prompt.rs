@@ -11,7 +11,7 @@ use serde::Deserializer;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::Text;
+use super::{Text, member, string};
 use crate::routing::BYTES_PER_TOKEN;
 use crate::routing::demand::key_of;
 
@@ -64,6 +64,7 @@ impl Prompt {
             return self.add_token_ids(json);
         }
         match field {
+            "tools" | "documents" if first == Some(b']') => {}
             "tools" | "documents" => self.walk(Form::Json, json),
             "image_data" | "audio_data" => self.add_media_list(json, MEDIA_TOKENS),
             "video_data" => self.add_media_list(json, VIDEO_TOKENS),
@@ -102,6 +103,14 @@ impl Prompt {
         match serde_json::from_str::<Vec<&RawValue>>(json) {
             Ok(items) => items.iter().for_each(|item| self.add_media(item.get(), tokens)),
             Err(_) => self.add_media(json, tokens),
+        }
+    }
+
+    /// Anthropic's `source` is a medium, or the text of a document.
+    fn add_source(&mut self, json: &str) {
+        match member(json, "type").filter(|kind| *kind == "\"text\"").and_then(|_| member(json, "data")) {
+            Some(data) => self.text.extend_from_slice(string(data).as_bytes()),
+            None => self.add_media(json, MEDIA_TOKENS),
         }
     }
 
@@ -166,8 +175,10 @@ impl Walk<'_> {
                     map.next_value_seed(self.nested(inner))?;
                     self.prompt.text.push(0);
                 }
-                "image_url" | "audio_url" | "input_audio" | "image_embeds" | "file" | "file_data" | "file_url"
-                | "source" => self.prompt.add_media(map.next_value::<&RawValue>()?.get(), MEDIA_TOKENS),
+                "image_url" | "audio_url" | "input_audio" | "image_embeds" | "file" | "file_data" | "file_url" => {
+                    self.prompt.add_media(map.next_value::<&RawValue>()?.get(), MEDIA_TOKENS)
+                }
+                "source" => self.prompt.add_source(map.next_value::<&RawValue>()?.get()),
                 "video_url" => self.prompt.add_media(map.next_value::<&RawValue>()?.get(), VIDEO_TOKENS),
                 "input" | "arguments" => map.next_value_seed(self.nested(Form::Json))?,
                 name if UNREAD.contains(&name) => _ = map.next_value::<IgnoredAny>()?,
@@ -204,11 +215,10 @@ impl<'de> Visitor<'de> for Walk<'_> {
     }
 
     fn visit_str<E>(mut self, text: &str) -> Result<(), E> {
-        if !text.starts_with(BILLING_HEADER) {
-            self.punctuate("\"");
-            self.prompt.text.extend_from_slice(text.as_bytes());
-            self.punctuate("\"");
-        }
+        let after_header = text.strip_prefix(BILLING_HEADER).map(|it| it.split_once('\n').map_or("", |(_, rest)| rest));
+        self.punctuate("\"");
+        self.prompt.text.extend_from_slice(after_header.unwrap_or(text).as_bytes());
+        self.punctuate("\"");
         Ok(())
     }
 
@@ -285,6 +295,7 @@ mod tests {
         }
         assert_eq!(of("input", r#""你好 a/b""#).text, "\0user\0你好 a/b".as_bytes());
         assert_eq!(of("tools", r#"[ {"a": 1, "b": "\u0063"} ]"#).text, of("tools", r#"[{"a":1,"b":"c"}]"#).text);
+        assert_eq!(of("tools", "[ ]").text, b"");
         let ids = of("prompt", "[1, 22,\n 333]");
         assert_eq!((ids.tokens(), ids.is_text(), ids.text), (3, false, of("prompt", "[1,22,333]").text));
     }
@@ -293,6 +304,7 @@ mod tests {
     fn the_billing_header_is_left_out() {
         let system = json!([{"text": "x-anthropic-billing-header: cch=1f;"}, {"text": "Be brief."}]);
         assert_eq!(of("system", &system.to_string()).text, of("system", r#""Be brief.""#).text);
+        assert_eq!(of("messages", r#""x-anthropic-billing-header: cch=1f;\nBe brief.""#).text, b"Be brief.");
     }
 
     #[test]
@@ -303,6 +315,8 @@ mod tests {
         assert_ne!(linked.text, part("image_url", "http://h/2.png").text);
         assert_eq!(part("video_url", "http://h/1.mp4").tokens(), 8_000);
         assert_eq!(of("image_data", r#"["a.png", "b.png"]"#).tokens(), 2_000);
+        let document = json!([{"content": [{"source": {"type": "text", "data": "a".repeat(40_000)}}]}]);
+        assert_eq!(of("messages", &document.to_string()).tokens(), 10_000);
         let call = json!([{"content": [{"type": "tool_use", "input": {"file": "a.rs"}}]}]);
         assert!(of("messages", &call.to_string()).is_text());
     }

@@ -181,7 +181,8 @@ impl RequestState {
                 Step::Concurrent { prefill, decode, is_placed }
             }
             Err(message) => {
-                fleet.release_prefill(&prefill);
+                fleet.discard_prompt(&prefill);
+                fleet.release_decode_claim(&prefill);
                 self.on_no_decode(now, fleet, message)
             }
         }

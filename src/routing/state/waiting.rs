@@ -13,7 +13,7 @@ const OVERLOAD_WAIT_MS: u64 = 2_000;
 
 /// A request is shed on arrival if its expected wait is at least this percentage of what it may wait. The margin is for
 /// the error of the estimate.
-const SHED_FROM_PERCENT: u64 = 150;
+const SHED_FROM_PERCENT: u64 = 110;
 
 pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
 
@@ -47,6 +47,13 @@ impl RequestState {
         };
         if !matches!(step, Step::Wait(_) | Step::Reject(_)) && !std::mem::replace(&mut self.is_charged, true) {
             fleet.queues.charge(&self.ticket, &self.demand);
+            if let Some(ms) = self.waiting_since.map(|since| now.ms_since(since)).filter(|ms| *ms > 0) {
+                self.note(|attempt| {
+                    let why =
+                        if attempt.prefill.is_some() { &mut attempt.prefill_why } else { &mut attempt.decode_why };
+                    why.push_str(&format!("; after {ms} ms in the gateway's queue"));
+                });
+            }
         }
         step
     }
@@ -65,7 +72,9 @@ impl RequestState {
         if let Some(rejection) = self.reject_if_late(now, 0) {
             return rejection;
         }
-        if let Some(rejection) = self.waiting_since.is_none().then(|| self.shed(now, fleet)).flatten() {
+        if let Some(rejection) =
+            (!std::mem::replace(&mut self.has_queued, true)).then(|| self.shed(now, fleet)).flatten()
+        {
             return rejection;
         }
         let since = *self.waiting_since.get_or_insert(now);
@@ -84,15 +93,16 @@ impl RequestState {
             );
             return self.reject(RejectReason::WaitTimeout, message);
         }
-        if !fleet.queues.enter(now, &self.ticket, Waiter { tokens: self.demand.tokens, since }) {
-            return self.reject(RejectReason::QueueFull, QUEUE_FULL.to_owned());
-        }
+        fleet.queues.enter(now, &self.ticket, Waiter { tokens: self.demand.tokens, since });
         self.stage = Stage::Waiting(resume);
         Step::Wait(wake_at.into_iter().chain(self.deadline).fold(until, Mono::min))
     }
 
-    /// Rejects a request at once if the queue, at its present rate, would not reach it in time.
+    /// Rejects a request at once if the queue is full, or at its present rate would not reach it in time.
     fn shed(&mut self, now: Mono, fleet: &Fleet) -> Option<Step> {
+        if fleet.queues.is_full(&self.ticket) {
+            return Some(self.reject(RejectReason::QueueFull, QUEUE_FULL.to_owned()));
+        }
         let expected_ms = fleet.queues.expected_wait_ms(now, &self.ticket)?;
         let at_least_ms = expected_ms * 100 / SHED_FROM_PERCENT;
         if let Some(left) = self.deadline.map(|at| at.ms_since(now)).filter(|left| *left <= at_least_ms) {

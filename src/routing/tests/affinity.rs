@@ -71,7 +71,7 @@ fn a_shared_prefix_spreads_once_waiting_has_cost_as_much_as_computing_it() {
         ['a', 'b', 'c', 'd', 'e', 'f', 'g'].map(|letter| gateway.begin_as(&question(letter), Class::FIRST, None));
     let on_p1 = Vec::from_iter(steps.iter().map(|(_, step)| step == "prefill p1"));
     assert_eq!(on_p1, [false, false, false, false, false, false, true], "0.2 + 0.4 + … + 1 s is more than 2.4 s");
-    assert!(gateway.end(steps[6].0).attempts[0].prefill_why.ends_with("a hot prefix is computed here too"));
+    assert!(gateway.end(steps[6].0).attempts[0].prefill_why.ends_with("a hot prefix, which is computed here too"));
 }
 
 #[test]

@@ -79,13 +79,34 @@ fn expected_cached(gateway: &Gateway, letters: [char; 3]) -> [u64; 3] {
 }
 
 #[test]
-fn a_miss_evicts_all_that_is_older_from_the_index() {
-    for (cached_tokens, expected) in [(Some(0), [0, 960, 960]), (Some(900), [960; 3]), (None, [960; 3])] {
+fn several_misses_evict_all_that_is_older_from_the_index() {
+    for (reports, expected) in [
+        (&[('b', Some(0)), ('c', Some(0)), ('d', Some(0))][..], [0, 960, 960]),
+        (&[('b', Some(0)), ('c', Some(0))], [960; 3]),
+        (&[('b', Some(0)), ('c', Some(0)), ('A', Some(900)), ('d', Some(0))], [960; 3]),
+        (&[('b', None), ('c', None), ('d', None)], [960; 3]),
+    ] {
         let mut gateway = Gateway::direct([("w0", worker())]);
-        ['a', 'b', 'c'].into_iter().for_each(|letter| _ = gateway.serve(&long(letter), 0));
-        report_usage(&mut gateway, &long('b'), 1_000, cached_tokens);
-        assert_eq!(expected_cached(&gateway, ['a', 'b', 'c']), expected, "{cached_tokens:?}");
+        "Aabcde".chars().for_each(|letter| _ = gateway.serve(&long(letter), 0));
+        reports.iter().for_each(|(letter, cached)| _ = report_usage(&mut gateway, &long(*letter), 1_000, *cached));
+        assert_eq!(expected_cached(&gateway, ['a', 'b', 'e']), expected, "{reports:?}");
     }
+}
+
+#[test]
+fn a_prompt_that_was_not_computed_is_not_cached() {
+    let mut gateway = Gateway::direct([("w0", worker())]);
+    gateway.serve(&runs(&[('a', 512)]), 0);
+    let invalid = gateway.begin(&long('a'), "aggregated w0");
+    gateway.send(Input::Invalid(invalid));
+    let failing = gateway.begin(&long('b'), "aggregated w0");
+    gateway.next(failing, failed(Cause::ServerError));
+    assert_eq!(expected_cached(&gateway, ['a', 'b', 'c']), [512, 0, 0]);
+
+    let mut gateway = Gateway::direct([("p0", prefill()), ("d0", decode())]);
+    gateway.change("d0", |status| status.load.running = 4);
+    gateway.begin(&long('a'), "wait");
+    assert_eq!(gateway.fleet().prefixes(&name("p0"), 0), []);
 }
 
 #[test]
@@ -93,6 +114,6 @@ fn a_prefix_that_is_still_being_computed_is_no_miss() {
     let mut gateway = Gateway::direct([("w0", worker())]);
     gateway.serve(&long('a'), 0);
     gateway.start(&long('b'));
-    report_usage(&mut gateway, &long('b'), 1_000, Some(0));
+    (0..3).for_each(|_| _ = report_usage(&mut gateway, &long('b'), 1_000, Some(0)));
     assert_eq!(expected_cached(&gateway, ['a', 'b', 'c']), [960, 960, 0]);
 }

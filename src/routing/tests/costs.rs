@@ -110,12 +110,12 @@ fn a_turn_that_adds_little_to_what_a_decode_engine_has_needs_no_prefill_leg() {
     let mut gateway = by_cost(two_pairs());
     first_turn(&mut gateway);
     assert_eq!(gateway.clone().route(&runs(&[('a', 10_000), ('b', 5_000)])), "prefill p0");
-    let request = gateway.begin(&runs(&[('a', 10_000), ('b', 500)]), "aggregated d0");
+    let request = gateway.begin(&runs(&[('a', 10_000), ('b', 300)]), "aggregated d0");
     let trace = gateway.end(request);
     assert_eq!(trace.not_split, Some(NotSplit::Short));
     assert_eq!(
         trace.attempts[0].prefill_why,
-        "most of the prompt is cached on a decode engine: cost 284 ms there, 300 ms split"
+        "most of the prompt is cached on a decode engine: cost 182 ms there, 199 ms split"
     );
 }
 
@@ -124,7 +124,7 @@ fn such_a_turn_is_split_if_it_would_stall_many_streams() {
     let mut gateway = by_cost(two_pairs());
     first_turn(&mut gateway);
     ["d0", "d1"].into_iter().for_each(|engine| gateway.change(engine, |status| status.load.running = 30));
-    assert_eq!(gateway.route(&runs(&[('a', 10_000), ('b', 500)])), "prefill p0");
+    assert_eq!(gateway.route(&runs(&[('a', 10_000), ('b', 300)])), "prefill p0");
 }
 
 #[test]
@@ -183,4 +183,15 @@ fn an_agent_is_told_the_cost_of_each_decode_host() {
     gateway.next(first, prefilled_for("d1"));
     let second = gateway.begin(&runs(&[('a', 10_000)]), "prefill p0");
     assert_eq!(gateway.query(second).unwrap().costs, [(name("d0"), 60), (name("d1"), 40)]);
+}
+
+#[test]
+fn a_stream_that_is_overtaken_measures_nothing_and_stops_counting() {
+    let mut gateway = Gateway::direct([("w0", unlimited(worker()))]);
+    let downloading = gateway.begin(&long('a'), "aggregated w0");
+    for letter in ['b', 'c', 'd'] {
+        gateway.after(5_000).serve(&runs(&[(letter, 3_000)]), 300);
+    }
+    gateway.after(5_000).send(Input::FirstByte(downloading));
+    assert!(why(gateway.after(250), &long('z')).contains(" 0 tokens queued at 10000 a second"));
 }

@@ -68,8 +68,8 @@ fn small_requests_overtake_a_large_one_only_for_a_while() {
     (status.load.running, status.load.kv_tokens_free) = (1, 900);
     let mut gateway = Gateway::direct([("w0", status)]);
     let large = gateway.begin(&long('a'), "wait");
-    assert_eq!(gateway.at(1_999).route(&short()), "aggregated w0");
-    let small = gateway.at(2_000).begin(&short(), "wait");
+    assert_eq!(gateway.at(999).route(&short()), "aggregated w0");
+    let small = gateway.at(1_000).begin(&short(), "wait");
     gateway.change("w0", |status| status.load.kv_tokens_free = 1_100);
     assert_eq!([large, small].map(|request| gateway.next(request, StepResult::Waited)), ["aggregated w0"; 2]);
 }
@@ -96,4 +96,43 @@ fn under_sustained_overload_a_request_that_would_time_out_is_shed_at_once() {
     waiting.drain(20..).for_each(|request| _ = gateway.end(request));
     assert_eq!(gateway.route(&heavy), "wait");
     assert_eq!(gateway.begin_as(&heavy, Class::FIRST, Some(gateway.now.plus_ms(5_000))).1, "504 deadline_exceeded");
+}
+
+#[test]
+fn a_session_is_free_as_soon_as_its_response_ends_although_the_last_poll_counted_it() {
+    let (mut gateway, running) = full();
+    gateway.change("w0", |status| status.load.running = 1);
+    let waiting = gateway.begin(&short(), "wait");
+    gateway.at(70).end(running);
+    assert_eq!(gateway.next(waiting, StepResult::Waited), "aggregated w0");
+    assert_eq!(gateway.start(&short()), "wait");
+    assert!(gateway.end(waiting).attempts[0].decode_why.ends_with("after 70 ms in the gateway's queue"));
+}
+
+#[test]
+fn requests_that_wait_for_the_longer_context_do_not_hold_up_the_shorter() {
+    let with_context =
+        |tokens| EngineStatus { models: vec![Model { max_model_len: Some(tokens), ..model("m") }], ..worker() };
+    let mut gateway = Gateway::direct([("short", with_context(500)), ("long", with_context(8_000))]);
+    assert_eq!(('a'..='z').filter(|letter| gateway.start(&long(*letter)) == "wait").count(), 22);
+    assert_eq!(gateway.route(&short()), "aggregated short");
+}
+
+#[test]
+fn one_clients_backlog_does_not_fill_the_queue_for_others() {
+    let (mut gateway, _) = full();
+    let heavy = of_client('H', 101);
+    assert_eq!((0..8_200).filter(|_| gateway.start(&heavy) == "wait").count(), 8_192);
+    assert_eq!(gateway.start(&of_client('L', 101)), "wait");
+}
+
+#[test]
+fn a_stream_of_new_clients_does_not_starve_one_that_has_been_served() {
+    let (mut gateway, mut running) = full();
+    let mut waiting = Vec::from_iter((0..2).map(|_| gateway.begin(&of_client('A', 300), "wait")));
+    for client in 'a'..='f' {
+        waiting.push(gateway.begin(&of_client(client, 300), "wait"));
+        running = next_served(&mut gateway, running, &mut waiting);
+    }
+    assert!(!waiting.contains(&2), "{waiting:?}");
 }

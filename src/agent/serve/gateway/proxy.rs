@@ -140,7 +140,10 @@ impl Proxy {
             };
             let result = match next {
                 Next::Relay(started) => return proxy.relay(started),
-                Next::ClientError(response) => return proxy.respond(call::to_client(*response), Ending::Complete),
+                Next::ClientError(response) => {
+                    proxy.gateway.links.router.step(Input::Invalid(id));
+                    return proxy.respond(call::to_client(*response), Ending::Complete);
+                }
                 Next::Report(result) => result,
             };
             if let Some((target, failure)) = step.failure(&result) {
