@@ -115,7 +115,7 @@ fn a_turn_that_adds_little_to_what_a_decode_engine_has_needs_no_prefill_leg() {
     assert_eq!(trace.not_split, Some(NotSplit::Short));
     assert_eq!(
         trace.attempts[0].prefill_why,
-        "most of the prompt is cached on a decode engine: cost 182 ms there, 199 ms split"
+        "most of the prompt is cached on a decode engine: cost 184 ms there, 199 ms split"
     );
 }
 

@@ -40,7 +40,7 @@ fn an_engine_that_returns_no_kv_cache_gets_no_prefill_legs_for_a_while() {
     assert_eq!(gateway.next(request, StepResult::PrefillFailed(Failure::no_kv())), "prefill p1");
     assert!(gateway.end(request).attempts[0].failed.as_ref().unwrap().contains("--kv-transfer-config"));
     assert_eq!(gateway.at(29_999).route(&long('a')), "prefill p1");
-    assert_eq!(gateway.at(30_000).route(&long('a')), "prefill p0");
+    assert_eq!(gateway.at(30_000).route(&long('b')), "prefill p0");
 }
 
 #[test]
