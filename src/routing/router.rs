@@ -36,7 +36,7 @@ pub enum Input {
     Peer(NodeName, PeerUpdate),
     /// Another gateway's prefix index of one endpoint: the engine's name, the rank, and each block with its tokens.
     PeerPrefixes(NodeName, u16, Vec<(u64, u64)>),
-    /// The time of a KV transfer between two engines that have no agents to judge their path.
+    /// The time of a KV transfer between two engines.
     Transfer {
         /// The name of the sending engine.
         prefill: NodeName,

@@ -112,19 +112,21 @@ impl Fleet {
                 if leader.as_ref().is_some_and(|leader| tier > leader.tier) {
                     continue;
                 }
-                let quote = endpoint.quote(now, work, session.is_some_and(|session| session != id));
-                let cold = quote.cost(demand.tokens - free_tokens);
-                let (mut least_load_us, mut to_beat) = (cold.load_us(), u64::MAX);
-                if let Some(leader) = leader.as_mut().filter(|leader| tier == leader.tier) {
-                    least_load_us = least_load_us.min(leader.least_load_us);
-                    leader.least_load_us = least_load_us;
+                let (mut least_load_us, mut to_beat) = (u64::MAX, u64::MAX);
+                if let Some(leader) = leader.as_ref().filter(|leader| tier == leader.tier) {
+                    least_load_us = leader.least_load_us;
                     to_beat = leader.score + u64::from(endpoint.last_chosen < leader.endpoint.last_chosen);
                 }
                 let score = match policy {
-                    Policy::Seam if obeys_rank => {
-                        cost_if_below(to_beat, demand, endpoint, &quote, (&cold, free_tokens))
+                    Policy::Seam => {
+                        let quote = endpoint.quote(now, work, session.is_some_and(|session| session != id));
+                        let cold = quote.cost(demand.tokens - free_tokens);
+                        least_load_us = least_load_us.min(cold.load_us());
+                        match obeys_rank {
+                            true => cost_if_below(to_beat, demand, endpoint, &quote, (&cold, free_tokens)),
+                            false => cold.total_us(),
+                        }
                     }
-                    Policy::Seam => cold.total_us(),
                     Policy::RoundRobin => 0,
                     Policy::Random => {
                         FixedState::with_seed(self.seed).hash_one((self.choices, id.engine.0, id.rank)) >> 1
@@ -132,6 +134,8 @@ impl Fleet {
                 };
                 if score < to_beat {
                     leader = Some(Leader { engine, endpoint, id, tier, score, least_load_us });
+                } else if let Some(leader) = &mut leader {
+                    leader.least_load_us = least_load_us;
                 }
             }
         }

@@ -109,6 +109,7 @@ impl Fleet {
         }
     }
 
+    /// Updates the cost of a pair, and judges its path unless agents do.
     pub(in crate::routing) fn record_transfer(
         &mut self,
         now: Mono,
@@ -118,6 +119,7 @@ impl Fleet {
     ) {
         let Some(pair) = self.id_of(prefill).zip(self.id_of(decode)) else { return };
         let tokens = self.load(decode).and_then(|load| sample.bytes.checked_div(load.bytes_per_token)).unwrap_or(0);
+        let has_agents = [pair.0, pair.1].iter().all(|id| self.engine(*id).and_then(Engine::live_agent).is_some());
         let Slowness { thresholds, pairs, slow_pairs, transfer_us, .. } = &mut self.slowness;
         if pairs.len() < MAX_PAIRS || pairs.contains_key(&pair) {
             if tokens >= MIN_TRANSFER_TOKENS {
@@ -127,6 +129,9 @@ impl Fleet {
                 transfer_us.insert(pair, (now, before.map_or(us, |(_, before)| before.midpoint(us))));
             }
             let track = pairs.entry(pair).or_default();
+            if has_agents {
+                return;
+            }
             track.hand_over(thresholds, now, sample);
             if track.settle_handovers(thresholds, now).is_degraded() {
                 slow_pairs.insert(pair);

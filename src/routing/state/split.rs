@@ -150,13 +150,18 @@ impl RequestState {
         is_full: bool,
         (scope, context): (Scope<'_>, &str),
     ) -> Step {
+        if !is_full && !prefill.engine.pairing.connector.is_concurrent() {
+            let excluded = self.excluded_decodes(prefill.endpoint.engine);
+            // It only matters that there is one, and round robin computes no costs.
+            let any = DecodeSearch { policy: Policy::RoundRobin, ..self.decode_search(&prefill, &excluded, scope) };
+            if fleet.choose_decode(now, &any).is_some() {
+                return self.prefill(prefill, DecodePlan::Router, None);
+            }
+        }
         let choice = match is_full {
             true => Err(NO_DECODE.to_owned()),
             false => self.choose_decode(now, fleet, &prefill, (scope, context)),
         };
-        if choice.is_ok() && !prefill.engine.pairing.connector.is_concurrent() {
-            return self.prefill(prefill, DecodePlan::Router, None);
-        }
         self.start_concurrent(now, fleet, prefill, choice)
     }
 

@@ -78,6 +78,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = crate::chosen(0, &[figures]);
     seeds.extend(crate::chosen(1, &[b"{\"object\":\"list\",\"data\":[{\"id\":\"m\",\"max_model_len\":9}]}"]));
     seeds.extend((2..6).flat_map(|route| crate::chosen(route, &bodies)));
+    let parts = br#"{"tools":[{"a":1.5}],"messages":[{"content":[{"image_url":{"url":"http://h"}},
+        {"source":{"type":"text","data":"\u00e9"}},{"input":{"b":[null]}}],"role":"user"}]}"#;
+    seeds.extend((2..6).flat_map(|route| crate::chosen(route, &[parts])));
     seeds.extend(crate::chosen(5, &[br#"{"prompt":["a",[1]],"n":2,"seed":3}"#]));
     seeds.extend(crate::chosen(6, &[br#"{"disaggregation_mode":"decode","loads":[{"num_running_reqs":1}]}"#]));
     seeds.extend(crate::chosen(

@@ -1,5 +1,5 @@
-//! Times the KV transfers between engines, and reports each to the judge of its path: the prefill host's agent if both
-//! engines have agents, and otherwise the router.
+//! Times the KV transfers between engines, and reports each to the router, for the cost of its pair. If both engines have
+//! agents, the prefill host's agent gets it too, because that one judges the path.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
@@ -50,12 +50,10 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
             let agent = |engine: &NodeName| fleet.contact(engine)?.agent.clone();
             for (prefill, samples) in timer(&gateway).due(now, |engine| fleet.load(engine)) {
                 for (decode, handover) in samples {
-                    match agent(&prefill).zip(agent(&decode)) {
-                        Some((source, destination)) => {
-                            for_agents.entry(source).or_default().push((destination, handover))
-                        }
-                        None => for_router.push(Input::Transfer { prefill: prefill.clone(), decode, handover }),
+                    if let Some((source, destination)) = agent(&prefill).zip(agent(&decode)) {
+                        for_agents.entry(source).or_default().push((destination, handover));
                     }
+                    for_router.push(Input::Transfer { prefill: prefill.clone(), decode, handover });
                 }
             }
         });
