@@ -152,7 +152,7 @@ impl Policy {
                 if let Some(quote) = quote {
                     self.view.quoted(now, &node, quote);
                 } else if self.settings.profile == Profile::Mesh && refusal == LeaseRefusal::Unreachable {
-                    self.view.silent(now, &node);
+                    self.view.silent(now, &node, self.settings.mover);
                 }
                 entry.bars.push(Bar::refused(node, refusal, quote.as_ref(), entry.request.kv_bytes));
             }
@@ -230,7 +230,7 @@ impl Policy {
             // While another offer waits, being slower is no silence.
             if asking.offer.is_none() {
                 if self.settings.profile == Profile::Mesh {
-                    self.view.silent(now, &node);
+                    self.view.silent(now, &node, self.settings.mover);
                 }
                 entry.bars.push(Bar::refused(node, LeaseRefusal::Unreachable, None, entry.request.kv_bytes));
             }

@@ -19,8 +19,8 @@ use super::narrow::{Narrow, is_narrow};
 use crate::core::{Mono, Now};
 use crate::health::PathReport;
 use crate::model::{
-    Blame, Evidence, Generation, HostRecord, LoadRecord, ModelName, NodeName, NodeRecord, ObservedPath, PathHealth,
-    PathId, PathSpec, PathState, PathsRecord, PoolName, Quote, RailRecord, Role, paths_between,
+    Blame, Evidence, Generation, HostRecord, LoadRecord, ModelName, Mover, NodeName, NodeRecord, ObservedPath,
+    PathHealth, PathId, PathSpec, PathState, PathsRecord, PoolName, Quote, RailRecord, Role, paths_between,
 };
 pub(super) use peer::Demand;
 use peer::{Load, Peer};
@@ -232,9 +232,9 @@ impl View {
     }
 
     /// A host let an ask go unanswered: it is not asked for a while, longer each time.
-    pub(super) fn silent(&mut self, now: Now, node: &NodeName) {
+    pub(super) fn silent(&mut self, now: Now, node: &NodeName, mover: Mover) {
         if let Some(peer) = self.peers.get_mut(node) {
-            peer.silent(now);
+            peer.silent(now, mover);
         }
     }
 

@@ -119,9 +119,9 @@ impl Router {
         &self.rules
     }
 
-    /// Whether a waiting request has fewer than this many of its kind ahead.
-    pub(crate) fn is_among_first(&self, request: u64, count: usize) -> bool {
-        self.requests.get(&request).is_some_and(|state| state.is_among_first(&self.fleet, count))
+    /// The least time between two looks of a waiting request for capacity, in milliseconds.
+    pub(crate) fn pause_ms(&self, request: u64) -> u64 {
+        self.requests.get(&request).map_or(0, |state| state.pause_ms(&self.fleet))
     }
 
     fn end(&mut self, now: Mono, request: u64, is_cancelled: bool) -> Option<Output> {

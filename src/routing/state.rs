@@ -236,11 +236,6 @@ impl RequestState {
         fleet.record_usage(&self.demand, usage, computed_on);
     }
 
-    /// Whether it waits with fewer than this many requests of its kind ahead.
-    pub(super) fn is_among_first(&self, fleet: &Fleet, count: usize) -> bool {
-        !fleet.queues.is_behind(&self.ticket, count)
-    }
-
     /// Releases all that the request holds. Calling it again has no effect.
     pub(crate) fn end(&mut self, fleet: &mut Fleet) {
         match std::mem::replace(&mut self.stage, Stage::Done) {

@@ -173,6 +173,20 @@ fn a_host_that_does_not_answer_is_not_asked_for_a_while_longer_each_time() {
 }
 
 #[test]
+fn behind_a_gateway_requests_that_time_out_together_count_as_one_silence() {
+    let mut desk = desk(&["d0"]);
+    desk.step(Input::Configure(Box::new(Settings { mover: Mover::Engine, ..desk.policy.settings().clone() })));
+    for key in 0..4 {
+        assert_eq!(asks(&desk.route(key, &format!("burst-{key}"), request("batch"))).len(), 1);
+    }
+    desk.pass(250);
+    desk.step(Input::Tick);
+    desk.pass(1_000);
+    desk.healthy("d0");
+    assert_eq!(asks(&desk.route(9, "later", request("batch"))).len(), 1);
+}
+
+#[test]
 fn a_path_on_which_a_transfer_failed_is_tried_by_one_at_a_time_with_a_short_deadline() {
     let mut desk = desk(&["d0"]);
     let health = PathHealth {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Own;
 use crate::api::RouteRequest;
 use crate::core::{Mono, Now};
-use crate::model::{Capacity, Generation, HostRecord, LoadRecord, ModelName, NodeName, NodeRecord, Reason};
+use crate::model::{Capacity, Generation, HostRecord, LoadRecord, ModelName, Mover, NodeName, NodeRecord, Reason};
 use crate::policy::decide::Verdict;
 
 /// How long a host that let an ask go unanswered is not asked again, in milliseconds; doubles each
@@ -69,7 +69,11 @@ impl Peer {
     }
 
     /// It let an ask go unanswered: it is not asked for a while, longer each time.
-    pub(super) fn silent(&mut self, now: Now) {
+    pub(super) fn silent(&mut self, now: Now, mover: Mover) {
+        // A gateway asks for all choices of a request at once, and one stall makes them time out together.
+        if mover == Mover::Engine && self.silence.is_some_and(|silence| silence.until > now.mono) {
+            return;
+        }
         let times = self.silence.map_or(0, |silence| silence.times);
         let hold_ms = (SILENCE_MS << times.min(16)).min(MAX_SILENCE_MS);
         self.silence = Some(Silence { times: times.saturating_add(1), until: now.mono.plus_ms(hold_ms) });

@@ -15,9 +15,24 @@ const OVERLOAD_WAIT_MS: u64 = 2_000;
 /// the error of the estimate.
 const SHED_FROM_PERCENT: u64 = 110;
 
+/// Between two looks for capacity, in milliseconds, so that a long queue does not scan the fleet on every change.
+const PAUSE_MS: u64 = 100;
+/// The first few in the queue look more often, because nobody else takes the capacity that is theirs.
+const FRONT_OF_QUEUE: usize = 8;
+const FRONT_PAUSE_MS: u64 = 10;
+
 pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
 
 impl RequestState {
+    /// The least time between two looks for capacity, in milliseconds.
+    pub(in crate::routing) fn pause_ms(&self, fleet: &Fleet) -> u64 {
+        match self.unplaced {
+            0 if !fleet.queues.is_behind(&self.ticket, FRONT_OF_QUEUE) => FRONT_PAUSE_MS,
+            // With this backoff, its queries to an agent last about 10 s in all.
+            unplaced => PAUSE_MS * (1 + u64::from(unplaced) / 6),
+        }
+    }
+
     /// Looks for another endpoint after one had no capacity, until the request has waited long enough.
     pub(super) fn try_elsewhere(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume) -> Step {
         let until = self.waiting_since.get_or_insert(now).plus_ms(self.rules.wait_ms).plus_ms(ROUND_MS);

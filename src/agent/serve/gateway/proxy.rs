@@ -31,11 +31,6 @@ use crate::routing::{
 
 /// A waiting request looks for capacity at least this often, because the end of a backoff sends no notification.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// And at most this often, so that a long queue does not scan the fleet on every change.
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The first few in the queue may look more often, because nobody else takes the capacity that is theirs.
-const FRONT_OF_QUEUE: usize = 8;
-const FRONT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A request in flight. Dropping it at any point releases all that it holds.
 pub(super) struct Proxy {
@@ -227,8 +222,8 @@ impl Proxy {
         self.set_phase(Some(Phase::Waiting));
         let until = self.gateway.links.clock.instant(until).min(Instant::now() + MAX_POLL_INTERVAL);
         let _ = tokio::time::timeout_at(until, changes.changed()).await;
-        let is_at_front = self.gateway.links.router.read_router(|it| it.is_among_first(self.id, FRONT_OF_QUEUE));
-        tokio::time::sleep(if is_at_front { FRONT_POLL_INTERVAL } else { MIN_POLL_INTERVAL }).await;
+        let pause_ms = self.gateway.links.router.read_router(|router| router.pause_ms(self.id));
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         Next::Report(StepResult::Waited)
     }
 
