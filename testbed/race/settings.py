@@ -23,8 +23,8 @@ BEST = {
     "plain": ("cache", "cache-8", "cache"),
     "ranks": ("cache", "cache", "cache"),
     "plain-slow": ("cache-8", "cache-8", "cache-8"),
-    "slow-pair": ("cache-4-two", "cache-4-two", "two"),
-    "slow-decode": ("cache-4-two", "cache-4-two", "two"),
+    "slow-pair": ("cache-4", "cache-4", "two"),
+    "slow-decode": ("cache-4", "cache-4", "two"),
     "doubling": ("cache-8", "cache-8", "cache-8"),
     "agents": ("cache-8", "cache-8", "cache-8"),
 }

@@ -1,5 +1,6 @@
 //! The candidates for a prefill leg, a decode leg or an aggregated request, and whether to split.
 
+use super::affinity::PrefixUse;
 use super::breaker::Key;
 use super::pick::Pick;
 use super::search::{Purpose, Search, Tier};
@@ -168,8 +169,9 @@ impl Fleet {
     /// The cost of serving a request locally and that of splitting it, in milliseconds, if the first is lower.
     ///
     /// Only a decode endpoint that has most of the prompt cached is considered. A cold prompt stays with the prefill
-    /// engines however busy they are: keeping it away from the streams is what the operator runs them for.
-    pub(in crate::routing) fn cheaper_locally(&self, now: Mono, demand: &Demand) -> Option<(u64, u64)> {
+    /// engines however busy they are: keeping it away from the streams is what the operator runs them for. For the same
+    /// reason, the wait that a local request avoids still counts toward spreading its prefix among them.
+    pub(in crate::routing) fn try_locally(&mut self, now: Mono, demand: &Demand) -> Option<(u64, u64)> {
         let (policy, excluded, half) = (Policy::Seam, &Exclusions::default(), demand.block_tokens.div_ceil(2).max(1));
         let decodes = self.engines.iter().filter(|engine| engine.has_role(Role::Decode));
         decodes.flat_map(|engine| &engine.endpoints).find(|rank| rank.prefixes.has_at_least(&demand.blocks, half))?;
@@ -182,7 +184,14 @@ impl Fleet {
         let split_us = SPLIT_US + prefill.cost.total_us() + self.choose_decode(now, &search)?.cost.total_us();
         let local_us = local.cost.total_us();
         let margin_us = if demand.tokens - local.cached_tokens < SMALL_TURN_TOKENS { 0 } else { LOCAL_MARGIN_US };
-        (local_us + margin_us < split_us).then_some((local_us / 1_000, split_us / 1_000))
+        let prefix_use = prefill.prefix_use;
+        if local_us + margin_us >= split_us || matches!(prefix_use, Some(PrefixUse::Spread { .. })) {
+            return None;
+        }
+        if let Some(waited) = prefix_use {
+            self.affinity.record(now, waited);
+        }
+        Some((local_us / 1_000, split_us / 1_000))
     }
 
     /// The cost of the request's decode leg on the best endpoint of each host with an agent, in milliseconds, by host.

@@ -29,7 +29,7 @@ impl RequestState {
         if fleet.has_only_unpaired_prefill(&self.demand) {
             return self.aggregate(now, fleet, NotSplit::NoPath);
         }
-        self.local_costs = self.may_stay_local(fleet).then(|| fleet.cheaper_locally(now, &self.demand)).flatten();
+        self.local_costs = self.may_stay_local(fleet).then(|| fleet.try_locally(now, &self.demand)).flatten();
         if self.local_costs.is_some() {
             return self.aggregate(now, fleet, NotSplit::Short);
         }

@@ -207,3 +207,12 @@ fn with_agents_slow_transfers_raise_the_cost_and_leave_the_verdict_to_them() {
     assert_eq!(gateway.query(request).unwrap().costs, [(name("d0"), 262), (name("d1"), 24)]);
     assert_eq!(gateway.fleet().slow_pairs().count(), 0);
 }
+
+#[test]
+fn a_shared_prefix_reaches_an_idle_prefill_engine_although_decode_engines_could_serve_it() {
+    let mut gateway = by_cost(two_pairs());
+    first_turn(&mut gateway);
+    gateway.send(peer_input(json!({"work": {"p0": {"tokens": 2_000}}})));
+    let steps = ['b', 'c', 'd', 'e'].map(|letter| gateway.route(&runs(&[('a', 10_000), (letter, 1_000)])));
+    assert_eq!(steps, ["aggregated d0", "aggregated d0", "aggregated d0", "prefill p1"]);
+}
