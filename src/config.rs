@@ -28,6 +28,7 @@ pub(crate) use agent::AgentConfig;
 pub use engine::{EngineUrl, LocalEngineConfig, LocalEngineKind};
 pub(crate) use engine::{MAX_SESSIONS as DEFAULT_SESSIONS_PER_RANK, probe_port};
 pub(crate) use engines::{EngineEntry, EngineSpec};
+pub(crate) use gateway::GatewayOptions;
 pub use gateway::{ClassRule, GatewayConfig};
 pub use policy_file::{PolicyText, Said};
 pub use sections::{

@@ -10,6 +10,8 @@
 
 pub(crate) mod adapter;
 pub(crate) mod connector;
+pub(crate) mod errors;
+mod feature;
 mod histogram;
 mod metrics;
 #[cfg(feature = "agent")]
@@ -19,9 +21,12 @@ mod rates;
 mod series;
 mod status;
 mod tracker;
+mod version;
 
 pub use adapter::EngineKind;
 pub use connector::Connector;
+pub(crate) use feature::MAX_TRANSFERRED_LOGPROBS;
+pub use feature::{Feature, Features};
 pub use histogram::Histogram;
 pub use metrics::EngineMetrics;
 pub use pairing::{Facts, Pairing};
@@ -30,6 +35,7 @@ pub(crate) use status::parse_models;
 pub use status::{Credentials, EngineStatus, Load, Model, Priority, RankStatus, Secret, State};
 pub use tracker::{Health, Limits};
 pub(crate) use tracker::{Poll, StatusTracker};
+pub(crate) use version::Version;
 
 /// The most data-parallel ranks that one engine may report. The largest published deployments have 64.
 pub(crate) const MAX_RANKS: usize = 1_024;

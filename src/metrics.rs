@@ -13,7 +13,7 @@ mod gauges;
 mod totals;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use metrics::{Counter, Histogram, Key, Label, Metadata, Recorder};
@@ -45,6 +45,7 @@ pub struct Metrics {
     totals: Totals,
     workloads: RwLock<BTreeMap<WorkloadName, Arc<WorkloadMetrics>>>,
     other: Arc<WorkloadMetrics>,
+    models: Mutex<BTreeMap<String, gateway::ModelRequests>>,
     transitions: Grid<PathState, PathState>,
     decision_seconds: Histogram,
     route_seconds: Histogram,
@@ -105,6 +106,7 @@ impl Metrics {
             totals: Totals::default(),
             workloads: RwLock::default(),
             other: WorkloadMetrics::new(&registry, "other"),
+            models: Mutex::default(),
             transitions: Grid::new(&registry, "seam_state_transitions_total", "from", "to"),
             decision_seconds: histogram("seam_decision_seconds"),
             route_seconds: histogram("seam_route_seconds"),

@@ -35,7 +35,7 @@ mod usage;
 
 pub use address::Address;
 pub use class::Class;
-pub use demand::{Demand, Unsplittable};
+pub use demand::{Demand, Lookup, Unsplittable};
 pub use explain::explain;
 pub(crate) use explain::summarize;
 pub(crate) use fleet::Exclusions;

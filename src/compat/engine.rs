@@ -130,14 +130,12 @@ impl Card {
             detail: card.detail,
             is_late: card.is_late,
             aggregated_only: card.keeps_kv,
-            is_pooled: false,
-            lacks_prefix_cache: false,
             pairing: card.pairing.real(),
             priority: card.priority,
             draining: card.draining,
             models: card.models,
             load: card.load,
-            ranks: Vec::new(),
+            ..EngineStatus::default()
         }
     }
 

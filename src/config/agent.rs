@@ -3,40 +3,31 @@
 use std::ops::Deref;
 use std::path::Path;
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::engines::derived_name;
+use super::gateway::{GatewayOptions, Span};
 use super::source::Fallbacks;
 use super::{Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, check, reader};
 use crate::model::Role;
-use crate::routing::{Policy, Rules};
+use crate::routing::Rules;
 
 /// The keys that [`Config`] does not have.
-pub(super) const ADDED_KEYS: [&str; 6] = [
+pub(super) const ADDED_KEYS: [&str; 13] = [
     "engines",
     "gateway.policy",
     "gateway.prefill_policy",
     "gateway.decode_policy",
     "gateway.retries",
     "gateway.allow_worker_changes",
+    "gateway.models",
+    "gateway.max_body",
+    "gateway.keep_alive",
+    "gateway.poison_ttl",
+    "gateway.connect_timeout",
+    "gateway.read_timeout",
+    "gateway.idle_timeout",
 ];
-
-/// The keys of `[gateway]` that `GatewayConfig` does not have.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct GatewayOptions {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    policy: Option<Policy>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    prefill_policy: Option<Policy>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    decode_policy: Option<Policy>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) retries: Option<u32>,
-    /// Whether `POST` and `DELETE /workers` work without the API's token.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) allow_worker_changes: bool,
-}
 
 /// [`ADDED_KEYS`], and whether `decode.max_sessions` is set. All other keys are skipped.
 #[derive(Default, Deserialize)]
@@ -218,6 +209,7 @@ impl AgentConfig {
             splits_by_cost: !self.has_split_threshold,
             wait_ms: u64::try_from(gateway.wait.as_millis()).unwrap_or(u64::MAX),
             retries: options.retries.unwrap_or(defaults.retries),
+            poison_ttl_ms: options.poison_ttl.map_or(defaults.poison_ttl_ms, |Span(ttl)| ttl.as_millis() as u64),
             policy,
             prefill_policy: options.prefill_policy.unwrap_or(policy),
             decode_policy: options.decode_policy.unwrap_or(policy),

@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::EngineUrl;
 use super::address::bind;
-use super::units::duration;
+use super::units::{duration, size};
 use crate::model::WorkloadName;
+use crate::routing::Policy;
 
 /// `[gateway]`: one address that speaks OpenAI's API for all engines of the mesh.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -67,6 +68,67 @@ impl Default for GatewayConfig {
             drain: Duration::from_secs(20),
         }
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Span(#[serde(with = "duration")] pub(super) Duration);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Size(#[serde(with = "size")] pub(super) u64);
+
+/// The keys of `[gateway]` that [`GatewayConfig`] does not have. Those that are not set are not written either.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct GatewayOptions {
+    pub(super) policy: Option<Policy>,
+    pub(super) prefill_policy: Option<Policy>,
+    pub(super) decode_policy: Option<Policy>,
+    pub(super) retries: Option<u32>,
+    /// Whether `POST` and `DELETE /workers` work without the API's token.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) allow_worker_changes: bool,
+    /// Models that exist even while no engine lists them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) models: Vec<String>,
+    pub(super) max_body: Option<Size>,
+    pub(super) keep_alive: Option<Span>,
+    pub(super) poison_ttl: Option<Span>,
+    pub(super) connect_timeout: Option<Span>,
+    pub(super) read_timeout: Option<Span>,
+    pub(super) idle_timeout: Option<Span>,
+}
+
+impl GatewayOptions {
+    /// The limit on a request body in bytes, also after it is unpacked. By default, a conversation with images.
+    pub(crate) fn max_body(&self) -> usize {
+        self.max_body.map_or(32 << 20, |Size(bytes)| bytes as usize)
+    }
+
+    /// The time between comments to a stream that has not begun; zero for none.
+    pub(crate) fn keep_alive(&self) -> Duration {
+        seconds_or(self.keep_alive, 10)
+    }
+
+    pub(crate) fn connect_timeout(&self) -> Duration {
+        seconds_or(self.connect_timeout, 2)
+    }
+
+    /// How long a client may take to send a body.
+    pub(crate) fn read_timeout(&self) -> Duration {
+        seconds_or(self.read_timeout, 60)
+    }
+
+    /// By default longer than load balancers keep idle connections, because one that the gateway closes first costs a
+    /// request.
+    pub(crate) fn idle_timeout(&self) -> Duration {
+        seconds_or(self.idle_timeout, 620)
+    }
+}
+
+fn seconds_or(set: Option<Span>, default: u64) -> Duration {
+    set.map_or(Duration::from_secs(default), |Span(duration)| duration)
 }
 
 /// `[[gateway.classes]]`: the class of requests that have all that is named here.

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Connector, EngineMetrics, Facts, Health, Model, Priority};
+use super::{Connector, EngineMetrics, Facts, Feature, Features, Health, Model, Priority, Version};
 use crate::model::Role;
 
 /// An inference server that Seam can route to.
@@ -48,6 +48,19 @@ impl EngineKind {
 /// All that differs between kinds of engines.
 pub(crate) struct Adapter {
     name: &'static str,
+    /// Older versions are served as far as they can be, with a warning.
+    pub(crate) oldest_version: Version,
+    /// The requests that a pair would answer wrongly or not at all, each with the first version that can split it.
+    split_limits: &'static [(Feature, Option<Version>)],
+    /// Whether a request for a model that the engine does not list may be put to it. If so, the engine either loads that
+    /// model or responds with 404, and never serves another in its place.
+    pub(crate) may_have_model: fn(&str) -> bool,
+    /// The message of the error that all requests get when the engine has crashed, if there is one.
+    pub(crate) crash_message: Option<&'static str>,
+    /// The header with a request's priority, for routes whose bodies have no such field.
+    pub(crate) priority_header: Option<&'static str>,
+    /// The field with the id that the engine logs, and the routes that have it; `None` if it reads `x-request-id`.
+    pub(crate) request_id_field: Option<(&'static str, &'static [&'static str])>,
     /// The connector of a kind that has only one. Such a kind also reports its own priority order.
     pub(crate) fixed_connector: Option<Connector>,
     /// Its own generation route, if the gateway forwards one that other kinds lack.
@@ -59,15 +72,29 @@ pub(crate) struct Adapter {
     pub(crate) detect_routes: &'static [&'static str],
     /// Returns `None` unless the server is of this kind.
     pub(crate) detect: fn(&Responses) -> Option<Mode>,
-    /// The routes that `read_load` reads, on every poll.
+    pub(crate) health_route: &'static str,
+    /// Whether older versions lack `health_route`.
+    pub(crate) is_health_route_optional: bool,
+    /// The routes that every poll fetches: `health_route`, and those that `read_load` reads.
     pub(crate) load_routes: &'static [&'static str],
-    /// Checks the engine's health, and returns the metrics of each rank by ascending global rank.
-    pub(crate) read_load: fn(&Responses, &mut Settings) -> Result<RankMetrics, Health>,
+    /// Returns the metrics of each rank by ascending global rank; none if they could not be read.
+    pub(crate) read_load: fn(&Responses, &mut Settings) -> RankMetrics,
     /// The routes that `read_settings` reads. They change only when the engine restarts.
     pub(crate) settings_routes: &'static [&'static str],
     pub(crate) read_settings: fn(&Responses, &mut Settings) -> Result<(), Health>,
     /// Changes an entry of `/v1/models` to the name that requests have to use.
     pub(crate) normalize_model: fn(&mut Model),
+}
+
+impl Adapter {
+    /// What this version cannot split. An unknown version counts as the newest.
+    pub(crate) fn unsplittable(&self, version: Option<Version>) -> Features {
+        let mut features = Features::default();
+        for (feature, fixed_in) in self.split_limits {
+            features.add_if(*feature, fixed_in.is_none_or(|fixed| version.is_some_and(|version| version < fixed)));
+        }
+        features
+    }
 }
 
 pub(crate) type RankMetrics = Vec<(u32, EngineMetrics)>;
@@ -112,6 +139,12 @@ pub(crate) struct Settings {
     pub(crate) max_sessions: Option<u32>,
 }
 
+impl Settings {
+    pub(crate) fn version(&self) -> Option<Version> {
+        Version::parse(self.facts.get("version")?)
+    }
+}
+
 /// The responses to an adapter's routes: each a body, or what the failure says about the engine.
 #[derive(Default)]
 pub(crate) struct Responses {
@@ -120,7 +153,7 @@ pub(crate) struct Responses {
 }
 
 impl Responses {
-    fn body(&self, route: &str) -> Result<&[u8], Health> {
+    pub(crate) fn body(&self, route: &str) -> Result<&[u8], Health> {
         match self.by_route.iter().find(|(fetched, _)| *fetched == route) {
             Some((_, response)) => response.as_deref().map_err(Health::clone),
             None => Err(self.invalid(route, "the adapter does not list this route")),
@@ -150,6 +183,13 @@ mod tests {
             assert_eq!(serde_json::to_value(kind).unwrap(), kind.as_str());
             assert_eq!(EngineKind::from_name(kind.as_str()), Some(*kind));
         }
+    }
+
+    #[test]
+    fn a_limit_ends_with_the_version_that_fixed_it() {
+        let has = |version, feature| vllm::ADAPTER.unsplittable(Version::parse(version)).contains(feature);
+        assert_eq!(["0.17.1", "0.19.1", "dev"].map(|it| has(it, Feature::MessagesRoute)), [true, false, false]);
+        assert_eq!(["0.17.1", "0.35.0", "dev"].map(|it| has(it, Feature::PromptLogprobs)), [true; 3]);
     }
 
     #[test]

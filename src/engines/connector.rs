@@ -11,6 +11,7 @@ mod shared_cache;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::Pairing;
 
@@ -37,6 +38,11 @@ pub enum Connector {
 }
 
 impl Connector {
+    /// The name in configuration.
+    pub(crate) fn name(self) -> String {
+        serde_json::to_value(self).ok().and_then(|name| name.as_str().map(str::to_owned)).unwrap_or_default()
+    }
+
     pub(crate) fn protocol(self) -> &'static Protocol {
         match self {
             Self::Nixl | Self::NixlPush => &nixl::PROTOCOL,
@@ -83,6 +89,11 @@ pub(crate) struct Protocol {
     pub(crate) serves_aggregated: bool,
     /// Whether a decode engine keeps the slot of a cancelled request until the prefill engine has stopped writing.
     pub(crate) holds_cancelled_slots: bool,
+    /// Whether a decode engine keeps the KV blocks of a cancelled request until its prefill leg has ended by itself.
+    pub(crate) prefill_must_finish: bool,
+    /// Set if the logprobs of a prompt can be copied from the prefill response into the decode response. Returns `None`
+    /// if the first does not have them.
+    pub(crate) add_prompt_logprobs: Option<fn(prefill: &Value, decode: &mut Value) -> Option<()>>,
     /// Whether a prefill engine counts a prompt that it is computing as a running request.
     pub(crate) counts_running_prefills: bool,
     /// Set if the decode leg names the prefill rank by an id from the bootstrap server. A prompt can then be split only
@@ -153,7 +164,7 @@ fn url_host(host: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 

@@ -37,7 +37,7 @@ impl Pairing {
     pub(crate) fn difference(&self, other: &Self) -> String {
         match self.conflicting_fact(other).filter(|_| self.connector == other.connector) {
             Some((name, ours, theirs)) => format!("{name} {ours:?} and {theirs:?}"),
-            None => format!("connector {:?} and {:?}", self.connector, other.connector),
+            None => format!("connector {} and {}", self.connector.name(), other.connector.name()),
         }
     }
 

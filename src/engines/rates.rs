@@ -45,6 +45,15 @@ impl RecentRates {
         }
     }
 
+    /// Whether there are new output tokens since the sample before. Where an engine does not count them, progress of the
+    /// same requests stands for that.
+    pub(super) fn is_generating(&self, now: Mono) -> bool {
+        self.samples.front().zip(self.samples.get(1)).is_some_and(|(new, old)| match self.token_time_ms(now) {
+            Some(_) => new.token_count > old.token_count,
+            None => new.work != old.work && (new.running, new.waiting) == (old.running, old.waiting),
+        })
+    }
+
     /// The mean time of the newest output tokens, in milliseconds.
     pub(super) fn token_time_ms(&self, now: Mono) -> Option<f64> {
         self.token_time.filter(|(at, _)| now.ms_since(*at) < TOKEN_TIME_HOLDS_MS).map(|(_, ms)| ms)

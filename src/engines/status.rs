@@ -7,12 +7,15 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::Pairing;
+use super::{EngineKind, Features, Pairing, Version};
 use crate::api::EngineLine;
 use crate::model::Role;
 
 /// The most models and adapters kept for one engine.
 const MAX_MODELS: usize = 1_000;
+
+/// The default of `engine.stuck_after`, for agents that do not report theirs. In milliseconds.
+const DEFAULT_STUCK_AFTER_MS: u64 = 30_000;
 
 /// The health, capabilities and load of one engine.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -20,6 +23,9 @@ const MAX_MODELS: usize = 1_000;
 pub struct EngineStatus {
     /// The name of its [`EngineKind`](super::EngineKind). Empty until detected; a later version may send other names.
     pub kind: String,
+    /// The version that it reports; empty if it does not.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub version: String,
     /// Its base URL for gateways, without a trailing slash.
     pub url: String,
     /// The legs that it serves. An engine for aggregated requests has the role decode.
@@ -32,6 +38,13 @@ pub struct EngineStatus {
     pub detail: String,
     /// It counts as dead only because status requests timed out, which also happens to a very busy engine.
     pub is_late: bool,
+    /// It counts as dead only because it is not ready for new requests, as during a graceful stop. Those that it has are
+    /// not stuck.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_finishing: bool,
+    /// Its `engine.stuck_after` in milliseconds; `None` from agents of 0.2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stuck_after_ms: Option<u64>,
     /// It takes no part in KV transfers.
     #[serde(rename = "keeps_kv")]
     pub aggregated_only: bool,
@@ -61,6 +74,23 @@ impl EngineStatus {
     pub(crate) fn serves_aggregated(&self) -> bool {
         self.aggregated_only || self.pairing.connector.protocol().serves_aggregated
     }
+
+    /// Whether it has failed its health check, rather than missed it.
+    pub(crate) fn is_crashed(&self) -> bool {
+        self.state == State::Dead && !self.is_late
+    }
+
+    /// How long its requests may go without any sign of progress, in milliseconds.
+    pub(crate) fn patience_ms(&self) -> u64 {
+        self.stuck_after_ms.unwrap_or(DEFAULT_STUCK_AFTER_MS)
+    }
+
+    /// What its kind and version cannot split.
+    pub(crate) fn unsplittable(&self) -> Features {
+        // Agents of 0.2 report the version only as a pairing fact.
+        let version = Version::parse(&self.version).or_else(|| Version::parse(self.pairing.facts.get("version")?));
+        EngineKind::from_name(&self.kind).map_or_else(Features::default, |kind| kind.adapter().unsplittable(version))
+    }
 }
 
 impl From<&EngineStatus> for EngineLine {
@@ -85,6 +115,9 @@ pub struct RankStatus {
     pub state: State,
     /// Its own queue, KV cache and share of the engine's sessions.
     pub load: Load,
+    /// It has generated tokens since the poll before.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_generating: bool,
 }
 
 /// What a client of an engine needs besides the URL. Never logged or recorded.

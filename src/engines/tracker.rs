@@ -6,10 +6,14 @@ use crate::core::{Mono, Now};
 
 const NO_METRICS: &str = "GET /metrics has no request counts: start the engine without --disable-log-stats, and make \
     sure that the URL names the engine itself, not a proxy";
+const STALE_METRICS: &str = "it answers requests, but its metrics do not change; its load is unknown";
+const FINISHING: &str = "it is stopping or paused, and may finish the requests that it has";
 const NO_CONNECTOR: &str = "its metrics show no NixlConnector, so no request is split over it: start it with \
     --kv-transfer-config, or name another connector in engine.connector";
 /// An engine counts as dead after this many timeouts in a row.
 const MAX_TIMEOUTS: u32 = 3;
+/// After this many polls in a row without metrics, the last ones no longer count.
+const MAX_MISSED_METRICS: u32 = 3;
 /// How long a request may wait for a KV cache that no longer exists, in milliseconds.
 const KV_EXPIRY_MS: u64 = 60_000;
 /// The KV size of a token is estimated once this many tokens have been transferred.
@@ -72,20 +76,53 @@ pub(crate) struct StatusTracker {
     total_rates: RecentRates,
     has_measured_token_size: bool,
     timeouts: u32,
+    missed_metrics: u32,
+    /// The total `work` of the last metrics.
+    work: f64,
+    /// The engine has answered a request while `work` stayed the same.
+    is_stale: bool,
 }
 
 impl StatusTracker {
     /// `status` has what the configuration says about the engine.
     pub(crate) fn new(status: EngineStatus) -> Self {
         let total_rates = RecentRates::default();
-        Self { status, ranks: Vec::new(), total_rates, has_measured_token_size: false, timeouts: 0 }
+        Self {
+            status,
+            ranks: Vec::new(),
+            total_rates,
+            has_measured_token_size: false,
+            timeouts: 0,
+            missed_metrics: 0,
+            work: 0.0,
+            is_stale: false,
+        }
     }
 
     pub(crate) fn status(&self) -> &EngineStatus {
         &self.status
     }
 
-    pub(crate) fn update(&mut self, now: Now, limits: Limits, Poll { health, ranks, models }: Poll) -> &EngineStatus {
+    /// The position of a rank whose requests have shown no progress for this many milliseconds.
+    pub(crate) fn stalled_rank(&self, now: Mono, ms: u64) -> Option<u32> {
+        let is_stalled =
+            |rank: &RankTracker| rank.progress.is_some_and(|progress| now.ms_since(progress.at) >= ms.max(1));
+        (0..).zip(&self.ranks).find(|(_, rank)| is_stalled(rank)).map(|(position, _)| position)
+    }
+
+    /// Ignores the metrics until they change.
+    pub(crate) fn distrust_metrics(&mut self) {
+        self.is_stale = true;
+        self.reset();
+    }
+
+    pub(crate) fn update(&mut self, now: Now, limits: Limits, poll: Poll) -> &EngineStatus {
+        let Poll { health, mut ranks, models } = poll;
+        if !ranks.is_empty() {
+            let work = ranks.iter().map(|(_, metrics)| metrics.work).sum();
+            self.is_stale &= std::mem::replace(&mut self.work, work) == work;
+            ranks.retain(|_| !self.is_stale);
+        }
         let timed_out = matches!(health, Health::Late(_));
         self.timeouts = if timed_out { self.timeouts.saturating_add(1) } else { 0 };
         self.status.is_late = false;
@@ -99,14 +136,27 @@ impl StatusTracker {
         if !self.has_measured_token_size {
             self.status.load.bytes_per_token = limits.bytes_per_token;
         }
+        let was_serving = std::mem::take(&mut self.status.is_finishing) || self.status.state == State::Up;
+        self.missed_metrics = if ranks.is_empty() { self.missed_metrics.saturating_add(1) } else { 0 };
+        self.status.stuck_after_ms = Some(limits.stuck_after_ms);
         let (state, detail) = match health {
+            Health::Broken(error) if was_serving && !ranks.is_empty() => {
+                self.status.is_finishing = self.add_metrics(now.mono, limits, &ranks).0 == State::Up;
+                let has_requests = self.status.is_finishing && self.status.load.requests() > 0;
+                (State::Dead, if has_requests { format!("{FINISHING} ({error})") } else { error })
+            }
             Health::Broken(error) | Health::Late(error) => {
                 self.reset();
+                self.status.ranks.iter_mut().for_each(|rank| rank.state = State::Dead);
                 (State::Dead, error)
             }
             Health::Well if ranks.is_empty() => {
+                // Otherwise an engine that was full when its metrics stopped would stay full for good.
+                if self.missed_metrics >= MAX_MISSED_METRICS {
+                    self.reset();
+                }
                 self.status.ranks.iter_mut().for_each(|rank| rank.state = State::Up);
-                (State::Up, NO_METRICS.to_owned())
+                (State::Up, if self.is_stale { STALE_METRICS } else { NO_METRICS }.to_owned())
             }
             Health::Well => self.add_metrics(now.mono, limits, &ranks),
         };
@@ -128,15 +178,17 @@ impl StatusTracker {
         self.status.models = models;
     }
 
-    /// An engine that comes back is a new process, or has lost its requests.
+    /// Forgets the load and its history.
     fn reset(&mut self) {
         self.ranks.clear();
         self.total_rates = RecentRates::default();
-        let clear =
-            |load: &mut Load| (load.running, load.waiting, load.token_time_ms, load.fetch_ms) = (0, 0, None, None);
+        let clear = |load: &mut Load| {
+            (load.running, load.waiting, load.token_time_ms, load.fetch_ms) = (0, 0, None, None);
+            load.kv_tokens_free = load.kv_tokens;
+        };
         clear(&mut self.status.load);
         for rank in &mut self.status.ranks {
-            rank.state = State::Dead;
+            rank.is_generating = false;
             clear(&mut rank.load);
         }
     }
@@ -157,7 +209,12 @@ impl StatusTracker {
             let problem = tracker.problem(now, limits, metrics);
             let state = problem.as_ref().map_or(State::Up, |(state, _)| *state);
             let load = load(now, metrics, &tracker.rates, self.status.load.bytes_per_token);
-            self.status.ranks.push(RankStatus { id: *id, state, load });
+            self.status.ranks.push(RankStatus {
+                id: *id,
+                state,
+                load,
+                is_generating: tracker.rates.is_generating(now),
+            });
             first_problem = first_problem.or(problem.map(|problem| (id, problem)));
         }
         match first_problem {

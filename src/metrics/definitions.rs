@@ -218,6 +218,19 @@ pub const DEFINITIONS: &[Definition] = &[
         &["workload", "reason"],
         "Requests without a whole answer and without an error: left (the client, before an answer began) or broken (the engine broke off, fell silent or gave up in the middle).",
     ),
+    counter(
+        "seam_gateway_model_requests_total",
+        None,
+        &["model", "code"],
+        "Requests for each known model, by status. A name that no engine has and nobody configured gets no series.",
+    ),
+    histogram(
+        "seam_gateway_model_first_token_seconds",
+        &["model"],
+        ANSWERING,
+        "From the arrival of a request for a known model to the first byte of a successful response.",
+    ),
+    gauge("seam_gateway_model_waiting", None, &["model"], "Requests for each model that wait in the gateway's queue."),
 ];
 
 const fn counter(

@@ -1,12 +1,13 @@
 //! What the router knows about a request. It holds no text of the prompt, so it can be recorded.
 
-use std::hash::BuildHasher;
+use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
 
 use foldhash::quality::FixedState;
 use serde::{Deserialize, Serialize};
 
 use super::{Blocks, Route, prefix};
+use crate::engines::{Feature, Features};
 
 /// The properties of a request that routing depends on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -15,6 +16,8 @@ pub struct Demand {
     pub route: Route,
     /// The model that it names.
     pub model: Option<Arc<str>>,
+    /// Which engines may have that model without listing it.
+    pub lookup: Lookup,
     /// The estimated tokens of its prompt; 0 on auxiliary routes.
     pub tokens: u64,
     /// The same as prefix indexes count them, by the length of its text alone.
@@ -29,6 +32,10 @@ pub struct Demand {
     pub is_streamed: bool,
     /// Why it needs a single engine, if it does.
     pub unsplittable: Option<Unsplittable>,
+    /// What only some engines can split.
+    pub features: Features,
+    /// A hash of all that engines compute from, which stays the same when a client repeats the request.
+    pub fingerprint: u64,
     /// Its prompt, as prefix indexes know it.
     pub blocks: Blocks,
     /// A hash that stands for its client. Clients take turns in the queue.
@@ -45,6 +52,7 @@ impl Demand {
         Self {
             route,
             model: None,
+            lookup: Lookup::Listed,
             tokens: 0,
             block_tokens: 0,
             is_text: false,
@@ -52,6 +60,8 @@ impl Demand {
             min_context: 0,
             is_streamed: false,
             unsplittable: None,
+            features: Features::default(),
+            fingerprint: 0,
             blocks: Blocks::default(),
             client: 0,
             session: None,
@@ -64,6 +74,11 @@ impl Demand {
         let session = session.map(key_of).or(self.session);
         self.session = session.map(|key| FixedState::default().hash_one((key, client, self.model.as_deref())));
         self.client = client;
+    }
+
+    /// Whether all engines that serve it have the same model loaded.
+    pub(super) fn names_one_model(&self) -> bool {
+        self.model.is_some() && self.lookup != Lookup::Unknown
     }
 
     /// The tokens in the first `count` of its blocks.
@@ -84,6 +99,21 @@ pub(super) fn key_of(text: &[u8]) -> u64 {
     FixedState::default().hash_one(text)
 }
 
+pub(super) fn hash_of(value: impl Hash) -> u64 {
+    FixedState::default().hash_one(value)
+}
+
+/// Which engines may have a request's model.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lookup {
+    /// Those that list it.
+    Listed,
+    /// No engine lists it, but one may load it when it is asked to.
+    Unknown,
+    /// An engine has done that. So may all whose base model has this key.
+    OnDemand(u64),
+}
+
 /// Why one transferred KV cache cannot serve a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unsplittable {
@@ -91,13 +121,13 @@ pub enum Unsplittable {
     Route,
     /// The engine runs tools itself, and prefills again after each.
     BuiltInTools,
-    /// The prefill leg's only token would be part of a tool call.
-    ForcedTool,
+    /// No pair of its engines supports this.
+    Feature(Feature),
     /// The prompt is given as embeddings.
     Embeddings,
     /// There are several prompts.
     PromptList,
-    /// `n` or `best_of` is above 1.
+    /// `n` is above 1.
     SeveralChoices,
     /// It asks for a beam search.
     BeamSearch,
@@ -110,7 +140,7 @@ impl Unsplittable {
         match self {
             Self::Route => "its route is never split",
             Self::BuiltInTools => "it uses tools that the engine runs itself",
-            Self::ForcedTool => "it forces a tool call",
+            Self::Feature(feature) => feature.as_str(),
             Self::Embeddings => "its prompt is given as embeddings",
             Self::PromptList => "it has a list of prompts",
             Self::SeveralChoices => "it asks for several choices",

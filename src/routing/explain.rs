@@ -11,7 +11,10 @@ pub fn explain(request: &RequestRecord) -> String {
     let model = request.model.as_ref().map_or_else(String::new, |model| format!(", model {model}"));
     let client = request.client.as_ref().map_or_else(String::new, |client| format!(" from {client}"));
     let (route, class, tokens) = (&request.route, &request.workload, request.tokens);
-    page.line(2, &format!("{route}{client} ({class}{model}), a prompt of about {tokens} tokens"));
+    match request.total_ms.is_none() && request.ended.is_some() {
+        true => page.line(2, &format!("{route}{client}, refused on arrival")),
+        false => page.line(2, &format!("{route}{client} ({class}{model}), a prompt of about {tokens} tokens")),
+    }
     if let (Some(first), Some(total)) = (request.first_byte_ms, request.total_ms) {
         page.line(2, &format!("first byte after {first} ms, the last after {total} ms"));
     }

@@ -5,21 +5,25 @@ mod avoided;
 mod breaker;
 mod calibration;
 mod capacity;
+mod catalog;
 mod choice;
 mod endpoint;
 mod engine;
 mod exclusions;
+mod losses;
 mod membership;
 mod outcomes;
 mod pace;
 mod pairs;
 mod peers;
 mod pick;
+mod poison;
 mod prompts;
 mod queue;
 mod reservations;
 mod retry_budget;
 mod search;
+mod silence;
 mod slowness;
 mod token_time;
 mod view;
@@ -35,14 +39,17 @@ use crate::health::Thresholds;
 use crate::model::{NodeName, Role};
 use affinity::Affinity;
 use breaker::Breakers;
+use catalog::Catalog;
 pub(super) use choice::{DecodeSearch, Scope};
 use endpoint::Endpoint;
 use engine::Engine;
 pub use engine::{Contact, EndpointId, EngineId, Target};
 pub(crate) use exclusions::Exclusions;
 pub use membership::StatusUpdate;
+pub(super) use outcomes::Charge;
 pub use peers::PeerUpdate;
 use peers::RecentPrompts;
+use poison::Poison;
 use queue::Queues;
 pub(super) use queue::{Ticket, Waiter};
 pub(super) use reservations::Choice;
@@ -50,10 +57,6 @@ use retry_budget::RetryBudget;
 use slowness::Slowness;
 pub use view::{EngineRole, EngineView, RankView};
 
-/// An engine that counts no request for this long after it was sent one has lost it, in milliseconds.
-const LOST_AFTER_MS: u64 = 30_000;
-/// An engine whose status routes time out may only be busy. Its requests are kept for this long, in milliseconds.
-const BUSY_GRACE_MS: u64 = 10_000;
 /// All engines are expected to have reported this long after the first, in milliseconds.
 const STARTUP_MS: u64 = 10_000;
 
@@ -86,13 +89,19 @@ pub struct Fleet {
     /// The tokens that each model's engines count for one of the gateway's.
     token_ratios: BTreeMap<String, f64>,
     recent_prompts: RecentPrompts,
+    pub(super) catalog: Catalog,
+    pub(super) poison: Poison,
     pub(super) retry_budget: RetryBudget,
+    /// Until then a server error is presumed to be its request's fault, and its retry comes from `suspect_retry_budget`.
+    faulty_requests_until: Mono,
+    pub(super) suspect_retry_budget: RetryBudget,
     pub(super) queues: Queues,
     /// Counts choices. It orders endpoints by their last use, and drives the policy `random` with `seed`.
     choices: u64,
     seed: u64,
     /// The time of the last input, for the released methods that are given none.
     pub(super) now: Mono,
+    last_upkeep: Mono,
 }
 
 impl Fleet {
@@ -124,6 +133,16 @@ impl Fleet {
     /// The engine with this name, whether an agent or the configuration gave it.
     pub(crate) fn id_of(&self, name: &NodeName) -> Option<EngineId> {
         self.by_agent_name.get(name).or_else(|| self.by_direct_name.get(name)).copied()
+    }
+
+    /// The other available engines that do the same work.
+    fn peers_of<'a>(&'a self, engine: &'a Engine) -> impl Iterator<Item = &'a Engine> {
+        self.engines.iter().filter(move |peer| {
+            peer.id != engine.id
+                && peer.is_available()
+                && peer.base_model() == engine.base_model()
+                && engine.status.roles.iter().any(|role| peer.has_role(*role))
+        })
     }
 
     fn named(&self, name: &NodeName) -> Option<&Engine> {
@@ -185,34 +204,6 @@ impl Fleet {
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.queues.is_empty() && self.engines.iter().all(Engine::is_idle)
-    }
-
-    /// Why a request that was sent to `endpoint` at `since` will get no response, if that is known. `is_pinned` says
-    /// whether the request selected its rank.
-    pub(crate) fn loss(&self, now: Mono, endpoint: EndpointId, is_pinned: bool, since: Mono) -> Option<String> {
-        let engine = self.engine(endpoint.engine).filter(|engine| engine.is_watched() || engine.is_removed())?;
-        let status = &engine.status;
-        if status.state.is_down() {
-            let is_certain = !status.is_late || engine.down_since.is_some_and(|at| now.ms_since(at) >= BUSY_GRACE_MS);
-            return is_certain.then(|| format!("the engine is {}: {}", status.state.as_str(), status.detail));
-        }
-        let idle_since = match engine.endpoints.get(usize::from(endpoint.rank)).filter(|_| is_pinned) {
-            Some(rank) if rank.state.is_down() => return Some(format!("the rank is {}", rank.state.as_str())),
-            Some(rank) => rank.idle_since?,
-            None => engine.idle_since()?,
-        };
-        let idle_ms = now.ms_since(idle_since.max(since));
-        (idle_ms >= LOST_AFTER_MS).then(|| format!("the engine has counted no request for {} s", idle_ms / 1_000))
-    }
-
-    /// Why a response that has begun and stalled will not continue, if that is known. A sleeping engine continues when
-    /// it wakes.
-    pub(crate) fn death(&self, endpoint: EndpointId, is_pinned: bool) -> Option<String> {
-        let engine = self.engine(endpoint.engine).filter(|engine| engine.is_watched() || engine.is_removed())?;
-        let rank = engine.endpoints.get(usize::from(endpoint.rank)).filter(|_| is_pinned);
-        let states = [engine.status.state].into_iter().chain(rank.map(|rank| rank.state));
-        let state = states.into_iter().find(|state| matches!(state, State::Dead | State::Stuck))?;
-        Some(format!("the engine {} is {}: {}", engine.contact.name, state.as_str(), engine.status.detail))
     }
 
     /// A few of the engines that cannot serve, with their state.

@@ -3,6 +3,7 @@
 
 mod legs;
 mod length;
+mod options;
 mod parts;
 mod prompt;
 
@@ -15,11 +16,12 @@ use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::demand::key_of;
+use super::demand::{hash_of, key_of};
 use super::outline::Outline;
-use super::prefix::blocks;
+use super::prefix::{blocks, tokens_of};
 use super::{BYTES_PER_TOKEN, Demand, Route, Unsplittable};
 pub use legs::{Additions, Leg};
+use options::Options;
 pub(crate) use parts::Parts;
 use prompt::Prompt;
 
@@ -34,6 +36,9 @@ const CACHE_FIELDS: [&str; 7] = [
     "reasoning_effort",
     "mm_processor_kwargs",
 ];
+/// Fields that a client may change when it repeats a request, and that do not change what an engine computes.
+const INCIDENTAL_FIELDS: [&str; 7] =
+    ["user", "metadata", "safety_identifier", "prompt_cache_key", "request_id", "stream", "stream_options"];
 const MAX_FIELDS: usize = 1_000;
 const MAX_MODEL_BYTES: usize = 1_024;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -98,6 +103,10 @@ pub struct Request {
     pub demand: Demand,
     /// The engine downloads media before it counts the request as running.
     pub fetches_media: bool,
+    /// The response has the logprobs of the prompt, in a place from which they can be copied into another.
+    pub(crate) needs_prompt_logprobs: bool,
+    /// The prompt's token ids can stand for it. Engines that are given them skip its media, and do not render its text.
+    is_only_tokens: bool,
 }
 
 impl Request {
@@ -139,21 +148,20 @@ impl Request {
         let previous_response = if route == Route::Responses { key("previous_response_id") } else { None };
         let model = non_null("model").filter(|text| *text != "\"\"").map(parse_model).transpose()?;
         let params = non_null(SAMPLING_PARAMS).filter(|_| route.is_native());
+        let options = Options { route, field: &non_null, params: params.map(members).unwrap_or_default() };
         let unsplittable = match route {
             Route::Auxiliary(_) => Some(Unsplittable::Route),
             _ if previous_response.is_some() => Some(Unsplittable::PreviousResponse),
-            Route::Responses if value("tools").is_some_and(has_built_in_tools) => Some(Unsplittable::BuiltInTools),
-            Route::Messages if value("tool_choice").is_some_and(|choice| choice.contains("\"tool\"")) => {
-                Some(Unsplittable::ForcedTool)
-            }
             _ if has_embeddings => Some(Unsplittable::Embeddings),
             Route::Completions | Route::Generate | Route::GenerateTokens if is_prompt_list(prompt) => {
                 Some(Unsplittable::PromptList)
             }
-            Route::Generate | Route::GenerateTokens => params.and_then(unsplittable_params),
-            _ => unsplittable_options(value),
+            // A list of parameters belongs to a batch of prompts.
+            _ if params.is_some_and(|params| params.starts_with('[')) => Some(Unsplittable::PromptList),
+            _ => options.unsplittable(),
         };
-        let mut demand = Demand { model, unsplittable, previous_response, ..Demand::empty(route) };
+        let (features, needs_prompt_logprobs) = (options.features(), options.needs_prompt_logprobs());
+        let mut demand = Demand { model, unsplittable, features, previous_response, ..Demand::empty(route) };
         let mut text = Prompt::with_capacity(if route.is_auxiliary() { 0 } else { text.len() });
         // A request that generates nothing needs no free KV cache, and has no prefix worth following.
         if !route.is_auxiliary() {
@@ -171,13 +179,35 @@ impl Request {
         }
         let has_urls = || prompt.contains("_url\"") && prompt.contains("\"http");
         let fetches_media = text.has_urls || non_null("image_data").is_some() || route.is_auxiliary() && has_urls();
-        Ok(Self { fields, is_modified: false, demand, fetches_media, body })
+        let is_hashed = |name: &str| {
+            INCIDENTAL_FIELDS.contains(&name)
+                || !route.is_auxiliary() && (name == prompt_field || route.template_fields().contains(&name))
+        };
+        let rest = text.text().get((tokens_of(demand.blocks.len()) * BYTES_PER_TOKEN) as usize..);
+        let others = fields.iter().filter(|field| !is_hashed(&field.name));
+        let others = others.map(|field| hash_of((&field.name, &field.value))).fold(0, u64::wrapping_add);
+        demand.fingerprint = hash_of((route.path(), demand.blocks.last(), rest, others));
+        let is_only_tokens = text.has_only_text() && non_null("return_prompt_text").is_none();
+        Ok(Self { fields, is_modified: false, demand, fetches_media, needs_prompt_logprobs, is_only_tokens, body })
     }
 
     /// A request on an auxiliary route whose body is forwarded without being parsed.
     pub(crate) fn opaque(route: Route, body: Bytes) -> Self {
-        let demand = Demand { unsplittable: Some(Unsplittable::Route), ..Demand::empty(route) };
-        Self { body, fields: Vec::new(), is_modified: false, demand, fetches_media: false }
+        let (unsplittable, fingerprint) = (Some(Unsplittable::Route), key_of(&body));
+        Self {
+            body,
+            fields: Vec::new(),
+            is_modified: false,
+            demand: Demand { unsplittable, fingerprint, ..Demand::empty(route) },
+            fetches_media: false,
+            needs_prompt_logprobs: false,
+            is_only_tokens: false,
+        }
+    }
+
+    /// Whether fields can be added to its body.
+    pub(crate) fn is_json(&self) -> bool {
+        !self.fields.is_empty()
     }
 
     /// The size of its body in bytes.
@@ -206,26 +236,6 @@ fn parse_model(text: &str) -> Result<Arc<str>, BadBody> {
     })
 }
 
-/// Engines also accept numbers and booleans as strings, so whatever is not certainly one choice counts as several.
-fn unsplittable_options<'a>(option: impl Fn(&str) -> Option<&'a str>) -> Option<Unsplittable> {
-    const OFF: [&str; 7] = ["null", "false", "0", "no", "off", "f", "n"];
-    let unquoted = |name: &str| option(name).map_or("null", |text| text.trim_matches('"').trim());
-    let is_several = |name: &str| unquoted(name) != "null" && !unquoted(name).parse::<f64>().is_ok_and(|n| n <= 1.0);
-    if is_several("n") || is_several("best_of") {
-        return Some(Unsplittable::SeveralChoices);
-    }
-    let beam_search = unquoted("use_beam_search");
-    (!OFF.iter().any(|off| beam_search.eq_ignore_ascii_case(off))).then_some(Unsplittable::BeamSearch)
-}
-
-/// A list of parameters belongs to a batch of prompts. Engines reject other values themselves.
-fn unsplittable_params(params: &str) -> Option<Unsplittable> {
-    let Ok(TopLevel(options)) = serde_json::from_str(params) else {
-        return params.starts_with('[').then_some(Unsplittable::PromptList);
-    };
-    unsplittable_options(|name| options.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.get()))
-}
-
 /// The content of a JSON string, or the JSON text of another value.
 fn string(json: &str) -> Cow<'_, str> {
     serde_json::from_str(json).map_or(json.into(), |Text(text)| text)
@@ -233,21 +243,12 @@ fn string(json: &str) -> Cow<'_, str> {
 
 /// A member of a JSON object, as JSON text.
 fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
-    let TopLevel(members) = serde_json::from_str(object).ok()?;
-    members.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.get())
+    members(object).iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.get())
 }
 
-/// Whether the engine, rather than the client, runs any of these tools.
-fn has_built_in_tools(tools: &str) -> bool {
-    #[derive(Deserialize)]
-    struct Tool<'a> {
-        #[serde(borrow, default, rename = "type")]
-        kind: Cow<'a, str>,
-    }
-    if matches!(tools, "null" | "[]") {
-        return false;
-    }
-    serde_json::from_str::<Vec<Tool<'_>>>(tools).map_or(true, |tools| tools.iter().any(|tool| tool.kind != "function"))
+/// The members of a JSON object; none for another value.
+fn members(object: &str) -> Vec<(Cow<'_, str>, &RawValue)> {
+    serde_json::from_str(object).map_or_else(|_| Vec::new(), |TopLevel(members)| members)
 }
 
 /// Whether a field that takes text, token ids or a list of either has several prompts.

@@ -66,6 +66,11 @@ impl Route {
         matches!(self, Self::Auxiliary(_))
     }
 
+    /// Whether it only tokenizes, which an engine does in any mode.
+    pub(crate) fn only_tokenizes(self) -> bool {
+        matches!(self, Self::Auxiliary("/tokenize" | "/detokenize" | "/v1/messages/count_tokens"))
+    }
+
     /// Whether only one kind of engine serves it. Such a route has its options in `sampling_params`.
     pub(crate) fn is_native(self) -> bool {
         matches!(self, Self::Generate | Self::GenerateTokens)

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Class, Demand, Fleet, PeerUpdate, RequestState, Rules, StatusUpdate, Step, StepResult, Trace, Usage};
+use super::{
+    Cause, Class, Demand, EndpointId, Fleet, PeerUpdate, RequestState, Rules, StatusUpdate, Step, StepResult, Trace,
+    Usage,
+};
 use crate::core::{Core, Mono, Now};
 use crate::engines::EngineStatus;
 use crate::health::{Handover, Thresholds};
@@ -30,6 +33,17 @@ pub enum Input {
     AgentGone(NodeName),
     /// The mesh members with the role decode.
     DecodeHosts(BTreeSet<NodeName>),
+    /// The models of `gateway.models`.
+    ConfiguredModels(BTreeSet<String>),
+    /// The models of the mesh members whose engines are not up.
+    MemberModels(BTreeSet<String>),
+    /// An endpoint has answered a trial request of the gateway's own, or let it time out.
+    Trial {
+        /// The endpoint.
+        endpoint: EndpointId,
+        /// Which of the two.
+        is_answered: bool,
+    },
     /// The hosts whose outgoing paths are degraded by their own fault.
     Blamed(Vec<NodeName>),
     /// Another gateway's newest prompts and current load. An empty update means that it is gone.
@@ -70,6 +84,8 @@ pub enum Input {
     Usage(u64, Usage),
     /// A request's response has an id with this hash, by which later requests may continue it.
     Stored(u64, u64),
+    /// A request's response has failed after it began.
+    Broken(u64, Cause),
     /// A request is over. Every request that began must end, also after a rejection.
     End(u64),
     /// A request ends because its client has disconnected.
@@ -128,6 +144,8 @@ impl Router {
         let mut state = self.requests.remove(&request)?;
         if is_cancelled {
             state.cancel(now, &mut self.fleet);
+        } else {
+            state.complete(&mut self.fleet);
         }
         state.end(&mut self.fleet);
         state.take_trace().map(|trace| Output::Routed(request, trace))
@@ -157,6 +175,9 @@ impl Core for Router {
             Input::StatusOfRemoved(name, status) => fleet.update_removed(now, &name, *status),
             Input::AgentGone(host) => fleet.mark_agent_gone(now, &host),
             Input::DecodeHosts(hosts) => fleet.set_decode_hosts(hosts),
+            Input::ConfiguredModels(models) => fleet.catalog.configured = models,
+            Input::MemberModels(models) => fleet.catalog.of_members = models,
+            Input::Trial { endpoint, is_answered } => fleet.record_trial(now, endpoint, is_answered),
             Input::Blamed(hosts) => fleet.set_blamed(&hosts),
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
             Input::PeerPrefixes(engine, rank, blocks) => fleet.inherit_prefixes(&engine, rank, &blocks),
@@ -179,8 +200,13 @@ impl Core for Router {
                 }
             }
             Input::Invalid(request) => {
-                if let Some(state) = self.requests.get(&request) {
-                    state.discard_prompt(fleet);
+                if let Some(state) = self.requests.get_mut(&request) {
+                    state.mark_invalid(fleet);
+                }
+            }
+            Input::Broken(request, cause) => {
+                if let Some(state) = self.requests.get_mut(&request) {
+                    state.mark_broken(now, fleet, cause);
                 }
             }
             Input::FirstByte(request) => {

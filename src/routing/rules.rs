@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Demand, Fleet, Parts};
+use crate::engines::{Feature, Features};
 
 /// How an endpoint is chosen among those that can serve a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +32,8 @@ pub struct Rules {
     pub wait_ms: u64,
     /// How often a request is sent again after an engine failed it.
     pub retries: u32,
+    /// How long a request that has crashed two engines is refused, in milliseconds.
+    pub poison_ttl_ms: u64,
     /// For aggregated requests.
     pub policy: Policy,
     /// For prefill legs.
@@ -47,6 +50,7 @@ impl Default for Rules {
             splits_by_cost: false,
             wait_ms: 30_000,
             retries: 2,
+            poison_ttl_ms: 300_000,
             policy: Policy::Seam,
             prefill_policy: Policy::Seam,
             decode_policy: Policy::Seam,
@@ -57,6 +61,11 @@ impl Default for Rules {
 impl Rules {
     /// Whether a request for several choices is served as one request per choice, rather than by one engine.
     pub(crate) fn serves_in_parts(&self, fleet: &Fleet, demand: &Demand, parts: &Parts) -> bool {
+        // An engine that implements these ranks the choices against each other.
+        if demand.features.intersects(Features::of(&[Feature::BestOf, Feature::BeamSearch])) && !fleet.can_split(demand)
+        {
+            return false;
+        }
         let pays_off = parts.longest >= self.local_below_tokens && !parts.repeats_greedy && fleet.can_split(demand);
         pays_off || !self.allows_aggregated(fleet, demand)
     }

@@ -13,7 +13,9 @@
 //! With a connector that sends both legs at once, the decode endpoint is chosen first, and CONCURRENT replaces
 //! PREFILLING. A transferred KV cache can be used only once, so a retry computes the prompt again.
 
+mod blame;
 mod failures;
+mod rejections;
 mod split;
 mod waiting;
 
@@ -22,9 +24,10 @@ use serde::{Deserialize, Serialize};
 use super::fleet::{EngineId, NoEndpoint, Ticket};
 use super::{
     Attempt, Blocks, Class, Demand, Exclusions, Fleet, NotSplit, Placement, RejectReason, Rejection, Rules,
-    ServingMode, Step, StepResult, Target, Trace, Usage,
+    ServingMode, Step, StepResult, Target, Trace, Unsplittable, Usage,
 };
 use crate::core::Mono;
+use blame::Suspicion;
 use failures::FailedLeg;
 pub(crate) use waiting::QUEUE_FULL;
 
@@ -57,6 +60,15 @@ pub(crate) struct RequestState {
     /// The prefill and decode engines that failed it together, where either may be at fault.
     failed_pairs: Vec<(EngineId, EngineId)>,
     failures: u32,
+    /// The failures that count against engines until it turns out whose fault they were.
+    suspicions: Vec<Suspicion>,
+    /// How often an engine has said that it is overloaded.
+    overloads: u32,
+    /// An engine has said that it does not have the model.
+    is_model_missing: bool,
+    outcome: Outcome,
+    /// No attempt starts before this time.
+    not_before: Mono,
     /// How often in a row it got no decode endpoint although not all were full.
     unplaced: u32,
     ticket: Ticket,
@@ -76,6 +88,17 @@ enum Stage {
     Decoding { prefill: Target, decode: Target },
     Aggregated { target: Target },
     Done,
+}
+
+/// What has become of a request so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Outcome {
+    Pending,
+    /// An engine has found it invalid.
+    Invalid,
+    Responding,
+    /// Its response has failed after it began.
+    Broken,
 }
 
 /// Who chooses the decode endpoint of a request that is being prefilled.
@@ -121,6 +144,11 @@ impl RequestState {
             failed_decode: Exclusions::default(),
             failed_pairs: Vec::new(),
             failures: 0,
+            suspicions: Vec::new(),
+            overloads: 0,
+            is_model_missing: false,
+            outcome: Outcome::Pending,
+            not_before: Mono(0),
             unplaced: 0,
             ticket: Ticket::default(),
             waiting_since: None,
@@ -133,6 +161,7 @@ impl RequestState {
     pub(crate) fn begin(&mut self, now: Mono, fleet: &mut Fleet) -> Step {
         fleet.now = now;
         fleet.retry_budget.deposit(now);
+        fleet.suspect_retry_budget.deposit(now);
         if !fleet.knows(&self.demand) {
             return self.reject_unknown(now, fleet);
         }
@@ -140,6 +169,11 @@ impl RequestState {
         self.ticket = fleet.ticket(&self.demand, self.class.urgency);
         let is_short = self.demand.tokens < self.rules.local_below_tokens;
         self.is_pooled = fleet.is_pool(&self.demand);
+        if self.demand.unsplittable.is_none() {
+            let may_aggregate = || self.rules.allows_aggregated(fleet, &self.demand);
+            let feature = fleet.unsplittable_feature(&self.demand, may_aggregate);
+            self.demand.unsplittable = feature.map(Unsplittable::Feature);
+        }
         self.not_split = match self.demand.unsplittable {
             _ if self.is_pooled => Some(NotSplit::NoPrefill),
             Some(_) => Some(NotSplit::CannotSplit),
@@ -163,7 +197,7 @@ impl RequestState {
             }
             (Stage::Prefilling { prefill, .. }, StepResult::PrefillFailed(failure)) => {
                 fleet.release_prefill(&prefill);
-                self.fail(now, fleet, FailedLeg::Prefill(&prefill), &failure)
+                self.fail(now, fleet, FailedLeg::Prefill { prefill: &prefill, decode: None }, &failure)
             }
             (Stage::Decoding { prefill, decode }, StepResult::Failed(failure)) => {
                 fleet.release_response(&decode);
@@ -174,7 +208,7 @@ impl RequestState {
             }
             (Stage::Concurrent { prefill, decode }, StepResult::PrefillFailed(failure)) => {
                 split::abort_concurrent(now, fleet, &prefill, &decode, &failure);
-                self.fail(now, fleet, FailedLeg::Prefill(&prefill), &failure)
+                self.fail(now, fleet, FailedLeg::Prefill { prefill: &prefill, decode: Some(&decode) }, &failure)
             }
             (Stage::Concurrent { prefill, decode }, StepResult::Failed(failure)) => {
                 split::abort_concurrent(now, fleet, &prefill, &decode, &failure);
@@ -211,12 +245,25 @@ impl RequestState {
             | Stage::Concurrent { .. }
             | Stage::Done => {}
         }
+        if self.outcome == Outcome::Pending {
+            self.outcome = Outcome::Responding;
+            self.confirm_suspicions(fleet);
+            if let Some(target) = self.responder() {
+                fleet.record_model(&self.demand, target);
+            }
+        }
         // A stream may last for minutes, and will not be routed again.
         self.demand.blocks = Blocks::default();
     }
 
+    /// An engine has found the request invalid.
+    pub(super) fn mark_invalid(&mut self, fleet: &mut Fleet) {
+        self.outcome = Outcome::Invalid;
+        self.discard_prompt(fleet);
+    }
+
     /// The endpoint that was to compute the prompt has not, so it has not cached it either.
-    pub(super) fn discard_prompt(&self, fleet: &mut Fleet) {
+    fn discard_prompt(&self, fleet: &mut Fleet) {
         match &self.stage {
             Stage::Prefilling { prefill: target, .. }
             | Stage::Concurrent { prefill: target, .. }
@@ -238,6 +285,7 @@ impl RequestState {
 
     /// Releases all that the request holds. Calling it again has no effect.
     pub(crate) fn end(&mut self, fleet: &mut Fleet) {
+        self.withdraw_suspicions(fleet);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::New | Stage::Done => {}
             Stage::Waiting(_) => fleet.queues.leave(&self.ticket),
@@ -265,6 +313,10 @@ impl RequestState {
         match self.not_split {
             _ if self.is_pooled || self.demand.route.is_auxiliary() => (ServingMode::Whole, None),
             None => (ServingMode::Split, None),
+            // It was to be aggregated after its last attempt had failed, and no engine took it.
+            Some(_) if self.failures > 0 && self.attempts.last().is_some_and(|last| last.prefill.is_some()) => {
+                (ServingMode::Split, None)
+            }
             reason => (ServingMode::Local, reason),
         }
     }
@@ -295,6 +347,9 @@ impl RequestState {
         if !self.rules.allows_aggregated(fleet, &self.demand) {
             return match reason {
                 NotSplit::Short => self.split(now, fleet),
+                NotSplit::NoPrefill | NotSplit::NoPath if self.may_outwait(now, fleet) => {
+                    self.wait(now, fleet, Resume::SPLIT, None)
+                }
                 _ => self.reject_aggregated(fleet, reason),
             };
         }
@@ -306,6 +361,10 @@ impl RequestState {
                 return self.resume(now, fleet, Resume::SPLIT);
             }
             Err(NoEndpoint::Busy) => return self.wait(now, fleet, Resume::AGGREGATED, None),
+            Err(NoEndpoint::None) if self.may_outwait(now, fleet) => {
+                let split = !self.is_pooled && self.demand.unsplittable.is_none() && reason != NotSplit::Short;
+                return self.wait(now, fleet, Resume { split, is_retry: false }, None);
+            }
             Err(NoEndpoint::None) => return self.reject_no_engine(fleet),
         };
         let not_split = match reason {
@@ -329,6 +388,11 @@ impl RequestState {
         });
         self.stage = Stage::Aggregated { target: target.clone() };
         Step::Aggregated { target }
+    }
+
+    /// Whether an engine that it has not tried is only late with its status, and so may soon serve again.
+    fn may_outwait(&self, now: Mono, fleet: &Fleet) -> bool {
+        self.failures == 0 && !self.is_model_missing && fleet.has_late_engine(now, &self.demand)
     }
 
     fn reject(&mut self, reason: RejectReason, message: String) -> Step {

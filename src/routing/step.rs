@@ -129,6 +129,8 @@ pub struct Failure {
     pub cause: Cause,
     /// For logs and `explain`.
     pub detail: String,
+    /// Equal for errors that are alike. `None` unless the request itself may have caused it.
+    pub signature: Option<u64>,
 }
 
 /// The kinds of [`Failure`].
@@ -136,14 +138,18 @@ pub struct Failure {
 pub enum Cause {
     /// No connection was made, so the engine has not seen the request.
     Connect,
-    /// The connection broke.
+    /// The connection broke, or the engine said that it has crashed.
     Disconnected,
+    /// A kept connection was found closed, and the leg could not simply be sent again.
+    StaleConnection,
     /// The engine returned a server error or an invalid response.
     ServerError,
     /// The engine returned 429 or 503.
     Overloaded,
     /// The engine lacks the route or the previous response, or cannot serve this leg of this request.
     Unsupported,
+    /// The engine was asked for a model that it does not list, and does not have it.
+    NoModel,
     /// The engine's context is too short for the request, and another's is longer.
     TooLong,
     /// The engine accepted the request, and then aborted or lost it.
@@ -158,10 +164,10 @@ impl Cause {
     /// The `reason` label of the retry counter.
     pub(crate) fn label(self) -> &'static str {
         match self {
-            Self::Connect | Self::Disconnected => "broken",
+            Self::Connect | Self::Disconnected | Self::StaleConnection => "broken",
             Self::ServerError => "unable",
             Self::Overloaded => "busy",
-            Self::Unsupported | Self::TooLong => "absent",
+            Self::Unsupported | Self::NoModel | Self::TooLong => "absent",
             Self::Lost => "lost",
             Self::NoKv => "no_kv",
             Self::KvUnreachable => "hidden",
@@ -169,7 +175,7 @@ impl Cause {
     }
 
     pub(crate) fn because(self, detail: impl Into<String>) -> Failure {
-        Failure { cause: self, detail: detail.into() }
+        Failure { cause: self, detail: detail.into(), signature: None }
     }
 }
 
@@ -208,6 +214,10 @@ pub enum RejectReason {
     UnknownModel,
     /// No engine of the kind that serves the route has the model.
     UnknownRoute,
+    /// Its model has no engine at present.
+    ModelUnavailable,
+    /// The same request has crashed two engines.
+    Poison,
     /// A step's result did not match the step.
     Internal,
     /// Its retries are used up.
@@ -233,6 +243,8 @@ impl RejectReason {
             Self::CannotSplit => (400, "cannot_split", None),
             Self::UnknownModel => (404, "model_not_found", None),
             Self::UnknownRoute => (404, "unknown_url", None),
+            Self::ModelUnavailable => (503, "model_unavailable", RETRY),
+            Self::Poison => (422, "request_crashes_engines", None),
             Self::Internal => (500, "gateway_error", None),
             Self::EnginesFailed => (502, "engines_failed", RETRY),
             Self::NoEngine => (503, "no_engine", RETRY),

@@ -1,6 +1,7 @@
 //! Tests of the router, driven through its inputs and outputs. This file has the fixture.
 
 mod affinity;
+mod blame;
 mod calibration;
 mod choice;
 mod classes;
@@ -8,14 +9,18 @@ mod concurrent;
 mod costs;
 mod fairness;
 mod membership;
+mod models;
 mod native_routes;
 mod peers;
+mod poison;
 mod policies;
 mod properties;
 mod ranks;
 mod requests;
 mod retries;
+mod silence;
 mod slow_pairs;
+mod splitting;
 mod takeover;
 
 use std::collections::BTreeMap;
@@ -291,6 +296,11 @@ fn pool() -> Gateway {
     Gateway::direct([("w0", unlimited(worker())), ("w1", unlimited(worker()))])
 }
 
+/// The same with three.
+fn pool_of_three() -> Gateway {
+    Gateway::direct(["w0", "w1", "w2"].map(|engine| (engine, unlimited(worker()))))
+}
+
 fn sglang(mut status: EngineStatus) -> EngineStatus {
     (status.kind, status.pairing.connector) = ("sglang".to_owned(), Connector::Sglang);
     status
@@ -298,7 +308,8 @@ fn sglang(mut status: EngineStatus) -> EngineStatus {
 
 /// Gives an engine ranks with these global ids, each with the engine's load.
 fn ranked(status: EngineStatus, ids: std::ops::Range<u32>) -> EngineStatus {
-    let ranks = ids.map(|id| RankStatus { id, state: status.state, load: status.load.clone() }).collect();
+    let ranks =
+        ids.map(|id| RankStatus { id, state: status.state, load: status.load.clone(), is_generating: false }).collect();
     EngineStatus { ranks, ..status }
 }
 
@@ -353,6 +364,11 @@ fn refusal() -> Result<Placement, NoPlacement> {
 
 fn failed(cause: Cause) -> StepResult {
     StepResult::Failed(cause.because("test failure"))
+}
+
+/// A 500 whose text has this signature.
+fn server_error(signature: u64) -> StepResult {
+    StepResult::Failed(Failure { signature: Some(signature), ..Cause::ServerError.because("test failure") })
 }
 
 fn prefill_failed(cause: Cause) -> StepResult {

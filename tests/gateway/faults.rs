@@ -68,7 +68,8 @@ async fn client(gateway: &Host, number: usize, leaves_after: Option<Duration>) {
 async fn an_answer_that_stands_still_in_a_frozen_engine_breaks_off() {
     let mut mesh = Mesh::new();
     let slow = Options { token_time: Duration::from_millis(50), ..options() };
-    let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host_with("d0", "decode", slow, "").await);
+    let slow = mesh.engines.start(slow);
+    let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.beside("d0", "decode", slow, "stuck_after = '5s'").await);
     let gateway = mesh.gateway().await;
     gateway.knows(2).await;
     let mut body = plain(1);

@@ -19,9 +19,11 @@ mod console;
 mod direct;
 mod engine_cases;
 mod engines;
+mod errors;
 mod faults;
 mod front;
 mod gray;
+mod intake;
 mod manual;
 mod mesh;
 mod mock_control;
@@ -31,7 +33,9 @@ mod others;
 mod pairs;
 mod production;
 mod ranks;
+mod scripted;
 mod several;
+mod slow_status;
 #[path = "../agents/tapes.rs"]
 #[allow(dead_code, reason = "shared with the tests of agents")]
 mod tapes;

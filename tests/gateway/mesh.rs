@@ -100,9 +100,13 @@ impl Host {
 
     /// The same before ordinary engines with these URLs.
     pub(crate) async fn pool(urls: &[&str]) -> Self {
+        Self::pool_with(urls, &[]).await
+    }
+
+    pub(crate) async fn pool_with(urls: &[&str], settings: &[&str]) -> Self {
         let mut source = ConfigSource::default();
         urls.iter().for_each(|url| source.add_engine(&url.parse().unwrap(), EngineRole::Both, None, None));
-        Self::from_flags(source, &[]).await
+        Self::from_flags(source, settings).await
     }
 
     async fn from_flags(mut source: ConfigSource, settings: &[&str]) -> Self {

@@ -77,7 +77,7 @@ async fn both_engines_of_sglang_get_the_clients_body_and_a_room_of_the_gateways(
         let reply = gateway.ask(PLAIN, &json!({"prompt": prompt})).await;
         assert!(reply.status == 400 && reply.text().contains("at least 500 tokens, allowed at most 499"));
     }
-    let beam = json!({"prompt": "a", "use_beam_search": true});
+    let beam = json!({"prompt": "a", "return_hidden_states": true});
     assert!(gateway.ask(PLAIN, &beam).await.text().contains("no engine that serves aggregated requests is up"));
     assert_eq!(prefill.requests(PLAIN), asked);
     // A real tokenizer makes 400 tokens of it, so only the engine can tell whether it fits. The mock's makes 1,100.

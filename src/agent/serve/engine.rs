@@ -7,7 +7,9 @@
 
 mod client;
 pub(crate) mod credentials;
+mod detect;
 pub(crate) mod direct;
+mod fetcher;
 pub(crate) mod hosted;
 mod poller;
 mod pool;
@@ -20,9 +22,10 @@ use crate::engines::{EngineStatus, State};
 use crate::model::NodeName;
 use crate::routing::Address;
 pub(crate) use client::StatusClient;
+pub(crate) use detect::{detect, list_models};
 pub(crate) use direct::DirectEngines;
 pub(crate) use hosted::{EngineReport, HostedEngines};
-pub(crate) use poller::{Poller, detect, list_models};
+pub(crate) use poller::Poller;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The limit on the response of a status route.
@@ -65,6 +68,12 @@ fn log_status(engine: &NodeName, status: &EngineStatus) {
             tracing::info!(%engine, %url, %kind, ?models, ranks, kv_tokens, "engine is up");
         }
         State::Up => tracing::warn!(%engine, %url, %detail, "engine is up, with a problem"),
+        _ if status.is_finishing && status.load.requests() > 0 => {
+            tracing::warn!(%engine, %url, %detail, "engine is not ready and gets no new requests");
+        }
+        _ if status.is_late => {
+            tracing::warn!(%engine, %url, %detail, "engine does not answer and gets no new requests")
+        }
         state => tracing::warn!(%engine, %url, state = state.as_str(), %detail, "engine is down and gets no requests"),
     }
 }

@@ -9,6 +9,7 @@
 //! [`crate::routing`] decides what to do; this module does it.
 
 mod accounting;
+mod body;
 mod call;
 mod choices;
 mod dispatch;
@@ -16,6 +17,7 @@ mod error;
 mod handles;
 mod headers;
 mod intake;
+mod keep_alive;
 mod keys;
 mod kv;
 mod leases;
@@ -31,9 +33,7 @@ mod workers;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Duration;
 
-use axum::body::Body;
 use axum::extract::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -43,7 +43,7 @@ use crate::agent::links::Links;
 use crate::agent::serve::api::{ApiError, ApiServer, Limits, serve_apart};
 use crate::agent::serve::http::Engines;
 use crate::agent::serve::service::Service;
-use crate::config::{AgentConfig, GatewayConfig};
+use crate::config::{AgentConfig, GatewayConfig, GatewayOptions};
 use crate::model::{Generation, NodeName, Workload, WorkloadName};
 use crate::routing::{RequestRecord, Span, TransferTimer};
 pub(crate) use handles::{ClientAccess, GatewayHandle, RouterHandle};
@@ -54,12 +54,8 @@ pub(crate) use log::Log;
 pub(crate) use members::follow;
 pub(crate) use peers::stream_updates;
 
-/// The limit on one request body: a conversation with images.
-const MAX_BODY: usize = 32 << 20;
 /// The limit on all bodies together, in KiB: ten thousand conversations of 400 KB.
 const MAX_BODIES_KIB: usize = 4 << 20;
-/// Longer than load balancers keep idle connections, because one that the gateway closes first costs a request.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(620);
 
 /// What all requests share.
 pub(crate) struct Gateway {
@@ -104,7 +100,7 @@ pub(crate) async fn start(
         node,
         classes: Mutex::default(),
         config,
-        pool: Engines::default(),
+        pool: Engines::new(current.gateway_options.connect_timeout()),
         handle,
         body_permits: Arc::new(Semaphore::new(MAX_BODIES_KIB)),
         requests: AtomicU64::new(0),
@@ -114,9 +110,10 @@ pub(crate) async fn start(
     tokio::spawn(traces::export(Arc::downgrade(&shared), unsent));
     // Boxed, so that a connection does not keep the future's memory while it streams or is idle.
     let service = service_fn(move |request: Request<Incoming>| {
-        Box::pin(dispatch::handle(shared.clone(), request.map(Body::new)))
+        Box::pin(dispatch::handle(shared.clone(), body::lingering(request)))
     });
-    let limits = Limits { connections: 16_384, head_timeout: IDLE_TIMEOUT, grace: gateway.drain, ..Limits::default() };
+    let head_timeout = current.gateway_options.idle_timeout();
+    let limits = Limits { connections: 16_384, head_timeout, grace: gateway.drain, ..Limits::default() };
     let names = ("gateway.bind", "gateway_connections");
     let server = serve_apart(names, gateway.bind, service, links.metrics.clone(), limits).await?;
     tracing::info!(address = %server.address(), "gateway is listening");
@@ -140,6 +137,11 @@ impl Gateway {
             Some(config) => read(config),
             None => read(&GatewayConfig::default()),
         }
+    }
+
+    /// Reads the keys that were added to it since 0.2.
+    fn option<T>(&self, read: impl FnOnce(&GatewayOptions) -> T) -> T {
+        read(&self.config.borrow().gateway_options)
     }
 
     fn classes(&self) -> Arc<[Workload]> {

@@ -22,7 +22,7 @@ use crate::routing::Pieces;
 pub(crate) use pool::Answer;
 use pool::Pool;
 
-const CONNECT_LIMIT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection on which nothing comes for so long is looked after.
 const SILENCE: Duration = Duration::from_secs(15);
@@ -33,6 +33,7 @@ const MAX_AUTHORITIES: usize = 256;
 /// A client of engines. An engine is known by the authorities that its own agent names, and by no others: each has
 /// connections of its own.
 pub(crate) struct Engines {
+    connect_timeout: Duration,
     open: Pool,
     known: Mutex<BTreeMap<Option<Secret>, Result<Pool, String>>>,
 }
@@ -42,17 +43,35 @@ pub(crate) struct Engines {
 #[error("{how}")]
 pub(crate) struct Unanswered {
     pub(crate) how: String,
-    /// There was no connection, so that the engine has seen nothing of it.
-    pub(crate) is_unreached: bool,
+    pub(crate) reach: Reach,
 }
+
+/// How far a request without a response got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// There was no connection, so the engine has not seen it.
+    Unreached,
+    /// It went on a kept connection that the engine had probably closed already.
+    Stale,
+    Sent,
+}
+
+/// An extension of a request that must not go on a kept connection.
+#[derive(Clone, Copy)]
+pub(crate) struct NewConnection;
 
 impl Default for Engines {
     fn default() -> Self {
-        Self { open: connections(trusting(RootCertStore::empty())), known: Mutex::default() }
+        Self::new(CONNECT_TIMEOUT)
     }
 }
 
 impl Engines {
+    pub(crate) fn new(connect_timeout: Duration) -> Self {
+        let open = connections(trusting(RootCertStore::empty()), connect_timeout);
+        Self { connect_timeout, open, known: Mutex::default() }
+    }
+
     /// Sends a request to an engine that has its certificate, if its address begins with `https`, from `ca`: from
     /// one that the system trusts where that is not said.
     pub(crate) async fn send(
@@ -61,7 +80,7 @@ impl Engines {
         ca: Option<&Secret>,
     ) -> Result<Response<Answer>, Unanswered> {
         let known = (request.uri().scheme_str() == Some("https")).then(|| self.known(ca));
-        let known = known.transpose().map_err(|how| Unanswered { how, is_unreached: true })?;
+        let known = known.transpose().map_err(|how| Unanswered { how, reach: Reach::Unreached })?;
         known.as_ref().unwrap_or(&self.open).send(request).await
     }
 
@@ -82,7 +101,7 @@ impl Engines {
             }
         };
         // What cannot be used is remembered too: the system's files are not read for every request.
-        known.entry(ca).or_insert_with_key(|ca| of(ca).map(connections)).clone()
+        known.entry(ca).or_insert_with_key(|ca| of(ca).map(|tls| connections(tls, self.connect_timeout))).clone()
     }
 }
 
@@ -108,11 +127,11 @@ fn trusting(roots: RootCertStore) -> ClientConfig {
     builder().with_root_certificates(roots).with_no_client_auth()
 }
 
-fn connections(tls: ClientConfig) -> Pool {
+fn connections(tls: ClientConfig, connect_timeout: Duration) -> Pool {
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
     connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(CONNECT_LIMIT));
+    connector.set_connect_timeout(Some(connect_timeout));
     // A host that loses its power or its network says nothing.
     connector.set_keepalive(Some(SILENCE));
     connector.set_keepalive_interval(Some(SILENCE / 3));
@@ -164,8 +183,13 @@ pub(crate) async fn ask(
     time: Duration,
 ) -> Result<(StatusCode, Bytes), NoAnswer> {
     let answer = async {
-        let request = request.map_err(|error| error.to_string())?;
-        let response = engines.send(request, ca).await.map_err(|error| error.how)?;
+        let mut request = request.map_err(|error| error.to_string())?;
+        let mut response = engines.send(request.clone(), ca).await;
+        if request.method() == Method::GET && response.as_ref().is_err_and(|error| error.reach == Reach::Stale) {
+            request.extensions_mut().insert(NewConnection);
+            response = engines.send(request, ca).await;
+        }
+        let response = response.map_err(|error| error.how)?;
         let status = response.status();
         let body = Limited::new(response.into_body(), limit).collect().await.map_err(|error| error.to_string())?;
         Ok((status, body.to_bytes()))

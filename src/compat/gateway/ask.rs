@@ -5,7 +5,12 @@ use bytes::Bytes;
 use super::{BadBody, Blocks, Pieces, Refusal};
 use crate::engines::connector::LegFields;
 use crate::engines::connector::sglang::bootstrap_fields;
+use crate::engines::{Feature, Features};
 use crate::routing::{self, Additions, Demand, Leg, Request, Unsplittable};
+
+/// What makes an `Ask` whole, which cannot depend on the engines.
+const NEVER_SPLIT: Features =
+    Features::of(&[Feature::BestOf, Feature::BeamSearch, Feature::NamedTool, Feature::PromptLogprobs]);
 
 /// A route that engines serve.
 #[deprecated = "it lacks the engines' native routes"]
@@ -91,7 +96,8 @@ impl Ask {
     }
 
     fn of(route: Route, request: Request) -> Self {
-        let Demand { model, tokens, unsplittable, blocks, .. } = request.demand.clone();
+        let Demand { model, tokens, unsplittable, features, blocks, .. } = request.demand.clone();
+        let unsplittable = unsplittable.or(features.intersection(NEVER_SPLIT).first().map(Unsplittable::Feature));
         let (model, whole) = (model.as_deref().map(str::to_owned), unsplittable.map(Unsplittable::as_str));
         Self { route, model, tokens, whole, blocks, fetches: request.fetches_media, request }
     }
@@ -131,7 +137,7 @@ impl Ask {
 
     #[must_use]
     pub fn parts(&self) -> Option<Parts> {
-        let real = self.request.parts()?;
+        let real = self.request.parts().filter(|_| !self.request.demand.features.intersects(NEVER_SPLIT))?;
         Some(Parts {
             route: self.route,
             choices: real.choices,

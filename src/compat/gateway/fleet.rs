@@ -156,12 +156,16 @@ impl Fleet {
 
     #[must_use]
     pub fn has_lost(&self, now: Mono, node: &NodeName, since: Mono) -> Option<String> {
-        self.real.loss(now, self.endpoint(node)?, false, since)
+        // Callers have no connection to watch, so for them a failed health check is final.
+        let has_failed = self.cards.get(node).is_some_and(|card| card.state == State::Dead && !card.is_late);
+        self.real
+            .loss(now, self.endpoint(node)?, false, (since, false))
+            .or_else(|| self.has_died(node).filter(|_| has_failed))
     }
 
     #[must_use]
     pub fn has_died(&self, node: &NodeName) -> Option<String> {
-        self.real.death(self.endpoint(node)?, false)
+        self.real.death(self.endpoint(node)?, false, u64::MAX)
     }
 
     #[must_use]

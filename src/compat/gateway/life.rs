@@ -25,7 +25,7 @@ impl Rules {
 
     fn real(self) -> routing::Rules {
         let Self { local, local_below_tokens, wait_ms } = self;
-        routing::Rules { local, local_below_tokens, wait_ms, ..routing::Rules::default() }
+        routing::Rules { local, local_below_tokens, wait_ms, poison_ttl_ms: 0, ..routing::Rules::default() }
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Checks, HOUR, SECOND};
+use crate::config::gateway::{Size, Span};
 use crate::config::{AgentConfig, Config, EngineEntry, GatewayConfig, MAX_ENGINES};
 use crate::model::{Mover, Role, Workload, WorkloadName};
 use crate::routing::Route;
@@ -14,6 +15,8 @@ const MAX_FACTS: usize = 4_096;
 const MAX_HOSTED: usize = 64;
 /// A request's record keeps eight attempts.
 const MAX_RETRIES: u32 = 7;
+/// Names in `gateway.models`.
+const MAX_MODELS: usize = 10_000;
 /// Rules in `gateway.classes`: each request is held against them.
 const MAX_RULES: usize = 10_000;
 /// Something is left for the least critical class.
@@ -74,6 +77,22 @@ pub(super) fn added(checks: &mut Checks, config: &AgentConfig) {
     }
     if let Some(retries) = config.gateway_options.retries {
         checks.between("gateway.retries", retries, 0, MAX_RETRIES);
+    }
+    let options = &config.gateway_options;
+    checks.at_most("gateway.models", options.models.len(), MAX_MODELS);
+    if let Some(Size(bytes)) = options.max_body {
+        checks.measures("gateway.max_body", bytes, 1 << 10, 1 << 30);
+    }
+    for (key, set, least, most) in [
+        ("gateway.keep_alive", options.keep_alive, Duration::ZERO, HOUR),
+        ("gateway.poison_ttl", options.poison_ttl, Duration::ZERO, 24 * HOUR),
+        ("gateway.connect_timeout", options.connect_timeout, SECOND / 10, HOUR),
+        ("gateway.read_timeout", options.read_timeout, SECOND, HOUR),
+        ("gateway.idle_timeout", options.idle_timeout, SECOND, 24 * HOUR),
+    ] {
+        if let Some(Span(duration)) = set {
+            checks.lasts(key, duration, least, most);
+        }
     }
     if let Some(sessions) = config.max_sessions.filter(|_| config.decode.is_none()) {
         checks.between("decode.max_sessions", sessions, 1, 1_000_000);

@@ -4,11 +4,20 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings};
-use crate::engines::{Connector, EngineMetrics, Health, MAX_RANKS, Model, Priority, series};
+use crate::engines::{Connector, EngineMetrics, Feature, Health, MAX_RANKS, Model, Priority, Version, series};
 use crate::model::Role;
 
 pub(super) const ADAPTER: Adapter = Adapter {
     name: "sglang",
+    // The first with `/ready`.
+    oldest_version: Version(0, 5, 20),
+    // The logprobs of a prompt are not among them, because the connector merges those from the prefill leg.
+    split_limits: &[(Feature::ManyLogprobs, None), (Feature::PromptOutputs, None)],
+    // It serves its model under any name, so only the placeholder of its own documentation is passed on.
+    may_have_model: |name| name == "default",
+    crash_message: None,
+    priority_header: None,
+    request_id_field: Some(("rid", &["/v1/chat/completions", "/v1/completions", "/generate"])),
     fixed_connector: Some(Connector::Sglang),
     native_route: Some("/generate"),
     rank_selector: RankSelector::BodyField("routed_dp_rank"),
@@ -16,8 +25,11 @@ pub(super) const ADAPTER: Adapter = Adapter {
     detect_routes: &["/server_info"],
     detect: |responses| Some(parse_server_info(responses.body("/server_info").ok()?)?.mode),
     // Not `/health`, which generates a token and takes at least a second.
+    health_route: "/ready",
+    is_health_route_optional: true,
     load_routes: &["/ready", "/v1/loads", "/metrics"],
     read_load,
+    // It waits for the running forward pass, which may take many seconds.
     settings_routes: &["/server_info"],
     read_settings,
     normalize_model,
@@ -34,12 +46,11 @@ const FACTS: [(&str, &str); 5] = [
     ("transfer_backend", "disaggregation_transfer_backend"),
 ];
 
-fn read_load(responses: &Responses, settings: &mut Settings) -> Result<RankMetrics, Health> {
-    responses.body("/ready")?;
-    let loads = parse_loads(responses.body("/v1/loads")?, &responses.text("/metrics"));
-    let (ranks, max_sessions) = loads.ok_or_else(|| responses.invalid("/v1/loads", NOT_SGLANG))?;
+fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
+    let loads = responses.body("/v1/loads").ok().and_then(|loads| parse_loads(loads, &responses.text("/metrics")));
+    let Some((ranks, max_sessions)) = loads else { return Vec::new() };
     settings.max_sessions = Some(max_sessions).filter(|max| *max > 0);
-    Ok(ranks)
+    ranks
 }
 
 fn read_settings(responses: &Responses, settings: &mut Settings) -> Result<(), Health> {

@@ -4,10 +4,29 @@ use std::collections::BTreeMap;
 
 use super::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings};
 use crate::engines::series::{self, Series};
-use crate::engines::{EngineMetrics, Facts, Health, MAX_RANKS};
+use crate::engines::{EngineMetrics, Facts, Feature, Health, MAX_RANKS, Version};
 
 pub(super) const ADAPTER: Adapter = Adapter {
     name: "vllm",
+    // The first with the time per output token under its present name.
+    oldest_version: Version(0, 11, 0),
+    split_limits: &[
+        // The decode engine never computes those logits. Some versions crash, and later ones ignore the KV cache.
+        (Feature::PromptLogprobs, None),
+        (Feature::PromptOutputs, None),
+        (Feature::BestOf, None),
+        (Feature::BeamSearch, None),
+        // The prefill leg's only token is parsed as the tool's arguments, or as a list of calls.
+        (Feature::NamedTool, None),
+        (Feature::RequiredTool, Some(Version(0, 19, 1))),
+        (Feature::MessagesRoute, Some(Version(0, 19, 1))),
+        (Feature::ResponsesRoute, Some(Version(0, 19, 1))),
+    ],
+    // With a LoRA resolver, the first request for an adapter loads it.
+    may_have_model: |_| true,
+    crash_message: Some("EngineCore encountered an issue"),
+    priority_header: Some("x-vllm-priority"),
+    request_id_field: None,
     fixed_connector: None,
     native_route: Some("/inference/v1/generate"),
     // The header takes the position among the ranks behind this port, while metrics have the global rank.
@@ -15,6 +34,8 @@ pub(super) const ADAPTER: Adapter = Adapter {
     rank_aware_routes: &["/v1/chat/completions", "/v1/completions", "/v1/messages", "/inference/v1/generate"],
     detect_routes: &["/metrics", "/version"],
     detect,
+    health_route: "/health",
+    is_health_route_optional: false,
     load_routes: &["/health", "/metrics"],
     read_load,
     settings_routes: &["/version"],
@@ -22,23 +43,34 @@ pub(super) const ADAPTER: Adapter = Adapter {
     normalize_model: |_| {},
 };
 
+/// Before this version, each rank reports the KV blocks of all ranks together.
+const BLOCKS_BY_RANK_SINCE: Version = Version(0, 26, 0);
+
 fn detect(responses: &Responses) -> Option<Mode> {
     let has_version = responses.body("/version").is_ok_and(|body| parse_version(body).is_some());
     (has_version || !parse_metrics(&responses.text("/metrics")).0.is_empty()).then_some(Mode::Unreported)
 }
 
-fn read_load(responses: &Responses, settings: &mut Settings) -> Result<RankMetrics, Health> {
-    responses.body("/health")?;
-    let (ranks, facts, lacks_prefix_cache) = parse_metrics(&responses.text("/metrics"));
-    settings.facts.extend(facts);
-    settings.lacks_prefix_cache = lacks_prefix_cache;
-    Ok(ranks)
+fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
+    let (mut ranks, facts, lacks_prefix_cache) = parse_metrics(&responses.text("/metrics"));
+    if !facts.is_empty() || !ranks.is_empty() {
+        settings.facts.extend(facts);
+        settings.lacks_prefix_cache = lacks_prefix_cache;
+    }
+    if settings.version().is_some_and(|version| version < BLOCKS_BY_RANK_SINCE) {
+        let count = ranks.len() as u64;
+        for (_, rank) in &mut ranks {
+            (rank.kv_tokens, rank.kv_tokens_free) = (rank.kv_tokens / count, rank.kv_tokens_free / count);
+        }
+    }
+    ranks
 }
 
 fn read_settings(responses: &Responses, settings: &mut Settings) -> Result<(), Health> {
     match responses.body("/version") {
         Ok(body) => settings.facts.extend(parse_version(body).map(|version| ("version".to_owned(), version))),
-        Err(timeout @ Health::Late(_)) => return Err(timeout),
+        // The version seldom changes, and an engine can be served without it.
+        Err(Health::Late(_)) => {}
         // A proxy in front of the engine may not forward this route.
         Err(_) => _ = settings.facts.remove("version"),
     }
@@ -87,7 +119,10 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
             |rank, series| rank.metrics.work += series.value
         }
         "inter_token_latency_seconds_sum" => |rank, series| rank.metrics.token_seconds += series.value,
-        "inter_token_latency_seconds_count" => |rank, series| rank.metrics.token_count += series.value,
+        // With speculative decoding the latency is that of a step, which yields the accepted tokens too.
+        "inter_token_latency_seconds_count" | "spec_decode_num_accepted_tokens_total" => {
+            |rank, series| rank.metrics.token_count += series.value
+        }
         "external_prefix_cache_queries_total" => |rank, _| rank.would_show_connector = true,
         "external_prefix_cache_hits_total" => |rank, series| rank.metrics.fetched_tokens += series.value,
         "nixl_bytes_transferred_sum" => |rank, series| rank.metrics.fetched_bytes += series.value,
@@ -176,6 +211,28 @@ process_start_time_seconds 1.7e9
         let facts = Facts::from([("block_size".to_owned(), "16".to_owned())]);
         assert_eq!(parse_metrics(TEXT), (vec![(9, first), (10, second)], facts, false));
         assert!(parse_metrics(r#"vllm:cache_config_info{enable_prefix_caching="False"} 1"#).2);
+    }
+
+    #[test]
+    fn old_versions_report_the_blocks_of_all_ranks_on_each() {
+        let rank = |id| {
+            let blocks = format!(r#"vllm:cache_config_info{{block_size="16",engine="{id}",num_gpu_blocks="100"}} 1"#);
+            format!("vllm:num_requests_running{{engine=\"{id}\"}} 0\n{blocks}\n")
+        };
+        let by_route = vec![("/metrics", Ok((rank(0) + &rank(1)).into()))];
+        let responses = Responses { by_route, ..Responses::default() };
+        for (version, tokens) in [("0.22.1", 800), ("0.26.0", 1_600)] {
+            let facts = Facts::from([("version".to_owned(), version.to_owned())]);
+            let ranks = read_load(&responses, &mut Settings { facts, ..Settings::default() });
+            assert_eq!(Vec::from_iter(ranks.iter().map(|(_, rank)| rank.kv_tokens)), [tokens; 2], "{version}");
+        }
+    }
+
+    #[test]
+    fn accepted_draft_tokens_count_toward_the_token_time() {
+        let text = "vllm:num_requests_running 1\nvllm:inter_token_latency_seconds_count 10\n\
+            vllm:spec_decode_num_accepted_tokens_total 15\n";
+        assert_eq!(parse_metrics(text).0[0].1.token_count, 25.0);
     }
 
     #[test]

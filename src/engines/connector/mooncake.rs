@@ -13,6 +13,8 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     reserved_fields: &["kv_transfer_params"],
     serves_aggregated: true,
     holds_cancelled_slots: false,
+    prefill_must_finish: true,
+    add_prompt_logprobs: None,
     counts_running_prefills: true,
     rank_directory: Some(RankDirectory { route: "/query", parse: parse_ranks }),
 };

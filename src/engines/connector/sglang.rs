@@ -1,5 +1,7 @@
 //! SGLang's disaggregation: both legs carry one `bootstrap_room`, and meet at the prefill engine's bootstrap port.
 
+use serde_json::Value;
+
 use super::{Calls, ConcurrentLegs, LegFields, Protocol, Rank, url_host};
 use crate::engines::Pairing;
 
@@ -16,6 +18,8 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     ],
     serves_aggregated: false,
     holds_cancelled_slots: true,
+    prefill_must_finish: false,
+    add_prompt_logprobs: Some(add_prompt_logprobs),
     counts_running_prefills: false,
     rank_directory: None,
 };
@@ -41,6 +45,66 @@ fn legs(prefill: &Pairing, rank: Option<Rank>, random: u64) -> Option<Concurrent
 
 /// The JSON members that tell both engines where to meet.
 pub(crate) fn bootstrap_fields(host: &str, port: u16, room: u64) -> String {
-    let host = serde_json::Value::from(url_host(host));
+    let host = Value::from(url_host(host));
     format!(r#""bootstrap_host":{host},"bootstrap_port":{port},"bootstrap_room":{room}"#)
+}
+
+/// Each of the two is a whole response, or the first event of a stream.
+fn add_prompt_logprobs(prefill: &Value, decode: &mut Value) -> Option<()> {
+    if let Some(meta) = prefill.get("meta_info") {
+        let inputs = meta.as_object()?.iter().filter(|(name, _)| name.starts_with("input_"));
+        decode.get_mut("meta_info")?.as_object_mut()?.extend(inputs.map(|(name, it)| (name.clone(), it.clone())));
+        // The prefill engine has sampled the first output token too, and sends only its top logprobs along.
+        const FIRST: &str = "/meta_info/output_token_ids_logprobs/0";
+        if let Some((row, missing)) = prefill.pointer(FIRST).zip(decode.pointer_mut(FIRST).filter(|it| it.is_null())) {
+            missing.clone_from(row);
+        }
+        return Some(());
+    }
+    const LOGPROBS: &str = "/choices/0/logprobs";
+    // Nothing comes before a prompt's first token, so that has no logprob.
+    let has_prompt = |logprobs: &Value| logprobs.pointer("/token_logprobs/0").is_some_and(Value::is_null);
+    let (from, into) = (prefill.pointer(LOGPROBS).filter(|it| has_prompt(it))?, decode.pointer_mut(LOGPROBS)?);
+    if has_prompt(into) {
+        return Some(());
+    }
+    for (name, list) in into.as_object_mut()? {
+        // The prefill leg has generated one token, with which the decode leg starts.
+        if let Some(((_, prompt), list)) =
+            from.get(name).and_then(|it| it.as_array()?.split_last()).zip(list.as_array_mut())
+        {
+            list.splice(..0, prompt.iter().cloned());
+        }
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn completion(tokens: &Value, logprobs: &Value) -> Value {
+        json!({"choices": [{"logprobs": {"tokens": tokens, "token_logprobs": logprobs, "top_logprobs": []}}]})
+    }
+
+    #[test]
+    fn the_prompts_logprobs_come_before_those_of_the_output_once() {
+        let prefill = completion(&json!(["a", "b", "x"]), &json!([null, -1.0, -2.0]));
+        let mut decode = completion(&json!(["x", "y"]), &json!([-2.0, -3.0]));
+        assert_eq!(add_prompt_logprobs(&decode.clone(), &mut decode), None, "they are missing");
+        for _ in 0..2 {
+            add_prompt_logprobs(&prefill, &mut decode).unwrap();
+            assert_eq!(decode, completion(&json!(["a", "b", "x", "y"]), &json!([null, -1.0, -2.0, -3.0])));
+        }
+    }
+
+    #[test]
+    fn the_native_route_has_them_in_fields_of_their_own() {
+        let prefill = json!({"meta_info": {"input_token_logprobs": [[null, 7]], "output_token_logprobs": [1]}});
+        let mut decode = json!({"meta_info": {"input_token_logprobs": [], "output_token_logprobs": [1, 2]}});
+        add_prompt_logprobs(&prefill, &mut decode).unwrap();
+        assert_eq!(decode["meta_info"], json!({"input_token_logprobs": [[null, 7]], "output_token_logprobs": [1, 2]}));
+    }
 }

@@ -7,6 +7,8 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     reserved_fields: &[],
     serves_aggregated: true,
     holds_cancelled_slots: false,
+    prefill_must_finish: false,
+    add_prompt_logprobs: None,
     counts_running_prefills: true,
     rank_directory: None,
 };

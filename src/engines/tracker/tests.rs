@@ -135,3 +135,41 @@ fn the_session_limit_is_divided_among_the_ranks() {
         assert_eq!(Vec::from_iter(status.ranks.iter().map(|rank| rank.load.max_sessions)), shares);
     }
 }
+
+#[test]
+fn an_engine_that_is_not_ready_finishes_its_requests_until_they_are_stuck() {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    let running = |work| healthy(EngineMetrics { running: 1, work, ..EngineMetrics::default() });
+    let unready = |work| Poll { health: Health::Broken("503".to_owned()), ..running(work) };
+    assert!(!tracker.update(at(0), LIMITS, unready(0.0)).is_finishing, "it is still loading");
+    tracker.update(at(1), LIMITS, running(1.0));
+    for (second, work, is_finishing) in [(2, 2.0, true), (90, 3.0, true), (119, 3.0, true), (120, 3.0, false)] {
+        let status = tracker.update(at(second), LIMITS, unready(work));
+        assert_eq!((status.state, status.is_finishing), (State::Dead, is_finishing), "{second}");
+    }
+}
+
+#[test]
+fn the_last_load_does_not_outlast_the_metrics() {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    tracker.update(at(0), LIMITS, healthy(EngineMetrics { running: 8, kv_tokens: 100, ..EngineMetrics::default() }));
+    let found = [1, 2, 3].map(|second| {
+        let rank = &tracker.update(at(second), LIMITS, ranks(&[])).ranks[0];
+        (rank.state, rank.load.running, rank.load.kv_tokens_free)
+    });
+    assert_eq!(found, [(State::Up, 8, 0), (State::Up, 8, 0), (State::Up, 0, 100)]);
+}
+
+#[test]
+fn metrics_that_an_answer_has_shown_to_be_stale_are_ignored_until_they_change() {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    let running = |work| healthy(EngineMetrics { running: 8, work, ..EngineMetrics::default() });
+    tracker.update(at(0), LIMITS, running(1.0));
+    assert_eq!(tracker.update(at(30), LIMITS, running(1.0)).state, State::Stuck);
+    assert_eq!(tracker.stalled_rank(at(30).mono, 15_000), Some(0));
+    tracker.distrust_metrics();
+    for (second, work, is_read) in [(31, 1.0, false), (99, 1.0, false), (100, 2.0, true)] {
+        let status = tracker.update(at(second), LIMITS, running(work));
+        assert_eq!((status.state, status.load.is_read, status.load.running > 0), (State::Up, is_read, is_read));
+    }
+}

@@ -45,6 +45,7 @@ impl Fleet {
                 let problem = match rank.state {
                     state if state.is_down() => state.as_str(),
                     _ if self.breakers.is_open(now, Key::Rank(id)) => "ejected",
+                    _ if rank.silence.is_silent() => "silent",
                     _ if rank.is_slow && role == Role::Decode => "slow",
                     _ => continue,
                 };

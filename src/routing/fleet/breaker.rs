@@ -10,8 +10,8 @@ use crate::core::Mono;
 /// How long a breaker stays open the first time, in milliseconds. It doubles with each failed trial.
 const OPEN_MS: u64 = 1_000;
 const MAX_OPEN_MS: u64 = 30_000;
-/// This many error responses in a row open a breaker. A single one may be the request's fault.
-const MAX_ERRORS: u32 = 3;
+/// This many error responses in a row open a breaker.
+pub(super) const MAX_ERRORS: u32 = 3;
 /// Beyond this many breakers, those that are due first are forgotten.
 const MAX_BREAKERS: usize = 4_096;
 
@@ -49,6 +49,8 @@ struct Breaker {
     open_until: Mono,
     has_trial: bool,
     errors: u32,
+    /// A request that failed here was then served elsewhere, or could not even connect.
+    is_confirmed: bool,
 }
 
 impl Breakers {
@@ -59,6 +61,10 @@ impl Breakers {
 
     pub(super) fn has_errors(&self, key: Key) -> bool {
         self.0.contains_key(&key)
+    }
+
+    pub(super) fn is_confirmed(&self, key: Key) -> bool {
+        self.0.get(&key).is_some_and(|breaker| breaker.is_confirmed)
     }
 
     pub(super) fn has_pairs(&self) -> bool {
@@ -72,9 +78,17 @@ impl Breakers {
         }
     }
 
+    /// Opens a breaker for a failure that no request can have caused.
     pub(super) fn open(&mut self, now: Mono, key: Key) {
+        let breaker = self.entry(now, key);
+        (breaker.errors, breaker.is_confirmed) = (breaker.errors.max(MAX_ERRORS), true);
+        self.open_shared_engine(now, key);
+        self.open_one(now, key);
+    }
+
+    /// If two failing pairs share an engine, that engine is the likelier cause.
+    fn open_shared_engine(&mut self, now: Mono, key: Key) {
         if let Key::Pair { prefill, decode } = key {
-            // If two failing pairs share an engine, that engine is the likelier cause.
             let mut opened = self.0.iter().filter(|(_, breaker)| breaker.times_opened > 0);
             let shared = opened.find_map(|(other, _)| match *other {
                 Key::Pair { prefill: p, decode: d } if p != prefill && d == decode => Some(decode),
@@ -85,14 +99,37 @@ impl Breakers {
                 self.open_one(now, Key::Engine(engine));
             }
         }
-        self.open_one(now, key);
     }
 
-    pub(super) fn count_error(&mut self, now: Mono, key: Key) {
+    /// Counts errors that may be a request's fault. Unless earlier ones were not, they open it only if `may_open`.
+    pub(super) fn count_errors(&mut self, now: Mono, key: Key, count: u32, may_open: bool) {
         let breaker = self.entry(now, key);
-        breaker.errors = breaker.errors.saturating_add(1);
-        if breaker.errors >= MAX_ERRORS {
-            self.open(now, key);
+        breaker.errors = breaker.errors.saturating_add(count);
+        if breaker.errors >= MAX_ERRORS && (may_open || breaker.is_confirmed) {
+            self.open_one(now, key);
+        }
+    }
+
+    /// Counted errors were not the request's fault.
+    pub(super) fn confirm(&mut self, now: Mono, key: Key) {
+        let Some(breaker) = self.0.get_mut(&key) else { return };
+        breaker.is_confirmed = true;
+        match (breaker.errors >= MAX_ERRORS, breaker.times_opened) {
+            (false, _) => {}
+            (true, 0) => self.open(now, key),
+            (true, _) => self.open_shared_engine(now, key),
+        }
+    }
+
+    /// They were. The entry stays until a success, so that retries prefer other endpoints.
+    pub(super) fn withdraw(&mut self, now: Mono, key: Key, count: u32) {
+        let Some(breaker) = self.0.get_mut(&key) else { return };
+        breaker.errors = breaker.errors.saturating_sub(count);
+        if breaker.errors < MAX_ERRORS {
+            (breaker.times_opened, breaker.open_until, breaker.has_trial) = (0, now, false);
+        } else if breaker.is_confirmed && breaker.times_opened > 1 {
+            // The request was a trial that could not succeed, so the next one is due.
+            (breaker.times_opened, breaker.open_until) = (breaker.times_opened - 1, now);
         }
     }
 
@@ -101,7 +138,13 @@ impl Breakers {
             let first_due = self.0.iter().min_by_key(|(_, breaker)| breaker.open_until).map(|(key, _)| *key);
             first_due.and_then(|key| self.0.remove(&key));
         }
-        self.0.entry(key).or_insert(Breaker { times_opened: 0, open_until: now, has_trial: false, errors: 0 })
+        self.0.entry(key).or_insert(Breaker {
+            times_opened: 0,
+            open_until: now,
+            has_trial: false,
+            errors: 0,
+            is_confirmed: false,
+        })
     }
 
     fn open_one(&mut self, now: Mono, key: Key) {
@@ -167,13 +210,13 @@ mod tests {
     fn only_three_errors_in_a_row_open_a_breaker() {
         let mut breakers = Breakers::default();
         for _ in 0..2 {
-            breakers.count_error(at(0), ENGINE);
+            breakers.count_errors(at(0), ENGINE, 1, true);
             breakers.start_request(at(0), ENGINE);
             assert!(!breakers.is_open(at(0), ENGINE));
         }
         breakers.close(ENGINE);
         for is_open in [false, false, true] {
-            breakers.count_error(at(0), ENGINE);
+            breakers.count_errors(at(0), ENGINE, 1, true);
             assert_eq!(breakers.is_open(at(0), ENGINE), is_open);
         }
     }

@@ -3,7 +3,7 @@
 use super::queue::Kind;
 use super::{Endpoint, Engine, Exclusions, Fleet, Ticket, Waiter};
 use crate::core::Mono;
-use crate::routing::{Class, Demand};
+use crate::routing::{Class, Demand, Lookup};
 
 /// For this long, smaller requests may overtake one whose prompt fits no KV cache yet, in milliseconds.
 const BACKFILL_MS: u64 = 1_000;
@@ -18,7 +18,8 @@ impl Fleet {
         let lengths = self.engines.iter().filter(|engine| engine.serves(demand)).map(|engine| engine.max_model_len);
         let enough = || lengths.clone().filter(|length| *length >= needed).min().or_else(|| lengths.clone().max());
         let kind = Kind {
-            model: demand.model.clone(),
+            // Clients can make up any number of names.
+            model: demand.model.clone().filter(|_| demand.lookup == Lookup::Listed),
             native_route: Some(demand.route).filter(|route| route.is_native()),
             min_model_len: is_restricted.then(enough).flatten(),
             engine: self.affinity.storing_engine(demand),

@@ -48,6 +48,7 @@ impl Fleet {
     pub(super) fn admits_rank(&self, now: Mono, (id, rank): (EndpointId, &Endpoint), excluded: &Exclusions) -> bool {
         !rank.state.is_down()
             && !rank.is_backing_off(now)
+            && !rank.silence.is_silent()
             && !excluded.covers_rank(id)
             && !self.breakers.is_open(now, Key::Rank(id))
     }
@@ -99,11 +100,14 @@ impl Fleet {
             let fits =
                 || engine.has_role(Role::Decode) && engine.serves(demand) && source.pairs_with(engine, demand, context);
             (is_in_scope && fits()).then(|| {
-                let is_ejected = self.breakers.is_open(now, Key::Pair { prefill, decode: engine.id });
-                (
-                    engine,
-                    Tier { is_ejected, is_degraded: self.slowness.is_slow_pair(prefill, engine.id), ..Tier::default() },
-                )
+                let pair = Key::Pair { prefill, decode: engine.id };
+                let tier = Tier {
+                    is_ejected: self.breakers.is_open(now, pair),
+                    is_degraded: self.slowness.is_slow_pair(prefill, engine.id),
+                    has_failed_others: excluded.is_retry && self.breakers.has_errors(pair),
+                    ..Tier::default()
+                };
+                (engine, tier)
             })
         });
         self.best(

@@ -8,6 +8,7 @@ use super::EngineId;
 use super::calibration::Misses;
 use super::pace::Pace;
 use super::prompts::Prompts;
+use super::silence::Silence;
 use super::token_time::TokenTime;
 use crate::core::Mono;
 use crate::engines::{Load, State};
@@ -58,7 +59,12 @@ pub(super) struct Endpoint {
     pub(super) token_time: TokenTime,
     /// Its token time divided by the median of its peers; `None` if either is unknown.
     pub(super) slowdown: Option<f64>,
+    /// Since when `slowdown` has been above the threshold.
+    pub(super) slow_since: Option<Mono>,
     pub(super) is_slow: bool,
+    /// It has just generated tokens, or does not say.
+    pub(super) is_generating: bool,
+    pub(super) silence: Silence,
     /// Since when it has reported no requests.
     pub(super) idle_since: Option<Mono>,
     /// It gets no requests until then, because it said that it is overloaded.
@@ -208,6 +214,7 @@ impl Endpoint {
     pub(super) fn reset(&mut self) {
         self.prefixes.clear();
         self.pace = Pace::default();
+        self.silence.clear();
     }
 
     /// Whether no request of this gateway is in flight there.

@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::Endpoint;
 use crate::core::Mono;
 use crate::engines::connector::Rank;
-use crate::engines::{Credentials, EngineKind, EngineStatus, Pairing, Priority, State};
+use crate::engines::{Credentials, EngineKind, EngineStatus, Features, Pairing, Priority, State};
 use crate::model::{NodeName, Role};
-use crate::routing::{Address, Demand, Route};
+use crate::routing::demand::key_of;
+use crate::routing::{Address, Demand, Lookup, Route};
 
 /// Identifies an engine within one router. Unlike its name, it stays the same when its watcher changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -108,6 +109,10 @@ pub(super) struct Engine {
     pub(super) is_blamed: bool,
     /// It gets no prefill legs until then, because one returned no usable KV cache.
     pub(super) no_kv_until: Option<Mono>,
+    /// What its kind and version cannot split, and until `learned_until`, the routes on which it returned no KV cache.
+    pub(super) unsplittable: Features,
+    pub(super) learned_until: Option<Mono>,
+    /// Since when it has been down, unless it is finishing its requests.
     pub(super) down_since: Option<Mono>,
     /// The fleet's count of choices when its last status arrived.
     pub(super) choices_at_status: u64,
@@ -157,7 +162,22 @@ impl Engine {
 
     /// Whether it has the request's model and route.
     pub(super) fn serves(&self, demand: &Demand) -> bool {
-        self.has_model(demand.model.as_deref()) && self.has_route(demand.route)
+        (self.has_model(demand.model.as_deref()) || self.may_load(demand)) && self.has_route(demand.route)
+    }
+
+    /// Whether it may have the request's model without listing it.
+    #[inline]
+    fn may_load(&self, demand: &Demand) -> bool {
+        let fits = match demand.lookup {
+            Lookup::Listed => return false,
+            Lookup::Unknown => self.base_model().is_some(),
+            Lookup::OnDemand(base) => self.base_model().is_some_and(|own| key_of(own.as_bytes()) == base),
+        };
+        fits && self
+            .contact
+            .kind
+            .zip(demand.model.as_deref())
+            .is_some_and(|(it, name)| (it.adapter().may_have_model)(name))
     }
 
     /// Whether a prompt is still cached there afterwards. An engine that exists to compute prompts may have a cache in its
@@ -205,12 +225,13 @@ impl Engine {
             && self.is_available()
             && self.serves(demand)
             && !self.status.aggregated_only
+            && !self.unsplittable.intersects(demand.features)
             && self.prefill_context(demand) >= context
             && (self.status.pairing.connector.protocol().rank_directory.is_none() || self.obeys_rank(demand))
     }
 
     pub(super) fn can_aggregate(&self, demand: &Demand, context: u64) -> bool {
-        self.status.serves_aggregated() && self.context(demand) >= context
+        (self.status.serves_aggregated() || demand.route.only_tokenizes()) && self.context(demand) >= context
     }
 
     /// Whether their connectors and KV layouts match.
@@ -224,7 +245,8 @@ impl Engine {
     pub(super) fn pairs_with(&self, other: &Self, demand: &Demand, context: u64) -> bool {
         self.prefill_context(demand).min(other.context(demand)) >= context
             && self.is_compatible(other)
-            && (demand.model.is_some() || self.shares_default_model(other))
+            && !other.unsplittable.intersects(demand.features)
+            && (demand.names_one_model() || self.shares_default_model(other))
     }
 
     /// Whether it pairs with the same engines as `other` for this request.
@@ -232,7 +254,7 @@ impl Engine {
         let (ours, theirs) = (&self.status.pairing, &other.status.pairing);
         ours.connector == theirs.connector
             && ours.facts == theirs.facts
-            && (demand.model.is_some() || self.shares_default_model(other))
+            && (demand.names_one_model() || self.shares_default_model(other))
     }
 
     /// A request that names no model gets each engine's own, and KV of one model is garbage to another.

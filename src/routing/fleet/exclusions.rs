@@ -6,29 +6,33 @@ use super::{EndpointId, EngineId, Target};
 
 /// Whole engines and single ranks. There are few: one for each failed attempt.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Exclusions(Vec<(EngineId, Option<u16>)>);
+pub(crate) struct Exclusions {
+    failed: Vec<(EngineId, Option<u16>)>,
+    /// An attempt has failed, so the next one also avoids what has just failed others.
+    pub(crate) is_retry: bool,
+}
 
 impl Exclusions {
     pub(crate) fn add_engine(&mut self, engine: EngineId) {
-        self.0.push((engine, None));
+        self.failed.push((engine, None));
     }
 
     /// Excludes the target's rank if `is_rank_fault` and the request selected it, and otherwise its whole engine.
     pub(crate) fn add(&mut self, target: &Target, is_rank_fault: bool) {
         let EndpointId { engine, rank } = target.endpoint;
-        self.0.push((engine, (is_rank_fault && target.has_siblings()).then_some(rank)));
+        self.failed.push((engine, (is_rank_fault && target.has_siblings()).then_some(rank)));
     }
 
     pub(crate) fn covers_engine(&self, engine: EngineId) -> bool {
-        self.0.contains(&(engine, None))
+        self.failed.contains(&(engine, None))
     }
 
     pub(super) fn covers_rank(&self, endpoint: EndpointId) -> bool {
-        self.0.contains(&(endpoint.engine, Some(endpoint.rank)))
+        self.failed.contains(&(endpoint.engine, Some(endpoint.rank)))
     }
 
     /// How often the engine or one of its ranks was excluded.
     pub(super) fn count(&self, engine: EngineId) -> usize {
-        self.0.iter().filter(|(excluded, _)| *excluded == engine).count()
+        self.failed.iter().filter(|(excluded, _)| *excluded == engine).count()
     }
 }

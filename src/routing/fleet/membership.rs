@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::engine::AgentWatch;
 use super::{Contact, Endpoint, Engine, EngineId, Fleet};
 use crate::core::Mono;
-use crate::engines::{Credentials, EngineKind, EngineStatus, MAX_RANKS, RankStatus, State};
+use crate::engines::{Credentials, EngineKind, EngineStatus, Features, MAX_RANKS, RankStatus, State};
 use crate::model::{NodeName, Role};
 use crate::routing::Address;
 
@@ -55,9 +55,15 @@ impl Fleet {
         // A watcher that has just started knows less than the router does.
         if status.state != State::Unknown || engine.status.state == State::Unknown {
             if engine.status.state != State::Up && status.state == State::Up {
-                // It is a new process, or has lost its state.
-                engine.endpoints.iter_mut().for_each(Endpoint::reset);
+                // Unless it was only late, it is a new process or has lost its state.
+                if !engine.status.is_late {
+                    engine.endpoints.iter_mut().for_each(Endpoint::reset);
+                    engine.learned_until = None;
+                }
                 self.breakers.forget(engine.id);
+            }
+            if status.is_crashed() && !engine.status.is_crashed() {
+                self.poison.note_death(engine.id);
             }
             engine.set_status(now, status);
             engine.refresh_contact(credentials);
@@ -167,6 +173,8 @@ impl Fleet {
             endpoints: vec![Endpoint::default()],
             is_blamed: false,
             no_kv_until: None,
+            unsplittable: Features::default(),
+            learned_until: None,
             down_since: None,
             choices_at_status: 0,
         });
@@ -174,8 +182,11 @@ impl Fleet {
     }
 
     fn drop_engines(&mut self, is_dropped: impl Fn(&Engine) -> bool) {
-        let dropped: Vec<EngineId> = self.engines.extract_if(.., |it| is_dropped(it)).map(|engine| engine.id).collect();
-        for id in dropped {
+        let dropped: Vec<Engine> = self.engines.extract_if(.., |it| is_dropped(it)).collect();
+        for Engine { id, status, .. } in dropped {
+            for model in status.models.into_iter().filter(|model| model.parent.is_none()) {
+                self.catalog.depart(self.now, model.id);
+            }
             self.by_agent_name.retain(|_, known| *known != id);
             self.by_direct_name.retain(|_, known| *known != id);
             self.breakers.forget(id);
@@ -239,6 +250,13 @@ impl Fleet {
         self.refresh_paces(now);
         self.expire_token_ratios();
         self.queues.expire(now);
+        self.catalog.expire(now);
+        self.poison.expire(now);
+        for engine in self.engines.iter_mut().filter(|engine| engine.learned_until.is_some()) {
+            engine.refresh_limits(now);
+        }
+        let since = std::mem::replace(&mut self.last_upkeep, now);
+        self.refresh_silence(now, since);
         self.now = now;
     }
 
@@ -288,21 +306,31 @@ impl Engine {
         let counts_prefills = status.pairing.connector.protocol().counts_running_prefills;
         let mut ranks = ranks.into_iter();
         for endpoint in &mut self.endpoints {
-            let (global_rank, state, load) = match ranks.next() {
-                Some(RankStatus { id, state, load }) => (Some(id), state, load),
-                None => (None, status.state, status.load.clone()),
+            let (global_rank, state, load, is_generating) = match ranks.next() {
+                Some(RankStatus { id, state, load, is_generating }) => (Some(id), state, load, is_generating),
+                None => (None, status.state, status.load.clone(), false),
             };
+            endpoint.is_generating = is_generating || global_rank.is_none() || !load.is_read;
             let has_no_prefill = counts_prefills || load.kv_tokens_free == load.kv_tokens;
             let is_idle = load.is_read && load.requests() == 0 && has_no_prefill;
             endpoint.idle_since = is_idle.then(|| endpoint.idle_since.unwrap_or(now));
             (endpoint.unreported_responses, endpoint.ended_responses) = (0, 0);
             (endpoint.reported_responses, endpoint.has_agent) = (endpoint.responses, self.agent.is_some());
-            endpoint.token_time.report(now, load.token_time_ms);
+            endpoint.token_time.report(now, load.token_time_ms, is_generating);
             (endpoint.global_rank, endpoint.state, endpoint.load) = (global_rank, state, load);
         }
-        self.down_since = status.state.is_down().then(|| self.down_since.unwrap_or(now));
+        self.down_since = (status.state.is_down() && !status.is_finishing).then(|| self.down_since.unwrap_or(now));
         self.max_model_len = status.models.iter().find_map(|model| model.max_model_len).unwrap_or(u64::MAX);
+        let is_same_version = (&self.status.kind, &self.status.version) == (&status.kind, &status.version);
+        self.learned_until = self.learned_until.filter(|_| is_same_version);
         self.status = status;
+        self.refresh_limits(now);
+    }
+
+    fn refresh_limits(&mut self, now: Mono) {
+        if self.learned_until.is_none_or(|until| until <= now) {
+            (self.unsplittable, self.learned_until) = (self.status.unsplittable(), None);
+        }
     }
 
     fn refresh_contact(&mut self, credentials: Credentials) {

@@ -1,9 +1,12 @@
 //! What the outcome of a request says about its endpoint, its engine or its pair.
 
-use super::breaker::Key;
-use super::{Fleet, Target};
+use serde::{Deserialize, Serialize};
+
+use super::breaker::{Key, MAX_ERRORS};
+use super::{Engine, EngineId, Fleet, Target};
 use crate::core::Mono;
-use crate::engines::State;
+use crate::engines::{Features, State};
+use crate::routing::{Cause, Demand};
 
 /// The first backoff of an overloaded endpoint, in milliseconds.
 const BACKOFF_MS: u64 = 250;
@@ -11,13 +14,23 @@ const BACKOFF_MS: u64 = 250;
 const MAX_DOUBLINGS: u32 = 4;
 /// How long an engine that returned no KV cache gets no prefill legs, in milliseconds. The cause is usually its flags.
 const NO_KV_MS: u64 = 30_000;
+/// The same for one route, which only another version of the engine would change.
+const NO_KV_ON_ROUTE_MS: u64 = 600_000;
+/// How long more faulty requests are expected after one, in milliseconds. Longer than the retry budget's window.
+const FAULTY_REQUESTS_MS: u64 = 30_000;
 /// How long an agent that timed out is not asked for placements, in milliseconds.
 const SILENT_AGENT_MS: u64 = 3_000;
+
+/// A breaker, and the errors that one failure has added to it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(in crate::routing) struct Charge(Key, u32);
 
 impl Fleet {
     /// A leg has succeeded; `source` is the prefill endpoint of a decode leg.
     pub(in crate::routing) fn record_success(&mut self, target: &Target, source: Option<&Target>) {
+        let now = self.now;
         if let Some(endpoint) = self.endpoint_mut(target.endpoint) {
+            endpoint.silence.answer(now, target.choice);
             endpoint.backoffs = 0;
         }
         self.breakers.close(Key::Engine(target.endpoint.engine));
@@ -27,38 +40,89 @@ impl Fleet {
         }
     }
 
-    /// A leg got a server error; `source` is the prefill endpoint of a decode leg. Several in a row open a breaker.
-    pub(in crate::routing) fn record_error(&mut self, now: Mono, target: &Target, source: Option<&Target>) {
+    /// Counts a failure that the request may have caused. Settle it with [`confirm`](Self::confirm) or
+    /// [`withdraw`](Self::withdraw). `source` is the prefill endpoint of a decode leg.
+    pub(in crate::routing) fn charge(
+        &mut self,
+        now: Mono,
+        target: &Target,
+        source: Option<&Target>,
+        cause: Cause,
+    ) -> Vec<Charge> {
         let own = Key::narrowest(target);
-        match source {
-            Some(prefill) if target.has_siblings() => {
-                // The pair is at fault only if several ranks fail, so each rank counts against it once.
-                if !self.breakers.has_errors(own) {
-                    self.breakers.count_error(now, Key::pair(prefill, target));
-                }
-                self.breakers.count_error(now, own);
-            }
-            Some(prefill) => self.breakers.count_error(now, Key::pair(prefill, target)),
-            None => self.breakers.count_error(now, own),
+        let charges = match (cause, source.map(|prefill| Key::pair(prefill, target))) {
+            (Cause::Disconnected, _) => vec![Charge(Key::Engine(target.endpoint.engine), MAX_ERRORS)],
+            (Cause::Lost, _) => vec![Charge(own, MAX_ERRORS)],
+            (_, Some(pair)) if !target.has_siblings() => vec![Charge(pair, 1)],
+            // The pair is at fault only if several ranks fail, so each rank counts against it once.
+            (_, Some(pair)) if !self.breakers.has_errors(own) => vec![Charge(pair, 1), Charge(own, 1)],
+            _ => vec![Charge(own, 1)],
+        };
+        for &Charge(key, count) in &charges {
+            self.breakers.count_errors(now, key, count, self.has_substitute(now, key));
         }
-        self.give_up_if_orphaned(target);
+        charges
     }
 
-    /// Opens the breaker of the target's engine.
+    /// Another engine has served the request, so `engine` was at fault. `was_doubted`: its error could have been a faulty
+    /// request's.
+    pub(in crate::routing) fn confirm(&mut self, charges: &[Charge], engine: EngineId, was_doubted: bool) {
+        charges.iter().for_each(|Charge(key, _)| self.breakers.confirm(self.now, *key));
+        self.give_up_if_orphaned(engine);
+        if was_doubted {
+            self.faulty_requests_until = Mono(0);
+        }
+    }
+
+    pub(in crate::routing) fn withdraw(&mut self, charges: &[Charge]) {
+        charges.iter().for_each(|Charge(key, count)| self.breakers.withdraw(self.now, *key, *count));
+    }
+
+    /// Whether it has failed a request that was served elsewhere, and has served none since.
+    pub(in crate::routing) fn is_known_broken(&self, target: &Target, source: Option<&Target>) -> bool {
+        let keys = [Key::Engine(target.endpoint.engine), Key::Rank(target.endpoint)].into_iter();
+        keys.chain(source.map(|prefill| Key::pair(prefill, target))).any(|key| self.breakers.is_confirmed(key))
+    }
+
+    /// A request has failed alike on two engines.
+    pub(in crate::routing) fn note_faulty_request(&mut self, now: Mono) {
+        self.faulty_requests_until = now.plus_ms(FAULTY_REQUESTS_MS);
+    }
+
+    /// Whether the recent server errors were the requests' own fault.
+    pub(in crate::routing) fn has_faulty_requests(&self, now: Mono) -> bool {
+        self.faulty_requests_until > now
+    }
+
+    /// Whether something else could do the work of `key`. Mere suspicions never eject the last one.
+    fn has_substitute(&self, now: Mono, key: Key) -> bool {
+        let is_closed = |key| !self.breakers.is_open(now, key);
+        let peers = |id| self.engine(id).into_iter().flat_map(|engine| self.peers_of(engine)).map(|peer| peer.id);
+        let has_peer =
+            |id, pair: &dyn Fn(EngineId) -> Key| peers(id).any(|it| is_closed(Key::Engine(it)) && is_closed(pair(it)));
+        match key {
+            Key::Engine(id) => has_peer(id, &Key::Engine),
+            Key::Rank(own) => {
+                let mut ranks = self.engine(own.engine).into_iter().flat_map(Engine::ranks);
+                ranks.any(|(id, rank)| id != own && !rank.state.is_down() && is_closed(Key::Rank(id)))
+                    || has_peer(own.engine, &Key::Engine)
+            }
+            Key::Pair { prefill, decode } => {
+                has_peer(decode, &|decode| Key::Pair { prefill, decode })
+                    || has_peer(prefill, &|prefill| Key::Pair { prefill, decode })
+            }
+        }
+    }
+
+    /// Opens the breaker of an engine that could not be reached.
     pub(in crate::routing) fn eject_engine(&mut self, now: Mono, target: &Target) {
         self.breakers.open(now, Key::Engine(target.endpoint.engine));
-        self.give_up_if_orphaned(target);
-    }
-
-    /// Opens the breaker of the target's rank, or of its engine if the request selected none.
-    pub(in crate::routing) fn eject_rank(&mut self, now: Mono, target: &Target) {
-        self.breakers.open(now, Key::narrowest(target));
-        self.give_up_if_orphaned(target);
+        self.give_up_if_orphaned(target.endpoint.engine);
     }
 
     /// Nobody polls an engine whose agent is gone, so its first failure is final.
-    fn give_up_if_orphaned(&mut self, target: &Target) {
-        if let Some(engine) = self.engine_mut(target.endpoint.engine).filter(|engine| !engine.is_watched()) {
+    fn give_up_if_orphaned(&mut self, engine: EngineId) {
+        if let Some(engine) = self.engine_mut(engine).filter(|engine| !engine.is_watched()) {
             engine.status.state = State::Dead;
         }
     }
@@ -82,9 +146,15 @@ impl Fleet {
         }
     }
 
-    pub(in crate::routing) fn mark_no_kv(&mut self, now: Mono, prefill: &Target) {
-        if let Some(engine) = self.engine_mut(prefill.endpoint.engine) {
-            engine.no_kv_until = Some(now.plus_ms(NO_KV_MS));
+    /// `demand` is set if its route may be the cause: engines got KV transfers on some routes later than on others.
+    pub(in crate::routing) fn mark_no_kv(&mut self, now: Mono, prefill: &Target, demand: Option<&Demand>) {
+        let Some(engine) = self.engine_mut(prefill.endpoint.engine) else { return };
+        match demand.map(|demand| demand.features.intersection(Features::ROUTES)).filter(|it| it.first().is_some()) {
+            Some(route) => {
+                engine.unsplittable = engine.unsplittable.union(route);
+                engine.learned_until = Some(now.plus_ms(NO_KV_ON_ROUTE_MS));
+            }
+            None => engine.no_kv_until = Some(now.plus_ms(NO_KV_MS)),
         }
     }
 

@@ -3,6 +3,7 @@
 use super::breaker::Key;
 use super::{DecodeSearch, Engine, EngineId, Exclusions, Fleet, Scope, Target};
 use crate::core::Mono;
+use crate::engines::{Feature, Features};
 use crate::model::{NodeName, Role};
 use crate::routing::{Demand, Policy, Transfer};
 
@@ -87,6 +88,29 @@ impl Fleet {
     /// Whether there are engines for both legs.
     pub(in crate::routing) fn can_split(&self, demand: &Demand) -> bool {
         self.paired_decodes(demand).next().is_some()
+    }
+
+    /// Why a request is not split over any of its prefill engines, if that is a feature of it.
+    pub(in crate::routing) fn unsplittable_feature(
+        &self,
+        demand: &Demand,
+        may_aggregate: impl Fn() -> bool,
+    ) -> Option<Feature> {
+        if demand.features == Features::default() {
+            return None;
+        }
+        // Some pairs can put them together, but one engine's own are exact.
+        if demand.features.contains(Feature::PromptLogprobs) && may_aggregate() {
+            return Some(Feature::PromptLogprobs);
+        }
+        let prefills = self.engines.iter().filter(|it| it.has_role(Role::Prefill) && it.serves(demand));
+        let mut features = prefills.map(|engine| engine.unsplittable.intersection(demand.features).first());
+        features.next()?.filter(|_| features.all(|feature| feature.is_some()))
+    }
+
+    /// Whether a prefill engine is left for the request.
+    pub(in crate::routing) fn has_prefill(&self, now: Mono, demand: &Demand, excluded: &Exclusions) -> bool {
+        self.choose_prefill(now, demand, Policy::RoundRobin, excluded).is_ok()
     }
 
     /// Whether there is a prefill engine, but no decode engine that could continue from one.
@@ -188,7 +212,7 @@ impl Fleet {
 
     /// Whether an engine is known, up or not, that would serve the request aggregated.
     pub(in crate::routing) fn knows_aggregated(&self, demand: &Demand) -> bool {
-        self.engines.iter().any(|engine| engine.serves(demand) && engine.status.serves_aggregated())
+        self.engines.iter().any(|engine| engine.serves(demand) && engine.can_aggregate(demand, 0))
     }
 
     /// Whether the request has a decode engine that serves only in pairs.

@@ -217,6 +217,12 @@ impl Queues {
         self.is_behind(ticket, MAX_POLLING + 1)
     }
 
+    /// The waiting requests of each kind that has a model.
+    pub(super) fn by_model(&self) -> impl Iterator<Item = (&str, usize)> {
+        let kinds = self.by_urgency.values().flat_map(|queue| &queue.waiting);
+        kinds.filter_map(|(kind, clients)| Some((kind.model.as_deref()?, clients.values().map(BTreeMap::len).sum())))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.len_from(0) == 0
     }

@@ -5,6 +5,7 @@ use super::breaker::Key;
 use super::pick::Pick;
 use super::prompts::Prompt;
 use super::search::Purpose;
+use super::silence::PROMPT_FACTOR;
 use super::{Endpoint, Exclusions, Fleet, NoEndpoint, Target};
 use crate::core::Mono;
 use crate::routing::{Demand, Policy};
@@ -88,6 +89,8 @@ impl Fleet {
             endpoint.remember_prompt(&demand.blocks);
             new_blocks = (endpoint.prefixes.use_count() - index_uses).saturating_sub(known);
         }
+        let tokens_ahead = endpoint.queued_tokens() + demand.tokens;
+        endpoint.silence.expect(now, target.choice, PROMPT_FACTOR * tokens_ahead * endpoint.pace.usual_us / 1_000);
         if !matches!(purpose, Purpose::Decode { .. }) {
             let (id, tokens) = (target.choice, target.uncached_tokens);
             let is_observed = *purpose == Purpose::Prefill || demand.is_streamed;
@@ -120,6 +123,7 @@ impl Fleet {
         let now = self.now;
         if let Some(endpoint) = self.endpoint_mut(target.endpoint) {
             endpoint.prompts.cancel(now, target.choice);
+            endpoint.silence.release(target.choice);
             endpoint.note_end_of_prompts(now);
         }
     }
@@ -131,6 +135,7 @@ impl Fleet {
             && let Some(Prompt { index_uses, new_blocks, .. }) = endpoint.prompts.cancel(now, target.choice)
         {
             endpoint.prefixes.undo(index_uses, new_blocks);
+            endpoint.silence.release(target.choice);
             endpoint.note_end_of_prompts(now);
         }
     }
@@ -144,6 +149,7 @@ impl Fleet {
 
     pub(in crate::routing) fn release_response(&mut self, target: &Target) {
         if let Some(endpoint) = self.endpoint_mut(target.endpoint) {
+            endpoint.silence.release(target.choice);
             endpoint.responses = endpoint.responses.saturating_sub(1);
             endpoint.ended_responses = endpoint.ended_responses.saturating_add(1);
         }

@@ -5,6 +5,7 @@ use std::hash::BuildHasher;
 use foldhash::quality::FixedState;
 
 use super::affinity::PrefixUse;
+use super::breaker::Key;
 use super::pick::Pick;
 use super::{Endpoint, EndpointId, Engine, EngineId, Exclusions, Fleet};
 use crate::core::Mono;
@@ -25,6 +26,8 @@ pub(super) struct Tier {
     pub(super) has_failed_siblings: bool,
     /// It is slow, or its path is, or the request may land on a rank that is down.
     pub(super) is_degraded: bool,
+    /// The request is being retried, and the last one here has failed too.
+    pub(super) has_failed_others: bool,
     /// Another rank of its engine has just failed this request.
     pub(super) has_failed_sibling: bool,
 }
@@ -107,7 +110,9 @@ impl Fleet {
             for (id, endpoint) in engine.ranks() {
                 let is_ejected = tier.is_ejected || !self.admits_rank(now, (id, endpoint), excluded);
                 let is_degraded = is_adaptive && (tier.is_degraded || endpoint.is_slow && purpose != Purpose::Prefill);
-                let Some(tier) = grade(engine, endpoint, Tier { is_ejected, is_degraded, ..tier }) else { continue };
+                let has_failed_others = excluded.is_retry && (tier.has_failed_others || self.has_failed(id, endpoint));
+                let tier = Tier { is_ejected, is_degraded, has_failed_others, ..tier };
+                let Some(tier) = grade(engine, endpoint, tier) else { continue };
                 candidates += 1;
                 if leader.as_ref().is_some_and(|leader| tier > leader.tier) {
                     continue;
@@ -161,6 +166,12 @@ impl Fleet {
             candidates,
         };
         Some((pick, least_load_us))
+    }
+
+    /// Whether an endpoint has failed a request, and served none since.
+    fn has_failed(&self, id: EndpointId, endpoint: &Endpoint) -> bool {
+        endpoint.backoffs > 0
+            || [Key::Engine(id.engine), Key::Rank(id)].into_iter().any(|key| self.breakers.has_errors(key))
     }
 
     /// The endpoint of the request's session, while it exists.

@@ -7,13 +7,16 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Contact, Engine, EngineId, Fleet};
+use super::{Contact, EndpointId, Engine, EngineId, Fleet};
 use crate::core::Mono;
 use crate::health::{Handover, MeshTrack, Thresholds};
 use crate::model::{NodeName, Role};
 
 /// A token time must exceed the median by at least this to count as slow, in milliseconds. Less is timer noise.
 const MIN_EXCESS_MS: f64 = 5.0;
+/// A moderate slowdown counts once it has been measured for this many milliseconds. A larger batch, or prompts that take
+/// longer than expected, cause shorter ones.
+const MIN_SLOW_MS: u64 = 3_000;
 /// Up to this many engines, slowdowns are recomputed on every status. Larger fleets wait for the next upkeep.
 const MAX_ENGINES_FOR_EAGER_REFRESH: usize = 32;
 /// The most pairs that are tracked. Transfers of further ones are not judged.
@@ -102,9 +105,13 @@ impl Fleet {
                 let times = rank.token_time.ms().zip(median);
                 rank.slowdown =
                     times.map(|(own, median)| if (own - median).abs() < MIN_EXCESS_MS { 1.0 } else { own / median });
-                rank.is_slow = rank
-                    .slowdown
-                    .is_some_and(|ratio| ratio > 1.0 && ratio >= self.slowness.thresholds.token_time_degraded);
+                let exceeds = |threshold| rank.slowdown.is_some_and(|ratio| ratio > 1.0 && ratio >= threshold);
+                let (at, thresholds) = (rank.token_time.measured_at(), &self.slowness.thresholds);
+                let (is_degraded, is_severe) =
+                    (exceeds(thresholds.token_time_degraded), exceeds(thresholds.token_time_restricted));
+                rank.slow_since = rank.slow_since.or(at).filter(|_| is_degraded);
+                let has_lasted = at.zip(rank.slow_since).is_some_and(|(at, since)| at.ms_since(since) >= MIN_SLOW_MS);
+                rank.is_slow = is_degraded && (rank.is_slow || is_severe || has_lasted);
             }
         }
     }
@@ -145,14 +152,16 @@ impl Fleet {
         self.slowness.slow_pairs.iter().filter_map(move |(prefill, decode)| name(prefill).zip(name(decode)))
     }
 
-    /// The slow ranks that have no requests and accept aggregated ones, each with a model that it serves.
-    pub(crate) fn idle_slow_ranks(&self) -> Vec<(Arc<Contact>, Option<u32>, String)> {
+    /// The ranks that are silent, or slow and idle, and accept aggregated requests; each with a model that it serves.
+    pub(crate) fn ranks_to_try(&self) -> Vec<(EndpointId, Arc<Contact>, Option<u32>, String)> {
         let mut found = Vec::new();
         for engine in self.engines.iter().filter(|engine| engine.is_available() && engine.status.serves_aggregated()) {
             let Some(model) = engine.status.models.first() else { continue };
-            for (id, _) in engine.ranks().filter(|(_, rank)| rank.is_slow && rank.requests() == 0) {
+            for (id, _) in
+                engine.ranks().filter(|(_, rank)| rank.silence.is_silent() || rank.is_slow && rank.requests() == 0)
+            {
                 let rank = (engine.endpoints.len() > 1).then_some(id.rank.into());
-                found.push((engine.contact.clone(), rank, model.id.clone()));
+                found.push((id, engine.contact.clone(), rank, model.id.clone()));
             }
         }
         found

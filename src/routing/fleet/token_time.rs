@@ -35,6 +35,10 @@ impl TokenTime {
         self.measured.map(|(_, ms)| ms)
     }
 
+    pub(super) fn measured_at(&self) -> Option<Mono> {
+        self.measured.map(|(at, _)| at)
+    }
+
     /// A prompt that should take this long has been sent to the endpoint.
     pub(super) fn add_prompt(&mut self, now: Mono, ms: u64) {
         if self.marks.is_empty() {
@@ -51,10 +55,10 @@ impl TokenTime {
     }
 
     /// Takes the token time of a new status.
-    pub(super) fn report(&mut self, now: Mono, reported_ms: Option<f64>) {
+    pub(super) fn report(&mut self, now: Mono, reported_ms: Option<f64>, is_generating: bool) {
         let share = self.prompt_share(now);
         // An engine that generates nothing repeats its last figure, which the present share does not explain.
-        let is_new = std::mem::replace(&mut self.reported_ms, reported_ms) != reported_ms;
+        let is_new = std::mem::replace(&mut self.reported_ms, reported_ms) != reported_ms || is_generating;
         self.measured = reported_ms.and_then(|reported| match self.measured {
             _ if is_new && share <= MAX_PROMPT_SHARE => Some((now, reported * (1.0 - share))),
             Some((at, ms)) if !is_new || now.ms_since(at) < TOKEN_TIME_HOLDS_MS => Some((at, ms.min(reported))),

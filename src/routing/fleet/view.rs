@@ -1,5 +1,7 @@
 //! The fleet as operators see it: `GET /v1/engines`, `GET /workers`, the console and the metrics.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::breaker::Key;
@@ -54,7 +56,7 @@ pub struct RankView {
     pub rank: u32,
     /// Its health.
     pub state: State,
-    /// Its circuit breaker, or its engine's, is open.
+    /// Its circuit breaker or its engine's is open, or it leaves requests unanswered.
     pub ejected: bool,
     /// Its token time divided by the median of its model, if that counts as slow.
     pub slow: Option<f64>,
@@ -102,6 +104,14 @@ impl Fleet {
         self.engines.iter().filter(|engine| !engine.is_removed()).map(|engine| self.view(now, engine)).collect()
     }
 
+    /// The requests that wait for capacity, for each model that engines list.
+    pub(crate) fn waiting_by_model(&self) -> BTreeMap<String, usize> {
+        let listed = self.engines.iter().filter_map(Engine::base_model).map(|model| (model.to_owned(), 0));
+        let mut counts = BTreeMap::from_iter(listed);
+        self.queues.by_model().for_each(|(model, count)| *counts.entry(model.to_owned()).or_default() += count);
+        counts
+    }
+
     /// The decode members of the mesh that have reported no engine.
     pub(crate) fn unreported_hosts(&self) -> usize {
         self.unreported_hosts.len()
@@ -116,7 +126,8 @@ impl Fleet {
         let ranks = engine.ranks().map(|(id, rank)| RankView {
             rank: rank.global_rank.unwrap_or(0),
             state: if state == State::Up { rank.state } else { state },
-            ejected: [Key::Engine(engine.id), Key::Rank(id)].into_iter().any(|key| self.breakers.is_open(now, key)),
+            ejected: rank.silence.is_silent()
+                || [Key::Engine(engine.id), Key::Rank(id)].into_iter().any(|key| self.breakers.is_open(now, key)),
             slow: rank.slowdown.filter(|_| rank.is_slow),
             requests: rank.requests().max(rank.prefills),
             waiting: rank.load.waiting,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{Field, Request, SAMPLING_PARAMS, TopLevel};
 use crate::engines::connector::{LegFields, is_reserved_field};
-use crate::routing::Pieces;
+use crate::routing::{Pieces, Route};
 
 /// An object from which vLLM takes some fields as if they were top-level ones.
 const EXTRA_ARGS: &str = "vllm_xargs";
@@ -21,6 +21,8 @@ const OUTPUT_FIELDS: [&str; 7] = [
     "min_tokens",
     "return_token_ids",
 ];
+/// Fields by which the first token could end the response. An engine then offers no KV cache.
+const STOP_FIELDS: [&str; 4] = ["ignore_eos", "stop", "stop_token_ids", "stop_sequences"];
 /// A value of at least this size is shared with the client's body. A shorter one is faster to copy.
 const MIN_SHARED_BYTES: usize = 4_096;
 
@@ -53,11 +55,15 @@ pub enum Leg<'a> {
 
 /// Fields that depend on the endpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Additions {
+pub struct Additions<'a> {
     /// Replaces the client's `priority`.
     pub priority: Option<u8>,
     /// The field that selects a rank, and its value.
     pub rank: Option<(&'static str, u32)>,
+    /// The field with the id that the engine logs, and its value.
+    pub request_id: Option<(&'static str, &'a str)>,
+    /// A leg for one output token ends by that limit, whatever the token is.
+    pub ignores_stops: bool,
 }
 
 impl Request {
@@ -71,28 +77,29 @@ impl Request {
 
     /// The body of one leg.
     #[must_use]
-    pub fn body(&self, leg: Leg<'_>, additions: Additions) -> Pieces {
+    pub fn body(&self, leg: Leg<'_>, additions: Additions<'_>) -> Pieces {
         const PARAMETERS: &str = r#""kv_transfer_params":"#;
         let all = |_: &str| true;
         match leg {
             Leg::Prefill => {
-                let token_ids = if self.demand.route.forwards_token_ids() { r#","return_token_ids":true"# } else { "" };
+                let token_ids = if self.forwards_token_ids() { r#","return_token_ids":true"# } else { "" };
                 self.one_token(additions, &[",", PARAMETERS, r#"{"do_remote_decode":true}"#, token_ids])
             }
             Leg::PrefillToCache => self.one_token(additions, &[]),
             Leg::Decode { parameters, tokens } => {
-                let [start, tokens, comma, rest] = with_token_ids(parameters, tokens);
+                let [start, tokens, comma, rest] = with_token_ids(parameters, tokens.filter(|_| self.is_only_tokens));
                 self.rewrite(all, additions, &[&[PARAMETERS, start, tokens, comma, rest]])
             }
             Leg::Discard { parameters, tokens } => {
-                let [start, tokens, comma, rest] = with_token_ids(parameters, tokens);
+                let [start, tokens, comma, rest] = with_token_ids(parameters, tokens.filter(|_| self.is_only_tokens));
                 self.one_token(additions, &[",", PARAMETERS, start, tokens, comma, rest])
             }
             Leg::Concurrent(LegFields::Whole(fields)) => self.rewrite(all, additions, &[&[fields]]),
             Leg::Concurrent(LegFields::OneToken(fields)) => self.one_token(additions, &[",", fields]),
             Leg::Aggregated => {
                 let is_filtered = |field: &Field| is_reserved_field(&field.name) || &*field.name == EXTRA_ARGS;
-                if self.is_modified || additions != Additions::default() || self.fields.iter().any(is_filtered) {
+                let has_additions = Additions { ignores_stops: false, ..additions } != Additions::default();
+                if self.is_modified || has_additions || self.fields.iter().any(is_filtered) {
                     return self.rewrite(all, additions, &[]);
                 }
                 self.body.clone().into()
@@ -100,24 +107,32 @@ impl Request {
         }
     }
 
+    fn forwards_token_ids(&self) -> bool {
+        self.is_only_tokens && self.demand.route.forwards_token_ids()
+    }
+
     /// The request limited to one output token. `more` is JSON text that starts with a comma.
-    fn one_token(&self, additions: Additions, more: &[&str]) -> Pieces {
+    fn one_token(&self, additions: Additions<'_>, more: &[&str]) -> Pieces {
         let limit = self.demand.route.limit_field();
+        let is_limit = |name: &str| {
+            name == limit || OUTPUT_FIELDS.contains(&name) || additions.ignores_stops && STOP_FIELDS.contains(&name)
+        };
+        let has_eos_field = additions.ignores_stops && self.demand.route != Route::Messages;
+        let one = if has_eos_field { r#"":1,"ignore_eos":true"# } else { r#"":1"# };
         if self.demand.route.is_native() {
-            let is_limit = |name: &str| name == limit || OUTPUT_FIELDS.contains(&name);
             let options = self.value(SAMPLING_PARAMS).and_then(|params| members_without(params, is_limit));
             let options = options.unwrap_or_default();
             let comma = if options.is_empty() { "" } else { "," };
-            let own = [r#""stream":false,""#, SAMPLING_PARAMS, r#"":{"#, &options, comma, "\"", limit, r#"":1}"#];
+            let own = [r#""stream":false,""#, SAMPLING_PARAMS, r#"":{"#, &options, comma, "\"", limit, one, "}"];
             return self.rewrite(|name| name != SAMPLING_PARAMS && !is_limit(name), additions, &[&own, more]);
         }
         let capped = if self.value("max_completion_tokens").is_some() { r#","max_completion_tokens":1"# } else { "" };
-        let own = [r#""stream":false,""#, limit, r#"":1"#, capped];
-        self.rewrite(|name| !OUTPUT_FIELDS.contains(&name), additions, &[&own, more])
+        let own = [r#""stream":false,""#, limit, one, capped];
+        self.rewrite(|name| !is_limit(name), additions, &[&own, more])
     }
 
     /// The client's fields that `keep` accepts and that are not reserved, then `additions`, then the JSON text `more`.
-    pub(super) fn rewrite(&self, keep: impl Fn(&str) -> bool, additions: Additions, more: &[&[&str]]) -> Pieces {
+    pub(super) fn rewrite(&self, keep: impl Fn(&str) -> bool, additions: Additions<'_>, more: &[&[&str]]) -> Pieces {
         const ADDITIONS_BYTES: usize = 64;
         let more = more.iter().copied().flatten();
         let longest = self.fields.iter().map(|field| field.value.len()).max().filter(|len| *len >= MIN_SHARED_BYTES);
@@ -145,6 +160,9 @@ impl Request {
         for (name, value) in priority.into_iter().chain(additions.rank) {
             // Writing to a vector cannot fail.
             let _ = write!(body, r#""{name}":{value},"#);
+        }
+        if let Some((name, id)) = additions.request_id {
+            let _ = write!(body, r#""{name}":{},"#, serde_json::Value::from(id));
         }
         if added == 0 && body.len() > 1 {
             body.pop();

@@ -25,7 +25,10 @@ const MAX_SORTED_DEPTH: u8 = 4;
 /// Claude Code starts `system` with this line, which differs in each request. vLLM drops it.
 const BILLING_HEADER: &str = "x-anthropic-billing-header";
 /// Fields of messages and their parts that no template renders.
-const UNREAD: [&str; 6] = ["type", "cache_control", "status", "annotations", "signature", "detail"];
+const UNREAD: [&str; 5] = ["cache_control", "status", "annotations", "signature", "detail"];
+
+/// The types of parts, and of calls within them, that are nothing but text.
+const TEXT_TYPES: [&str; 7] = ["text", "input_text", "output_text", "refusal", "thinking", "function", "custom"];
 
 /// The text of a prompt, built from its fields in the order in which templates render them.
 #[derive(Default)]
@@ -36,6 +39,8 @@ pub(super) struct Prompt {
     opaque_tokens: u64,
     /// The engine has to download some of its media.
     pub(super) has_urls: bool,
+    /// It has a part of a type that is not known to be text.
+    has_other_parts: bool,
 }
 
 impl Prompt {
@@ -55,6 +60,11 @@ impl Prompt {
     /// Whether it has neither media nor token ids.
     pub(super) fn is_text(&self) -> bool {
         self.opaque_tokens == 0
+    }
+
+    /// Whether it certainly has no media.
+    pub(super) fn has_only_text(&self) -> bool {
+        !self.has_other_parts
     }
 
     /// Adds a top-level field. `json` must be valid.
@@ -84,6 +94,7 @@ impl Prompt {
         // Half a surrogate pair, or very deep nesting. The engine decides whether it accepts that.
         if (Walk { prompt: self, form }).deserialize(&mut serde_json::Deserializer::from_str(json)).is_err() {
             (_, self.opaque_bytes, self.opaque_tokens) = before;
+            self.has_other_parts = true;
             self.text.truncate(before.0);
             self.text.extend_from_slice(json.as_bytes());
         }
@@ -116,6 +127,7 @@ impl Prompt {
 
     /// Media stand in the text as their hash, padded to their estimated size.
     fn add_media(&mut self, json: &str, tokens: u64) {
+        self.has_other_parts = true;
         if json == "null" {
             return;
         }
@@ -181,6 +193,14 @@ impl Walk<'_> {
                 "source" => self.prompt.add_source(map.next_value::<&RawValue>()?.get()),
                 "video_url" => self.prompt.add_media(map.next_value::<&RawValue>()?.get(), VIDEO_TOKENS),
                 "input" | "arguments" => map.next_value_seed(self.nested(Form::Json))?,
+                "type" => {
+                    let kind = map.next_value::<&RawValue>()?.get().trim_matches('"');
+                    self.prompt.has_other_parts |= !TEXT_TYPES.contains(&kind);
+                }
+                // A part needs no type. With a `uuid`, it stands for a medium that the engine has cached.
+                "uuid" | "image_pil" | "audio_embeds" | "video_embeds" | "prompt_embeds" => {
+                    self.prompt.add_media(map.next_value::<&RawValue>()?.get(), MEDIA_TOKENS)
+                }
                 name if UNREAD.contains(&name) => _ = map.next_value::<IgnoredAny>()?,
                 _ => map.next_value_seed(self.nested(inner))?,
             }

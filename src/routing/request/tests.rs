@@ -77,15 +77,12 @@ fn a_request_that_needs_more_than_one_kv_cache_is_unsplittable() {
     assert_eq!(unsplittable(json!({"prompt": ["a", "b"]})), Some(Unsplittable::PromptList));
     assert_eq!(unsplittable(json!({"prompt": [[1], [2]]})), Some(Unsplittable::PromptList));
     assert_eq!(unsplittable(json!({"prompt": "a", "n": 2})), Some(Unsplittable::SeveralChoices));
-    assert_eq!(unsplittable(json!({"prompt": "a", "use_beam_search": true})), Some(Unsplittable::BeamSearch));
+    assert_eq!(unsplittable(json!({"prompt": "a", "beam_width": 2})), Some(Unsplittable::BeamSearch));
     assert_eq!(unsplittable(json!({"prompt_embeds": "AAAA"})), Some(Unsplittable::Embeddings));
     assert_eq!(unsplittable(json!({"prompt": "a", "prompt_embeds": "AAAA"})), Some(Unsplittable::Embeddings));
     assert_eq!(unsplittable(json!({"prompt": "a", "n": "1", "best_of": null, "use_beam_search": "False"})), None);
     for several in [json!("2"), json!(" 2 "), json!(2.0), json!("2e0"), json!([2])] {
         assert_eq!(unsplittable(json!({"prompt": "a", "n": several})), Some(Unsplittable::SeveralChoices), "{several}");
-    }
-    for on in [json!("true"), json!("Yes"), json!(1)] {
-        assert_eq!(unsplittable(json!({"prompt": "a", "use_beam_search": on})), Some(Unsplittable::BeamSearch), "{on}");
     }
     assert_eq!(parse(Route::Completions, &json!({"prompt": vec![7; 300]})).demand.tokens, 300);
     assert_eq!(parse(Route::Completions, &json!({"prompt": "a".repeat(398)})).demand.tokens, 100);
@@ -170,15 +167,79 @@ fn each_route_has_its_limit_on_output_tokens() {
 }
 
 #[test]
-fn built_in_tools_and_forced_tool_calls_are_unsplittable() {
-    let unsplittable = |route, body: Value| parse(route, &body).demand.unsplittable.is_some();
+fn only_tools_that_the_engine_runs_are_unsplittable() {
     let tools = |kind: &str| json!({"input": "a", "tools": [{"type": "function"}, {"type": kind}]});
-    assert!(
-        unsplittable(Route::Responses, tools("code_interpreter")) && !unsplittable(Route::Responses, tools("function"))
-    );
-    let choice = |choice: Value| json!({"messages": [], "tool_choice": choice});
-    assert!(unsplittable(Route::Messages, choice(json!({"type": "tool", "name": "now"}))));
-    assert!(!unsplittable(Route::Messages, choice(json!({"type": "any"}))));
+    let is_split = |kind| parse(Route::Responses, &tools(kind)).demand.unsplittable.is_none();
+    assert_eq!(["code_interpreter", "web_search_preview", "mcp"].map(is_split), [false; 3]);
+    assert_eq!(["function", "custom", "namespace", "local_shell"].map(is_split), [true; 4]);
+}
+
+#[test]
+fn features_are_found_however_their_values_are_written() {
+    use crate::engines::Feature::*;
+    for (route, options, expected) in [
+        (Route::Completions, json!({"echo": true, "logprobs": 0}), Some(PromptLogprobs)),
+        (Route::Completions, json!({"echo": "yes", "logprobs": "1"}), Some(PromptLogprobs)),
+        (Route::Completions, json!({"prompt_logprobs": 0}), Some(PromptLogprobs)),
+        (Route::Chat, json!({"echo": 1}), Some(PromptLogprobs)),
+        (Route::Completions, json!({"echo": true, "logprobs": null, "prompt_logprobs": null}), None),
+        (Route::Completions, json!({"echo": "False", "logprobs": 128, "best_of": 1}), None),
+        (Route::Completions, json!({"logprobs": "200"}), Some(ManyLogprobs)),
+        (Route::Chat, json!({"logprobs": true, "top_logprobs": 129.0}), Some(ManyLogprobs)),
+        (Route::Generate, json!({"top_logprobs_num": [129]}), Some(ManyLogprobs)),
+        (Route::Generate, json!({"return_logprob": true, "logprob_start_len": 0}), Some(PromptLogprobs)),
+        (Route::Generate, json!({"return_logprob": true, "logprob_start_len": -1}), Some(NativeRoute)),
+        (Route::Chat, json!({"return_hidden_states": true}), Some(PromptOutputs)),
+        (Route::Completions, json!({"use_beam_search": "Yes"}), Some(BeamSearch)),
+        (Route::Chat, json!({"tool_choice": "required"}), Some(RequiredTool)),
+        (Route::Chat, json!({"tool_choice": {"type": "function", "function": {"name": "tool"}}}), None),
+        (Route::Messages, json!({"tool_choice": {"type": "any"}}), Some(RequiredTool)),
+        (Route::Messages, json!({"tool_choice": {"name": "now", "type": "tool"}}), Some(NamedTool)),
+        (Route::Messages, json!({"thinking": {"type": "enabled", "budget_tokens": 1024}}), Some(ThinkingBudget)),
+    ] {
+        let mut body = options.clone();
+        body[route.prompt_fields()[0]] = "a".into();
+        assert_eq!(parse(route, &body).demand.features.first(), expected, "{options}");
+    }
+}
+
+#[test]
+fn token_ids_are_forwarded_only_for_text() {
+    let forwards = |part: Value, more: Option<&str>| {
+        let mut body = json!({"messages": [{"role": "user", "content": [{"type": "text", "text": "a"}, part]}]});
+        more.into_iter().for_each(|name| body[name] = true.into());
+        let decode = body_of(&parse(Route::Chat, &body), Leg::Decode { parameters: r#"{"z":1}"#, tokens: Some("[7]") });
+        decode["kv_transfer_params"].get("prompt_token_ids").is_some()
+    };
+    assert!(forwards(json!({"type": "text", "text": "image_url"}), None));
+    assert!(!forwards(json!("b"), Some("return_prompt_text")));
+    for medium in [
+        json!({"type": "image_url", "image_url": {"url": "data:,"}}),
+        json!({"image_url": null, "uuid": "cached"}),
+        json!({"audio_embeds": "AAAA"}),
+        json!({"type": "hologram", "data": "AAAA"}),
+    ] {
+        assert!(!forwards(medium.clone(), None), "{medium}");
+    }
+}
+
+#[test]
+fn no_token_ends_a_prefill_leg_early() {
+    let request =
+        parse(Route::Completions, &json!({"prompt": "a", "stop": ["x"], "stop_token_ids": [1], "ignore_eos": false}));
+    let body = request.body(Leg::PrefillToCache, Additions { ignores_stops: true, ..Additions::default() }).joined();
+    assert_eq!(body, r#"{"prompt":"a","stream":false,"max_tokens":1,"ignore_eos":true}"#);
+}
+
+#[test]
+fn a_repeated_request_keeps_its_fingerprint_and_a_changed_one_does_not() {
+    let of = |body: String| Request::parse(Route::Completions, body.into()).unwrap().demand.fingerprint;
+    let text = "a".repeat(300);
+    let first = of(format!(r#"{{"prompt":"{text}","top_k":1}}"#));
+    assert_eq!(first, of(format!(r#"{{"top_k": 1, "user": "u", "stream": true, "prompt": "{text}"}}"#)));
+    for (prompt, top_k) in [(format!("{text}b"), 1), (format!("b{}", &text[1..]), 1), (text.clone(), 2)] {
+        assert_ne!(first, of(format!(r#"{{"prompt":"{prompt}","top_k":{top_k}}}"#)));
+    }
 }
 
 #[test]
@@ -219,8 +280,7 @@ fn each_choice_of_each_prompt_is_a_part_with_its_own_seed() {
     assert_eq!(body_of(&tokens.part(1).unwrap(), Leg::Aggregated), json!({"prompt": [1, 2, 3], "n": 1, "seed": -1}));
     for body in [
         json!({"prompt": "a"}),
-        json!({"prompt": "a", "n": 2, "use_beam_search": true}),
-        json!({"prompt": "a", "n": 2, "best_of": 4}),
+        json!({"prompt": "a", "n": 2, "beam_width": 2}),
         json!({"prompt": "a", "n": 2.5}),
         json!({"prompt": "a", "n": 5_000}),
         json!({"prompt": ["a", "b"], "n": 0}),
@@ -234,7 +294,7 @@ fn each_choice_of_each_prompt_is_a_part_with_its_own_seed() {
 fn additions_replace_the_clients_priority_and_rank() {
     let request = parse(Route::Completions, &json!({"prompt": "a", "priority": -9, "routed_dp_rank": 7}));
     assert_eq!(body_of(&request, Leg::Aggregated), json!({"prompt": "a", "priority": -9}));
-    let additions = Additions { priority: Some(30), rank: Some(("routed_dp_rank", 1)) };
+    let additions = Additions { priority: Some(30), rank: Some(("routed_dp_rank", 1)), ..Additions::default() };
     let body = request.body(Leg::Aggregated, additions).joined();
     assert_eq!(body, r#"{"prompt":"a","priority":30,"routed_dp_rank":1}"#);
 }

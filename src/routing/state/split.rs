@@ -136,8 +136,16 @@ impl RequestState {
 
     /// The client has disconnected. Call it before [`end`](Self::end).
     pub(crate) fn cancel(&self, now: Mono, fleet: &mut Fleet) {
-        if let Stage::Concurrent { prefill, decode } = &self.stage {
-            fleet.hold_cancelled_slot(now, prefill, decode);
+        match &self.stage {
+            Stage::Concurrent { prefill, decode } => {
+                fleet.hold_cancelled_slot(now, prefill, decode);
+                fleet.record_abandoned(now, prefill);
+                fleet.record_abandoned(now, decode);
+            }
+            Stage::Prefilling { prefill: target, .. }
+            | Stage::Decoding { decode: target, .. }
+            | Stage::Aggregated { target } => fleet.record_abandoned(now, target),
+            Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Done => {}
         }
     }
 

@@ -45,13 +45,25 @@ impl RequestState {
         let resume = Resume { split: self.local_costs.take().is_some() || resume.split, ..resume };
         let needs_estimate = resume.split && self.deadline.is_some();
         let prefill_ms = if needs_estimate { fleet.fastest_prefill_ms(now, &self.demand) } else { 0 };
-        if let Some(rejection) = self.reject_if_late(now, prefill_ms) {
+        if let Some(rejection) = self.reject_if_poison(now, fleet).or_else(|| self.reject_if_late(now, prefill_ms)) {
             return rejection;
+        }
+        if now < self.not_before && self.rules.wait_ms > self.not_before.ms_since(now) && fleet.can_split(&self.demand)
+        {
+            return self.wait(now, fleet, resume, Some(self.not_before));
         }
         if fleet.must_yield(now, &self.demand, self.class, &self.ticket, resume.split) {
             return self.wait(now, fleet, resume, None);
         }
-        if resume.is_retry
+        if resume.is_retry && self.may_be_faulty() && fleet.has_faulty_requests(now) {
+            // Such requests must neither use up the retries of others, nor wait for their error.
+            if fleet.suspect_retry_budget.withdraw(now).is_err() {
+                let last = self.attempts.last().and_then(|attempt| attempt.failed.as_deref()).unwrap_or_default();
+                let message =
+                    format!("the request failed on {last}; it is not retried, because others failed everywhere");
+                return self.reject(RejectReason::EnginesFailed, message);
+            }
+        } else if resume.is_retry
             && let Err(refill_at) = fleet.retry_budget.withdraw(now)
         {
             return self.wait(now, fleet, resume, Some(refill_at));

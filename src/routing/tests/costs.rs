@@ -94,6 +94,17 @@ fn tokens_that_a_prompt_stalls_do_not_make_an_endpoint_slow() {
     assert_eq!(gateway.conditions(), ["slow", "up"]);
 }
 
+#[test]
+fn a_moderate_slowdown_counts_only_once_it_has_lasted() {
+    let mut gateway = pool();
+    gateway.change("w1", |it| it.load.token_time_ms = Some(10.0));
+    let conditions = [25.0, 26.0, 12.0, 25.0, 26.0, 25.0, 26.0].map(|ms| {
+        gateway.after(1_000).change("w0", |it| it.load.token_time_ms = Some(ms));
+        gateway.conditions()[0]
+    });
+    assert_eq!(conditions, ["up", "up", "up", "up", "up", "up", "slow"]);
+}
+
 fn by_cost(engines: [(&str, EngineStatus); 4]) -> Gateway {
     let engines = engines.map(|(engine, status)| (engine, unlimited(status)));
     Gateway::direct(engines).with_rules(Rules { splits_by_cost: true, ..Rules::default() })

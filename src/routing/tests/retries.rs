@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn each_failure_is_retried_elsewhere_from_the_prefill_until_the_third() {
-    let mut gateway = mesh();
+    let mut gateway = mesh().with_rules(Rules { poison_ttl_ms: 0, ..Rules::default() });
     let request = gateway.begin(&long('a'), "prefill p0");
     assert_eq!(gateway.next(request, prefill_failed(Cause::Disconnected)), "prefill p1");
     assert_eq!(gateway.next(request, prefilled_for("d0")), "decode d0 from p1");
@@ -110,12 +110,13 @@ fn the_backoff_from_an_overloaded_engine_doubles_until_it_succeeds() {
 }
 
 #[test]
-fn an_engine_whose_polls_time_out_keeps_its_requests_for_a_while() {
+fn a_request_waits_for_a_dead_engine_longer_if_no_other_could_take_it() {
     let mut gateway = mesh();
-    let requests = ["aggregated d0", "aggregated d1"].map(|step| gateway.begin(&short(), step));
-    gateway.change("d0", |status| (status.state, status.is_late) = (State::Dead, true));
-    gateway.change("d1", |status| status.state = State::Dead);
-    let [late, refusing] = requests.map(|request| gateway.target(request).endpoint);
-    let is_lost = |ms, endpoint| gateway.fleet().loss(NOW.plus_ms(ms), endpoint, true, NOW).is_some();
-    assert_eq!([is_lost(0, refusing), is_lost(9_999, late), is_lost(10_000, late)], [true, false, true]);
+    let request = gateway.begin(&short(), "aggregated d0");
+    let endpoint = gateway.target(request).endpoint;
+    for (engine, grace_ms) in [("d0", 10_000), ("d1", 30_000)] {
+        gateway.change(engine, |status| status.state = State::Dead);
+        let is_lost = |ms| gateway.fleet().loss(NOW.plus_ms(ms), endpoint, true, (NOW, false)).is_some();
+        assert_eq!([grace_ms - 1, grace_ms].map(is_lost), [false, true]);
+    }
 }

@@ -96,7 +96,9 @@ fn status(role: Role, sizes: &Sizes) -> EngineStatus {
         roles: vec![role],
         state: State::Up,
         models: vec![Model { id: "m".to_owned(), ..Model::default() }],
-        ranks: (0..sizes.ranks).map(|id| RankStatus { id, state: State::Up, load: load.clone() }).collect(),
+        ranks: (0..sizes.ranks)
+            .map(|id| RankStatus { id, state: State::Up, load: load.clone(), is_generating: false })
+            .collect(),
         load,
         ..EngineStatus::default()
     }

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http_body_util::Full;
 use hyper::{Method, StatusCode};
 
 use super::MAX_RESPONSE_BYTES;
 use crate::agent::serve::http::{self, Engines, NoAnswer};
+use crate::engines::adapter::Responses;
 use crate::engines::{Credentials, Health};
 
 /// One engine's address and credentials, and the connections to use.
@@ -47,6 +49,22 @@ impl StatusClient<'_> {
             Ok((status, _)) => Err(StatusError::Status(url, status)),
             Err(cause) => Err(StatusError::NoResponse(url, cause)),
         }
+    }
+
+    pub(super) async fn get_all(&self, routes: &[&'static str]) -> Vec<Result<Bytes, StatusError>> {
+        join_all(routes.iter().map(|route| self.get(route))).await
+    }
+
+    /// The results of [`get_all`](Self::get_all), for an adapter.
+    pub(super) fn responses(&self, routes: &[&'static str], results: Vec<Result<Bytes, StatusError>>) -> Responses {
+        let health = |error: StatusError| match error {
+            StatusError::Status(_, StatusCode::SERVICE_UNAVAILABLE) => {
+                error.health("; it is still loading, or has failed")
+            }
+            _ => error.health(""),
+        };
+        let by_route = routes.iter().copied().zip(results.into_iter().map(|result| result.map_err(health)));
+        Responses { base_url: self.base_url.clone(), by_route: by_route.collect() }
     }
 }
 

@@ -1,44 +1,48 @@
-//! Polls one engine: detects its kind, fetches its adapter's routes, and derives its status.
+//! Polls one engine, and derives its status.
+//!
+//! Each poll has a short timeout, so that a host that has vanished is noticed soon. Beside it, at most one *patient*
+//! fetch runs in the background. It refreshes the settings, whose route may wait for the engine's scheduler, and it
+//! stands in for the polls of an engine that answers, but always too late.
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use hyper::StatusCode;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
-use super::client::{StatusClient, StatusError};
+use super::fetcher::{Effort, Fetcher};
+use super::trial::Trial;
 use crate::agent::clock::wall_ms;
-use crate::agent::serve::http::{self, Engines, NoAnswer};
 use crate::agent::settings::millis;
 use crate::config::{DEFAULT_SESSIONS_PER_RANK, EngineSpec};
 use crate::core::Now;
-use crate::engines::adapter::{Mode, RankMetrics, Responses, Settings};
+use crate::engines::adapter::Mode;
 use crate::engines::{
-    Credentials, EngineKind, EngineStatus, Health, Limits, Model, Pairing, Poll, Priority, State, StatusTracker,
-    parse_models,
+    Credentials, EngineKind, EngineStatus, Health, Limits, Pairing, Poll, Priority, State, StatusTracker,
 };
 use crate::model::Role;
 use crate::routing::EngineRole;
 
-/// The timeout of each status request.
+/// The timeout of each status request of a poll.
 const TIMEOUT: Duration = Duration::from_millis(1_400);
+/// That of a patient fetch, in multiples of `engine.stuck_after`.
+const PATIENCE: u32 = 4;
 /// Settings change only when an engine restarts, so they are fetched after a failed poll and after this many others.
 const POLLS_BETWEEN_REFRESHES: u32 = 20;
-/// The default port of every bootstrap server.
-const BOOTSTRAP_PORT: u16 = 8_998;
 
 const NOT_DISAGGREGATED: &str = "it was not started for disaggregation, so it serves only whole requests";
 
 pub(crate) struct Poller {
-    pool: Engines,
+    fetcher: Fetcher,
     tracker: StatusTracker,
-    /// The kind, once it is known. A detected one is detected again after a failed poll.
-    kind: Option<EngineKind>,
-    settings: Settings,
-    /// What the bootstrap server lists.
-    listed_ranks: Vec<(u32, String)>,
+    /// The settings are those of the process that answers now, as far as polls can tell.
+    has_settings: bool,
     polls_until_refresh: u32,
-    /// Why the last poll could not list the models.
-    models_error: Option<String>,
+    /// The patient fetch in flight, and when it began.
+    patient: Option<(Instant, AbortOnDropHandle<(Fetcher, Poll)>)>,
+    /// How long the last patient fetch took, while polls time out and patient fetches do not.
+    usual_delay: Duration,
+    /// Sends trial requests until one is answered.
+    trial: Option<AbortOnDropHandle<()>>,
 }
 
 /// The outcome of one poll.
@@ -50,13 +54,13 @@ pub(crate) struct Polled {
 impl Poller {
     pub(crate) fn new(spec: &EngineSpec) -> Self {
         Self {
-            pool: Engines::default(),
+            fetcher: Fetcher::new(spec),
             tracker: StatusTracker::new(initial_status(spec)),
-            kind: spec.entry.kind,
-            settings: Settings::default(),
-            listed_ranks: Vec::new(),
-            polls_until_refresh: 0,
-            models_error: None,
+            has_settings: false,
+            polls_until_refresh: POLLS_BETWEEN_REFRESHES,
+            patient: None,
+            usual_delay: Duration::ZERO,
+            trial: None,
         }
     }
 
@@ -67,88 +71,108 @@ impl Poller {
         credentials: &Credentials,
         clock: impl Fn() -> Now,
     ) -> Polled {
-        let (health, (ranks, models)) = match self.fetch(spec, credentials).await {
-            Ok(fetched) => (Health::Well, fetched),
-            Err(health) => (health, Default::default()),
-        };
-        self.polls_until_refresh = match health {
-            Health::Well => self.polls_until_refresh.checked_sub(1).unwrap_or(POLLS_BETWEEN_REFRESHES),
-            Health::Late(_) | Health::Broken(_) => 0,
-        };
-        let rank_count = if ranks.is_empty() { self.tracker.status().ranks.len() } else { ranks.len() };
-        let limits = Limits {
-            stuck_after_ms: millis(spec.entry.stuck_after),
-            bytes_per_token: spec.entry.kv_bytes_per_token,
-            max_sessions: session_limit(spec, rank_count).min(self.settings.max_sessions.unwrap_or(u32::MAX)),
-        };
-        let mut status = self.tracker.update(clock(), limits, Poll { health: health.clone(), ranks, models }).clone();
+        let poll = self.fetch(spec, credentials).await;
+        let health = poll.health.clone();
+        let is_as_slow_as_usual = matches!(health, Health::Late(_))
+            && self.patient.as_ref().is_some_and(|(began, _)| began.elapsed() < 2 * self.usual_delay);
+        if !is_as_slow_as_usual {
+            let rank_count = if poll.ranks.is_empty() { self.tracker.status().ranks.len() } else { poll.ranks.len() };
+            let reported_limit = self.fetcher.settings.max_sessions.unwrap_or(u32::MAX);
+            let limits = Limits {
+                stuck_after_ms: millis(spec.entry.stuck_after),
+                bytes_per_token: spec.entry.kv_bytes_per_token,
+                max_sessions: session_limit(spec, rank_count).min(reported_limit),
+            };
+            self.tracker.update(clock(), limits, poll);
+        }
+        let mut status = self.tracker.status().clone();
         self.add_settings(spec, &mut status);
+        self.try_if_stalled(spec, credentials, &status, clock());
         Polled { status, health }
     }
 
-    async fn fetch(
-        &mut self,
-        spec: &EngineSpec,
-        credentials: &Credentials,
-    ) -> Result<(RankMetrics, Option<Vec<Model>>), Health> {
-        let client =
-            StatusClient { pool: &self.pool, credentials, base_url: spec.entry.url.to_string(), timeout: TIMEOUT };
-        let is_down = self.tracker.status().state == State::Dead;
-        let kind = match (spec.entry.kind.or(self.kind.filter(|_| !is_down)), self.kind) {
-            (Some(kind), _) => kind,
-            (None, None) => detect(&client).await?.0,
-            // Of an engine that has served, its own routes give the better error.
-            (None, Some(last)) => match detect(&client).await {
-                Ok((kind, _)) => kind,
-                Err(timeout @ Health::Late(_)) => return Err(timeout),
-                Err(_) => last,
-            },
+    /// Metrics without progress may only be stale, and an engine that gets no requests would never refresh them.
+    fn try_if_stalled(&mut self, spec: &EngineSpec, credentials: &Credentials, status: &EngineStatus, now: Now) {
+        let Some(rank) = self.tracker.stalled_rank(now.mono, millis(spec.entry.stuck_after) / 2) else {
+            self.trial = None;
+            return;
         };
-        if self.kind.replace(kind) != Some(kind) {
-            self.settings = Settings::default();
+        if self.trial.take_if(|task| task.is_finished()).is_some() {
+            return self.tracker.distrust_metrics();
         }
-        let adapter = kind.adapter();
-        let (responses, models) = tokio::join!(get_all(&client, adapter.load_routes), list_models(&client));
-        let mut ranks = (adapter.read_load)(&responses?, &mut self.settings)?;
-        if self.polls_until_refresh == 0 {
-            (adapter.read_settings)(&get_all(&client, adapter.settings_routes).await?, &mut self.settings)?;
+        let model = status.models.first().filter(|_| self.trial.is_none() && status.serves_aggregated());
+        if let Some(model) = model.map(|model| model.id.clone()) {
+            let selector = self.fetcher.kind.map(|kind| kind.adapter().rank_selector);
+            let rank = selector.zip((status.ranks.len() > 1).then_some(rank));
+            let trial = Trial { url: spec.entry.url.to_string(), credentials: credentials.clone(), model, rank };
+            self.trial = Some(AbortOnDropHandle::new(tokio::spawn(trial.until_answered(self.fetcher.pool.clone()))));
         }
-        check_role(spec, self.settings.mode)?;
-        let connector = spec.entry.connector_for(Some(kind));
-        // Only the NIXL connectors show in the metrics, so their absence says nothing about another one.
-        let expects_nixl = connector.returns_parameters() && spec.entry.role != EngineRole::Both;
-        ranks.iter_mut().for_each(|(_, metrics)| metrics.keeps_kv &= expects_nixl);
-        // On every poll, because the ranks get new ids when the engine restarts.
-        if let Some(directory) = connector.protocol().rank_directory.filter(|_| spec.roles.contains(&Role::Prefill)) {
-            let (host, port) = bootstrap(spec, &self.settings);
-            // The bootstrap server speaks plain HTTP, so it must not get the engine's key.
-            let client =
-                StatusClient { credentials: &Credentials::default(), base_url: http::origin(&host, port), ..client };
-            let body = client.get(directory.route).await.map_err(|error| error.health(" (engine.bootstrap)"))?;
-            self.listed_ranks = (directory.parse)(&body);
-            if self.listed_ranks.is_empty() {
-                return Err(Health::Broken(format!("GET {}{} names no engine", client.base_url, directory.route)));
+    }
+
+    async fn fetch(&mut self, spec: &EngineSpec, credentials: &Credentials) -> Poll {
+        let patient = self.take_patient_fetch().await;
+        let is_full = !self.has_settings && !self.tracker.status().is_finishing;
+        let effort = Effort { timeout: TIMEOUT, detects: is_full, reads_settings: is_full };
+        let mut poll = self.fetcher.fetch(spec, credentials, effort).await;
+        let is_late = matches!(poll.health, Health::Late(_));
+        match (&poll.health, patient) {
+            (Health::Late(_), Some((took, patient))) => (self.usual_delay, poll) = (took, patient),
+            (Health::Late(_), None) => {}
+            (Health::Well, _) => (self.has_settings, self.usual_delay) = (self.has_settings || is_full, Duration::ZERO),
+            (Health::Broken(_), _) => {
+                (self.has_settings, self.usual_delay, self.patient) = (false, Duration::ZERO, None)
             }
         }
-        self.models_error = models.as_ref().err().cloned();
-        let mut models = models.ok();
-        models.iter_mut().flatten().for_each(adapter.normalize_model);
-        Ok((ranks, models))
+        self.polls_until_refresh = self.polls_until_refresh.saturating_sub(1);
+        if self.patient.is_none() && (is_late || self.has_settings && self.polls_until_refresh == 0) {
+            self.start_patient_fetch(spec.clone(), credentials.clone());
+        }
+        poll
+    }
+
+    fn start_patient_fetch(&mut self, spec: EngineSpec, credentials: Credentials) {
+        let mut fetcher = self.fetcher.clone();
+        let effort =
+            Effort { timeout: spec.entry.stuck_after * PATIENCE, detects: !self.has_settings, reads_settings: true };
+        let task = tokio::spawn(async move {
+            let poll = fetcher.fetch(&spec, &credentials, effort).await;
+            (fetcher, poll)
+        });
+        self.patient = Some((Instant::now(), AbortOnDropHandle::new(task)));
+        self.polls_until_refresh = POLLS_BETWEEN_REFRESHES;
+    }
+
+    /// Adopts the settings of a patient fetch that has succeeded, and returns its duration and result.
+    async fn take_patient_fetch(&mut self) -> Option<(Duration, Poll)> {
+        let (began, task) = self.patient.take_if(|(_, task)| task.is_finished())?;
+        let (fetcher, poll) = task.await.ok()?;
+        match poll.health {
+            Health::Well => {
+                (self.fetcher, self.has_settings) = (fetcher, true);
+                return Some((began.elapsed(), poll));
+            }
+            // The next poll meets the same problem, if it lasts.
+            Health::Broken(_) => self.has_settings = false,
+            Health::Late(_) => {}
+        }
+        self.usual_delay = Duration::ZERO;
+        None
     }
 
     /// Adds how the engine was started to its status: what it reported, and what the configuration says.
     fn add_settings(&self, spec: &EngineSpec, status: &mut EngineStatus) {
-        let (entry, settings) = (&spec.entry, &self.settings);
+        let (entry, Fetcher { kind, settings, listed_ranks, .. }) = (&spec.entry, &self.fetcher);
         let mut facts = settings.facts.clone();
         facts.extend(entry.facts.clone());
         facts.retain(|_, value| !value.is_empty());
-        let connector = entry.connector_for(self.kind);
-        status.kind = self.kind.map_or("", EngineKind::as_str).to_owned();
+        let connector = entry.connector_for(*kind);
+        status.kind = kind.map_or("", EngineKind::as_str).to_owned();
+        status.version = settings.facts.get("version").cloned().unwrap_or_default();
         status.pairing = Pairing {
             connector,
             facts,
-            bootstrap: connector.is_concurrent().then(|| bootstrap(spec, settings)),
-            ranks: self.listed_ranks.clone(),
+            bootstrap: connector.is_concurrent().then(|| self.fetcher.bootstrap(spec)),
+            ranks: listed_ranks.clone(),
             max_prompt_tokens: settings.max_prompt_tokens,
         };
         status.lacks_prefix_cache = settings.lacks_prefix_cache;
@@ -168,9 +192,26 @@ impl Poller {
             }
             Mode::Only(_) => {}
         }
-        if let Some(error) = self.models_error.as_ref().filter(|_| is_up && status.models.is_empty()) {
-            status.detail.clone_from(error);
+        if let Some(problem) = self.problem(status).filter(|_| is_up) {
+            status.detail = problem;
         }
+    }
+
+    /// What explains the state of an engine that is up better than its metrics can.
+    fn problem(&self, status: &EngineStatus) -> Option<String> {
+        let Fetcher { kind, settings, models_error, load_error, .. } = &self.fetcher;
+        let too_old = kind.zip(settings.version()).and_then(|(kind, version)| {
+            let (name, oldest) = (kind.as_str(), kind.adapter().oldest_version);
+            (version < oldest).then(|| {
+                format!(
+                    "{name} {version} is older than {oldest}, the oldest supported version; Seam may not see its load \
+                     or speed, so upgrade it"
+                )
+            })
+        });
+        let no_load =
+            || Some(format!("its load is unknown: {}", load_error.as_ref().filter(|_| !status.load.is_read)?));
+        models_error.clone().filter(|_| status.models.is_empty()).or(too_old).or_else(no_load)
     }
 }
 
@@ -192,92 +233,4 @@ pub(super) fn initial_status(spec: &EngineSpec) -> EngineStatus {
 pub(super) fn session_limit(spec: &EngineSpec, ranks: usize) -> u32 {
     let by_default = DEFAULT_SESSIONS_PER_RANK.saturating_mul(ranks.max(1) as u32);
     if spec.roles.contains(&Role::Decode) { spec.max_sessions.unwrap_or(by_default) } else { 0 }
-}
-
-fn check_role(spec: &EngineSpec, mode: Mode) -> Result<(), Health> {
-    let Mode::Only(role) = mode else { return Ok(()) };
-    if spec.roles.contains(&role) && spec.entry.role != EngineRole::Both {
-        return Ok(());
-    }
-    let started_as = if role == Role::Prefill { "prefill" } else { "decode" };
-    Err(Health::Broken(match spec.is_section {
-        true => format!("wrong role: it runs in the mode {started_as}, which node.roles does not name"),
-        false => {
-            format!("wrong role: it runs in the mode {started_as}, but is listed with the role {}", spec.entry.role)
-        }
-    }))
-}
-
-/// Where decode engines reach a prefill engine: as configured, or at its bootstrap port on its advertised host.
-fn bootstrap(spec: &EngineSpec, settings: &Settings) -> (String, u16) {
-    match &spec.entry.bootstrap {
-        Some(url) => (url.host().to_owned(), url.port()),
-        None => (spec.address.host().to_owned(), settings.bootstrap_port.unwrap_or(BOOTSTRAP_PORT)),
-    }
-}
-
-/// Finds out which kind of engine a server is, and its mode.
-pub(crate) async fn detect(client: &StatusClient<'_>) -> Result<(EngineKind, Mode), Health> {
-    let routes: Vec<_> = EngineKind::ALL.iter().flat_map(|kind| kind.adapter().detect_routes).copied().collect();
-    let results = join_all(routes.iter().map(|route| client.get(route))).await;
-    let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
-    let problem = why_undetected(&errors);
-    let responses = responses(client, &routes, results);
-    let detected = EngineKind::ALL.iter().find_map(|kind| Some((*kind, (kind.adapter().detect)(&responses)?)));
-    detected.ok_or(problem)
-}
-
-/// The most specific explanation that these errors allow.
-fn why_undetected(errors: &[&StatusError]) -> Health {
-    let find = |is_it: fn(&StatusError) -> bool| errors.iter().find(|error| is_it(error));
-    if let Some(error) =
-        find(|error| matches!(error, StatusError::IsGateway | StatusError::Unauthorized(_) | StatusError::WrongKey(_)))
-    {
-        error.health("")
-    } else if find(|error| matches!(error, StatusError::Status(_, StatusCode::SERVICE_UNAVAILABLE))).is_some() {
-        Health::Broken("it responds with 503 Service Unavailable; it is probably still loading".to_owned())
-    } else if let Some(StatusError::NoResponse(_, cause)) = find(|error| matches!(error, StatusError::NoResponse(..))) {
-        let is_plain_http = cause.to_string().contains("InvalidContentType");
-        let hint = if is_plain_http {
-            "it does not speak TLS, so use http://"
-        } else {
-            "it is still loading, or the URL is wrong"
-        };
-        let message = format!("{cause}; {hint}");
-        if matches!(cause, NoAnswer::Late(_)) { Health::Late(message) } else { Health::Broken(message) }
-    } else {
-        let kinds: Vec<_> = EngineKind::ALL.iter().map(|kind| kind.as_str()).collect();
-        Health::Broken(format!("wrong URL: the server there is not an engine of a known kind ({})", kinds.join(", ")))
-    }
-}
-
-/// Lists the models. All kinds serve this route in OpenAI's form.
-pub(crate) async fn list_models(client: &StatusClient<'_>) -> Result<Vec<Model>, String> {
-    let body = client.get("/v1/models").await.map_err(|error| error.to_string())?;
-    parse_models(&body, wall_ms() / 1_000).map_err(|why| format!("GET {}/v1/models: {why}", client.base_url))
-}
-
-async fn get_all(client: &StatusClient<'_>, routes: &[&'static str]) -> Result<Responses, Health> {
-    let results = join_all(routes.iter().map(|route| client.get(route))).await;
-    // A gateway passes an engine's health check too.
-    if results.iter().any(|result| matches!(result, Err(StatusError::IsGateway))) {
-        return Err(StatusError::IsGateway.health(""));
-    }
-    Ok(responses(client, routes, results))
-}
-
-fn responses(
-    client: &StatusClient<'_>,
-    routes: &[&'static str],
-    results: Vec<Result<bytes::Bytes, StatusError>>,
-) -> Responses {
-    let results = results.into_iter().map(|result| {
-        result.map_err(|error| match error {
-            StatusError::Status(_, StatusCode::SERVICE_UNAVAILABLE) => {
-                error.health("; it is still loading, or has failed")
-            }
-            _ => error.health(""),
-        })
-    });
-    Responses { base_url: client.base_url.clone(), by_route: routes.iter().copied().zip(results).collect() }
 }

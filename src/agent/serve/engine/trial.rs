@@ -1,5 +1,5 @@
-//! Sends a few tokens of Seam's own to an engine that is avoided as slow. It gets no requests, so without these only a
-//! client could find out that it has recovered.
+//! Asks an engine that is avoided as slow, silent or stuck for a few tokens. It gets no requests, so without these only
+//! a client could find out that it has recovered.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,43 +11,52 @@ use hyper::header::CONTENT_TYPE;
 use tokio::sync::watch;
 
 use super::MAX_RESPONSE_BYTES;
+use crate::agent::clock::wall_ms;
 use crate::agent::links::Links;
-use crate::agent::serve::http::{self, Engines};
+use crate::agent::serve::http::{self, Engines, NoAnswer};
 use crate::config::AgentConfig;
 use crate::engines::adapter::RankSelector;
 use crate::engines::{Credentials, EngineKind, State};
-use crate::routing::Route;
+use crate::routing::{Input, Route};
 
 /// Well below the time for which a token time stays valid.
 const INTERVAL: Duration = Duration::from_secs(5);
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// Enough for a token time of their own.
 const TOKENS: u32 = 8;
 
-struct Trial {
-    url: String,
-    credentials: Credentials,
-    model: String,
-    rank: Option<(RankSelector, u32)>,
+pub(super) struct Trial {
+    pub(super) url: String,
+    pub(super) credentials: Credentials,
+    pub(super) model: String,
+    pub(super) rank: Option<(RankSelector, u32)>,
 }
 
-/// Tries the idle endpoints that this agent's policy or its router counts as slow; never returns. The result shows in
-/// the engines' metrics.
+/// Tries the endpoints that this agent's policy or its router avoids; never returns. The speed shows in the engines'
+/// metrics.
 pub(crate) async fn run(links: Arc<Links>, config: watch::Receiver<Arc<AgentConfig>>) {
     let pool = Engines::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let config = config.borrow().clone();
-        let mut trials = hosted(&links, &config).await;
+        let mut trials = Vec::from_iter(hosted(&links, &config).await.into_iter().map(|trial| (None, trial)));
         if links.gateway.get().is_some() {
-            trials.extend(links.router.read(|fleet, _| fleet.idle_slow_ranks()).into_iter().map(
-                |(engine, rank, model)| {
+            trials.extend(links.router.read(|fleet, _| fleet.ranks_to_try()).into_iter().map(
+                |(endpoint, engine, rank, model)| {
                     let rank = engine.kind.map(|kind: EngineKind| kind.adapter().rank_selector).zip(rank);
-                    Trial { url: engine.url.clone(), credentials: engine.credentials.clone(), model, rank }
+                    (
+                        Some(endpoint),
+                        Trial { url: engine.url.clone(), credentials: engine.credentials.clone(), model, rank },
+                    )
                 },
             ));
         }
-        join_all(trials.into_iter().map(|trial| trial.send(&pool, links.clock.now().wall_ms))).await;
+        join_all(trials.iter().map(|(endpoint, trial)| async {
+            if let Some((endpoint, is_answered)) = endpoint.zip(trial.send(&pool).await) {
+                links.router.report(Input::Trial { endpoint, is_answered });
+            }
+        }))
+        .await;
     }
 }
 
@@ -74,11 +83,18 @@ async fn hosted(links: &Links, config: &AgentConfig) -> Vec<Trial> {
 }
 
 impl Trial {
-    async fn send(self, pool: &Engines, wall_ms: u64) {
+    pub(super) async fn until_answered(self, pool: Arc<Engines>) {
+        while self.send(&pool).await != Some(true) {
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    /// Whether it was answered in time; `None` if it failed in another way.
+    async fn send(&self, pool: &Engines) -> Option<bool> {
         let url = format!("{}{}", self.url, Route::Completions.path());
         let mut request = http::request(Method::POST, &url, self.credentials.key.as_ref())
             .header(CONTENT_TYPE, "application/json")
-            .header("x-request-id", format!("seam-trial-{wall_ms}-{}", self.rank.map_or(0, |(_, rank)| rank)));
+            .header("x-request-id", format!("seam-trial-{}-{}", wall_ms(), self.rank.map_or(0, |(_, rank)| rank)));
         let mut body =
             serde_json::json!({"model": self.model, "prompt": "1 2 3", "max_tokens": TOKENS, "ignore_eos": true});
         match (self.rank, body.as_object_mut()) {
@@ -88,7 +104,11 @@ impl Trial {
         }
         let request = request.body(Full::from(body.to_string().into_bytes()));
         let response = http::ask((pool, self.credentials.ca.as_ref()), request, MAX_RESPONSE_BYTES, TIMEOUT).await;
-        let result = response.map_or_else(|error| error.to_string(), |(status, _)| status.to_string());
-        tracing::debug!(url, result, "sent a trial request to a slow engine");
+        let result = response.as_ref().map_or_else(ToString::to_string, |(status, _)| status.to_string());
+        tracing::debug!(url, result, "sent a trial request");
+        match response {
+            Ok((status, _)) => status.is_success().then_some(true),
+            Err(error) => matches!(error, NoAnswer::Late(_)).then_some(false),
+        }
     }
 }

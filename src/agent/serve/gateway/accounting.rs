@@ -4,8 +4,10 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use tokio::time::Instant;
 
+use super::error::GatewayError;
 use super::intake::Caller;
 use super::stream_start::ABORTED;
 use super::{Gateway, log, traces};
@@ -13,6 +15,9 @@ use crate::routing::{Attempt, Demand, RequestRecord, ServingMode, Span, Trace};
 
 /// The attempts kept over all parts of a request. As many again are kept if they failed.
 const MAX_ATTEMPTS: usize = 16;
+
+/// The most of an unknown path that a record keeps.
+const MAX_PATH_CHARS: usize = 100;
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +29,8 @@ pub(super) enum Ending<'a> {
     EngineDisconnected,
     EngineStalled,
     EngineAborted,
+    /// The engine ended a stream with an error event.
+    EngineFailed,
     /// One of several choices failed after the stream had begun.
     ChoiceFailed,
     ClientLeft,
@@ -39,6 +46,7 @@ impl Ending<'_> {
             Self::EngineDisconnected => "the engine broke off",
             Self::EngineStalled => "the engine fell silent",
             Self::EngineAborted => ABORTED,
+            Self::EngineFailed => "the engine failed during the response",
             Self::ChoiceFailed => "one of its choices came to nothing",
             Self::ClientLeft => "the client left",
         }
@@ -46,7 +54,14 @@ impl Ending<'_> {
     }
 
     fn is_broken(self) -> bool {
-        matches!(self, Self::EngineDisconnected | Self::EngineStalled | Self::EngineAborted | Self::ChoiceFailed)
+        matches!(
+            self,
+            Self::EngineDisconnected
+                | Self::EngineStalled
+                | Self::EngineAborted
+                | Self::EngineFailed
+                | Self::ChoiceFailed
+        )
     }
 }
 
@@ -58,10 +73,18 @@ pub(super) struct Accounting {
     /// Set for one part of a request that is served in parts. A part adds its attempts, and is not counted itself.
     choice: Option<usize>,
     span: Option<Span>,
+    /// Its model, if that is a known one. Metrics must not have names that clients make up.
+    model: Option<Arc<str>>,
 }
 
 impl Accounting {
-    pub(super) fn open(gateway: &Arc<Gateway>, id: &str, caller: &Caller, demand: &Demand, span: Option<Span>) -> Self {
+    pub(super) fn open(
+        gateway: &Arc<Gateway>,
+        id: &str,
+        caller: &Caller,
+        (demand, is_known_model): (&Demand, bool),
+        span: Option<Span>,
+    ) -> Self {
         let entry = gateway.links.gateway_log.add(RequestRecord {
             request_id: id.to_owned(),
             ts: caller.arrived.wall_ms,
@@ -80,12 +103,19 @@ impl Accounting {
             tries: Vec::new(),
         });
         let arrived = gateway.links.clock.instant(caller.arrived.mono);
-        Self { gateway: gateway.clone(), entry, arrived, choice: None, span }
+        Self {
+            gateway: gateway.clone(),
+            entry,
+            arrived,
+            choice: None,
+            span,
+            model: demand.model.clone().filter(|_| is_known_model),
+        }
     }
 
     pub(super) fn for_choice(&self, index: usize) -> Self {
         let (gateway, entry) = (self.gateway.clone(), self.entry.clone());
-        Self { gateway, entry, arrived: self.arrived, choice: Some(index), span: None }
+        Self { gateway, entry, arrived: self.arrived, choice: Some(index), span: None, model: None }
     }
 
     pub(super) fn add_trace(&self, Trace { mode, not_split, attempts }: Trace) {
@@ -115,6 +145,9 @@ impl Accounting {
         metrics.gateway_answered(&record.workload, record.status, record.way, record.why);
         if status.is_success() {
             metrics.gateway_first_token(&record.workload, elapsed);
+        }
+        if let Some(model) = &self.model {
+            metrics.gateway_model_answered(model, record.status, status.is_success().then_some(elapsed));
         }
     }
 
@@ -163,6 +196,41 @@ impl Drop for Accounting {
     fn drop(&mut self) {
         self.close(Ending::ClientLeft);
     }
+}
+
+/// Responds to a request that was not routed, and keeps a record of it. `client` is the name of its key.
+pub(super) fn refuse(gateway: &Gateway, id: &str, sender: (&str, Option<String>), error: GatewayError) -> Response {
+    gateway.links.metrics.gateway_answered(&gateway.default_workload(), error.status.as_u16(), None, None);
+    tracing::info!(request_id = id, status = error.status.as_u16(), why = error.message, "request refused");
+    refuse_uncounted(gateway, id, sender, error)
+}
+
+/// The same for a request that asked for nothing that the gateway serves.
+pub(super) fn refuse_uncounted(
+    gateway: &Gateway,
+    id: &str,
+    (path, client): (&str, Option<String>),
+    error: GatewayError,
+) -> Response {
+    let status = error.status.as_u16();
+    gateway.links.gateway_log.add(RequestRecord {
+        request_id: id.to_owned(),
+        ts: gateway.links.clock.now().wall_ms,
+        gateway: gateway.node.clone(),
+        client,
+        route: path.chars().take(MAX_PATH_CHARS).collect(),
+        workload: gateway.default_workload(),
+        model: None,
+        tokens: 0,
+        status,
+        way: None,
+        why: None,
+        ended: Some(Ending::Rejected(&error.message).text(status)),
+        first_byte_ms: None,
+        total_ms: None,
+        tries: Vec::new(),
+    });
+    error.into_response()
 }
 
 fn millis(elapsed: Duration) -> f64 {

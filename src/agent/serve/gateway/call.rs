@@ -9,23 +9,25 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Frame;
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use hyper::body::{Body as _, Frame};
+use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::intake::Caller;
-use super::stream_start::{ABORTED, StreamStart, output_tokens, stream_start, was_aborted};
+use super::stream_start::{
+    ABORTED, StreamStart, failed_response, is_error_event, output_tokens, stream_start, was_aborted,
+};
 use super::{FromEngine, Gateway, headers};
-use crate::agent::serve::http::Answer;
+use crate::agent::serve::http::{Answer, NewConnection, Reach};
 use crate::engines::adapter::RankSelector;
-use crate::routing::{Additions, Cause, Demand, Failure, Fleet, Leg, Request, Target};
+use crate::engines::{EngineKind, Features, errors};
+use crate::routing::{Additions, Cause, Demand, Failure, Fleet, Leg, Lookup, Pieces, Request, Route, Target};
 
 /// The limit on a response that is read whole. A prefill response may have the logprobs of its prompt.
 const MAX_BUFFERED: usize = 64 << 20;
 /// The limit on an error response. It is kept in case no other engine does better.
 pub(super) const MAX_ERROR: usize = 1 << 20;
-/// How long an engine may download a request's media, in milliseconds. vLLM allows 30 s for each item.
-const MEDIA_FETCH_MS: u64 = 120_000;
 /// The limit on the start of a stream that is held back until it has content.
 const MAX_HELD_BACK: usize = 256 << 10;
 /// How often it is checked whether the engine has lost the request.
@@ -40,6 +42,8 @@ pub(super) struct Call<'a> {
     attempt: &'a str,
     /// The index of the rank that has to serve it.
     pub(super) rank: Option<u32>,
+    /// An earlier attempt has found a kept connection closed.
+    pub(super) needs_new_connection: bool,
 }
 
 /// Why a call failed, with the engine's error response if there was one.
@@ -79,7 +83,7 @@ impl<'a> Call<'a> {
         attempt: &'a str,
     ) -> Self {
         let rank = target.rank.filter(|rank| rank.count > 1).map(|rank| rank.index);
-        Self { gateway, target, request, caller, attempt, rank }
+        Self { gateway, target, request, caller, attempt, rank, needs_new_connection: false }
     }
 
     /// Sends a prefill leg, and returns its whole response.
@@ -92,15 +96,15 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Sends a leg, and waits for the first bytes of its response. A client error counts as a response.
+    /// Sends a leg, and waits for the first bytes of its response. A client error may count as a response.
     pub(super) async fn start(&self, leg: Leg<'_>) -> Result<Outcome<Started>, CallError> {
         let started = async {
             let response = self.send(leg, false).await?;
-            if self.engine_failure(response.status()).is_some() || self.may_fit_elsewhere(response.status(), false) {
+            if self.may_be_engines_fault(&response) {
                 return self.blame(collect(response, MAX_ERROR).await?, false);
             }
             let (parts, mut rest) = response.into_parts();
-            let is_stream = headers::is_stream(&parts.headers);
+            let (route, is_stream) = (self.request.demand.route, headers::is_stream(&parts.headers));
             let mut start = Bytes::new();
             loop {
                 let frame = rest.frame().await.transpose();
@@ -108,13 +112,20 @@ impl<'a> Call<'a> {
                     frame.map_err(|error| Cause::Disconnected.because(format!("the response never began: {error}")))?;
                 let Some(data) = frame.and_then(|frame| frame.into_data().ok()) else { break };
                 start = if start.is_empty() { data } else { [start, data].concat().into() };
-                match if is_stream { stream_start(&start) } else { StreamStart::Content } {
+                let found = match route {
+                    _ if is_stream => stream_start(&start),
+                    // Its status follows the tools and instructions of the request.
+                    Route::Responses if !rest.is_end_stream() => StreamStart::Preamble,
+                    Route::Responses => failed_response(&start).map_or(StreamStart::Content, StreamStart::Error),
+                    _ => StreamStart::Content,
+                };
+                match found {
                     StreamStart::Preamble if start.len() < MAX_HELD_BACK => {}
                     StreamStart::Preamble | StreamStart::Content => break,
-                    StreamStart::Error(error) => return self.blame(error_response(&error), false),
+                    StreamStart::Error(event) => return self.blame(error_response(route, &event), false),
                 }
             }
-            if start.is_empty() && parts.status.is_success() && !self.request.demand.route.is_auxiliary() {
+            if start.is_empty() && parts.status.is_success() && !route.is_auxiliary() {
                 return Err(Cause::Disconnected.because("the response is empty").into());
             }
             if was_aborted(&start) {
@@ -130,27 +141,28 @@ impl<'a> Call<'a> {
     /// As [`start`](Self::start), but only a success counts as served.
     pub(super) async fn start_successfully(&self, leg: Leg<'_>) -> Result<Outcome<Started>, CallError> {
         match self.start(leg).await? {
-            Outcome::Served(started) if !started.parts.status.is_success() => {
-                Ok(Outcome::ClientError(Box::new(self.read_rest(started).await?)))
+            Outcome::Served(mut started) if !started.parts.status.is_success() => {
+                let body = self.read_rest(&mut started).await?;
+                Ok(Outcome::ClientError(Box::new(Response::from_parts(started.parts, body))))
             }
             outcome => Ok(outcome),
         }
     }
 
     /// Reads a response to its end, and checks that it has no error.
-    pub(super) async fn finish(&self, started: Started) -> Result<(), CallError> {
-        let body = self.read_rest(started).await?.into_body();
-        let mut lines = body.split_inclusive(|byte| *byte == b'\n');
-        if was_aborted(&body) || lines.any(|line| matches!(stream_start(line), StreamStart::Error(_))) {
+    pub(super) async fn finish(&self, mut started: Started) -> Result<Bytes, CallError> {
+        let body = self.read_rest(&mut started).await?;
+        if was_aborted(&body) || body.split_inclusive(|byte| *byte == b'\n').any(is_error_event) {
             return Err(Cause::ServerError.because("the response failed after it had begun").into());
         }
-        Ok(())
+        Ok(body)
     }
 
-    async fn read_rest(&self, Started { parts, first, rest, .. }: Started) -> Result<Response<Bytes>, CallError> {
-        let first = first.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
-        let rest = pin!(async { Ok(collect(Response::from_parts(parts, rest), MAX_BUFFERED).await?) });
-        Ok(self.unless_lost(rest).await?.map(|rest| [first, rest].concat().into()))
+    /// Takes the whole body out of a response.
+    pub(super) async fn read_rest(&self, started: &mut Started) -> Result<Bytes, CallError> {
+        let first = started.first.take().and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+        let rest = pin!(async { Ok(collect_body(&mut started.rest, MAX_BUFFERED).await?) });
+        Ok([first, self.unless_lost(rest).await?].concat().into())
     }
 
     pub(super) async fn read_whole(&self, leg: Leg<'_>) -> Result<Response<Bytes>, CallError> {
@@ -163,13 +175,13 @@ impl<'a> Call<'a> {
         mut work: impl Future<Output = Result<T, CallError>> + Unpin,
     ) -> Result<T, CallError> {
         let links = &self.gateway.links;
-        let since = links.clock.now().mono.plus_ms(if self.request.fetches_media { MEDIA_FETCH_MS } else { 0 });
+        let sent = (links.clock.now().mono, self.request.fetches_media);
         loop {
             if let Ok(result) = timeout(LOSS_CHECK_INTERVAL, &mut work).await {
                 return result;
             }
             let Target { endpoint, rank, .. } = self.target;
-            if let Some(why) = links.router.read(|fleet, now| fleet.loss(now, *endpoint, rank.is_some(), since)) {
+            if let Some(why) = links.router.read(|fleet, now| fleet.loss(now, *endpoint, rank.is_some(), sent)) {
                 return Err(Cause::Lost.because(why).into());
             }
         }
@@ -177,70 +189,136 @@ impl<'a> Call<'a> {
 
     /// `is_read_here`: the gateway parses the response, so it must not be compressed.
     async fn send(&self, leg: Leg<'_>, is_read_here: bool) -> Result<Response<Answer>, Failure> {
+        let (pool, ca) = (&self.gateway.pool, self.target.engine.credentials.ca.as_ref());
+        let error = match pool.send(self.build(leg, is_read_here, self.needs_new_connection)?, ca).await {
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        };
+        let cause = match (error.reach, leg) {
+            (Reach::Unreached, _) => Cause::Connect,
+            (Reach::Sent, _) => Cause::Disconnected,
+            (Reach::Stale, Leg::Aggregated | Leg::Prefill | Leg::PrefillToCache) => {
+                // If that fails too, the first request may have crashed the engine.
+                let again = Box::pin(pool.send(self.build(leg, is_read_here, true)?, ca)).await;
+                return again.map_err(|_| Cause::Disconnected.because(error.how));
+            }
+            // In case it did arrive, a KV cache must not be asked for twice.
+            (Reach::Stale, Leg::Decode { .. } | Leg::Discard { .. } | Leg::Concurrent(_)) => Cause::StaleConnection,
+        };
+        Err(cause.because(error.how))
+    }
+
+    fn build(
+        &self,
+        leg: Leg<'_>,
+        is_read_here: bool,
+        needs_new_connection: bool,
+    ) -> Result<hyper::Request<Full<Pieces>>, Failure> {
         let (engine, route) = (&self.target.engine, self.request.demand.route);
         let mut headers = headers::to_engine(&self.caller.headers, self.attempt, &self.gateway.node, is_read_here);
         headers::authorize(&mut headers, &engine.credentials, self.caller.name.is_some());
-        let priority = engine.priority.of(self.caller.class.urgency).filter(|_| !route.is_auxiliary());
-        let mut additions = Additions { priority, rank: None };
-        match self.rank.zip(engine.kind).map(|(rank, kind)| (kind.adapter().rank_selector, rank)) {
-            Some((RankSelector::Header(name), rank)) => _ = headers.insert(name, HeaderValue::from(rank)),
-            Some((RankSelector::BodyField(name), rank)) => additions.rank = Some((name, rank)),
-            None => {}
+        let priority = engine.priority.of(self.caller.class.urgency).filter(|_| !route.only_tokenizes());
+        let in_body = priority.filter(|_| self.request.is_json());
+        let mut additions = Additions { priority: in_body, ignores_stops: true, ..Additions::default() };
+        if let Some(adapter) = engine.kind.map(EngineKind::adapter) {
+            match (adapter.rank_selector, self.rank) {
+                (RankSelector::Header(name), Some(rank)) => _ = headers.insert(name, HeaderValue::from(rank)),
+                (RankSelector::BodyField(name), Some(rank)) => additions.rank = Some((name, rank)),
+                (_, None) => {}
+            }
+            if let Some((name, priority)) = adapter.priority_header.zip(priority) {
+                headers.insert(name, HeaderValue::from(u16::from(priority)));
+            }
+            // The field also becomes the id of the response, so it is left to the engine unless the client has an id.
+            let id_field = adapter.request_id_field.filter(|(_, paths)| paths.contains(&route.path()));
+            additions.request_id = id_field.filter(|_| self.caller.id.is_some()).map(|(name, _)| (name, self.attempt));
         }
         let mut request = hyper::Request::post([&engine.url, route.path()].concat())
             .body(Full::new(self.request.body(leg, additions)))
-            .map_err(|error| Cause::Disconnected.because(error.to_string()))?;
+            .map_err(|error| Cause::Connect.because(error.to_string()))?;
         *request.headers_mut() = headers;
-        let response = self.gateway.pool.send(request, engine.credentials.ca.as_ref()).await;
-        response
-            .map_err(|error| if error.is_unreached { Cause::Connect } else { Cause::Disconnected }.because(error.how))
+        if needs_new_connection {
+            request.extensions_mut().insert(NewConnection);
+        }
+        Ok(request)
+    }
+
+    /// Whether the body of a response has to be read to know whose fault it is. Other errors go to the client as they
+    /// come, because they may quote a request of any size.
+    fn may_be_engines_fault(&self, response: &Response<Answer>) -> bool {
+        let is_small = || response.body().size_hint().lower() <= MAX_ERROR as u64;
+        let may_be_wrapped = self.request.demand.route == Route::Responses;
+        self.cause(response.status()).is_some()
+            || response.status() == StatusCode::BAD_REQUEST
+                && is_small()
+                && (may_be_wrapped || self.fits_elsewhere(false))
     }
 
     /// The failure that a status means; `None` for a success, or if the client is at fault.
-    fn engine_failure(&self, status: StatusCode) -> Option<Failure> {
-        let Demand { route, previous_response, .. } = self.request.demand;
+    fn cause(&self, status: StatusCode) -> Option<Cause> {
+        let Demand { route, previous_response, lookup, .. } = self.request.demand;
         // Only one engine has a stored response, and this gateway may not know which.
         let may_be_elsewhere = route.is_auxiliary() || route.is_native() || previous_response.is_some();
-        let cause = match status {
+        Some(match status {
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => Cause::Overloaded,
+            StatusCode::NOT_FOUND if lookup == Lookup::Unknown => Cause::NoModel,
             StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED if may_be_elsewhere => Cause::Unsupported,
+            StatusCode::NOT_FOUND if lookup != Lookup::Listed => Cause::NoModel,
             // Engines do not redirect, but a proxy in front of one may.
             status if status.is_server_error() || status.is_redirection() => Cause::ServerError,
             _ => return None,
-        };
-        Some(cause.because(format!("the engine returned {status}")))
+        })
     }
 
-    /// Whether a request that got this status may be too long for this engine, but not for another.
-    fn may_fit_elsewhere(&self, status: StatusCode, is_prefill: bool) -> bool {
+    /// Whether a request that is too long for this engine is not for another.
+    fn fits_elsewhere(&self, is_prefill: bool) -> bool {
         let longer = |fleet: &Fleet, _| fleet.longer_context(&self.request.demand, self.target, is_prefill);
-        status == StatusCode::BAD_REQUEST && self.gateway.links.router.read(longer).is_some()
+        self.gateway.links.router.read(longer).is_some()
     }
 
     /// Decides whether an error response is the engine's fault or the client's.
-    fn blame<T>(&self, response: Response<Bytes>, is_prefill: bool) -> Result<Outcome<T>, CallError> {
-        let is_too_long = is_about_length(response.body()) && self.may_fit_elsewhere(response.status(), is_prefill);
-        let too_long =
-            || is_too_long.then(|| Cause::TooLong.because("the request exceeds the engine's context length"));
-        match self.engine_failure(response.status()).or_else(too_long) {
-            Some(failure) => Err(CallError { failure, response: Some(Box::new(response)) }),
-            None => Ok(Outcome::ClientError(Box::new(response))),
+    fn blame<T>(&self, mut response: Response<Bytes>, is_prefill: bool) -> Result<Outcome<T>, CallError> {
+        let demand = &self.request.demand;
+        if demand.route == Route::Responses && response.status() == StatusCode::BAD_REQUEST {
+            let wrapped = serde_json::from_slice(response.body()).ok().as_ref().and_then(errors::wrapped_status);
+            *response.status_mut() = wrapped.and_then(|it| StatusCode::from_u16(it).ok()).unwrap_or(response.status());
         }
+        let (status, body) = (response.status(), response.body());
+        let crash_message = self.target.engine.kind.and_then(|kind| kind.adapter().crash_message);
+        let has_crashed = || crash_message.is_some_and(|text| memchr::memmem::find(body, text.as_bytes()).is_some());
+        let failure = match self.cause(status) {
+            Some(Cause::ServerError) if has_crashed() => Cause::Disconnected.because("the engine has crashed"),
+            // The other server errors come from proxies, and say nothing about the request.
+            Some(cause) => Failure {
+                signature: (status == StatusCode::INTERNAL_SERVER_ERROR).then(|| errors::signature(500, body)),
+                ..cause.because(format!("the engine returned {status}"))
+            },
+            None if status != StatusCode::BAD_REQUEST => return Ok(Outcome::ClientError(Box::new(response))),
+            None if errors::is_about_length(body) && self.fits_elsewhere(is_prefill) => {
+                Cause::TooLong.because("the request exceeds the engine's context length")
+            }
+            None if is_prefill && demand.features.intersects(Features::NEED_OUTPUT) => {
+                Cause::Unsupported.because("the engine rejected the request when it was limited to one token")
+            }
+            None => return Ok(Outcome::ClientError(Box::new(response))),
+        };
+        Err(CallError { failure, response: Some(Box::new(response)) })
     }
 }
 
-/// Engines give this error no code of its own.
-fn is_about_length(error: &[u8]) -> bool {
-    const PHRASES: [&str; 4] = ["context length", "model length", "max_model_len", "maximum allowed length"];
-    PHRASES.iter().any(|phrase| memchr::memmem::find(error, phrase.as_bytes()).is_some())
-}
-
-/// The response that an engine would have sent for this error, had it not already sent 200 and begun a stream.
-fn error_response(error: &serde_json::Value) -> Response<Bytes> {
-    let code = error.get("code").and_then(serde_json::Value::as_u64).and_then(|code| u16::try_from(code).ok());
-    let status = code.and_then(|code| StatusCode::from_u16(code).ok()).filter(|status| status.as_u16() >= 400);
-    let mut response = Response::new(Bytes::from(serde_json::json!({ "error": error }).to_string()));
-    *response.status_mut() = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+/// The response that an engine would have sent for this error, had it not already sent 200.
+fn error_response(route: Route, event: &Value) -> Response<Bytes> {
+    let error = errors::error_object(event);
+    let body = match route {
+        Route::Messages => json!({"type": "error", "error": error}),
+        _ if error.get("response").or(error.get("output")).is_some() => {
+            json!({"error": {"message": "the response failed"}})
+        }
+        _ => json!({"error": error}),
+    };
+    let mut response = Response::new(Bytes::from(body.to_string()));
+    *response.status_mut() =
+        StatusCode::from_u16(errors::status_of(event)).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
@@ -254,8 +332,16 @@ pub(super) fn to_client(response: Response<Bytes>) -> Response {
 }
 
 async fn collect(response: Response<Answer>, limit: usize) -> Result<Response<Bytes>, Failure> {
-    let (parts, body) = response.into_parts();
-    let body = Limited::new(body, limit).collect().await;
-    let body = body.map_err(|error| Cause::Disconnected.because(format!("the response was cut off: {error}")))?;
-    Ok(Response::from_parts(parts, body.to_bytes()))
+    let (parts, mut body) = response.into_parts();
+    Ok(Response::from_parts(parts, collect_body(&mut body, limit).await?))
+}
+
+async fn collect_body(body: &mut Answer, limit: usize) -> Result<Bytes, Failure> {
+    match Limited::new(body, limit).collect().await {
+        Ok(body) => Ok(body.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => {
+            Err(Cause::ServerError.because(format!("the response has more than {limit} bytes")))
+        }
+        Err(error) => Err(Cause::Disconnected.because(format!("the response was cut off: {error}"))),
+    }
 }

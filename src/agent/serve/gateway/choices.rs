@@ -15,13 +15,15 @@ use tokio::task::JoinSet;
 
 use super::accounting::{Accounting, Ending};
 use super::error::GatewayError;
-use super::intake::{self, Caller};
+use super::intake::Caller;
 use super::proxy::Proxy;
-use super::{FromEngine, Gateway, MAX_BODY, headers};
+use super::{FromEngine, Gateway, body, headers};
 use crate::routing::{MergeError, Parts, ResponseMerger};
 
 /// The parts of one request that are in flight at once.
 const MAX_IN_FLIGHT: usize = 64;
+/// No further part begins while their bodies have this many bytes together.
+const MAX_BYTES_IN_FLIGHT: usize = 32 << 20;
 
 /// The events of one part, in this order.
 enum Event {
@@ -138,11 +140,11 @@ impl Choices {
     }
 
     fn begin(&mut self, index: usize) -> Result<(), GatewayError> {
-        let (request, sender) = (self.parts.part(index)?, self.sender.clone());
+        let (mut request, sender) = (self.parts.part(index)?, self.sender.clone());
+        self.gateway.links.router.read(|fleet, _| fleet.prepare(&mut request.demand));
         // Each has a copy of its prompt.
-        self.may_begin = self.in_flight * request.len() < MAX_BODY;
-        let (permit, accounting) =
-            (intake::body_permit(&self.gateway, request.len())?, self.accounting.for_choice(index));
+        self.may_begin = self.in_flight * request.len() < MAX_BYTES_IN_FLIGHT;
+        let (permit, accounting) = (body::permit(&self.gateway, request.len())?, self.accounting.for_choice(index));
         let response = Proxy::serve(self.gateway.clone(), self.caller.clone(), request, accounting, permit);
         self.tasks.spawn(async move { _ = sender.send(forward(response.await, index, &sender).await).await });
         self.in_flight += 1;

@@ -15,8 +15,8 @@ use axum::response::{IntoResponse, Response};
 use http_body_util::Full;
 use serde::Serialize;
 
-use super::error::{GatewayError, json};
-use super::{FromEngine, Gateway, headers, intake, keys, workers};
+use super::error::{self, GatewayError, json};
+use super::{FromEngine, Gateway, accounting, headers, intake, keys, workers};
 use crate::engines::Model;
 use crate::routing::Route;
 
@@ -76,7 +76,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         && gateway.handle.access().api.has_token_in(request.headers());
     let client =
         authenticate(&gateway, request.headers_mut()).or_else(|error| if is_operator { Ok(None) } else { Err(error) });
-    let mut response = match (&method, resource, client) {
+    let response = match (&method, resource, client) {
         _ if headers::has_passed(request.headers(), &gateway.node) => {
             let message = "this request has passed this gateway before: an engine's URL names a gateway";
             GatewayError::new(StatusCode::LOOP_DETECTED, "loop", message).into_response()
@@ -87,10 +87,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         (&Method::OPTIONS, Some(Resource::Forwarded(_) | Resource::Models | Resource::Model(_)), _) => {
             Box::pin(pass_to_any_engine(&gateway, Method::OPTIONS, path, request.headers())).await
         }
-        (.., Err(error)) => {
-            gateway.links.metrics.gateway_answered(&gateway.default_workload(), error.status.as_u16(), None, None);
-            error.into_response()
-        }
+        (.., Err(error)) => accounting::refuse(&gateway, &id, (path, None), error),
         (&Method::POST, Some(Resource::Forwarded(route)), Ok(client)) => {
             intake::serve(gateway.clone(), route, &id, client, request).await
         }
@@ -104,19 +101,22 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         (&Method::DELETE, Some(Resource::Worker(id)), _) => {
             workers::remove(&gateway, is_operator, request.headers(), &decode(id)).into_response()
         }
-        (_, Some(resource), _) => {
+        (_, Some(resource), Ok(client)) => {
             let message = format!("{path}: found {method}, allowed {}", resource.methods());
-            GatewayError::new(StatusCode::METHOD_NOT_ALLOWED, "wrong_method", message).into_response()
+            let error = GatewayError::new(StatusCode::METHOD_NOT_ALLOWED, "wrong_method", message);
+            accounting::refuse_uncounted(&gateway, &id, (path, client), error)
         }
-        (_, None, _) => {
+        (_, None, Ok(client)) => {
             let message = format!(
                 "{path} is not served here; there are POST /v1/chat/completions, /v1/completions, /v1/responses, \
                  /v1/messages, /generate and /inference/v1/generate, the routes of single engines (/v1/embeddings, \
                  /tokenize, …), and GET /v1/models, /workers, /readiness and /liveness. Seam's own API is at api.bind"
             );
-            GatewayError::new(StatusCode::NOT_FOUND, "unknown_url", message).into_response()
+            let error = GatewayError::new(StatusCode::NOT_FOUND, "unknown_url", message);
+            accounting::refuse_uncounted(&gateway, &id, (path, client), error)
         }
     };
+    let mut response = error::in_form_of(path, response);
     if let Some(origin) = origin.filter(|_| response.extensions().get::<FromEngine>().is_none()) {
         let copy = Box::pin(copy_cors_headers(&gateway, origin, path, response.headers_mut()));
         let _ = tokio::time::timeout(CORS_TIMEOUT, copy).await;

@@ -109,6 +109,7 @@ impl RouterHandle {
 
     pub(crate) fn configure(&self, config: &AgentConfig) {
         self.step(Input::Configure(config.rules(), Box::new(config.policy.thresholds.clone())));
+        self.step(Input::ConfiguredModels(config.gateway_options.models.iter().cloned().collect()));
     }
 
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Fleet, Mono) -> T) -> T {

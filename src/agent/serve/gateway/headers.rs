@@ -35,11 +35,19 @@ const SESSION: [HeaderName; 2] =
     [HeaderName::from_static("x-session-id"), HeaderName::from_static("x-smg-routing-key")];
 /// A longer request id is ignored.
 const MAX_ID: usize = 1_024;
+/// With the name of a node and the numbers around it, this fits into the 256 bytes of an attempt's id.
+const MAX_LOGGED_ID: usize = 128;
 
 /// The client's id for a request.
 pub(super) fn request_id(headers: &HeaderMap) -> Option<String> {
     let id = headers.get(REQUEST_ID)?.to_str().ok()?.trim();
     (!id.is_empty() && id.len() <= MAX_ID).then(|| id.to_owned())
+}
+
+/// The same, short and without characters that mean something in a log, a URL or an engine's KV transfer.
+pub(super) fn loggable_request_id(headers: &HeaderMap) -> Option<String> {
+    let plain = |letter: char| if letter.is_ascii_alphanumeric() || "-_.:".contains(letter) { letter } else { '_' };
+    Some(request_id(headers)?.chars().take(MAX_LOGGED_ID).map(plain).collect())
 }
 
 /// The client's key for its session.

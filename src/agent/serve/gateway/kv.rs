@@ -6,16 +6,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Deserialize;
+use serde_json::Value;
 use serde_json::value::RawValue;
+use tokio::time::timeout;
 
 use super::Gateway;
 use super::call::Call;
 use super::intake::Caller;
 use super::stream_start::{ABORTED, was_aborted};
+use crate::engines::Features;
 use crate::routing::{Cause, Failure, Leg, Outline, Request, Target};
 
 /// An engine frees a KV cache that was not fetched after this long.
-const KV_EXPIRY: Duration = Duration::from_secs(30);
+pub(super) const KV_EXPIRY: Duration = Duration::from_secs(30);
 
 /// The remedy for a KV cache that other hosts cannot fetch.
 pub(crate) const SIDE_CHANNEL: &str =
@@ -38,19 +41,11 @@ impl KvOffer {
             prompt_token_ids: Option<&'a RawValue>,
             #[serde(borrow, default)]
             choices: Vec<Choice<'a>>,
-            /// Of `/v1/messages`.
-            #[serde(default)]
-            stop_reason: Option<String>,
-            /// Of `/v1/responses`.
-            #[serde(default)]
-            status: Option<String>,
         }
         #[derive(Deserialize)]
         struct Choice<'a> {
             #[serde(borrow, default)]
             prompt_token_ids: Option<&'a RawValue>,
-            #[serde(default)]
-            finish_reason: Option<String>,
         }
         if was_aborted(response) {
             return Err(Cause::Lost.because(ABORTED));
@@ -61,16 +56,13 @@ impl KvOffer {
         let response: Prefilled<'_> = outline
             .parse()
             .map_err(|error| Cause::ServerError.because(format!("the response is not JSON: {error}")))?;
-        let has_ended = response.choices.iter().any(|choice| choice.finish_reason.as_deref() == Some("stop"))
-            || matches!(response.stop_reason.as_deref(), Some("end_turn" | "stop_sequence"))
-            || response.status.as_deref() == Some("completed");
-        if response.kv_transfer_params.is_none() && has_ended {
-            return Err(Cause::Unsupported.because("the first token ended the response, so no KV cache was offered"));
-        }
         let of_choice = || response.choices.into_iter().next().and_then(|choice| choice.prompt_token_ids);
         let tokens = response.prompt_token_ids.or_else(of_choice).filter(|tokens| tokens.get().starts_with('['));
         let original = |value| outline.original(value).to_owned();
-        let parameters = response.kv_transfer_params.map(original).ok_or_else(Failure::no_kv)?;
+        let parameters = response
+            .kv_transfer_params
+            .map(original)
+            .ok_or_else(|| first_token_failure(text.as_bytes()).unwrap_or_else(Failure::no_kv))?;
         Ok(Self { parameters, tokens: tokens.map(original) })
     }
 
@@ -91,6 +83,19 @@ impl KvOffer {
         let Remote { remote_host } = Outline::of(&self.parameters).parse().ok()?;
         is_local(&remote_host).then_some(remote_host)
     }
+}
+
+/// Why a leg for one token has left no KV cache, if it did not end by that limit.
+pub(super) fn first_token_failure(response: &[u8]) -> Option<Failure> {
+    if was_aborted(response) {
+        return Some(Cause::Lost.because(ABORTED));
+    }
+    let response: Value = serde_json::from_str(&String::from_utf8_lossy(response)).ok()?;
+    let text = |at| response.pointer(at).and_then(Value::as_str);
+    let has_ended = text("/choices/0/finish_reason") == Some("stop")
+        || matches!(text("/stop_reason"), Some("end_turn" | "stop_sequence"))
+        || text("/status") == Some("completed");
+    has_ended.then(|| Cause::Unsupported.because("the first token ended the response, so no KV cache was offered"))
 }
 
 /// The host of an engine's URL.
@@ -121,9 +126,16 @@ impl Drop for HeldKv {
             let is_reachable =
                 |target: &Target| offer.unreachable_address(&prefill.engine.url, &target.engine.url).is_none();
             let Some(target) = target.filter(is_reachable) else { return };
-            let call = Call::new(&gateway, &target, &request, &caller, &attempt);
-            let leg = Leg::Discard { parameters: &offer.parameters, tokens: offer.tokens.as_deref() };
-            let _ = tokio::time::timeout(KV_EXPIRY, call.read_whole(leg)).await;
+            let (parameters, tokens) = (offer.parameters.as_str(), offer.tokens.as_deref());
+            if request.demand.features.intersects(Features::NEED_OUTPUT) {
+                // One token would be refused. A stream that is closed after its first has the same effect.
+                let stream = Request::clone(&request).with_field("stream", "true");
+                let call = Call::new(&gateway, &target, &stream, &caller, &attempt);
+                let _ = timeout(KV_EXPIRY, call.start(Leg::Decode { parameters, tokens })).await;
+            } else {
+                let call = Call::new(&gateway, &target, &request, &caller, &attempt);
+                let _ = timeout(KV_EXPIRY, call.read_whole(Leg::Discard { parameters, tokens })).await;
+            }
         });
     }
 }

@@ -16,7 +16,7 @@ use crate::routing::{Address, Input, StatusUpdate};
 
 /// How often the members are compared with the subscriptions.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
-/// The blamed hosts are refreshed every this many rounds.
+/// The blamed hosts and the awaited models are refreshed every this many rounds.
 const ROUNDS_PER_BLAME: u32 = 4;
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 /// For a member that has never reported an engine. One of 0.1 never will.
@@ -59,6 +59,9 @@ pub(crate) async fn follow(links: Arc<Links>, node: NodeName) {
             links.router.step(Input::DecodeHosts(decoding.clone()));
             decode_hosts = decoding;
         }
+        if round == ROUNDS_PER_BLAME {
+            links.router.step(Input::MemberModels(awaited_models(&links)));
+        }
         links.router.step(Input::Tick);
         engine_hosts.add_missing(hosts, |host| tasks.spawn(subscribe(Forwarder::new(links.clone(), host))));
         if links.gateway.get().is_some() {
@@ -76,6 +79,16 @@ pub(crate) async fn follow(links: Arc<Links>, node: NodeName) {
             links.router.step(Input::Blamed(hosts));
         }
     }
+}
+
+/// The `node.model` of each member whose engine is not up.
+fn awaited_models(links: &Links) -> BTreeSet<String> {
+    let up = links.router.read(|fleet, _| fleet.hosts_up());
+    links.known(|directory| {
+        let down = directory.peers().iter().filter(|(node, _)| !up.contains(*node)).map(|(_, peer)| &peer.record);
+        let hosts = down.filter(|record| record.has_role(Role::Prefill) || record.has_role(Role::Decode));
+        hosts.filter_map(|record| Some(record.model.as_ref()?.to_string())).collect()
+    })
 }
 
 /// One task for each incarnation of a member.

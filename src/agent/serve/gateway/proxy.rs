@@ -52,6 +52,8 @@ pub(super) struct Proxy {
     route: Route,
     /// No engine has reported the usage of its prompt yet.
     awaits_usage: bool,
+    /// A kept connection to an engine was found closed.
+    needs_new_connection: bool,
     is_over: bool,
 }
 
@@ -81,7 +83,9 @@ impl Proxy {
         accounting: Accounting,
         body_permit: OwnedSemaphorePermit,
     ) -> Response {
-        let ((id, name), request) = (gateway.next_request(), Arc::new(request));
+        let ((id, mut name), request) = (gateway.next_request(), Arc::new(request));
+        // After the unique part, so that no client can make its id a prefix of another's: engines abort by prefix.
+        name.extend(caller.id.iter().flat_map(|id| ["-", id]));
         let mut changes = gateway.links.router.subscribe();
         let mut demand = request.demand.clone();
         demand.identify(headers::client(&caller.headers, caller.name.as_deref()), headers::session(&caller.headers));
@@ -101,6 +105,7 @@ impl Proxy {
             last_error: None,
             route: request.demand.route,
             awaits_usage: !request.demand.blocks.is_empty(),
+            needs_new_connection: false,
             is_over: false,
         });
         let limit = proxy.gateway.links.router.read_router(|router| router.fleet().max_prompt_tokens(&request.demand));
@@ -143,7 +148,8 @@ impl Proxy {
             };
             if let Some((target, failure)) = step.failure(&result) {
                 proxy.gateway.links.metrics.gateway_retried(failure.cause.label());
-                if !matches!(failure.cause, Cause::Overloaded | Cause::Unsupported | Cause::TooLong) {
+                proxy.needs_new_connection |= failure.cause == Cause::StaleConnection;
+                if !matches!(failure.cause, Cause::Overloaded | Cause::Unsupported | Cause::NoModel | Cause::TooLong) {
                     tracing::warn!(request_id = attempt.name, engine = %target, %failure, "request to an engine failed");
                 }
             }
@@ -164,11 +170,17 @@ impl Proxy {
     }
 
     fn set_phase(&mut self, phase: Option<Phase>) {
-        self.gateway.handle.change_phase(std::mem::replace(&mut self.phase, phase), phase);
+        let before = std::mem::replace(&mut self.phase, phase);
+        self.gateway.handle.change_phase(before, phase);
+        if let Some(calls) = &self.caller.calls {
+            calls.change_phase(before, phase);
+        }
     }
 
     fn call<'a>(&'a self, attempt: Attempt<'a>, target: &'a Target) -> Call<'a> {
-        Call::new(&self.gateway, target, attempt.request, &self.caller, attempt.name)
+        let mut call = Call::new(&self.gateway, target, attempt.request, &self.caller, attempt.name);
+        call.needs_new_connection = self.needs_new_connection;
+        call
     }
 
     /// Asks the agent of `prefill` for a decode host.
@@ -299,13 +311,17 @@ impl Proxy {
     }
 
     /// Why a response that has stalled will not continue, if that is known.
-    pub(super) fn responder_death(&self) -> Option<String> {
+    pub(super) fn responder_death(&self, silence: Duration) -> Option<String> {
         let (endpoint, is_pinned) = self.responder?;
-        self.gateway.links.router.read(|fleet, _| fleet.death(endpoint, is_pinned))
+        self.gateway.links.router.read(|fleet, _| fleet.death(endpoint, is_pinned, silence.as_millis() as u64))
     }
 
     /// The response has ended. Only the first call counts.
     pub(super) fn end(&mut self, ending: Ending<'_>) {
+        if ending != Ending::Complete && !self.is_over {
+            let cause = if ending == Ending::EngineDisconnected { Cause::Disconnected } else { Cause::ServerError };
+            self.gateway.links.router.step(Input::Broken(self.id, cause));
+        }
         self.release(Input::End(self.id));
         self.accounting.close(ending);
     }

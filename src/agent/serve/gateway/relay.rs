@@ -12,11 +12,11 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::accounting::Ending;
 use super::proxy::Proxy;
-use super::stream_start::{ABORTED, was_aborted};
+use super::stream_start::{ABORTED, is_error_event, was_aborted};
 use crate::agent::serve::http::Answer;
 
-/// After this long without a byte, the engine's status is checked.
-const STALL: Duration = Duration::from_secs(10);
+/// After this long without a byte, the engine's status is checked. It is the least `engine.stuck_after`.
+const STALL: Duration = Duration::from_secs(1);
 
 /// The request counts on its endpoint until this body has ended, or is dropped.
 pub(super) struct Relay {
@@ -45,11 +45,11 @@ impl Relay {
         while check.as_mut().poll(context).is_ready() {
             let (now, due) = (Instant::now(), self.last_frame_at + STALL);
             if due <= now
-                && let Some(why) = self.proxy.responder_death()
+                && let Some(why) = self.proxy.responder_death(now - self.last_frame_at)
             {
                 return Some(why);
             }
-            check.as_mut().reset(due.max(now + STALL / 10));
+            check.as_mut().reset(if due > now { due } else { now + STALL });
         }
         None
     }
@@ -77,6 +77,9 @@ impl hyper::body::Body for Relay {
             Poll::Ready(Some(Ok(frame))) if frame.data_ref().is_some_and(|data| was_aborted(data)) => {
                 self.proxy.end(Ending::EngineAborted);
                 return Poll::Ready(Some(Err(ABORTED.into())));
+            }
+            Poll::Ready(Some(Ok(frame))) if frame.data_ref().is_some_and(|data| is_error_event(data)) => {
+                self.proxy.end(Ending::EngineFailed);
             }
             Poll::Ready(None) => self.proxy.end(Ending::Complete),
             // The client's stream breaks too, so that it does not take this for the end.

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use memchr::memmem::{Finder, FinderRev};
-use serde::Deserialize;
+use serde_json::Value;
 
 /// An engine that stops or goes to sleep aborts its requests, with status 200 and partial text.
 pub(super) const ABORTED: &str = "the engine aborted the request";
@@ -12,6 +12,19 @@ pub(super) fn was_aborted(response: &[u8]) -> bool {
     // Inside a string, the quotes would be escaped.
     static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""finish_reason":"abort""#));
     FINDER.find(response).is_some()
+}
+
+/// Whether a frame of a stream starts with an error event.
+pub(super) fn is_error_event(frame: &[u8]) -> bool {
+    const STARTS: [&[u8]; 3] = [b"data: {\"error\"", b"event: error", b"event: response.failed"];
+    STARTS.iter().any(|start| frame.starts_with(start)) && matches!(stream_start(frame), StreamStart::Error(_))
+}
+
+/// A whole response of `/v1/responses` that has failed in spite of its status 200.
+pub(super) fn failed_response(response: &[u8]) -> Option<Value> {
+    static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""failed""#));
+    let parsed: Value = FINDER.find(response).and_then(|_| serde_json::from_slice(response).ok())?;
+    (parsed.get("status")? == "failed").then_some(parsed)
 }
 
 /// The output tokens in the usage of a whole response.
@@ -31,8 +44,8 @@ pub(super) enum StreamStart {
     Preamble,
     /// Part of the output.
     Content,
-    /// An error.
-    Error(serde_json::Value),
+    /// An error, with all the data of its event.
+    Error(Value),
 }
 
 /// Events that engines send before they have computed anything.
@@ -41,10 +54,6 @@ const PREAMBLE_EVENTS: [&str; 5] =
 
 /// Classifies the start of an event stream. An event counts once its line is complete.
 pub(super) fn stream_start(stream: &[u8]) -> StreamStart {
-    #[derive(Deserialize)]
-    struct Event {
-        error: serde_json::Value,
-    }
     let Some(end) = stream.iter().rposition(|byte| *byte == b'\n') else { return StreamStart::Preamble };
     let whole = stream.get(..end).unwrap_or_default();
     let mut event = "";
@@ -57,11 +66,12 @@ pub(super) fn stream_start(stream: &[u8]) -> StreamStart {
             event = name.trim();
         } else if let Some(data) = line.strip_prefix("data:") {
             // Most events are output, so only those with this key near their start are parsed.
-            let is_error = event == "error" || data.get(..48).unwrap_or(data).contains("\"error\"");
-            if let Some(Event { error }) = is_error.then(|| serde_json::from_str(data).ok()).flatten()
-                && !error.is_null()
+            let is_named = ["error", "response.failed"].contains(&event);
+            let may_be_error = is_named || data.get(..48).unwrap_or(data).contains("\"error\"");
+            if let Some(data) = may_be_error.then(|| serde_json::from_str::<Value>(data).ok()).flatten()
+                && (is_named || data.get("error").is_some_and(|error| !error.is_null()))
             {
-                return StreamStart::Error(error);
+                return StreamStart::Error(data);
             }
             if !PREAMBLE_EVENTS.contains(&event) {
                 return StreamStart::Content;
@@ -86,13 +96,14 @@ mod tests {
     #[test]
     fn a_stream_starts_with_content_or_an_error() {
         let of = |text: &str| stream_start(text.as_bytes());
-        let error = serde_json::json!({"code": 400});
         for stream in [
+            "event: response.created\ndata: {}\n\nevent: response.failed\ndata: {\"response\": {\"error\": {\"code\": 400}}}\n\n",
             "data: {\"error\": {\"code\": 400}}\n\ndata: [DONE]\n\n",
             ": keep-alive\n\ndata: {\"error\": {\"code\": 400}}\r\n\r\n",
             "event: message_start\ndata: {}\n\nevent: error\ndata: {\"type\": \"error\", \"error\": {\"code\": 400}}\n\n",
         ] {
-            assert_eq!(of(stream), StreamStart::Error(error.clone()), "{stream}");
+            let StreamStart::Error(event) = of(stream) else { panic!("{stream}") };
+            assert_eq!(crate::engines::errors::status_of(&event), 400, "{stream}");
         }
         for fine in [
             "data: {\"id\": \"an error\"}\n\n",

@@ -14,7 +14,7 @@ type Avoided = BTreeMap<(NodeName, u32), &'static str>;
 #[derive(Default)]
 pub(super) struct Previous {
     avoided: Avoided,
-    forgotten_sessions: u64,
+    forgotten: [u64; 3],
 }
 
 pub(super) fn update(links: &Links, previous: &mut Previous) {
@@ -32,10 +32,19 @@ pub(super) fn update(links: &Links, previous: &mut Previous) {
         let ranks = engines.iter().flat_map(|engine| &engine.ranks).filter(|rank| rank.condition() == condition);
         links.metrics.set("seam_gateway_endpoints", &[condition], ranks.count() as f64);
     }
-    let forgotten = links.router.read(|fleet, _| fleet.forgotten_sessions());
-    if forgotten > previous.forgotten_sessions {
-        links.metrics.dropped_many("gateway_sessions", forgotten - previous.forgotten_sessions);
-        previous.forgotten_sessions = forgotten;
+    links.metrics.clear("seam_gateway_model_waiting");
+    for (model, count) in links.router.read(|fleet, _| fleet.waiting_by_model()) {
+        links.metrics.set("seam_gateway_model_waiting", &[&model], count as f64);
+    }
+    let forgotten =
+        links.router.read(|fleet, _| [fleet.forgotten_sessions(), fleet.forgotten_crashes(), fleet.forgotten_models()]);
+    let queues = ["gateway_sessions", "gateway_fingerprints", "gateway_models"];
+    for ((queue, count), before) in
+        queues.into_iter().zip(forgotten).zip(std::mem::replace(&mut previous.forgotten, forgotten))
+    {
+        if count > before {
+            links.metrics.dropped_many(queue, count - before);
+        }
     }
     log_changes(&engines, &mut previous.avoided);
 }

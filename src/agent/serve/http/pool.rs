@@ -3,6 +3,8 @@
 //! hyper-util's client does the same, for as many instructions again as HTTP itself takes.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::error::Error as _;
+use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll};
@@ -19,12 +21,15 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use tokio::time::{Instant, sleep};
 use tower::ServiceExt as _;
 
-use super::Unanswered;
+use super::{NewConnection, Reach, Unanswered};
 use crate::causes::with_causes;
 use crate::routing::Pieces;
 
 /// vLLM and SGLang close an idle connection after 5 s: a request on one that is about to go would fail.
 const KEPT_IDLE: Duration = Duration::from_secs(3);
+
+/// A kept connection that ends this soon after a request was probably closed before the request arrived.
+const STALE_WITHIN: Duration = Duration::from_secs(1);
 
 type Sender = SendRequest<Full<Pieces>>;
 type Origins = Mutex<BTreeMap<Box<str>, Arc<Origin>>>;
@@ -56,12 +61,14 @@ impl Pool {
         let uri = std::mem::replace(request.uri_mut(), path);
         let origin = self.origin(&uri).ok_or_else(|| unreached(format!("{uri} names no host")))?;
         request.headers_mut().insert(HOST, origin.host.clone());
+        let may_reuse = request.extensions().get::<NewConnection>().is_none();
         loop {
-            let (mut sender, was_kept) = match origin.take() {
+            let (mut sender, was_kept) = match may_reuse.then(|| origin.take()).flatten() {
                 Some(sender) => (sender, true),
                 // Boxed, as few requests come here and all would be as large.
                 None => (Box::pin(self.connect(uri.clone())).await?, false),
             };
+            let sent = Instant::now();
             let mut error = match sender.try_send_request(request).await {
                 Ok(response) => {
                     return Ok(response.map(|body| Answer {
@@ -74,7 +81,15 @@ impl Pool {
             };
             match error.take_message() {
                 Some(unsent) if was_kept => request = unsent,
-                _ => return Err(Unanswered { how: with_causes(error.error()), is_unreached: false }),
+                _ => {
+                    let is_stale = was_kept && (sent.elapsed() < STALE_WITHIN || was_unread(error.error()));
+                    if is_stale {
+                        // The others have been idle for longer.
+                        lock(&origin.idle).clear();
+                    }
+                    let reach = if is_stale { Reach::Stale } else { Reach::Sent };
+                    return Err(Unanswered { how: with_causes(error.error()), reach });
+                }
             }
         }
     }
@@ -173,8 +188,14 @@ impl Drop for Answer {
     }
 }
 
+/// A socket that is closed with unread bytes resets its connection.
+fn was_unread(error: &hyper::Error) -> bool {
+    let kind = error.source().and_then(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
+    matches!(kind, Some(io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe))
+}
+
 fn unreached(how: String) -> Unanswered {
-    Unanswered { how, is_unreached: true }
+    Unanswered { how, reach: Reach::Unreached }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -151,7 +151,10 @@ pub(super) const TOPICS: &[Topic] = &[
              (decode.max_sessions), and queues the rest for up to gateway.wait",
         ),
     },
-    Topic { flags: &[("max-payload-size", One)], action: ignore("Seam accepts request bodies of up to 32 MiB") },
+    Topic {
+        flags: &[("max-payload-size", One)],
+        action: ignore("the limit on request bodies is gateway.max_body (default 32MiB)"),
+    },
     Topic {
         flags: &[("shutdown-grace-period-secs", One)],
         action: ignore("at shutdown, Seam gives requests in flight the time in gateway.drain (default 20s)"),

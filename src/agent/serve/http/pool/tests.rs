@@ -87,12 +87,25 @@ async fn only_a_request_that_got_no_connection_counts_as_unseen() {
     let engine = Engine::start().await;
     let hang_up = async { answer_on(&mut engine.listener.accept().await.unwrap().0, "").await };
     let (broken, _) = tokio::join!(engine.send(), hang_up);
-    assert!(!broken.err().unwrap().is_unreached);
+    assert_eq!(broken.err().unwrap().reach, Reach::Sent);
 
     // Bound, so that nobody else gets the port, and not listening.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let request = Request::get(format!("http://{}", closed.local_addr().unwrap())).body(Full::default()).unwrap();
     let refused = engine.engines.send(request, None).await.err().unwrap();
-    assert!(refused.is_unreached && refused.how.contains("refused"), "{refused}");
+    assert!(refused.reach == Reach::Unreached && refused.how.contains("refused"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_kept_connection_that_is_closed_unread_is_stale_and_takes_the_others_with_it() {
+    let engine = Engine::start().await;
+    let ((first, mut older), (second, newer)) = (engine.first(WHOLE).await, engine.first(WHOLE).await);
+    for body in [first, second] {
+        body.collect().await.unwrap();
+    }
+    let close_unread = async move { newer.peek(&mut [0]).await.unwrap() };
+    let (stale, _) = tokio::join!(engine.send(), close_unread);
+    assert_eq!(stale.err().unwrap().reach, Reach::Stale);
+    assert!(is_closed(&mut older).await);
 }

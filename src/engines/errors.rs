@@ -1,0 +1,97 @@
+//! Reads an engine's errors: whose fault each is, when its HTTP status is missing or wrong.
+
+use std::hash::{BuildHasher, Hasher};
+
+use foldhash::fast::FixedState;
+use serde_json::Value;
+
+/// The part of an error body that [`signature`] reads.
+const MAX_SIGNED_BYTES: usize = 1_024;
+
+/// The error object of an error body, an error event or a failed response, in any of the APIs' forms.
+pub(crate) fn error_object(body: &Value) -> &Value {
+    ["/error", "/response/error"].into_iter().find_map(|at| body.pointer(at).filter(|it| !it.is_null())).unwrap_or(body)
+}
+
+/// The HTTP status that an error stands for, where the engine had already sent 200.
+pub(crate) fn status_of(body: &Value) -> u16 {
+    let error = error_object(body);
+    let text = |name| error.get(name).and_then(Value::as_str);
+    let number = error.get("code").and_then(Value::as_u64).and_then(|code| u16::try_from(code).ok());
+    let by_name = || [text("code"), text("type")].into_iter().flatten().find_map(status_of_name);
+    let status = wrapped_status(body).or(number).filter(|status| (400..600).contains(status));
+    status.or_else(by_name).unwrap_or(500)
+}
+
+/// Anthropic's error types, and the codes of a failed response.
+fn status_of_name(name: &str) -> Option<u16> {
+    Some(match name {
+        "authentication_error" => 401,
+        "permission_error" => 403,
+        "not_found_error" => 404,
+        "request_too_large" => 413,
+        "rate_limit_error" | "rate_limit_exceeded" => 429,
+        "api_error" | "server_error" => 500,
+        "overloaded_error" => 503,
+        "timeout_error" => 504,
+        "BadRequestError" | "context_length_exceeded" => 400,
+        _ if name.starts_with("invalid_") => 400,
+        _ => return None,
+    })
+}
+
+/// On `/v1/responses`, an engine may report any failure as 400, with the real status at the start of the message.
+pub(crate) fn wrapped_status(body: &Value) -> Option<u16> {
+    let (status, _) = error_object(body).get("message")?.as_str()?.split_once(": ")?;
+    status.parse().ok().filter(|status| (400..600).contains(status))
+}
+
+/// Whether an error says that the request is too long. Engines give that no code of its own.
+pub(crate) fn is_about_length(body: &[u8]) -> bool {
+    const PHRASES: [&str; 4] = ["context length", "model length", "max_model_len", "maximum allowed length"];
+    PHRASES.iter().any(|phrase| memchr::memmem::find(body, phrase.as_bytes()).is_some())
+}
+
+/// A number that is the same for errors that are alike. Words with digits are left out: they are ids, addresses and times.
+pub(crate) fn signature(status: u16, body: &[u8]) -> u64 {
+    let mut hasher = FixedState::with_seed(status.into()).build_hasher();
+    let start = body.get(..MAX_SIGNED_BYTES).unwrap_or(body);
+    let words = start.split(|byte| !byte.is_ascii_alphanumeric() && !b"-_".contains(byte));
+    words.filter(|word| !word.is_empty() && !word.iter().any(u8::is_ascii_digit)).for_each(|word| hasher.write(word));
+    hasher.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn every_form_of_error_has_its_status() {
+        for (body, status) in [
+            (json!({"error": {"message": "no", "code": 400}}), 400),
+            (json!({"error": {"message": "no", "code": 200}}), 500),
+            (json!({"error": "no"}), 500),
+            (json!({"type": "error", "error": {"type": "invalid_request_error", "message": "too long"}}), 400),
+            (json!({"type": "error", "error": {"type": "overloaded_error"}}), 503),
+            (json!({"type": "error", "error": {"type": "internal_error"}}), 500),
+            (json!({"type": "error", "code": "rate_limit_exceeded", "message": "later"}), 429),
+            (json!({"type": "response.failed", "response": {"error": {"code": "invalid_prompt"}}}), 400),
+            (json!({"type": "response.failed", "response": {"error": {"code": "server_error"}}}), 500),
+            (json!({"type": "response.failed", "response": {"error": null}}), 500),
+            (json!({"error": {"message": "500: Decode handshake failed", "code": 400}}), 500),
+            (json!({"error": {"message": "1: is out of range", "code": 400}}), 400),
+        ] {
+            assert_eq!(status_of(&body), status, "{body}");
+        }
+    }
+
+    #[test]
+    fn errors_that_differ_only_in_ids_are_alike() {
+        let first = signature(500, b"cannot identify image <_io.BytesIO at 0x7f01> of request cmpl-a1-b");
+        assert_eq!(first, signature(500, b"cannot identify image <_io.BytesIO at 0x7fe2c0> of request cmpl-77-c"));
+        assert_ne!(first, signature(500, b"CUDA out of memory"));
+        assert_ne!(signature(500, b""), signature(502, b""));
+    }
+}

@@ -1,0 +1,45 @@
+//! The version of an engine, as far as it decides what the engine can do.
+
+use std::fmt;
+
+/// Major, minor and patch number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Version(pub(crate) u32, pub(crate) u32, pub(crate) u32);
+
+impl Version {
+    /// Reads the numbers at the start of a version such as `0.11.0rc2+cpu`. A build from sources without tags calls
+    /// itself `0.1.dev…` or `0.0.0`, which says nothing.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let text = text.trim().trim_start_matches('v');
+        let numbers = text.split(|letter: char| !letter.is_ascii_digit() && letter != '.').next()?;
+        let mut numbers = numbers.split('.').map_while(|number| number.parse().ok());
+        Some(Self(numbers.next()?, numbers.next()?, numbers.next().unwrap_or(0))).filter(|it| *it >= Self(0, 2, 0))
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.0, self.1, self.2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suffixes_are_ignored_and_untagged_builds_have_no_version() {
+        for (text, expected) in [
+            ("0.32.0", Some(Version(0, 32, 0))),
+            ("v0.11.1rc2+cpu", Some(Version(0, 11, 1))),
+            ("0.5.23.post1", Some(Version(0, 5, 23))),
+            ("1.0.dev3", Some(Version(1, 0, 0))),
+            ("0.1.dev9876+gabcdef", None),
+            ("dev", None),
+            ("", None),
+        ] {
+            assert_eq!(Version::parse(text), expected, "{text}");
+        }
+        assert!(Version(0, 9, 2) < Version(0, 11, 0));
+    }
+}

@@ -1,0 +1,68 @@
+//! Requests that crash the engines that get them.
+
+use super::*;
+
+fn kill(gateway: &mut Gateway, engine: &str) {
+    gateway.change(engine, |status| status.state = State::Dead);
+}
+
+#[test]
+fn a_request_that_crashes_two_engines_is_refused_for_a_while() {
+    let mut gateway = pool_of_three();
+    let request = gateway.begin(&long('a'), "aggregated w0");
+    assert_eq!(
+        [(); 2].map(|()| gateway.next(request, failed(Cause::Disconnected))),
+        ["aggregated w1", "502 engines_failed"]
+    );
+    gateway.end(request);
+    assert_eq!(gateway.at(299_000).route(&long('a')), "422 request_crashes_engines");
+    assert!(gateway.route(&long('b')).starts_with("aggregated"));
+    assert!(gateway.at(300_000).route(&long('a')).starts_with("aggregated"));
+}
+
+#[test]
+fn the_clients_own_retries_count_also_when_the_crash_comes_mid_stream() {
+    let mut gateway = pool_of_three();
+    for (engine, cause) in [("w0", Cause::Disconnected), ("w1", Cause::ServerError)] {
+        let (request, step) = gateway.stream(&long('a'), 10);
+        assert_eq!(step, format!("aggregated {engine}"));
+        gateway.send(Input::Broken(request, cause));
+        gateway.end(request);
+        kill(gateway.after(500), engine);
+    }
+    assert_eq!(gateway.route(&long('a')), "422 request_crashes_engines");
+}
+
+#[test]
+fn errors_of_engines_that_live_on_are_no_crashes() {
+    let mut gateway = pool_of_three();
+    let request = gateway.begin(&long('a'), "aggregated w0");
+    (0..2).for_each(|_| _ = gateway.next(request, server_error(1)));
+    gateway.end(request);
+    ["w0", "w1"].into_iter().for_each(|engine| kill(gateway.after(5_000), engine));
+    assert_eq!(gateway.route(&long('a')), "aggregated w2");
+}
+
+#[test]
+fn equal_requests_that_meet_one_outage_are_retried_and_a_success_clears_them() {
+    let mut gateway = pool_of_three();
+    let requests = ["aggregated w0", "aggregated w1"].map(|step| gateway.begin(&short(), step));
+    for request in requests {
+        assert!(gateway.next(request, failed(Cause::Disconnected)).starts_with("aggregated"));
+    }
+    gateway.send(Input::FirstByte(requests[0]));
+    gateway.end(requests[0]);
+    let later = gateway.after(10_000).begin_as(&short(), Class::FIRST, None).0;
+    assert!(gateway.next(later, failed(Cause::Disconnected)).starts_with("aggregated"));
+}
+
+#[test]
+fn a_request_that_crashes_both_of_its_engines_gets_no_second_pair() {
+    for (dead, expected) in [(&["p0"][..], "concurrent p1 and d1"), (&["p0", "d0"], "502 engines_failed")] {
+        let mut gateway = Gateway::direct(two_pairs().map(|(engine, status)| (engine, sglang(status))));
+        let request = gateway.begin(&long('a'), "concurrent p0 and d0");
+        assert_eq!(gateway.next(request, prefill_failed(Cause::Disconnected)), "wait");
+        dead.iter().for_each(|engine| kill(&mut gateway, engine));
+        assert_eq!(gateway.after(750).next(request, StepResult::Waited), expected);
+    }
+}

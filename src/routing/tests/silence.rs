@@ -1,0 +1,83 @@
+//! Engines that do not answer: requests, or only the questions for their status.
+
+use super::*;
+
+fn with_metrics() -> Gateway {
+    let mut status = unlimited(worker());
+    status.load.is_read = true;
+    Gateway::direct([("w0", ranked(status.clone(), 0..1)), ("w1", ranked(status, 0..1))])
+}
+
+/// w0 leaves a request unanswered, and w1 answers a later one in `peer_ms`.
+fn unanswered(demand: &Demand, peer_ms: u64) -> (Gateway, u64) {
+    let mut gateway = with_metrics();
+    let request = gateway.begin(demand, "aggregated w0");
+    assert_eq!(gateway.serve(&short(), peer_ms), "aggregated w1");
+    (gateway, request)
+}
+
+#[test]
+fn an_endpoint_that_answers_nothing_gets_no_requests_until_a_trial_succeeds() {
+    let (mut gateway, request) = unanswered(&short(), 100);
+    assert_eq!(gateway.at(1_750).conditions(), ["up", "up"]);
+    assert_eq!(gateway.at(2_250).conditions(), ["ejected", "up"]);
+    gateway.send(Input::Cancel(request));
+    assert_eq!([(); 3].map(|()| gateway.serve(&short(), 100)), ["aggregated w1"; 3]);
+    let [(endpoint, ..)] = gateway.fleet().ranks_to_try()[..] else { panic!("one is tried") };
+    for (ms, is_answered, condition) in [(20_000, false, "ejected"), (40_000, true, "up")] {
+        gateway.at(ms).send(Input::Trial { endpoint, is_answered });
+        assert_eq!(gateway.after(15_000).conditions()[0], condition);
+    }
+}
+
+#[test]
+fn long_prompts_slow_peers_and_running_generation_are_no_silence() {
+    assert_eq!(unanswered(&runs(&[('a', 50_000)]), 100).0.at(15_000).conditions(), ["up", "up"]);
+    assert_eq!(unanswered(&short(), 5_000).0.at(19_000).conditions(), ["up", "up"]);
+    let (mut gateway, _) = unanswered(&short(), 100);
+    gateway.change("w0", |status| status.ranks[0].is_generating = true);
+    assert_eq!(gateway.at(20_000).conditions(), ["up", "up"]);
+}
+
+#[test]
+fn clients_that_give_up_count_even_if_the_engine_generates_tokens() {
+    let mut gateway = with_metrics();
+    gateway.change("w0", |status| status.ranks[0].is_generating = true);
+    for _ in 0..4 {
+        let request = gateway.begin(&short(), "aggregated w0");
+        gateway.serve(&short(), 100);
+        gateway.after(1_000).send(Input::Cancel(request));
+    }
+    assert_eq!(gateway.conditions(), ["ejected", "up"]);
+}
+
+#[test]
+fn the_only_engine_is_never_silent() {
+    let (mut gateway, _) = unanswered(&short(), 100);
+    assert_eq!(gateway.at(3_000).conditions()[0], "ejected");
+    gateway.change("w1", |status| status.state = State::Dead);
+    assert_eq!(gateway.after(250).route(&short()), "aggregated w0");
+}
+
+#[test]
+fn a_late_engine_keeps_its_streams_and_its_cache_and_new_requests_wait_for_it() {
+    let mut gateway = Gateway::direct([("w0", EngineStatus { stuck_after_ms: Some(600_000), ..worker() })]);
+    let (stream, _) = gateway.stream(&long('a'), 10);
+    let endpoint = gateway.target(stream).endpoint;
+    gateway.change("w0", |status| (status.state, status.is_late) = (State::Dead, true));
+    assert_eq!([599_999, 600_000].map(|ms| gateway.fleet().death(endpoint, true, ms).is_some()), [false, true]);
+    let request = gateway.after(7_000).begin(&long('a'), "wait");
+    gateway.after(5_000).change("w0", |status| (status.state, status.is_late) = (State::Up, false));
+    assert_eq!(gateway.next(request, StepResult::Waited), "aggregated w0");
+    assert!(gateway.target(request).uncached_tokens < 100);
+}
+
+#[test]
+fn an_engine_that_stops_gracefully_finishes_its_requests() {
+    let mut gateway = pool();
+    let request = gateway.begin(&short(), "aggregated w0");
+    let endpoint = gateway.target(request).endpoint;
+    gateway.change("w0", |status| (status.state, status.is_finishing) = (State::Dead, true));
+    assert_eq!(gateway.at(100_000).route(&short()), "aggregated w1");
+    assert_eq!(gateway.fleet().loss(gateway.now, endpoint, true, (NOW, false)), None);
+}

@@ -1,0 +1,57 @@
+//! What each kind and version of engine can split.
+
+use super::*;
+
+fn request(route: Route, mut options: Value) -> Demand {
+    options[route.prompt_fields()[0]] = "a".repeat(4_000).into();
+    demand(route, &options)
+}
+
+fn vllm(version: &str) -> Gateway {
+    Gateway::direct(
+        two_pairs().map(|(engine, status)| (engine, EngineStatus { version: version.to_owned(), ..status })),
+    )
+}
+
+#[test]
+fn vllm_splits_by_its_version() {
+    for (route, options, old, new) in [
+        (Route::Chat, json!({"top_logprobs": 200}), "prefill p0", "prefill p0"),
+        (Route::Completions, json!({"echo": true, "logprobs": 1}), "aggregated d0", "aggregated d0"),
+        (Route::Chat, json!({"tool_choice": "required"}), "aggregated d0", "prefill p0"),
+        (Route::Messages, json!({}), "aggregated d0", "prefill p0"),
+        (Route::Responses, json!({}), "aggregated d0", "prefill p0"),
+    ] {
+        let demand = request(route, options);
+        assert_eq!(["0.17.1", "0.32.0"].map(|version| vllm(version).route(&demand)), [old, new], "{demand:?}");
+    }
+}
+
+#[test]
+fn a_route_without_kv_parameters_is_learned_and_tried_again_later() {
+    let (mut gateway, messages) = (vllm("dev"), request(Route::Messages, json!({})));
+    let first = gateway.begin(&messages, "prefill p0");
+    let steps = [(); 2].map(|()| gateway.next(first, StepResult::PrefillFailed(Failure::no_kv())));
+    assert_eq!(steps, ["prefill p1", "aggregated d0"]);
+    gateway.end(first);
+    assert!(gateway.at(599_000).route(&messages).starts_with("aggregated"));
+    assert!(gateway.route(&long('b')).starts_with("prefill"), "other routes are still split");
+    assert!(gateway.at(600_000).route(&messages).starts_with("prefill"));
+}
+
+#[test]
+fn a_pair_of_sglang_serves_all_that_it_can_and_sees_nothing_that_would_crash_it() {
+    let pair = || Gateway::direct([("p0", sglang(prefill())), ("d0", sglang(decode()))]);
+    for (route, options, of_pair, with_single) in [
+        (Route::Messages, json!({"tool_choice": {"type": "tool"}}), "concurrent p0 and d0", "concurrent p0 and d0"),
+        (Route::Completions, json!({"best_of": 2}), "concurrent p0 and d0", "concurrent p0 and d0"),
+        (Route::Completions, json!({"echo": true, "logprobs": 1}), "concurrent p0 and d0", "aggregated w0"),
+        (Route::Chat, json!({"top_logprobs": 129}), "400 cannot_split", "aggregated w0"),
+        (Route::Auxiliary("/tokenize"), json!({}), "aggregated d0", "aggregated d0"),
+    ] {
+        let (mut gateway, demand) = (pair(), request(route, options));
+        assert_eq!(gateway.clone().route(&demand), of_pair, "{demand:?}");
+        gateway.poll("w0", sglang(worker()));
+        assert_eq!(gateway.route(&demand), with_single, "{demand:?}");
+    }
+}

@@ -1,0 +1,158 @@
+//! Errors of engines in all their forms: what the client gets, and what they cost others.
+
+use std::time::Duration;
+
+use seam::unstable::routing::EngineRole::{Decode, Prefill};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use crate::client::{asks, open};
+use crate::common::until;
+use crate::direct::{aggregated, serves};
+use crate::engines::{Connector, Engines, Options, Role, options};
+use crate::mesh::{Host, PLAIN, chat, plain, with};
+use crate::scripted::{self, Scripted, events};
+
+/// Three engines that answer a request with `"fail": …` as that says.
+async fn failing_pool() -> (Vec<Scripted>, Host) {
+    let script = async |_, body: Value| {
+        let fail = body.get("fail")?;
+        Some(match fail["events"].as_array() {
+            Some(list) => events(&Vec::from_iter(list.iter().map(|it| (it["type"].as_str().unwrap(), it.clone())))),
+            None => scripted::json(fail["status"].as_u64()?.try_into().ok()?, &fail["body"]),
+        })
+    };
+    let engines = futures_util::future::join_all((0..3).map(|_| Scripted::start(aggregated(), script))).await;
+    let gateway = Host::pool(&Vec::from_iter(engines.iter().map(|engine| engine.url.as_str()))).await;
+    (engines, gateway)
+}
+
+fn calls(engines: &[Scripted]) -> usize {
+    engines.iter().map(|engine| engine.posts().len()).sum()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_error_costs_as_many_calls_as_its_cause_needs_and_ejects_no_engine() {
+    let error = |message: &str| json!({"error": {"message": message}});
+    let anthropic = json!({"type": "error", "error": {"type": "invalid_request_error", "message": "too long"}});
+    let failed = |code| json!({"type": "response.failed", "response": {"error": {"code": code, "message": "no"}}});
+    let created = json!({"type": "response.created"});
+    for (route, fail, status, expected_calls) in [
+        ("/v1/chat/completions", json!({"status": 500, "body": error("no such picture")}), 500, 2),
+        ("/v1/chat/completions", json!({"status": 429, "body": error("busy")}), 429, 3),
+        ("/v1/messages", json!({"events": [{"type": "message_start"}, anthropic]}), 400, 1),
+        ("/v1/responses", json!({"events": [created, failed("invalid_prompt")]}), 400, 1),
+        ("/v1/responses", json!({"events": [created, failed("server_error")]}), 500, 2),
+        ("/v1/responses", json!({"status": 400, "body": error("500: handshake failed")}), 500, 2),
+        ("/v1/responses", json!({"status": 200, "body": {"status": "failed", "error": {"message": "abort"}}}), 500, 2),
+    ] {
+        let (engines, gateway) = failing_pool().await;
+        let reply = gateway.ask(route, &with(chat(0), &json!({"input": "a", "fail": fail}))).await;
+        assert_eq!((reply.status, calls(&engines)), (status, expected_calls), "{fail}: {}", reply.text());
+        assert!(reply.json()["error"]["message"].is_string(), "{}", reply.text());
+        assert_eq!(reply.json()["type"] == "error", route == "/v1/messages");
+        assert!(gateway.engines().await.iter().all(|engine| !engine.ranks[0].ejected), "{fail}");
+        gateway.ends().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_crashes_engines_reaches_two_however_often_it_is_sent() {
+    let (engines, gateway) = failing_pool().await;
+    let crash = json!({"status": 500, "body": {"error": {"message": "EngineCore encountered an issue."}}});
+    let poison = with(plain(0), &json!({"fail": crash}));
+    for status in [500, 422, 422] {
+        assert_eq!((gateway.ask(PLAIN, &poison).await.status, calls(&engines)), (status, 2));
+    }
+    serves(&gateway, &plain(0)).await;
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_gets_comments_until_its_engine_answers_and_then_any_error_as_an_event() {
+    let (gate, opened) = watch::channel(false);
+    let script = move |_, body: Value| {
+        let mut opened = opened.clone();
+        async move {
+            body.get("stream")?;
+            opened.wait_for(|is_open| *is_open).await.ok()?;
+            body.get("fail").map(|_| scripted::json(400, &json!({"error": {"message": "no"}})))
+        }
+    };
+    let engine = Scripted::start(aggregated(), script).await;
+    let gateway = Host::pool_with(&[&engine.url], &["gateway.keep_alive=20ms"]).await;
+    for (route, more, end) in [
+        ("/v1/chat/completions", json!({}), "data: [DONE]\n\n"),
+        (
+            "/v1/chat/completions",
+            json!({"fail": 1}),
+            "\"message\":\"no\",\"type\":\"invalid_request_error\"}}\n\ndata: [DONE]\n\n",
+        ),
+        ("/v1/messages", json!({"fail": 1}), "\"type\":\"error\"}\n\n"),
+    ] {
+        gate.send_replace(false);
+        let body = with(with(chat(0), &json!({"stream": true})), &more);
+        let mut stream = open(&gateway.url(), asks(route, &body)).await.unwrap();
+        for _ in 0..2 {
+            assert!(stream.part().await.unwrap().unwrap().starts_with(b": keep-alive\n\n"));
+        }
+        gate.send_replace(true);
+        let reply = stream.whole().await.unwrap();
+        assert!(reply.status == 200 && reply.text().ends_with(end), "{}", reply.text());
+    }
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_queued_stream_keeps_its_status() {
+    let engine = Engines::default().start(aggregated());
+    engine.set_faults(|faults| faults.extra_running = 4);
+    let settings = ["gateway.keep_alive=20ms", "gateway.wait=300ms", "decode.max_sessions=4"];
+    let gateway = Host::pool_with(&[&engine.url()], &settings).await;
+    assert_eq!(gateway.ask(PLAIN, &with(plain(0), &json!({"stream": true}))).await.status, 503);
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mooncakes_prefill_leg_outlives_its_client_and_unwanted_kv_is_fetched() {
+    let engines = Engines::default();
+    let [prefill, decode] = [Role::Prefill, Role::Decode]
+        .map(|role| engines.start(Options { role, connector: Connector::Mooncake, ..options() }));
+    let gateway = Host::direct(&[(&prefill, Prefill), (&decode, Decode)], &["engine.connector=mooncake"]).await;
+    let invalid = with(plain(0), &json!({"max_tokens": 0}));
+    assert_eq!(gateway.ask(PLAIN, &invalid).await.status, 400);
+    until("the KV cache is fetched", async || (engines.kv().fetched, engines.kv().held) == (1, 0)).await;
+
+    prefill.set_faults(|faults| faults.stall = true);
+    let body = plain(1);
+    tokio::select! {
+        reply = gateway.ask(PLAIN, &body) => panic!("{reply:?}"),
+        () = until("both legs have arrived", async || (prefill.in_flight(), decode.in_flight()) == (1, 1)) => {}
+    }
+    until("the decode leg is closed", async || decode.in_flight() == 0).await;
+    prefill.clear_faults();
+    until("the prefill leg has ended by itself", async || prefill.counters()[0].finished == 2).await;
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_engine_that_never_answers_is_avoided_until_it_answers_a_trial() {
+    let engines = Engines::default();
+    let (silent, sound) = (engines.start(aggregated()), engines.start(aggregated()));
+    silent.set_faults(|faults| faults.stall = true);
+    let gateway = Host::pool_with(&[&silent.url(), &sound.url()], &["engine.stuck_after=1h"]).await;
+    let is_ejected = async || gateway.engines().await.iter().any(|engine| engine.ranks[0].ejected);
+    let mut number = 0;
+    until("it is avoided", async || {
+        number += 1;
+        let _ = tokio::time::timeout(Duration::from_secs(1), gateway.ask(PLAIN, &plain(number))).await;
+        is_ejected().await
+    })
+    .await;
+    for number in 0..4 {
+        serves(&gateway, &chat(number)).await;
+    }
+    silent.clear_faults();
+    until("it is back", async || !is_ejected().await).await;
+    gateway.ends().await;
+}
