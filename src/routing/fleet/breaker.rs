@@ -65,6 +65,14 @@ impl Breakers {
         matches!(self.0.last_key_value(), Some((Key::Pair { .. }, _)))
     }
 
+    /// The prefill and the decode engine of each pair whose breaker is open.
+    pub(super) fn open_pairs(&self, now: Mono) -> impl Iterator<Item = (EngineId, EngineId)> {
+        self.0.iter().filter(move |(_, breaker)| breaker.open_until > now).filter_map(|(key, _)| match *key {
+            Key::Pair { prefill, decode } => Some((prefill, decode)),
+            Key::Engine(_) | Key::Rank(_) => None,
+        })
+    }
+
     /// If this is the first request since the breaker opened, others wait for its outcome.
     pub(super) fn start_request(&mut self, now: Mono, key: Key) {
         if let Some(breaker) = self.0.get_mut(&key).filter(|breaker| breaker.times_opened > 0) {

@@ -102,6 +102,12 @@ impl Fleet {
         self.engines.iter().filter(|engine| !engine.is_removed()).map(|engine| self.view(now, engine)).collect()
     }
 
+    /// The names of the prefill and the decode engine of each pair whose circuit breaker is open.
+    pub(crate) fn ejected_pairs(&self, now: Mono) -> impl Iterator<Item = (&NodeName, &NodeName)> {
+        let name = |id| Some(&self.engine(id)?.contact.name);
+        self.breakers.open_pairs(now).filter_map(move |(prefill, decode)| name(prefill).zip(name(decode)))
+    }
+
     /// The decode members of the mesh that have reported no engine.
     pub(crate) fn unreported_hosts(&self) -> usize {
         self.unreported_hosts.len()
