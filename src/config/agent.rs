@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::engines::derived_name;
 use super::source::Fallbacks;
 use super::{Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, check, reader};
-use crate::model::Role;
+use crate::model::{RailName, Role};
 use crate::routing::{Policy, Rules};
 
 /// The keys that [`Config`] does not have.
@@ -65,6 +65,8 @@ pub struct AgentConfig {
     pub(super) has_split_threshold: bool,
     /// Whether `decode.pool` is set. If it is not, the host's pool is named after its engine's model.
     pub(crate) has_pool: bool,
+    /// The rails whose `bandwidth_gbps` is set. The others have a default that says nothing about their network.
+    pub(crate) rails_with_bandwidth: Vec<RailName>,
     /// `base.engine` only stands for the first of `engines` that this agent hosts.
     pub(crate) has_implied_engine: bool,
     /// Entries of `engines` that were left out, and why.
@@ -89,6 +91,7 @@ impl From<Config> for AgentConfig {
             // A `Config` does not know which keys were set, so all keep their released meaning.
             has_split_threshold: true,
             has_pool: true,
+            rails_with_bandwidth: base.rails.iter().map(|rail| rail.name.clone()).collect(),
             base,
             engines: Vec::new(),
             gateway_options: GatewayOptions::default(),
@@ -98,6 +101,13 @@ impl From<Config> for AgentConfig {
             fallbacks: Fallbacks::default(),
         }
     }
+}
+
+fn rails_with_bandwidth(text: &str) -> Vec<RailName> {
+    let table: toml::Table = text.parse().unwrap_or_default();
+    let rails = table.get("rails").and_then(toml::Value::as_array).into_iter().flatten();
+    let rails = rails.filter(|rail| rail.get("bandwidth_gbps").is_some());
+    rails.filter_map(|rail| rail.get("name")?.as_str()?.parse().ok()).collect()
 }
 
 impl AgentConfig {
@@ -132,6 +142,7 @@ impl AgentConfig {
             max_sessions: decode.max_sessions,
             has_split_threshold: document.names("gateway.local_below_tokens"),
             has_pool: document.names("decode.pool"),
+            rails_with_bandwidth: rails_with_bandwidth(text),
             has_implied_engine,
             ..base.into()
         };
