@@ -148,6 +148,11 @@ impl DirectEngines {
         };
     }
 
+    /// An engine's `stuck_after`; `None` if it is not listed.
+    pub(crate) fn stuck_after(&self, name: &NodeName) -> Option<Duration> {
+        self.engines.borrow().get(name).map(|engine| engine.spec.entry.stuck_after)
+    }
+
     /// Looks up an engine's address, which may show that two URLs name one engine.
     async fn resolve(&self, links: &Links, engine: &DirectEngine) {
         let address = resolve(&engine.spec.entry.url).await;
