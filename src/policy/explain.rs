@@ -304,7 +304,7 @@ fn in_words(code: Reason) -> &'static str {
         Reason::AdmittedLeastBad => "the least bad",
         Reason::RejectedUnproven => "too few fresh samples",
         Reason::RejectedStale => "its telemetry went silent",
-        Reason::RejectedDraining => "draining",
+        Reason::RejectedDraining => "takes no work: it was drained, or its engine is down",
         Reason::RejectedRecovering => "recovering: it was restarted, and does not know yet what it had granted",
         Reason::RejectedIncompatible => "another model or compatibility tag",
         Reason::RejectedLeaseRefused => "it granted no lease",
