@@ -1,11 +1,12 @@
 //! The engines that this agent reports to the mesh. They share its paths and its ledger, which gets their sum.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 
 use super::poller::{Polled, initial_status, session_limit};
 use super::{POLL_INTERVAL, Poller, credentials, is_news, log_status, pool};
@@ -20,6 +21,8 @@ use crate::model::{Generation, LeaseId, NodeName, Role};
 
 /// The limit on leases whose requests no poll has shown yet: more than a ledger holds.
 const MAX_UNPOLLED_LEASES: usize = 65_536;
+/// How long a lease waits for an engine's metrics to show its request. Such a lease does not expire in the ledger.
+const MAX_LEASE_WAIT: Duration = Duration::from_secs(5);
 
 /// An agent's engines, as they cross the mesh. Gateways of 0.2 read only the first, without its name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -97,7 +100,7 @@ impl HostedEngines {
     pub(crate) fn summary(&self) -> EngineStatus {
         let report = self.report();
         if report.siblings.is_empty() {
-            return report.status.clone();
+            return EngineStatus { load: total_load([&report.status].into_iter()), ..report.status.clone() };
         }
         let up = || report.engines().map(|engine| &engine.status).filter(|status| status.state == State::Up);
         let problems = report.engines().filter(|engine| !engine.status.detail.is_empty());
@@ -127,25 +130,26 @@ impl HostedEngines {
         unpolled.extend(leases.into_iter().take(free));
     }
 
-    /// Gives the ledger the engines' own counts, which from now on include the requests of `polled_leases`.
+    /// Gives the ledger the engines' own counts, which from now on include the requests of `polled_leases`. An engine
+    /// whose load was not read counts as empty.
     fn update_ledger(
         &self,
         links: &Links,
         config: &AgentConfig,
-        engines: &[(&EngineSpec, &EngineStatus)],
+        decodes: &[(&EngineSpec, EngineStatus)],
         polled_leases: Vec<LeaseId>,
     ) {
-        let decodes = || engines.iter().filter(|(spec, _)| spec.roles.contains(&Role::Decode));
         // While none is up the host is closed, and the figures of a stuck or sleeping engine are the best there are.
-        let has_one_up = decodes().any(|(_, status)| status.state == State::Up);
+        let has_one_up = decodes.iter().any(|(_, status)| status.state == State::Up);
         let counts =
             |status: &&EngineStatus| if has_one_up { status.state == State::Up } else { status.state != State::Dead };
-        let serving = || decodes().map(|(_, status)| *status).filter(counts);
+        let serving = || decodes.iter().map(|(_, status)| status).filter(counts);
         let bytes = |tokens: fn(&Load) -> u64| {
-            serving().map(|it| tokens(&it.load).saturating_mul(it.load.bytes_per_token)).fold(0, u64::saturating_add)
+            let loads = serving().map(current_load);
+            loads.map(|load| tokens(&load).saturating_mul(load.bytes_per_token)).fold(0, u64::saturating_add)
         };
         let limit =
-            decodes().map(|(spec, status)| session_limit(spec, status.ranks.len())).fold(0, u32::saturating_add);
+            decodes.iter().map(|(spec, status)| session_limit(spec, status.ranks.len())).fold(0, u32::saturating_add);
         let capacity = Some((bytes(|load| load.kv_tokens), limit));
         let previous = std::mem::replace(&mut self.shared().capacity, capacity);
         if previous != capacity
@@ -165,6 +169,15 @@ impl HostedEngines {
     }
 }
 
+/// An engine's load, without the figures that are left over from an earlier poll.
+fn current_load(status: &EngineStatus) -> Load {
+    let load = status.load.clone();
+    if load.is_read {
+        return load;
+    }
+    Load { running: 0, waiting: 0, kv_tokens_free: load.kv_tokens, token_time_ms: None, fetch_ms: None, ..load }
+}
+
 /// A host is as fast as its fastest engine, because gateways avoid the slow ones.
 fn total_load<'a>(engines: impl Iterator<Item = &'a EngineStatus>) -> Load {
     let add = |total: Load, load: Load| Load {
@@ -177,7 +190,54 @@ fn total_load<'a>(engines: impl Iterator<Item = &'a EngineStatus>) -> Load {
         token_time_ms: total.token_time_ms.into_iter().chain(load.token_time_ms).reduce(f64::min),
         ..total
     };
-    engines.map(|status| status.load.clone()).reduce(add).unwrap_or_default()
+    engines.map(current_load).reduce(add).unwrap_or_default()
+}
+
+/// Passes polls on to the ledger, so that status routes that fail or hang hold no capacity for long.
+struct LedgerFeed {
+    updated_at: Instant,
+    /// The last update had no engine's figures.
+    is_blank: bool,
+}
+
+impl LedgerFeed {
+    /// `leases` are those whose requests were sent before the poll began.
+    async fn update(
+        &mut self,
+        (links, hosted): (&Links, &HostedEngines),
+        config: &AgentConfig,
+        engines: impl Iterator<Item = (&EngineSpec, &Polled)>,
+        leases: Vec<LeaseId>,
+    ) {
+        let Some(ledger) = links.ledger.get() else { return };
+        // An engine that has never had metrics says all that it can by passing its health check.
+        let has_reported =
+            |it: &Polled| it.health == Health::Well && (it.status.load.is_read || it.status.ranks.is_empty());
+        let decodes: Vec<_> = engines.filter(|(spec, _)| spec.roles.contains(&Role::Decode)).collect();
+        let is_overdue = decodes.iter().any(|(_, it)| !has_reported(it) && it.status.state != State::Dead);
+        if is_overdue && self.updated_at.elapsed() < MAX_LEASE_WAIT && leases.len() < MAX_UNPOLLED_LEASES / 2 {
+            return hosted.add_unpolled(links, leases);
+        }
+        self.updated_at = Instant::now();
+        let is_blank = !decodes.iter().any(|(_, it)| has_reported(it));
+        if std::mem::replace(&mut self.is_blank, is_blank) && is_blank {
+            // Another update would hide from the ledger that the engine is silent, which lowers the host's rank.
+            let mut failed = Vec::new();
+            for lease in leases {
+                let id = lease.clone();
+                if ledger.ask(move |key| Input::EngineRelease { key, lease: id }).await.is_err() {
+                    failed.push(lease);
+                }
+            }
+            return hosted.add_unpolled(links, failed);
+        }
+        let status = |it: &Polled| {
+            let load = Load { is_read: it.status.load.is_read && has_reported(it), ..it.status.load.clone() };
+            EngineStatus { load, ..it.status.clone() }
+        };
+        let statuses: Vec<_> = decodes.iter().map(|(spec, it)| (*spec, status(it))).collect();
+        hosted.update_ledger(links, config, &statuses, leases);
+    }
 }
 
 /// Polls the hosted engines; never returns. A reload changes their settings, but not which they are.
@@ -186,6 +246,7 @@ pub(crate) async fn watch(links: Arc<Links>, generation: Generation, config: wat
     let mut pollers: Vec<Poller> = config.borrow().hosted_engines().iter().map(Poller::new).collect();
     let mut interval = tokio::time::interval(POLL_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut feed = LedgerFeed { updated_at: Instant::now(), is_blank: false };
     loop {
         interval.tick().await;
         let config = config.borrow().clone();
@@ -203,19 +264,14 @@ pub(crate) async fn watch(links: Arc<Links>, generation: Generation, config: wat
         if !config.has_pool && links.ledger.get().is_some() {
             pool::follow_models(&links, generation, polled.iter().map(|polled| &polled.status));
         }
-        // An engine that usually reports its load, and did not now, has said nothing about these requests.
-        let mut healthy = polled.iter().filter(|polled| polled.health == Health::Well).peekable();
-        let is_counted =
-            healthy.peek().is_some() && healthy.all(|it| it.status.load.is_read || it.status.load.kv_tokens == 0);
-        if !is_counted {
-            hosted.add_unpolled(&links, leases);
-        } else if links.ledger.get().is_some() {
-            let engines: Vec<_> = specs.iter().zip(polled.iter().map(|polled| &polled.status)).collect();
-            hosted.update_ledger(&links, &config, &engines, leases);
-        }
         // A decode host takes leases only for a decode engine.
         let counts = |spec: &EngineSpec| links.ledger.get().is_none() || spec.roles.contains(&Role::Decode);
         let is_serving = specs.iter().zip(&polled).any(|(spec, it)| counts(spec) && it.status.state == State::Up);
+        // The ledger closes before it learns that a dead engine is empty, and opens after it has a live one's load.
+        if !is_serving {
+            links.doors.engine(true, |input| links.tell_own_ledger(input));
+        }
+        feed.update((&links, hosted), &config, specs.iter().zip(&polled), leases).await;
         links.doors.engine(!is_serving, |input| links.tell_own_ledger(input));
         let engines = specs.into_iter().zip(polled).zip(credentials);
         let report =
