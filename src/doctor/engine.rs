@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use http_body_util::Full;
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
+use tokio::net::TcpStream;
 
 use super::Finding;
 use crate::agent::engine::{Poller, StatusClient, credentials, detect, list_models};
@@ -14,7 +15,7 @@ use crate::agent::gateway::{KvOffer, SIDE_CHANNEL};
 use crate::agent::http::{self, Engines};
 use crate::config::{AgentConfig, Config, EngineSpec, EngineUrl};
 use crate::core::Now;
-use crate::engines::{Credentials, EngineStatus, Health, Secret};
+use crate::engines::{Credentials, EngineStatus, Health, Secret, State};
 use crate::model::Role;
 use crate::routing::{Additions, Cause, EngineRole, Leg, Request, Route};
 
@@ -63,13 +64,25 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
     }
     let polled = Poller::new(spec).poll(spec, &look.credentials, Now::default).await;
     let expects_nixl = polled.status.pairing.connector.returns_parameters() && spec.entry.role != EngineRole::Both;
+    let is_prefill = spec.roles.contains(&Role::Prefill) && !polled.status.aggregated_only;
+    let bootstrap = match polled.status.pairing.bootstrap.as_ref().filter(|_| is_prefill) {
+        Some((host, port)) => Some(bootstrap(host, *port).await),
+        None => None,
+    };
+    let is_closed = bootstrap.as_ref().is_some_and(|finding| finding.remedy.is_some());
     match polled.health {
-        Health::Well => findings.extend([metrics(&polled.status, expects_nixl), pairing(&polled.status)]),
+        Health::Well => {
+            findings.extend(problem(&polled.status));
+            findings.extend([metrics(&polled.status, expects_nixl), pairing(&polled.status)]);
+        }
+        // The poll reads Mooncake's bootstrap server too.
+        Health::Broken(error) | Health::Late(error) if is_closed && error.contains("engine.bootstrap") => {}
         Health::Broken(error) | Health::Late(error) => {
             let remedy = "compare [engine] and node.roles with the flags that it was started with";
             findings.push(Finding::warn("engine pairing", error, remedy));
         }
     }
+    findings.extend(bootstrap);
     if address != url {
         findings.push(look.outside(address).await);
     }
@@ -77,6 +90,31 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
         findings.push(look.hands_over(url, address).await);
     }
     findings
+}
+
+/// What is wrong with an engine that passes its health check, such as a version that is too old.
+fn problem(status: &EngineStatus) -> Option<Finding> {
+    let found = format!("it is {}: {}", status.state.as_str(), status.detail);
+    let remedy = match status.state {
+        State::Up => "it gets requests all the same; docs/engines.md has the supported versions and flags",
+        _ => "it gets no requests until it is up: see its log",
+    };
+    (!status.detail.is_empty()).then(|| Finding::warn("engine status", found, remedy))
+}
+
+/// Connects to the bootstrap server of a prefill engine, as decode engines do for every split request.
+async fn bootstrap(host: &str, port: u16) -> Finding {
+    const WHAT: &str = "engine bootstrap";
+    let origin = http::origin(host, port);
+    let error = match tokio::time::timeout(PATIENCE, TcpStream::connect((host, port))).await {
+        Ok(Ok(_)) => return Finding::ok(WHAT, format!("{origin} accepts connections from this host")),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("timeout after {} s", PATIENCE.as_secs()),
+    };
+    let remedy = "split requests fail until decode engines reach this port. Set engine.bootstrap (or the port after \
+        --prefill URL) to where the engine listens: SGLang's --disaggregation-bootstrap-port, or vLLM's \
+        VLLM_MOONCAKE_BOOTSTRAP_PORT. Then open that TCP port to the decode hosts";
+    Finding::warn(WHAT, format!("cannot connect to {origin}: {error}"), remedy)
 }
 
 fn metrics(status: &EngineStatus, expects_nixl: bool) -> Finding {
@@ -103,7 +141,9 @@ fn pairing(status: &EngineStatus) -> Finding {
         return Finding::ok(WHAT, "none: it serves requests alone");
     }
     let facts: String = status.pairing.facts.iter().map(|(name, value)| format!(", {name} {value:?}")).collect();
-    Finding::ok(WHAT, format!("by connector {:?}{facts}", status.pairing.connector))
+    // Its serialized name is the one in the configuration.
+    let connector = serde_json::json!(status.pairing.connector);
+    Finding::ok(WHAT, format!("by connector {}{facts}", connector.as_str().unwrap_or_default()))
 }
 
 struct Look {
@@ -183,7 +223,7 @@ impl Look {
                 let names: Vec<&str> = models.iter().map(|model| model.id.as_str()).take(5).collect();
                 Finding::ok(WHAT, names.join(", "))
             }
-            Ok(_) => Finding::warn(WHAT, "it serves none", "see vLLM's own log"),
+            Ok(_) => Finding::warn(WHAT, "it serves none", "see the engine's log"),
             Err(found) => Finding::warn(
                 WHAT,
                 found,
