@@ -8,6 +8,7 @@
 //! Pure: `agent/serve/console` asks the hosts and obeys the orders. The page and `seamctl` show the words made here.
 
 mod book;
+pub(crate) mod failures;
 mod findings;
 mod host;
 mod order;
@@ -15,6 +16,7 @@ mod overview;
 mod paths;
 mod refusals;
 mod report;
+pub(crate) mod unknown;
 mod why;
 mod words;
 

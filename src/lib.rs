@@ -61,13 +61,14 @@ pub use compat::{engine, gateway};
 #[doc(hidden)]
 pub mod unstable {
     #[cfg(feature = "agent")]
-    pub use crate::agent::launch::{first_statuses, reload, start};
+    pub use crate::agent::launch::{first_statuses, reload, shutdown_timeout, start};
     #[cfg(feature = "agent")]
     pub use crate::agent::service::engines::NewEngine;
     #[cfg(feature = "agent")]
     pub use crate::config::agent::AgentConfig;
     #[cfg(feature = "agent")]
     pub use crate::config::source::ConfigSource;
+    pub use crate::console::unknown::{AssumedGbps, known_kv_bytes};
     #[cfg(feature = "agent")]
     pub use crate::doctor::engine::examine_all as examine_engines;
     #[cfg(feature = "agent")]

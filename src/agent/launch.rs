@@ -26,6 +26,13 @@ pub async fn reload(agent: &Agent) -> Result<Reloaded, ReloadError> {
     agent.reload_from(source).await
 }
 
+/// How long [`Agent::shutdown`] may take: the gateway's notice and drain, and a margin for all later steps.
+#[must_use]
+pub fn shutdown_timeout(agent: &Agent) -> Duration {
+    const MARGIN: Duration = Duration::from_secs(30);
+    agent.config.borrow().gateway.as_ref().map_or(MARGIN, |gateway| gateway.notice + gateway.drain + MARGIN)
+}
+
 /// The gateway's engines, once each that it watches itself has been polled, or after `timeout`. Their first statuses are
 /// not logged until this returns, so that the caller can print them.
 pub async fn first_statuses(agent: &Agent, timeout: Duration) -> Vec<EngineView> {

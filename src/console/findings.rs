@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::failures::{FailureSummary, Failures};
 use super::refusals::{causes, grouped, is_seams_own};
 use super::words::{counted, names, since};
 use super::{Cell, Condition, Host, OrderRequest, Overview, Report};
@@ -60,9 +61,14 @@ pub(super) struct Findings<'a> {
 }
 
 impl<'a> Findings<'a> {
-    pub(super) fn of(mesh: &'a Overview, reports: &BTreeMap<&NodeName, &Report>) -> Vec<(About, Finding)> {
+    pub(super) fn of(
+        mesh: &'a Overview,
+        reports: &BTreeMap<&NodeName, &Report>,
+        failures: &BTreeMap<NodeName, Failures>,
+    ) -> Vec<(About, Finding)> {
         let mut found = Self { mesh, all: Vec::new() };
         found.admission(reports);
+        found.failures(reports, failures);
         found.paths(reports);
         mesh.hosts.iter().for_each(|host| found.host(host));
         found.agents(reports);
@@ -76,7 +82,7 @@ impl<'a> Findings<'a> {
     }
 
     fn admission(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
-        let Overview { hosts, traffic, .. } = self.mesh;
+        let hosts = &self.mesh.hosts;
         let decodes = || hosts.iter().filter(|host| host.is(Role::Decode));
         let refusing = reports.iter().filter_map(|(node, it)| Some((node, it.traffic, it.refusal.as_ref()?)));
         let most = refusing.filter(|(.., refusal)| refusal.goes_on).max_by_key(|(_, traffic, _)| traffic.refused);
@@ -102,12 +108,19 @@ impl<'a> Findings<'a> {
                 self.add(Level::Critical, About::Admission, "SeamNoPool", (text, None));
             }
         }
-        // As the alert has it: one of few is no trend.
-        if traffic.failed >= 3 && traffic.failed.saturating_mul(50) > traffic.requests {
-            let (failed, all) = (traffic.failed, traffic.requests);
-            let text = format!("{failed} of {all} requests got a 5xx in the last minute: look up the id of one");
-            self.add(Level::Critical, About::Admission, "SeamGatewayFailures", (text, None));
-        }
+    }
+
+    fn failures(&mut self, reports: &BTreeMap<&NodeName, &Report>, failures: &BTreeMap<NodeName, Failures>) {
+        // A gateway of 0.2 reports only how many responses had a 5xx status.
+        let counts = |it: &Report| Failures { requests: it.traffic.requests, failed: it.traffic.failed, last: None };
+        let older = reports.iter().filter(|(node, _)| !failures.contains_key(**node));
+        let older: Vec<_> = older.map(|(node, report)| (*node, counts(report))).collect();
+        let all = failures.iter().chain(older.iter().map(|(node, counts)| (*node, counts)));
+        let Some(FailureSummary { text, is_critical }) = FailureSummary::of(all) else { return };
+        // A few failures rank below the warnings that may name their cause.
+        let (level, about) =
+            if is_critical { (Level::Critical, About::Admission) } else { (Level::Warning, About::Other) };
+        self.add(level, about, "SeamGatewayFailures", (text, None));
     }
 
     /// A host that is blamed once for all its paths, and every other bad path by itself. One that is too late to time

@@ -73,7 +73,9 @@ impl Host {
             Heard::Older if member.draining => (Condition::Draining, "draining, or its engine is dead".to_owned()),
             Heard::Older | Heard::Report(_) => condition(report, now_ms),
         };
-        let is_known = !report.recovering && !matches!(condition, Condition::Down | Condition::EngineDown);
+        let engine = report.engine.as_ref().or(member.engine.as_ref());
+        let is_engine_down = engine.is_some_and(|engine| engine.state != "up");
+        let is_known = !report.recovering && !is_engine_down && condition != Condition::Down;
         Self {
             node: member.node.clone(),
             roles: member.roles.clone(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::failures::Failures;
 use super::findings::{About, Findings};
 use super::words::{clock, counted, names};
 use super::{Cell, Condition, Finding, HISTORY_MS, Happening, Host, Kind, Level, OrderLine, Report, Traffic};
@@ -88,8 +89,19 @@ impl Overview {
     /// What the agent `by` makes of its `members` and their words, the `orders` that hold, and its own `history`.
     #[must_use]
     pub fn of(
+        asked: (NodeName, u64),
+        members: Vec<(MemberLine, Heard)>,
+        orders: Vec<OrderLine>,
+        history: Vec<Happening>,
+    ) -> Self {
+        Self::with_failures(asked, members, &BTreeMap::new(), orders, history)
+    }
+
+    /// As [`of`](Self::of), with the failed requests that gateways have reported.
+    pub(crate) fn with_failures(
         (by, now_ms): (NodeName, u64),
         mut members: Vec<(MemberLine, Heard)>,
+        failures: &BTreeMap<NodeName, Failures>,
         mut orders: Vec<OrderLine>,
         mut history: Vec<Happening>,
     ) -> Self {
@@ -132,7 +144,7 @@ impl Overview {
             history,
         };
         let reports = members.iter().filter_map(|(member, heard)| Some((&member.node, heard.report()?)));
-        let findings = Findings::of(&mesh, &reports.collect::<BTreeMap<_, _>>());
+        let findings = Findings::of(&mesh, &reports.collect::<BTreeMap<_, _>>(), failures);
         mesh.answers = mesh.answers(&findings);
         mesh.findings = findings.into_iter().map(|(_, finding)| finding).collect();
         mesh.headline = mesh.headline();

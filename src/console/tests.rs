@@ -76,6 +76,26 @@ fn a_host_that_is_slow_for_everybody_is_named_once_and_drained_only_where_anothe
 }
 
 #[test]
+fn a_single_failed_request_is_a_finding_whichever_release_its_gateway_runs() {
+    use super::failures::{Failures, LastFailure};
+
+    let older = mesh([("p0", json!({"traffic": {"requests": 400, "failed": 1}})), ("d0", json!({}))]);
+    assert!(older.headline.starts_with("1 of 400 requests failed in the last minute at p0; run"), "{}", older.headline);
+    assert_eq!(older.findings[0].level, Level::Warning);
+
+    let failures = |age_ms, id: &str| {
+        let last = LastFailure { age_ms, error: "502, timeout".to_owned(), request_id: Some(id.to_owned()) };
+        Failures { requests: 5, failed: 2, last: Some(last) }
+    };
+    let failures = [(node("d0"), failures(900, "earlier")), (node("p0"), failures(10, "later"))].into();
+    let members = vec![member("p0", json!({"traffic": {"requests": 5, "failed": 2}})), member("d0", json!({}))];
+    let both = Overview::with_failures((node("p0"), NOW_MS), members, &failures, Vec::new(), Vec::new());
+    let text =
+        "4 of 10 requests failed in the last minute at d0, p0; last error: 502, timeout; run: seamctl explain later";
+    assert_eq!((both.headline.as_str(), both.findings[0].level), (text, Level::Critical));
+}
+
+#[test]
 fn one_bad_path_blames_no_host() {
     let mesh = mesh([("p0", gray("d1", "between")), ("d0", json!({})), ("d1", json!({}))]);
     assert!(mesh.headline.starts_with("p0>d1 is gray since 18:09, by the fault of the network"), "{}", mesh.headline);

@@ -44,7 +44,7 @@ def finds_what_is_wrong(page: Page) -> None:
     expect(page.locator("#hosts")).not_to_contain_text("full")
     expect(page.locator("#history")).to_contain_text(f"{RECOVERING} started")
     cell = page.locator(f'[data-key="{PREFILL[0]}>{SLOW}"]')
-    expect(cell).to_contain_text(re.compile(rf"gray.*since .*{SLOW}'s fault.*Gb/s"))
+    expect(cell).to_contain_text(re.compile(rf"gray.*since .*{SLOW}'s fault.*bandwidth"))
     cell.press("Enter")
     expect(page.get_by_role("dialog")).to_contain_text("gray failure score")
     expect(page.locator(".samples i").first).to_be_visible()

@@ -1,6 +1,7 @@
 //! What an agent keeps and does for [consoles](crate::console): it remembers its last hour, obeys orders, and asks
 //! all members for whoever looks.
 
+pub(crate) mod drain;
 mod gather;
 mod memory;
 mod obey;
@@ -22,6 +23,7 @@ pub(crate) use orders::Orders;
 pub(crate) struct Console {
     pub(crate) memory: Memory,
     pub(crate) orders: Orders,
+    pub(crate) drain_timers: drain::DrainTimers,
     /// The newest overview: all who look share it.
     pub(crate) seen: Mutex<Option<Seen>>,
     /// When an order was last given here: who looks is shown the mesh anew then.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::agent::links::Links;
+use crate::console::unknown::known_kv_bytes;
 use crate::ledger::Stage;
 use crate::model::{NodeName, PathId, PathState};
 
@@ -87,11 +88,13 @@ async fn paths_and_pools(links: &Links, node: &NodeName, refused_paths: &mut u64
                 path: path.spec.id,
             })
             .collect();
-        let loads: Vec<(NodeName, u32, u64)> = core
+        let loads: Vec<(NodeName, u32, Option<u64>)> = core
             .view()
             .loads(now)
             .map(|(node, load, _)| {
-                (node.clone(), load.max_sessions.saturating_sub(load.active_sessions), load.kv_bytes_free)
+                // A dead engine reports no capacity, which must not hide that of its pool.
+                let kv_bytes = known_kv_bytes(load.kv_bytes_free).or(load.draining.then_some(0));
+                (node.clone(), load.max_sessions.saturating_sub(load.active_sessions), kv_bytes)
             })
             .collect();
         let mut held: BTreeMap<NodeName, u32> = BTreeMap::new();
@@ -181,19 +184,22 @@ fn is_beyond(excluded: u32, all: u32, share: f64) -> bool {
     excluded > 1 && f64::from(excluded) > f64::from(all) * share
 }
 
-fn headroom(links: &Links, loads: &[(NodeName, u32, u64)]) {
-    let mut pools: BTreeMap<String, (u64, u64)> = BTreeMap::new();
+/// A pool with a host of unknown KV capacity has no series for its KV bytes.
+fn headroom(links: &Links, loads: &[(NodeName, u32, Option<u64>)]) {
+    let mut pools: BTreeMap<String, (u64, Option<u64>)> = BTreeMap::new();
     for (node, sessions, kv_bytes) in loads {
         if let Some(pool) = links.pool_of(node) {
-            let sum = pools.entry(pool.as_str().to_owned()).or_default();
-            *sum = (sum.0 + u64::from(*sessions), sum.1.saturating_add(*kv_bytes));
+            let sum = pools.entry(pool.as_str().to_owned()).or_insert((0, Some(0)));
+            *sum = (sum.0 + u64::from(*sessions), sum.1.zip(*kv_bytes).map(|(sum, bytes)| sum.saturating_add(bytes)));
         }
     }
     links.metrics.clear("seam_headroom_sessions");
     links.metrics.clear("seam_headroom_kv_bytes");
     for (pool, (sessions, kv_bytes)) in pools {
         links.metrics.set("seam_headroom_sessions", &[&pool], sessions as f64);
-        links.metrics.set("seam_headroom_kv_bytes", &[&pool], kv_bytes as f64);
+        if let Some(kv_bytes) = kv_bytes {
+            links.metrics.set("seam_headroom_kv_bytes", &[&pool], kv_bytes as f64);
+        }
     }
 }
 

@@ -86,7 +86,7 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
             () = log::count_lost(agent.metrics()) => {}
         }
         tracing::info!("shutting down; a second signal ends it at once");
-        manager.stopping();
+        manager.stopping(unstable::shutdown_timeout(&agent));
         tokio::select! {
             () = agent.shutdown() => Ok(()),
             () = stop.asked() => Err(anyhow::anyhow!("ended by a second signal before the shutdown was complete")),

@@ -37,9 +37,10 @@ impl ServiceManager {
         self.tell(&format!("RELOADING=1\nMONOTONIC_USEC={now_us}"));
     }
 
-    /// The agent is on its way out.
-    pub(crate) fn stopping(&self) {
-        self.tell("STOPPING=1");
+    /// The agent shuts down, and needs up to `timeout` for it, whatever the unit's `TimeoutStopSec` is.
+    pub(crate) fn stopping(&self, timeout: Duration) {
+        // Sent once, so that a shutdown that hangs is still killed.
+        self.tell(&format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={}", timeout.as_micros()));
     }
 
     /// The agent lives.

@@ -6,11 +6,14 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use seam::api::{Done, LeaseLine, MemberLine, PathLine, Status};
 use seam::client::{Client, segment};
+use seam::console::{Condition, Host, Overview};
 use seam::model::LeaseId;
+use seam::unstable::known_kv_bytes;
 use seam::unstable::routing::EngineView;
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};
+use crate::mesh::answered;
 use crate::paint::{one_line, printable};
 use crate::table::{bytes, count, or_dash, pairs, paragraph, span, table};
 
@@ -110,19 +113,23 @@ pub(crate) async fn members(plain: Plain) -> Result<(), Failure> {
         return print_json(&client.get::<Value>("/v1/members").await?);
     }
     let members: Vec<MemberLine> = client.get("/v1/members").await?;
+    // Gossip says only that a host takes no work. The host itself says why.
+    let has_closed_host = members.iter().any(|member| member.draining && member.state != "down");
+    let mesh = if has_closed_host { answered(client.get::<Overview>("/v1/mesh")).await.ok() } else { None };
     let rows = members.iter().map(|member| {
+        let host = mesh.as_ref().and_then(|mesh| mesh.host(&member.node));
         let roles: Vec<_> = member.roles.iter().map(|role| format!("{role:?}").to_lowercase()).collect();
-        let notes = [(member.draining, ", draining"), (member.recovering, ", recovering")];
-        let notes: String = notes.iter().filter_map(|(holds, note)| holds.then_some(*note)).collect();
-        // What a host that recovers says of its room is that there is none, since it does not know.
-        let is_known = !member.recovering;
+        // A recovering host announces that it is full, because it does not know.
+        let is_known = !member.recovering && engine_problem(member, host).is_none();
+        let kv_free = |free| known_kv_bytes(free).map_or_else(|| "unknown".to_owned(), bytes);
+        let kv_free = member.kv_bytes_free.map(kv_free).or_else(|| member.sessions.map(|_| "unknown".to_owned()));
         [
             member.node.to_string(),
-            format!("{}{notes}", member.state),
+            state(member, host),
             roles.join(", "),
             or_dash(member.pool.as_ref()),
             or_dash(member.sessions.filter(|_| is_known).map(|(active, most)| format!("{active}/{most}"))),
-            or_dash(member.kv_bytes_free.filter(|_| is_known).map(bytes)),
+            or_dash(kv_free.filter(|_| is_known)),
             member.mesh_addr.clone(),
         ]
     });
@@ -130,6 +137,27 @@ pub(crate) async fn members(plain: Plain) -> Result<(), Failure> {
     let engines = engines(&members);
     let versions = versions(&members);
     print(&format!("{text}\n{engines}{versions}{}. Next: seamctl paths\n", count(members.len(), "member")))
+}
+
+/// The state of a member's engine, if it is known not to serve.
+fn engine_problem<'a>(member: &'a MemberLine, host: Option<&'a Host>) -> Option<&'a str> {
+    let engine = host.and_then(|host| host.engine.as_ref()).or(member.engine.as_ref())?;
+    Some(engine.state.as_str()).filter(|state| *state != "up" && member.state != "down")
+}
+
+/// Such as `alive, engine dead`. `MemberLine::draining` is also set for a host whose engine is down.
+fn state(member: &MemberLine, host: Option<&Host>) -> String {
+    let problem = engine_problem(member, host);
+    let has_engine = member.engine_url.is_some() || member.engine.is_some();
+    let closed = match host.map(|host| host.condition).filter(|condition| *condition != Condition::Unanswered) {
+        Some(Condition::Draining | Condition::Empty) => Some("draining"),
+        _ if !member.draining || problem.is_some() => None,
+        None if !has_engine => Some("draining"),
+        _ => Some("takes no work"),
+    };
+    let problem = problem.map(|state| format!("engine {}", one_line(state)));
+    let parts = [Some(member.state.as_str()), closed, problem.as_deref(), member.recovering.then_some("recovering")];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
 /// Who runs which version: a line for each.

@@ -7,6 +7,7 @@ use clap::Args;
 use seam::client::{Client, ClientError, segment};
 use seam::console::{Condition, Decisions, Host, Level, Overview, Paths, Why, clock, names};
 use seam::model::{Blame, NodeName};
+use seam::unstable::AssumedGbps;
 use serde_json::Value;
 
 use crate::ask::{Agent, Plain};
@@ -128,16 +129,28 @@ fn screen(text: &str) -> String {
 }
 
 pub(crate) async fn paths(plain: Plain) -> Result<(), Failure> {
-    let Some(Paths { mut paths, not_asked }) = get(&plain.agent.client()?, "/v1/mesh/paths", plain.json).await? else {
-        return Ok(());
-    };
+    #[derive(Default, serde::Deserialize)]
+    #[serde(default)]
+    struct Assumed {
+        assumed_gbps: AssumedGbps,
+    }
+    let client = plain.agent.client()?;
+    let assumed = async { if plain.json { None } else { answered(client.get::<Assumed>("/v1/mesh")).await.ok() } };
+    let (paths, assumed) = tokio::join!(get(&client, "/v1/mesh/paths", plain.json), assumed);
+    let Some(Paths { mut paths, not_asked }) = paths? else { return Ok(()) };
+    let assumed = assumed.unwrap_or_default().assumed_gbps;
     paths.sort_by_key(|path| std::cmp::Reverse((path.health.state, path.overridden.is_some())));
     let rows =
         paths.iter().map(|detail| {
             let (path, state) = (&detail.path, detail.health.state);
             let doubt = detail.doubt.map(|doubt| format!(", {doubt}")).unwrap_or_default();
-            let reached =
-                detail.health.bandwidth_ratio.map(|ratio| format!("{:.0} % of ", ratio * 100.0)).unwrap_or_default();
+            let is_assumed = assumed.get(&path.source).and_then(|rails| rails.get(&path.rail)) == Some(&detail.gbps);
+            let bandwidth = match (detail.health.bandwidth_ratio.map(|ratio| ratio * 100.0), is_assumed) {
+                (None, true) => "unknown".to_owned(),
+                (None, false) => format!("{} Gb/s", detail.gbps),
+                (Some(percent), true) => format!("{percent:.0} % of expected"),
+                (Some(percent), false) => format!("{percent:.0} % of {} Gb/s", detail.gbps),
+            };
             let fault = detail.blame.map(|blame| match blame {
                 Blame::Source => path.source.as_str(),
                 Blame::Destination => path.destination.as_str(),
@@ -149,7 +162,7 @@ pub(crate) async fn paths(plain: Plain) -> Result<(), Failure> {
                 format!("{state}{doubt}"),
                 or_dash(detail.since_ms.map(clock)),
                 or_dash(fault),
-                format!("{reached}{} Gb/s", detail.gbps),
+                bandwidth,
                 or_dash(word.map(|word| {
                     format!("{} for {}: {}", word.state, span(word.expires_in_ms), printable(&word.reason))
                 })),

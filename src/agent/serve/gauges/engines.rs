@@ -20,6 +20,7 @@ pub(super) struct Previous {
 pub(super) fn update(links: &Links, previous: &mut Previous) {
     let (engines, unreported) = links.router.read(|fleet, now| (fleet.views(now), fleet.unreported_hosts()));
     set_engine_up(links, &engines);
+    links.console.drain_timers.update(links, &engines);
     if links.gateway.get().is_none() {
         return;
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Agency, Service, ServiceError};
+use crate::agent::serve::console::drain::EngineWork;
 use crate::agent::serve::engine::credentials;
 use crate::agent::serve::engine::direct::AddError;
 use crate::api::{EngineLine, MemberLine};
@@ -148,6 +149,7 @@ impl Agency {
             let drain =
                 orders.iter().find(|(it, _)| it.action == Action::Drain && it.host.as_ref() == Some(&engine.name));
             let drained_ms = drain.map_or(0, |(order, left_ms)| order.for_ms.saturating_sub(*left_ms));
+            let busy = if engine.draining { self.direct_busy(&engine) } else { Vec::new() };
             let report = Report {
                 now_ms,
                 engine: Some(line.clone()),
@@ -158,7 +160,7 @@ impl Agency {
                 token_time_ms: engine.ranks.iter().filter_map(|rank| rank.token_time_ms).reduce(f64::max),
                 slow_times: slowdown(&engine),
                 draining_since_ms: engine.draining.then(|| now_ms.saturating_sub(drained_ms)),
-                busy: Vec::from_iter((requests > 0).then(|| format!("requests in its engine: {requests}"))),
+                busy,
                 ..Report::default()
             };
             let member = MemberLine {
@@ -181,15 +183,30 @@ impl Agency {
         direct.map(member).collect()
     }
 
+    /// What a drain of an engine without an agent still waits for.
+    fn direct_busy(&self, engine: &EngineView) -> Vec<String> {
+        let Some(stuck_after) = self.links.direct.stuck_after(&engine.name) else { return Vec::new() };
+        let (work, now) = (EngineWork::of_direct(engine), self.links.clock.now().mono);
+        let pending = self.links.console.drain_timers.pending(&engine.name, work, now, stuck_after);
+        pending.describe().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{what}: {count}")).collect()
+    }
+
     /// Problems that only the router knows of, and that no host's condition shows.
     pub(super) fn routing_notes(&self) -> Vec<String> {
-        let mut notes = self.links.router.read(|fleet, _| {
+        let mut notes = self.links.router.read(|fleet, now| {
             let slow = fleet.slow_pairs().map(|(prefill, decode)| {
                 format!(
                     "KV transfers from {prefill} to {decode} are slow, so requests avoid that pair: check their network"
                 )
             });
-            fleet.mismatches().into_iter().chain(slow).collect::<Vec<_>>()
+            let pairs = names(fleet.ejected_pairs(now).map(|(prefill, decode)| format!("{prefill} to {decode}")));
+            let ejected = (!pairs.is_empty()).then(|| {
+                format!(
+                    "pairs ejected after failed requests (circuit breaker open): {pairs}; check both engines' logs, \
+                     and run seamctl doctor for the prefill engine"
+                )
+            });
+            fleet.mismatches().into_iter().chain(slow).chain(ejected).collect::<Vec<_>>()
         });
         for engine in self.engine_views().iter().filter(|engine| engine.state == State::Up) {
             if engine.agent.is_none() && !engine.detail.is_empty() {
@@ -198,11 +215,12 @@ impl Agency {
             let ejected = engine.ranks.iter().filter(|rank| rank.ejected).map(|rank| rank.rank).collect::<Vec<_>>();
             match ejected.len() {
                 0 => {}
-                all if all == engine.ranks.len() => {
-                    notes.push(format!("{} has failed requests, so it gets few", engine.name))
-                }
+                all if all == engine.ranks.len() => notes.push(format!(
+                    "{} is ejected after failed requests (circuit breaker open): check its log",
+                    engine.name
+                )),
                 _ => notes.push(format!(
-                    "{} has failed requests on rank {}, so those get few",
+                    "{} has ranks ejected after failed requests (circuit breaker open): {}; check its log",
                     engine.name,
                     names(ejected)
                 )),

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use super::{Agency, DecisionFilter, Service, ServiceError, json, millis};
+use crate::agent::serve::console::drain::{EngineWork, Pending};
 use crate::api::{EngineLine, LeaseLine, MemberLine, PathLine, Status};
+use crate::console::failures::FailureSummary;
+use crate::console::unknown::known_kv_bytes;
 use crate::engines::State;
 use crate::model::{DecisionId, NodeName, PathState};
 
@@ -67,6 +70,10 @@ impl Service {
         let engines = agency.engines();
         for member in &mut members {
             member.engine = engines.get(&member.node).cloned();
+            member.kv_bytes_free = member.kv_bytes_free.and_then(known_kv_bytes);
+            if member.engine.as_ref().is_some_and(|engine| engine.state == State::Dead.as_str()) {
+                (member.sessions, member.kv_bytes_free) = (None, None);
+            }
         }
         Ok(members)
     }
@@ -217,7 +224,8 @@ impl Agency {
 
     /// What is amiss with this host's engine and its paths, in words.
     async fn notes(&self) -> Result<Vec<String>, ServiceError> {
-        let mut notes = Vec::new();
+        let failures = FailureSummary::of([(&self.node, &self.links.gateway_log.failures())]);
+        let mut notes = Vec::from_iter(failures.map(|failures| failures.text));
         if let Some(status) = self.links.hosted.get().map(|hosted| hosted.summary())
             && !status.detail.is_empty()
         {
@@ -266,12 +274,14 @@ impl Agency {
         };
         note(leases.iter().filter(|lease| lease.id.node == self.node).count() as u64, "leases granted");
         note(self.links.transfers.get().map_or(0, |transfers| transfers.running() as u64), "transfers under way");
-        if let Some(status) = self.links.hosted.get().map(|hosted| hosted.summary())
-            && status.state == State::Up
-        {
-            note(u64::from(status.load.running) + u64::from(status.load.waiting), "requests in its engine");
-            let held = status.load.kv_tokens.saturating_sub(status.load.kv_tokens_free);
-            note(held, "tokens of KV in use, which other engines may still fetch");
+        if let Some(hosted) = self.links.hosted.get() {
+            let (report, now) = (hosted.report(), self.links.clock.now().mono);
+            let specs = self.config.borrow().hosted_engines();
+            let pending = specs.iter().zip(report.engines()).map(|(spec, engine)| {
+                let work = EngineWork::of_hosted(&engine.status, self.links.doors.is_draining());
+                self.links.console.drain_timers.pending(&spec.name, work, now, spec.entry.stuck_after)
+            });
+            pending.fold(Pending::default(), Pending::plus).describe().for_each(|(count, what)| note(count, what));
         }
         if let Some(gateway) = self.links.gateway.get() {
             note(gateway.requests_by_phase().map(|(_, count)| count as u64).sum(), "requests of its gateway");

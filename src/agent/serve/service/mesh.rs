@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::Stream;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
+use super::report::HostReport;
 use super::{Agency, DecisionFilter, Service, ServiceError};
 use crate::agent::serve::console::{Said, Seen, ask_all};
 use crate::agent::serve::questions::Question;
-use crate::console::{Decided, Decisions, Heard, OrderLine, Overview, PathDetail, Paths, Report};
+use crate::console::unknown::AssumedGbps;
+use crate::console::{Decided, Decisions, Heard, OrderLine, Overview, PathDetail, Paths};
 use crate::model::{NodeName, NodeRecord};
 
 /// An overview is as good as a new one for so long.
@@ -19,6 +22,15 @@ const FRESH: Duration = Duration::from_millis(200);
 /// what they cost, and at least a second.
 const PACE: (Duration, Duration, Duration) =
     (Duration::from_millis(15), Duration::from_micros(200), Duration::from_secs(1));
+
+/// The body of `GET /v1/mesh`: an [`Overview`], and the fields that were added since 0.2.
+#[derive(Serialize)]
+struct MeshBody {
+    #[serde(flatten)]
+    mesh: Overview,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    assumed_gbps: AssumedGbps,
+}
 
 impl Service {
     /// The mesh now. No member delays it by more than a second.
@@ -52,10 +64,17 @@ impl Service {
         }
         let members = self.members().await?;
         let alive: Vec<_> = members.iter().filter(|it| it.state != "down").map(|it| it.node.clone()).collect();
-        let mut said = BTreeMap::from_iter(ask_all::<Box<Report>>(links, &agency.node, alive, &Question::Report).await);
+        let mut said =
+            BTreeMap::from_iter(ask_all::<Box<HostReport>>(links, &agency.node, alive, &Question::Report).await);
+        let (mut failures, mut assumed_gbps) = (BTreeMap::new(), AssumedGbps::new());
         let members = members.into_iter().map(|member| {
             let heard = match said.remove(&member.node) {
-                Some(Said::Answer(report)) => Heard::Report(report),
+                Some(Said::Answer(host)) => {
+                    let HostReport { report, failures: failed, assumed_gbps: rails } = *host;
+                    failures.extend(failed.map(|failed| (member.node.clone(), failed)));
+                    assumed_gbps.extend((!rails.is_empty()).then(|| (member.node.clone(), rails)));
+                    Heard::Report(Box::new(report))
+                }
                 Some(Said::Declined) if member.version.as_deref() != Some(crate::BUILD) => Heard::Older,
                 _ => Heard::Nothing,
             };
@@ -63,15 +82,17 @@ impl Service {
         });
         let direct = agency.direct_members().into_iter();
         let members = members.chain(direct.map(|(member, report)| (member, Heard::Report(Box::new(report)))));
+        let members = members.collect();
         let now_ms = links.clock.now().wall_ms;
         let orders = OrderLine::all(&links.orders(), now_ms);
-        let mut mesh =
-            Overview::of((agency.node.clone(), now_ms), members.collect(), orders, links.console.memory.shared());
+        let history = links.console.memory.shared();
+        let mut mesh = Overview::with_failures((agency.node.clone(), now_ms), members, &failures, orders, history);
         let times = |each: Duration, count: usize| each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX));
         let cells = mesh.rows.iter().map(|row| row.cells.len()).sum();
         let pace = (times(PACE.0, mesh.hosts.len()) + times(PACE.1, cells)).max(PACE.2);
         mesh.next_in_ms = super::millis(pace);
-        let json = serde_json::to_string(&mesh).map_err(|error| ServiceError::Conflict(error.to_string()))?;
+        let json = serde_json::to_string(&MeshBody { mesh, assumed_gbps });
+        let json = json.map_err(|error| ServiceError::Conflict(error.to_string()))?;
         Ok(newest.insert(Seen { json: json.into(), begun, at: Instant::now(), pace }).clone())
     }
 

@@ -1,18 +1,36 @@
 //! What this host says of itself when a console asks.
 
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
 use super::{Agency, DecisionFilter, Service, ServiceError, overloaded};
 use crate::api::{EngineLine, OverrideLine};
+use crate::console::failures::Failures;
 use crate::console::{Cell, Doubt, PathDetail, Refusal, Report, reading};
 use crate::engines::State;
-use crate::model::{NodeName, Reason};
+use crate::model::{NodeName, RailName, Reason};
 use crate::policy::explain::explain_candidate;
 
 /// A refusal is news for so long, in milliseconds; the newest decision for as long as the minute that is counted.
 const REFUSED_FOR_MS: u64 = 10_000;
 const MINUTE_MS: u64 = 60_000;
 
+/// A [`Report`] as it crosses the mesh, with the fields that were added since 0.2.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HostReport {
+    #[serde(flatten)]
+    pub(super) report: Report,
+    /// Set on gateways.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) failures: Option<Failures>,
+    /// The rails without a configured bandwidth, and the default that stands in for it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) assumed_gbps: BTreeMap<RailName, f64>,
+}
+
 impl Service {
-    pub(crate) async fn report(&self) -> Result<Report, ServiceError> {
+    pub(crate) async fn report(&self) -> Result<HostReport, ServiceError> {
         let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
         let (now_ms, memory) = (links.clock.now().wall_ms, &links.console.memory);
         let mut report = Report {
@@ -50,12 +68,19 @@ impl Service {
             let load = &status.load;
             (report.engine, report.engine_since_ms) = (Some(EngineLine::from(&status)), memory.engine_since_ms());
             (report.waiting, report.token_time_ms) = (load.is_read.then_some(load.waiting), load.token_time_ms);
-            report.kv_used = (load.kv_tokens > 0).then(|| 1.0 - load.kv_tokens_free as f64 / load.kv_tokens as f64);
+            report.kv_used =
+                (load.is_read && load.kv_tokens > 0).then(|| 1.0 - load.kv_tokens_free as f64 / load.kv_tokens as f64);
             if status.state == State::Up && !status.detail.is_empty() {
                 report.notes.push(format!("the engine is up: {}", status.detail));
             }
         }
-        Ok(report)
+        let config = agency.config.borrow().clone();
+        let unset = config.rails.iter().filter(|rail| !config.rails_with_bandwidth.contains(&rail.name));
+        Ok(HostReport {
+            report,
+            failures: links.gateway.get().map(|_| links.gateway_log.failures()),
+            assumed_gbps: unset.map(|rail| (rail.name.clone(), rail.bandwidth_gbps)).collect(),
+        })
     }
 
     /// This host's paths; those to one host with their samples and rules.

@@ -18,12 +18,17 @@ const look = (cell) => (cell.taken_out ? "out" : isDoubted(cell) ? "doubted" : c
 function words(source, cell) {
   const state = cell.taken_out ? "taken out" : isDoubted(cell) ? cell.doubt : (STATES[cell.state] ?? cell.state);
   const fault = { source: `${source}'s fault`, destination: `${cell.to}'s fault`, between: "the network's fault" };
-  const gbps = `${cell.ratio == null ? "" : `${percent(cell.ratio)} of `}${cell.gbps} Gb/s`;
+  const unknown = cell.ratio == null ? "bandwidth unknown" : "the expected bandwidth";
+  const gbps = `${cell.ratio == null ? "" : `${percent(cell.ratio)} of `}${cell.isAssumed ? unknown : `${cell.gbps} Gb/s`}`;
   const since = cell.since_ms && !cell.taken_out && `since ${clock(cell.since_ms)}`;
   return [state + (cell.only_rail ? ` on ${cell.only_rail}` : ""), [since, fault[cell.blame], gbps].filter(Boolean).join(", ")];
 }
 
 function showMatrix(mesh) {
+  for (const { source, cells } of mesh.rows) {
+    const assumed = Object.values(mesh.assumed_gbps?.[source] ?? {});
+    for (const cell of cells) cell.isAssumed = assumed.includes(cell.gbps);
+  }
   const every = new Set(mesh.rows.flatMap((row) => row.cells.map((cell) => cell.to)));
   const isLarge = (rows, columns) => columns > MAX_WORDED.columns || rows > MAX_WORDED.rows;
   $("narrow").hidden = !isLarge(mesh.rows.length, every.size);
