@@ -132,6 +132,7 @@ impl Accounting {
             metrics.gateway_unfinished(&record.workload, "left");
         }
         (record.total_ms, record.ended) = (Some(millis(elapsed)), Some(ending.text(record.status)));
+        self.gateway.links.gateway_log.count(&record);
         if let Some(span) = self.span {
             traces::end(&self.gateway, span.ended(record.status >= 500 || ending.is_broken()), &record);
         }

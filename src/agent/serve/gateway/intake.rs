@@ -53,6 +53,7 @@ pub(super) async fn serve(
         Ok(accepted) => accepted,
         Err(error) => {
             gateway.links.metrics.gateway_answered(&gateway.default_workload(), error.status.as_u16(), None, None);
+            gateway.links.gateway_log.count_rejected(error.status.as_u16(), &error.message);
             tracing::info!(request_id = id, status = error.status.as_u16(), why = error.message, "request refused");
             return error.into_response();
         }
