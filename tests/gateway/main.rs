@@ -16,6 +16,7 @@ mod clients;
 #[allow(dead_code, reason = "each test file uses its own part")]
 mod common;
 mod console;
+mod diagnosis;
 mod direct;
 mod engine_cases;
 mod engines;
