@@ -113,6 +113,12 @@ impl Fleet {
         self.choose_prefill(now, demand, Policy::RoundRobin, excluded).is_ok()
     }
 
+    /// Whether a decode engine is left for it, full or not.
+    pub(in crate::routing) fn has_decode(&self, demand: &Demand, excluded: &Exclusions) -> bool {
+        let has_rank = |engine: &Engine| engine.ranks().any(|(id, _)| !excluded.covers_rank(id));
+        self.paired_decodes(demand).any(|engine| !excluded.covers_engine(engine.id) && has_rank(engine))
+    }
+
     /// Whether there is a prefill engine, but no decode engine that could continue from one.
     pub(in crate::routing) fn has_only_unpaired_prefill(&self, demand: &Demand) -> bool {
         self.engines.iter().any(|engine| engine.can_prefill(demand, 0)) && !self.can_split(demand)

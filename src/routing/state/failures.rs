@@ -122,7 +122,10 @@ impl RequestState {
         };
         self.exclude(now, fleet, leg, failure.cause, is_rank_fault);
         self.failures += u32::from(is_retry || failure.cause == Cause::Connect);
-        if self.failures > self.rules.retries {
+        let is_last_decode = || {
+            !self.rules.allows_aggregated(fleet, &self.demand) && !fleet.has_decode(&self.demand, &self.failed_decode)
+        };
+        if self.failures > self.rules.retries || source.is_some() && is_retry && is_last_decode() {
             let message = match self.failures {
                 1 => format!("the request failed on {target}: {failure}"),
                 failures => format!("the request failed {failures} times, last on {target}: {failure}"),

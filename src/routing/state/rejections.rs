@@ -46,7 +46,7 @@ impl RequestState {
         if self.is_model_missing {
             return self.reject_model(fleet);
         }
-        if self.rules.local && self.failures > 0 {
+        if self.failures > 0 {
             let last = self.attempts.iter().rev().find_map(|attempt| attempt.failed.as_deref()).unwrap_or_default();
             let message = format!("no other pair of engines is left after {last}");
             return self.reject(RejectReason::EnginesFailed, message);

@@ -89,3 +89,11 @@ fn a_stale_connection_costs_neither_a_retry_nor_the_engine() {
     assert_eq!(gateway.next(request, failed(Cause::StaleConnection)), "prefill p0");
     assert_eq!(gateway.next(request, prefilled()), "decode d0 from p0");
 }
+
+#[test]
+fn the_error_of_the_last_decode_engine_is_final_if_requests_must_be_split() {
+    let mut gateway = Gateway::with_agents([("p0", prefill()), ("d0", decode())]).with_rules(always_split());
+    let request = gateway.begin(&long('a'), "prefill p0");
+    gateway.next(request, prefilled_for("d0"));
+    assert_eq!(gateway.next(request, server_error(1)), "502 engines_failed");
+}

@@ -165,6 +165,7 @@ impl Accounting {
             metrics.gateway_unfinished(&record.workload, "left");
         }
         (record.total_ms, record.ended) = (Some(millis(elapsed)), Some(ending.text(record.status)));
+        self.gateway.links.gateway_log.count(&record);
         if let Some(span) = self.span {
             traces::end(&self.gateway, span.ended(record.status >= 500 || ending.is_broken()), &record);
         }
@@ -201,6 +202,7 @@ impl Drop for Accounting {
 /// Responds to a request that was not routed, and keeps a record of it. `client` is the name of its key.
 pub(super) fn refuse(gateway: &Gateway, id: &str, sender: (&str, Option<String>), error: GatewayError) -> Response {
     gateway.links.metrics.gateway_answered(&gateway.default_workload(), error.status.as_u16(), None, None);
+    gateway.links.gateway_log.count_rejected(error.status.as_u16(), &error.message);
     tracing::info!(request_id = id, status = error.status.as_u16(), why = error.message, "request refused");
     refuse_uncounted(gateway, id, sender, error)
 }
