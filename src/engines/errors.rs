@@ -52,6 +52,16 @@ pub(crate) fn is_about_length(body: &[u8]) -> bool {
     PHRASES.iter().any(|phrase| memchr::memmem::find(body, phrase.as_bytes()).is_some())
 }
 
+/// Whether a request was rejected by its schema, before the engine read its KV transfer parameters. After later
+/// rejections, an engine has the prefill engine free the KV cache, and a second fetch would wait for it in vain.
+pub(crate) fn is_schema_error(body: &[u8]) -> bool {
+    let body: Value = serde_json::from_slice(body).unwrap_or_default();
+    let message = error_object(&body).get("message").and_then(Value::as_str).unwrap_or_default();
+    message
+        .split_once(' ')
+        .is_some_and(|(count, rest)| count.parse::<u32>().is_ok() && rest.starts_with("validation error"))
+}
+
 /// A number that is the same for errors that are alike. Words with digits are left out: they are ids, addresses and times.
 pub(crate) fn signature(status: u16, body: &[u8]) -> u64 {
     let mut hasher = FixedState::with_seed(status.into()).build_hasher();
@@ -85,6 +95,12 @@ mod tests {
         ] {
             assert_eq!(status_of(&body), status, "{body}");
         }
+    }
+
+    #[test]
+    fn only_the_start_of_a_message_makes_it_a_schema_error() {
+        let is_it = |message| is_schema_error(json!({"error": {"message": message}}).to_string().as_bytes());
+        assert_eq!(["2 validation errors: …", "no such tool: 1 validation error"].map(is_it), [true, false]);
     }
 
     #[test]

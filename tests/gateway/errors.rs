@@ -119,7 +119,7 @@ async fn mooncakes_prefill_leg_outlives_its_client_and_unwanted_kv_is_fetched() 
     let [prefill, decode] = [Role::Prefill, Role::Decode]
         .map(|role| engines.start(Options { role, connector: Connector::Mooncake, ..options() }));
     let gateway = Host::direct(&[(&prefill, Prefill), (&decode, Decode)], &["engine.connector=mooncake"]).await;
-    let invalid = with(plain(0), &json!({"max_tokens": 0}));
+    let invalid = with(plain(0), &json!({"stream_options": {"include_usage": true}}));
     assert_eq!(gateway.ask(PLAIN, &invalid).await.status, 400);
     until("the KV cache is fetched", async || (engines.kv().fetched, engines.kv().held) == (1, 0)).await;
 

@@ -1,5 +1,6 @@
 use super::*;
 use crate::routing::EngineRole;
+use crate::routing::Policy;
 
 const GATEWAY: &str = "node = {name = 'g', roles = ['router']}\ntls.dev = true\n[gateway]\n";
 const DECODE_HOST: &str = "node = {name = 'd0', roles = ['decode']}\ntls.dev = true\n";

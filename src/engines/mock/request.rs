@@ -210,7 +210,7 @@ impl Request {
         let message = if count(sampling, "min_tokens", 0)?.is_some_and(|min| min > self.output_tokens) {
             "min_tokens must not exceed max_tokens"
         } else if !self.stream && has("stream_options") {
-            "stream_options requires stream to be true"
+            "1 validation error: stream_options requires stream to be true"
         } else if temperature < 0.0 {
             "temperature must not be negative"
         } else if temperature == 0.0 && self.choices > 1 {

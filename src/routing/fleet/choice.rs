@@ -174,7 +174,8 @@ impl Fleet {
     ///
     /// Only a decode endpoint that has most of the prompt cached is considered. A cold prompt stays with the prefill
     /// engines however busy they are: keeping it away from the streams is what the operator runs them for. For the same
-    /// reason, the wait that a local request avoids still counts toward spreading its prefix among them.
+    /// reason, the wait that a local request avoids still counts toward spreading its prefix among them, which is
+    /// recorded here.
     pub(in crate::routing) fn try_locally(&mut self, now: Mono, demand: &Demand) -> Option<(u64, u64)> {
         let (policy, excluded, half) = (Policy::Seam, &Exclusions::default(), demand.block_tokens.div_ceil(2).max(1));
         let decodes = self.engines.iter().filter(|engine| engine.has_role(Role::Decode));

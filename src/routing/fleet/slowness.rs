@@ -17,6 +17,8 @@ const MIN_EXCESS_MS: f64 = 5.0;
 /// A moderate slowdown counts once it has been measured for this many milliseconds. A larger batch, or prompts that take
 /// longer than expected, cause shorter ones.
 const MIN_SLOW_MS: u64 = 3_000;
+/// One of this many times the threshold counts at once.
+const SEVERE_FACTOR: f64 = 1.5;
 /// Up to this many engines, slowdowns are recomputed on every status. Larger fleets wait for the next upkeep.
 const MAX_ENGINES_FOR_EAGER_REFRESH: usize = 32;
 /// The most pairs that are tracked. Transfers of further ones are not judged.
@@ -108,7 +110,7 @@ impl Fleet {
                 let exceeds = |threshold| rank.slowdown.is_some_and(|ratio| ratio > 1.0 && ratio >= threshold);
                 let (at, thresholds) = (rank.token_time.measured_at(), &self.slowness.thresholds);
                 let (is_degraded, is_severe) =
-                    (exceeds(thresholds.token_time_degraded), exceeds(thresholds.token_time_restricted));
+                    (exceeds(thresholds.token_time_degraded), exceeds(thresholds.token_time_degraded * SEVERE_FACTOR));
                 rank.slow_since = rank.slow_since.or(at).filter(|_| is_degraded);
                 let has_lasted = at.zip(rank.slow_since).is_some_and(|(at, since)| at.ms_since(since) >= MIN_SLOW_MS);
                 rank.is_slow = is_degraded && (rank.is_slow || is_severe || has_lasted);

@@ -151,7 +151,7 @@ mod tests {
     fn engine(ranks: &[(State, u32, u64)]) -> EngineStatus {
         let rank = |&(state, running, used): &(State, u32, u64)| {
             let load = Load { running, kv_tokens: 1_000, kv_tokens_free: 1_000 - used, ..Load::default() };
-            RankStatus { id: 0, state, load }
+            RankStatus { state, load, ..RankStatus::default() }
         };
         let (load, ranks) = (Load { is_read: true, ..Load::default() }, ranks.iter().map(rank).collect());
         EngineStatus { state: State::Up, roles: vec![Role::Prefill], load, ranks, ..EngineStatus::default() }

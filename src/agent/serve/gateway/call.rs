@@ -74,6 +74,13 @@ pub(super) struct Started {
     pub(super) tokens: Option<u64>,
 }
 
+impl Started {
+    pub(super) fn is_schema_error(&self) -> bool {
+        self.parts.status == StatusCode::BAD_REQUEST
+            && self.first.as_ref().and_then(Frame::data_ref).is_some_and(|body| errors::is_schema_error(body))
+    }
+}
+
 impl<'a> Call<'a> {
     pub(super) fn new(
         gateway: &'a Gateway,

@@ -16,6 +16,7 @@ use super::super::kv::{KV_EXPIRY, first_token_failure};
 use super::super::{Gateway, headers};
 use super::{Attempt, Next, Proxy};
 use crate::engines::connector::{Calls, ConcurrentLegs, LegFields};
+use crate::engines::errors::is_schema_error;
 use crate::routing::{Cause, Failure, Input, Leg, Phase, Request, StepResult, Target};
 
 /// Why a pair of legs has no response.
@@ -172,14 +173,12 @@ impl Proxy {
             Ok(started)
         };
         let result = both.await;
-        let was_never_scheduled = match &result {
-            Err(Stopped::DecodeRejected(_)) => true,
-            Err(Stopped::Decode(error)) => {
-                matches!(error.failure.cause, Cause::Connect | Cause::Overloaded | Cause::TooLong)
-            }
+        let is_unasked = match &result {
+            Err(Stopped::DecodeRejected(response)) => is_schema_error(response.body()),
+            Err(Stopped::Decode(error)) => error.failure.cause == Cause::Connect,
             _ => false,
         };
-        let discards = was_never_scheduled && protocol.prefill_must_finish;
+        let discards = is_unasked && protocol.prefill_must_finish;
         leg.cleanup = if discards { Cleanup::FinishAndDiscard } else { Cleanup::Close };
         match result {
             Ok(started) => self.on_response(decode, Ok(Outcome::Served(started))),

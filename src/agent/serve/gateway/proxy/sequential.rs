@@ -102,6 +102,7 @@ impl Proxy {
         let mut timed = TimedTransfer::begin(&self.gateway, transfer);
         let outcome = self.call(attempt, decode).start(leg).await;
         match (&outcome, &mut self.kv) {
+            (Ok(Outcome::Served(started)), Some(kv)) if started.is_schema_error() => kv.offer = offer,
             (Ok(Outcome::Served(started)), _) => timed.end(started.tokens),
             // The engine has not seen the offer, so another one can still use it.
             (Err(error), Some(kv)) if error.failure.cause == Cause::Connect => kv.offer = offer,
