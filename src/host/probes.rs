@@ -5,9 +5,11 @@
 //! budget goes to the others in turn. So the cost of a host stays flat as the mesh grows.
 
 mod budget;
+mod confirm;
 mod hints;
 #[cfg(test)]
 mod tests;
+mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +26,10 @@ use crate::health::{Canary, Sample, SampleKind, SampleOutcome};
 use crate::model::{PathId, PathSpec, RailName};
 use crate::policy::tie;
 use budget::Budget;
+pub(crate) use confirm::Interference;
+use confirm::{BulkFilter, Expected, LatencyFilter, Limits, wire_ms};
 pub use hints::Hints;
+pub(crate) use verdict::Verdict;
 
 /// The share of the budget that the active set takes, and the one that the others get in turn; what
 /// is left is for paths that are being proven and for bulk.
@@ -69,6 +74,8 @@ pub struct Probe {
     pub deadline_ms: u64,
     /// Whether a small probe of the path had been answered before.
     pub warm: bool,
+    /// How long it should take; none if its result counts without confirmation.
+    pub(crate) expected: Option<Expected>,
     number: u64,
 }
 
@@ -110,6 +117,10 @@ pub struct Prober {
     sent: u64,
     /// Canaries that wait for a probe under way, one of a path at most.
     canaries: Vec<Canary>,
+    /// None if slow probes are not confirmed.
+    limits: Option<Limits>,
+    /// When the last bulk probe was answered.
+    bulk_ended: Option<Mono>,
 }
 
 #[derive(Debug)]
@@ -125,6 +136,10 @@ struct Tracked {
     bulk: Option<u64>,
     /// Answers and losses since the path became active, the losses before the first answer not counted.
     answers: u32,
+    /// When its last bulk probe was sent.
+    bulk_sent: Mono,
+    latency: LatencyFilter,
+    bandwidth: BulkFilter,
 }
 
 impl Prober {
@@ -142,6 +157,8 @@ impl Prober {
             term_began: now,
             sent: 0,
             canaries: Vec::new(),
+            limits: None,
+            bulk_ended: None,
             rates,
         }
     }
@@ -172,6 +189,9 @@ impl Prober {
                 small: None,
                 bulk: None,
                 answers: 0,
+                bulk_sent: now,
+                latency: LatencyFilter::default(),
+                bandwidth: BulkFilter::default(),
             });
             self.paths.insert(spec.id.clone(), tracked);
         }
@@ -204,7 +224,9 @@ impl Prober {
             let Some(path) = paths.get_mut(&canary.path) else { return false };
             // It waits for the bulk probe that is under way: each would make the other late.
             let size = u32::try_from(canary.bytes).unwrap_or(u32::MAX);
-            let Some(probe) = path.send(SampleKind::Bulk, size, canary.deadline_ms, sent) else { return true };
+            let Some(probe) = path.send(SampleKind::Bulk, size, canary.deadline_ms, sent, None, now) else {
+                return true;
+            };
             // Rare and decisive: it is sent even on credit.
             bytes.take(f64::from(size));
             found.push(probe);
@@ -219,7 +241,8 @@ impl Prober {
                 break;
             }
             path.due = around(now, self.rates.spacing_ms(path), &mut self.rng);
-            let sent = path.send(SampleKind::Probe, self.rates.payload_bytes, self.rates.deadline_ms(), &mut self.sent);
+            let (bytes, deadline_ms) = (self.rates.payload_bytes, self.rates.deadline_ms());
+            let sent = path.send(SampleKind::Probe, bytes, deadline_ms, &mut self.sent, self.limits, now);
             self.probes.take(sent.iter().len() as f64);
             found.extend(sent);
         }
@@ -230,7 +253,7 @@ impl Prober {
                 break;
             }
             path.bulk_due = around(now, self.rates.bulk_interval_ms, &mut self.rng);
-            let sent = path.send(SampleKind::Bulk, bytes, MAX_DEADLINE_MS, &mut self.sent);
+            let sent = path.send(SampleKind::Bulk, bytes, MAX_DEADLINE_MS, &mut self.sent, self.limits, now);
             self.bytes.take(f64::from(bytes) * sent.iter().len() as f64);
             found.extend(sent);
         }
@@ -312,14 +335,30 @@ impl Prober {
 
 impl Tracked {
     /// A probe, unless the last of its kind still waits: one deadline, one sample.
-    fn send(&mut self, kind: SampleKind, bytes: u32, deadline_ms: u64, sent: &mut u64) -> Option<Probe> {
+    fn send(
+        &mut self,
+        kind: SampleKind,
+        bytes: u32,
+        deadline_ms: u64,
+        sent: &mut u64,
+        limits: Option<Limits>,
+        at: Mono,
+    ) -> Option<Probe> {
         let waiting = if kind == SampleKind::Probe { &mut self.small } else { &mut self.bulk };
         if waiting.is_some() {
             return None;
         }
         *sent += 1;
         *waiting = Some(*sent);
-        Some(Probe { path: self.spec.clone(), kind, bytes, deadline_ms, warm: self.answers > 0, number: *sent })
+        let wire_ms = wire_ms(bytes.into(), self.spec.bandwidth_gbps);
+        let expected = if kind == SampleKind::Probe {
+            limits.map(|limits| self.latency.expected(limits, wire_ms))
+        } else {
+            self.bulk_sent = at;
+            limits.map(|limits| self.bandwidth.expected(limits, wire_ms))
+        };
+        let (path, warm) = (self.spec.clone(), self.answers > 0);
+        Some(Probe { path, kind, bytes, deadline_ms, warm, expected, number: *sent })
     }
 }
 

@@ -3,6 +3,7 @@
 use super::schedule::Action;
 use super::wiring::CoreName;
 use crate::host::Told;
+use crate::host::probes::Probe;
 use crate::mesh::Input as MeshInput;
 use crate::model::{
     Generation, HostRecord, LeaseCallReply, LeaseId, LoadRecord, NodeRecord, PathsRecord, WorkloadName,
@@ -87,6 +88,8 @@ pub(super) enum Heard {
 pub(super) enum Own {
     /// The prober looks which paths are due.
     ProbeRound,
+    /// A probe that confirms a slow one is due.
+    ProbeRepeat(Box<Probe>),
     ProbeDeadline {
         probe: u64,
     },

@@ -187,6 +187,8 @@ impl Node {
         let ledger = Ledger::new(self.name.clone(), self.generation, settings.ledger.clone());
         // Hosts, and lives of one host, probe at other times.
         let probing_seed = settings.seed ^ ((index as u64) << 32) ^ u64::from(self.life);
+        let mut prober = Prober::new(settings.rates(probing_seed), Mono(now_ns));
+        prober.confirm_for(&settings.health);
         self.cores = Some(Cores {
             health: HealthCore::default(),
             policy: Policy::new(self.generation, own.clone(), settings.policy.clone()),
@@ -197,7 +199,7 @@ impl Node {
             ticks: [None; 4],
             mail: [0; 4],
             headroom: Headroom::new(self.name.clone(), self.generation, HostRecord::default()),
-            prober: Prober::new(settings.rates(probing_seed), Mono(now_ns)),
+            prober,
             hints: Hints::default(),
             followed: None,
             asked_policy: BTreeMap::new(),

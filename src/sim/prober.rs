@@ -9,7 +9,7 @@ use super::settings::Settings;
 use super::world::World;
 use crate::core::Mono;
 use crate::health::{self, Canary};
-use crate::host::probes::{Probe, Rates};
+use crate::host::probes::{Interference, Probe, Rates, Verdict};
 use crate::host::transfers::{Ended, Measured};
 use crate::host::{self, Told};
 
@@ -82,7 +82,7 @@ impl World {
     }
 
     /// A large one takes its part of the rail, as a write would, but slows nobody else down.
-    fn probe(&mut self, node: usize, probe: Probe) {
+    pub(super) fn probe(&mut self, node: usize, probe: Probe) {
         let (path, bytes, deadline_ms) = (&probe.path, u64::from(probe.bytes), probe.deadline_ms);
         let drawn = self.rails.draw(&path.id, bytes);
         let shared_before = self.rails.in_flight(&path.id);
@@ -137,7 +137,15 @@ impl World {
             late_ms,
             at: Mono(self.now_ns),
         };
-        let Some(probed) = self.cores_mut(node).and_then(|cores| cores.prober.ended(&probe, measured)) else { return };
+        let Some(cores) = self.cores_mut(node) else { return };
+        // Simulated responders report no load, like those of earlier releases.
+        let probed = match cores.prober.conclude(&probe, measured, Interference::default()) {
+            Verdict::Report(probed) => probed,
+            Verdict::Repeat { probe, at } => {
+                return self.later_ns(node, at.0.saturating_sub(self.now_ns), Own::ProbeRepeat(Box::new(probe)));
+            }
+            Verdict::Withhold => return,
+        };
         if let Some(sample) = probed.sample() {
             self.tell(node, Told::Health(health::Input::Sample(sample)));
         }

@@ -302,6 +302,7 @@ impl World {
     fn own(&mut self, node: usize, own: Own) {
         match own {
             Own::ProbeRound => self.probe_round(node),
+            Own::ProbeRepeat(probe) => self.probe(node, *probe),
             Own::ProbeDeadline { probe } => self.probe_ended(node, probe, Ended::TimedOut),
             Own::LeaseTimeout { ticket } => self.lease_timed_out(ticket),
             Own::LeaseCallAgain { ticket } => self.lease_call_again(ticket),

@@ -5,6 +5,7 @@
 //! A write is one stream: the request, the bytes of the blocks in order, their hash; the answer
 //! comes back on the same stream and may come early, as a refusal.
 
+mod load;
 mod receive;
 mod send;
 mod wire;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use super::dial::Dialer;
@@ -21,7 +23,10 @@ use super::{Backend, BoxFuture, Landing, PathError, Peer, Write, Written};
 use crate::arena::Arena;
 use crate::model::NodeName;
 use crate::net::{Endpoint, EndpointCounters, EndpointOptions, NetError, NodeIdentity, Traffic};
+use load::{LoadLog, ResponderLoad};
 
+/// Probes above this many bytes go with the bulk: they would delay the small ones.
+const SMALL_PROBE_BYTES: u32 = 64 * 1024;
 /// How long [`Backend::close`] waits for the streams that it ended.
 const CLOSE_LIMIT: Duration = Duration::from_secs(2);
 /// How long it lets writes go on before it ends them: the sender of one whose bytes are there is still to hear so.
@@ -61,6 +66,7 @@ struct Shared {
     arena: Arc<Arena>,
     landing: Arc<dyn Landing>,
     counters: Counters,
+    load: LoadLog,
     /// One token a write, until its sender has heard what became of it.
     writes: TaskTracker,
 }
@@ -100,10 +106,21 @@ impl QuicRail {
         landing: Arc<dyn Landing>,
     ) -> Result<Self, NetError> {
         let endpoint = Endpoint::bind_with(bind, identity, Traffic::Rail, options)?;
-        let shared = Arc::new(Shared { arena, landing, counters: Counters::default(), writes: TaskTracker::new() });
+        let (counters, load) = (Counters::default(), LoadLog::default());
+        let shared = Arc::new(Shared { arena, landing, counters, load, writes: TaskTracker::new() });
         let tasks = TaskTracker::new();
         tasks.spawn(receive::serve(endpoint.clone(), Arc::clone(&shared), tasks.clone()));
         Ok(Self { dialer: Dialer::new(endpoint.clone()), endpoint, shared, tasks })
+    }
+
+    /// Sets how load queries learn for how long this process has been stalled since an instant. The first call counts.
+    pub(crate) fn report_stalls(&self, stalled_since: impl Fn(Instant) -> Duration + Send + Sync + 'static) {
+        let _ = self.shared.load.stalled_since.set(Box::new(stalled_since));
+    }
+
+    /// Asks a peer what has kept it busy since `start`. None if it does not answer in time, or is of an earlier release.
+    pub(crate) async fn load_of(&self, peer: &Peer, start: Instant, deadline: Duration) -> Option<ResponderLoad> {
+        load::query(&self.dialer, peer, start, deadline).await
     }
 
     /// Where it listens.

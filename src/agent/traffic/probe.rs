@@ -13,11 +13,12 @@ use tokio::time::Instant;
 use crate::agent::links::Links;
 use crate::agent::settings;
 use crate::agent::supervisor::Starter;
-use crate::agent::traffic::rails::peer;
+use crate::agent::traffic::rails::{Rail, peer};
 use crate::config::AgentConfig;
+use crate::health::pace::MIN_DEADLINE_MS;
 use crate::health::{Input, SampleKind, SampleOutcome};
 use crate::host::Heard;
-use crate::host::probes::{Probe, Prober};
+use crate::host::probes::{Interference, Probe, Prober, Verdict};
 use crate::host::transfers::{Ended, Measured};
 use crate::metrics::ProbeResult;
 use crate::transport::ended;
@@ -52,7 +53,8 @@ enum Message {
 
 /// What came of a probe.
 enum Seen {
-    Measured(Measured),
+    /// With what the responder reported of its own load.
+    Measured(Measured, Interference),
     /// No probe has ever been answered there, but the mesh's own connection has a round trip.
     ByMesh(Duration),
 }
@@ -77,7 +79,9 @@ impl Actor for ProbeActor {
     ) -> Result<State, ActorProcessingErr> {
         myself.send_message(Message::Round)?;
         let Settings { config, seed } = &mut settings;
-        let prober = Prober::new(settings::probe(&config.borrow_and_update(), *seed), links.clock.now().mono);
+        let config = config.borrow_and_update().clone();
+        let mut prober = Prober::new(settings::probe(&config, *seed), links.clock.now().mono);
+        prober.confirm_for(&settings::health(&config));
         Ok(State { links, settings, prober, followed: None })
     }
 
@@ -92,7 +96,7 @@ impl Actor for ProbeActor {
                 let rest = state.round(&myself);
                 myself.send_after(rest, || Message::Round);
             }
-            Message::Ended(ended) => state.ended(&ended.0, &ended.1),
+            Message::Ended(ended) => state.ended(&ended.0, &ended.1, myself),
         }
         Ok(())
     }
@@ -104,7 +108,9 @@ impl State {
         let Self { links, settings: Settings { config, seed }, prober, followed } = self;
         let now = links.clock.now().mono;
         if config.has_changed().unwrap_or(false) {
-            prober.configure(settings::probe(&config.borrow_and_update(), *seed), now);
+            let config = config.borrow_and_update().clone();
+            prober.configure(settings::probe(&config, *seed), now);
+            prober.confirm_for(&settings::health(&config));
         }
         links.known(|directory| {
             if followed.replace(directory.version()) != Some(directory.version()) {
@@ -124,12 +130,22 @@ impl State {
         Duration::from_secs_f64(prober.rest_ms(now) / 1e3)
     }
 
-    fn ended(&mut self, probe: &Probe, seen: &Seen) {
+    fn ended(&mut self, probe: &Probe, seen: &Seen, myself: ActorRef<Message>) {
+        let now = self.links.clock.now().mono;
         let probed = match seen {
-            Seen::Measured(measured) => self.prober.ended(probe, *measured),
-            Seen::ByMesh(round_trip) => {
-                self.prober.measured_otherwise(probe, round_trip.as_secs_f64() * 1e3, self.links.clock.now().mono)
-            }
+            Seen::Measured(measured, remote) => match self.prober.conclude(probe, *measured, *remote) {
+                Verdict::Report(probed) => Some(probed),
+                Verdict::Repeat { probe, at } => {
+                    let (links, pause) = (self.links.clone(), Duration::from_nanos(at.0.saturating_sub(now.0)));
+                    tokio::spawn(async move {
+                        tokio::time::sleep(pause).await;
+                        send(links, probe, myself).await;
+                    });
+                    None
+                }
+                Verdict::Withhold => None,
+            },
+            Seen::ByMesh(round_trip) => self.prober.measured_otherwise(probe, round_trip.as_secs_f64() * 1e3, now),
         };
         let Some(probed) = probed else { return };
         self.links.heard(|| Heard::Probed(probed.clone()));
@@ -145,7 +161,7 @@ async fn send(links: Arc<Links>, probe: Probe, actor: ActorRef<Message>) {
     // In a task of its own: a path whose probe panicked would wait for it for ever.
     let seen = tokio::spawn(async move { measure(&task, &sent).await }).await.unwrap_or_else(|_| {
         let at = links.clock.now().mono;
-        Seen::Measured(Measured {
+        let measured = Measured {
             ended: Ended::Local,
             elapsed_ms: 0.0,
             bytes: 0,
@@ -153,7 +169,8 @@ async fn send(links: Arc<Links>, probe: Probe, actor: ActorRef<Message>) {
             shared_there: 0,
             late_ms: 0.0,
             at,
-        })
+        };
+        Seen::Measured(measured, Interference::default())
     });
     // An actor that has started anew since knows nothing of this probe.
     let _ = actor.send_message(Message::Ended(Box::new((probe, seen))));
@@ -173,7 +190,7 @@ async fn measure(links: &Links, probe: &Probe) -> Seen {
         at: links.clock.now().mono,
     };
     let Some(rail) = links.rails.get().and_then(|rails| rails.get(&probe.path.id.rail)) else {
-        return Seen::Measured(measured(Ended::Local, Duration::ZERO, 0));
+        return Seen::Measured(measured(Ended::Local, Duration::ZERO, 0), Interference::default());
     };
     let before = rail.in_flight_bytes();
     // What a large probe moves is load for the small ones.
@@ -201,5 +218,25 @@ async fn measure(links: &Links, probe: &Probe) -> Seen {
     } else if !small && result != ProbeResult::Skipped {
         links.metrics.bulk_probed(rail.kind, bytes);
     }
-    Seen::Measured(measured)
+    if !probe.expected.is_some_and(|expected| expected.needs_explanation(probe.kind, &measured)) {
+        return Seen::Measured(measured, Interference::default());
+    }
+    let remote = responder_load(rail, probe, start, elapsed).await.unwrap_or_default();
+    tracing::debug!(
+        path = %probe.path.id,
+        bytes,
+        elapsed_ms = measured.elapsed_ms,
+        late_ms = measured.late_ms,
+        responder_late_ms = remote.responder_late_ms,
+        responder_had_bulk_probe = remote.has_bulk_probe,
+        "probe was slower than usual"
+    );
+    Seen::Measured(measured, remote)
+}
+
+/// Asks the responder of a probe that was sent at `start` whether it was stalled or busy.
+async fn responder_load(rail: &Rail, probe: &Probe, start: Instant, elapsed: Duration) -> Option<Interference> {
+    let deadline = (2 * elapsed).max(Duration::from_millis(MIN_DEADLINE_MS));
+    let load = rail.quic.as_ref()?.load_of(&peer(&probe.path), start, deadline).await?;
+    Some(Interference { responder_late_ms: load.stalled.as_secs_f64() * 1e3, has_bulk_probe: load.bulk_probes > 0 })
 }

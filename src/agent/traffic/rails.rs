@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::model::{BackendKind, NodeName, PathSpec, RailName};
 use crate::net::{Endpoint, NodeIdentity, RenewError};
 use crate::transport::mock::FaultSwitch;
+use crate::transport::quic::QuicRail;
 use crate::transport::{Backend, Peer};
 pub(crate) use start::{records, start};
 
@@ -18,6 +19,8 @@ pub(crate) struct Rail {
     pub(crate) backend: Arc<dyn Backend>,
     /// Where faults may be switched, the switch.
     pub(crate) faults: Option<FaultSwitch>,
+    /// The backend itself if it is QUIC, whose responders report their load.
+    pub(crate) quic: Option<Arc<QuicRail>>,
     /// What its peers are shown a certificate by; none for a backend that knows no certificates.
     endpoint: Option<Endpoint>,
     in_flight_bytes: AtomicU64,
@@ -31,7 +34,8 @@ impl Rail {
         faults: Option<FaultSwitch>,
         endpoint: Option<Endpoint>,
     ) -> Self {
-        Self { kind, backend, faults, endpoint, in_flight_bytes: AtomicU64::new(0), landed_bytes: AtomicU64::new(0) }
+        let (in_flight_bytes, landed_bytes) = (AtomicU64::new(0), AtomicU64::new(0));
+        Self { kind, backend, faults, quic: None, endpoint, in_flight_bytes, landed_bytes }
     }
 
     /// Counts bytes that this host has delivered over it; how many it had before, wrapping.

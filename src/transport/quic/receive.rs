@@ -8,8 +8,8 @@ use bytes::Bytes;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
-use super::Shared;
 use super::wire::{MAX_MESSAGE, PART_HEAD, Reply, Request};
+use super::{SMALL_PROBE_BYTES, Shared};
 use crate::arena::{BadExtents, Run};
 use crate::codec;
 use crate::model::{Extent, LeaseId, NodeName};
@@ -63,11 +63,19 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
             Some(Reply::refused(&format!("a probe of {payload_bytes} bytes, at most {MAX_PROBE_BYTES}")))
         }
         Request::Probe { payload_bytes, deadline_ms } => {
+            let bulk = (payload_bytes > SMALL_PROBE_BYTES).then(|| shared.load.track_bulk_probe(peer));
             match timeout(limit(deadline_ms), echo(&mut out, &mut incoming, payload_bytes)).await {
                 Ok(Ok(())) => {
                     count(&counters.probes);
+                    if payload_bytes == 0 {
+                        let _ = timeout(GRACE, shared.load.answer(peer, &mut out, &mut incoming)).await;
+                    }
                     // Fails only if the prober is gone.
                     let _ = out.finish();
+                    if bulk.is_some() {
+                        // Most of the echo is still in the send buffer, and is load until it is acknowledged.
+                        let _ = timeout(GRACE, out.stopped()).await;
+                    }
                     return;
                 }
                 Ok(Err(())) | Err(_) => None,

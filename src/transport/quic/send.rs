@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use super::SMALL_PROBE_BYTES;
 use super::wire::{Reply, Request};
 use crate::arena::{Arena, Run};
 use crate::model::NodeName;
@@ -15,8 +16,6 @@ use crate::transport::dial::{Dialer, Purpose, millis};
 use crate::transport::stream::{gone, hear, open, read_error, say, write_error};
 use crate::transport::{PathError, Peer, Write, Written, check_probe};
 
-/// Probes above this many bytes go with the bulk: they would delay the small ones.
-const SMALL_PROBE_BYTES: u32 = 64 * 1024;
 /// Bytes that are read, hashed and handed to the connection at a time.
 const CHUNK: usize = 256 * 1024;
 /// What probes carry: a period that no power of two divides, so that no misplaced piece fits.

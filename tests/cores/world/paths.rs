@@ -240,3 +240,16 @@ fn what_all_paths_of_a_source_share_is_blamed_on_it_and_what_all_observers_see_o
         assert_eq!(blamed(&mut world, 0, &d0), Some(Blame::Between), "seed {seed}");
     }
 }
+
+#[test]
+fn short_stalls_of_a_responder_move_no_path() {
+    for seed in 0..3 {
+        let mut world = warm(settings(seed, 2, 2));
+        let responder = world.decode(0);
+        for stall_ms in [20, 50, 150, 400].into_iter().cycle().take(24) {
+            for_a_while(&mut world, stall_ms, Action::Stop(responder), Action::Continue(responder));
+            world.run(10 * SECOND);
+        }
+        assert_eq!(world.audit().transitions, [], "seed {seed}");
+    }
+}

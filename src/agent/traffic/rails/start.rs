@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{Rail, Rails};
 use crate::agent::StartError;
@@ -36,19 +37,20 @@ pub(crate) fn start(
         let landing = Arc::new(LedgerLanding { links: links.clone(), backend: rail.backend, fence_max });
         let options = EndpointOptions { segmentation_offload: rail.segmentation_offload };
         let unbound = |source| StartError::Rail { rail: name.clone(), source };
-        let (backend, endpoint): (Arc<dyn Backend>, Endpoint) = match fabric(config, rail, arena) {
+        let (backend, endpoint, quic): (Arc<dyn Backend>, Endpoint, _) = match fabric(config, rail, arena) {
             Ok(None) => {
                 let quic = QuicRail::start_with(rail.bind, identity, options, arena.clone(), landing);
-                let quic = quic.map_err(unbound)?;
-                let endpoint = quic.endpoint();
-                (Arc::new(quic), endpoint)
+                let quic = Arc::new(quic.map_err(unbound)?);
+                let lateness = links.lateness.clone();
+                quic.report_stalls(move |start| Duration::from_micros((lateness.since(start) * 1e3) as u64));
+                (quic.clone(), quic.endpoint(), Some(quic))
             }
             Ok(Some(fabric)) => {
                 tracing::info!(rail = %rail.name, fabric = fabric.name(), "the rail's bytes are moved by a library");
                 let rail = FabricRail::start(rail.bind, identity, options, fabric, arena.clone(), landing);
                 let rail = rail.map_err(unbound)?;
                 let endpoint = rail.endpoint();
-                (Arc::new(rail), endpoint)
+                (Arc::new(rail), endpoint, None)
             }
             Err(detail) => {
                 tracing::error!(rail = %rail.name, backend = %rail.backend, %detail, "the rail is left out");
@@ -57,7 +59,7 @@ pub(crate) fn start(
             }
         };
         let (backend, faults) = with_faults(rail, backend)?;
-        rails.insert(rail.name.clone(), Rail::new(rail.backend, backend, faults, Some(endpoint)));
+        rails.insert(rail.name.clone(), Rail { quic, ..Rail::new(rail.backend, backend, faults, Some(endpoint)) });
     }
     match failed {
         Some(error) if rails.is_empty() => Err(error),
