@@ -240,6 +240,7 @@ impl Fleet {
 
     /// Drops what has expired.
     pub(crate) fn expire(&mut self, now: Mono) {
+        self.now = now;
         self.drop_engines(|engine| {
             let gone_since = engine.agent.as_ref().and_then(|agent| agent.gone_since);
             let has_expired = gone_since.is_some_and(|since| now.ms_since(since) >= ORPHAN_EXPIRY_MS);
@@ -257,7 +258,6 @@ impl Fleet {
         }
         let since = std::mem::replace(&mut self.last_upkeep, now);
         self.refresh_silence(now, since);
-        self.now = now;
     }
 
     fn free_cancelled_slots(&mut self, is_free: impl Fn(Mono, EngineId) -> bool) {

@@ -39,6 +39,10 @@ impl Request {
         let list = (self.demand.route == Route::Completions).then(|| serde_json::from_slice(prompt).ok());
         let has_prompts = |list: &Vec<&RawValue>| list.iter().any(|item| item.get().starts_with(['"', '[']));
         let list = list.flatten().filter(has_prompts);
+        // Engines reject a list of both texts and token ids, of which each part would be valid.
+        if list.iter().flat_map(|list| list.windows(2)).any(|pair| kind(pair.first()) != kind(pair.last())) {
+            return None;
+        }
         if !(2..=MAX_PARTS).contains(&choices.saturating_mul(list.as_ref().map_or(1, Vec::len))) {
             return None;
         }
@@ -58,6 +62,11 @@ impl Request {
         // The parts of a beam search, for example, still cannot be split.
         parts.part(0).is_ok_and(|part| part.demand.unsplittable.is_none()).then_some(parts)
     }
+}
+
+/// The first byte of a JSON value, which tells its type.
+fn kind(value: Option<&&RawValue>) -> Option<u8> {
+    value?.get().bytes().next()
 }
 
 impl Parts {

@@ -285,6 +285,7 @@ fn each_choice_of_each_prompt_is_a_part_with_its_own_seed() {
         json!({"prompt": "a", "n": 5_000}),
         json!({"prompt": ["a", "b"], "n": 0}),
         json!({"prompt": ["a", ["b", "c"]]}),
+        json!({"prompt": ["a", [1, 2]]}),
     ] {
         assert!(parse(Route::Completions, &body).parts().is_none(), "{body}");
     }

@@ -104,7 +104,9 @@ impl RequestState {
             }
             Cause::ServerError | Cause::Lost | Cause::Disconnected => {
                 self.suspect_crash(now, fleet, leg, failure.cause);
-                match self.repeats_error(fleet, leg, failure) {
+                let repeated = self.repeats_error(fleet, leg, failure);
+                self.suspect(now, fleet, leg, failure);
+                match repeated {
                     // Both decode engines may have failed to fetch from their common prefill engine.
                     Some(first) if first.shares_source(leg) && self.rules.allows_aggregated(fleet, &self.demand) => {
                         split = false;
@@ -116,7 +118,6 @@ impl RequestState {
                     }
                     None => {}
                 }
-                self.suspect(now, fleet, leg, failure);
                 (true, failure.cause != Cause::Disconnected)
             }
         };

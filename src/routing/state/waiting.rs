@@ -48,8 +48,8 @@ impl RequestState {
         if let Some(rejection) = self.reject_if_poison(now, fleet).or_else(|| self.reject_if_late(now, prefill_ms)) {
             return rejection;
         }
-        if now < self.not_before && self.rules.wait_ms > self.not_before.ms_since(now) && fleet.can_split(&self.demand)
-        {
+        let may_pause = now < self.not_before && self.rules.wait_ms > self.not_before.ms_since(now);
+        if may_pause && fleet.has_prefill(now, &self.demand, &self.failed_prefill) {
             return self.wait(now, fleet, resume, Some(self.not_before));
         }
         if fleet.must_yield(now, &self.demand, self.class, &self.ticket, resume.split) {

@@ -67,13 +67,14 @@ fn models_are_public_unless_every_engine_has_a_key() {
 }
 
 #[test]
-fn the_models_of_a_rebooting_host_stay_known_for_ten_minutes() {
+fn the_models_of_a_host_that_is_gone_stay_known_for_three_days() {
     let (mut gateway, rare) = (mesh(), Demand { model: Some("rare".into()), ..short() });
     gateway.change("d0", |status| (status.state, status.models) = (State::Dead, vec![model("rare")]));
     gateway.send(Input::AgentGone(name("d0")));
     assert_eq!(model_ids(&gateway), ["m"]);
     assert_eq!(gateway.at(599_750).route(&rare), "503 no_engine");
-    assert_eq!(gateway.at(600_000).route(&rare), "404 model_not_found");
+    assert_eq!(gateway.at(600_000).route(&rare), "503 model_unavailable");
+    assert_eq!(gateway.after(72 * 3_600_000).route(&rare), "404 model_not_found");
 }
 
 #[test]

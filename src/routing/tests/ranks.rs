@@ -89,7 +89,7 @@ fn a_slow_rank_is_used_only_when_its_siblings_are_full() {
     let mut gateway = two_ranks();
     assert_eq!(gateway.route(&long('a')), "aggregated w0 rank 0");
     gateway.change("w0", |status| {
-        (status.ranks[0].load.token_time_ms, status.ranks[1].load.token_time_ms) = (Some(25.0), Some(10.0));
+        (status.ranks[0].load.token_time_ms, status.ranks[1].load.token_time_ms) = (Some(35.0), Some(10.0));
     });
     assert_eq!(gateway.conditions(), ["slow", "up"]);
     assert_eq!([(); 4].map(|()| gateway.start(&long('a'))), ["aggregated w0 rank 1"; 4]);
@@ -120,7 +120,8 @@ fn only_connection_failures_concern_all_ranks_of_an_engine() {
         (Cause::Lost, "aggregated w0 rank 1", ["ejected", "up"]),
         (Cause::Overloaded, "aggregated w0 rank 1", ["up", "up"]),
         (Cause::Connect, "503 no_engine", ["ejected", "ejected"]),
-        (Cause::Disconnected, "503 no_engine", ["ejected", "ejected"]),
+        // The request may have caused that, and no other engine is left.
+        (Cause::Disconnected, "503 no_engine", ["up", "up"]),
     ] {
         let mut gateway = two_ranks();
         let request = gateway.begin(&short(), "aggregated w0 rank 0");

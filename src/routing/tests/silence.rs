@@ -74,10 +74,12 @@ fn a_late_engine_keeps_its_streams_and_its_cache_and_new_requests_wait_for_it() 
 
 #[test]
 fn an_engine_that_stops_gracefully_finishes_its_requests() {
-    let mut gateway = pool();
+    let mut gateway = with_metrics();
     let request = gateway.begin(&short(), "aggregated w0");
     let endpoint = gateway.target(request).endpoint;
-    gateway.change("w0", |status| (status.state, status.is_finishing) = (State::Dead, true));
+    gateway.change("w0", |status| {
+        (status.state, status.is_finishing, status.ranks[0].load.running) = (State::Dead, true, 1);
+    });
     assert_eq!(gateway.at(100_000).route(&short()), "aggregated w1");
     assert_eq!(gateway.fleet().loss(gateway.now, endpoint, true, (NOW, false)), None);
 }
