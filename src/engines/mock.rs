@@ -13,6 +13,7 @@ mod error;
 mod faults;
 mod generation;
 mod log;
+mod logprobs;
 mod metrics;
 mod options;
 mod process;

@@ -1,18 +1,20 @@
 //! One table of what clients send. An engine asked alone and the gateway in front of several answer alike, and
-//! the mock answers as vLLM does.
+//! the mock answers as vLLM and SGLang do.
 
 mod table;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::client::{Reply, open};
-use crate::engines::options;
-use crate::mesh::Mesh;
+use crate::client::{Reply, get, open};
+use crate::common::until;
+use crate::engines::{Connector, Engine, Engines, Kind, Options, Role, options};
+use crate::mesh::{Host, Mesh};
 use futures_util::{StreamExt, stream};
 use http_body_util::Full;
 use hyper::Request;
 use hyper::header::CONTENT_TYPE;
+use seam::unstable::routing::EngineRole;
 use serde_json::{Map, Value, json};
 use table::{Case, Sameness, cases};
 use tokio::time::timeout;
@@ -41,7 +43,13 @@ const NEW: [&str; 9] = [
     "system_fingerprint",
 ];
 
-fn without_what_is_new(value: Value) -> Value {
+/// Of SGLang's `meta_info`, only these and the logprobs are compared. The rest is times and cache statistics.
+const META_INFO: [&str; 3] = ["completion_tokens", "finish_reason", "prompt_tokens"];
+
+fn without_what_is_new(mut value: Value) -> Value {
+    if let Some(Value::Object(meta)) = value.get_mut("meta_info") {
+        meta.retain(|name, _| META_INFO.contains(&name.as_str()) || name.contains("logprobs"));
+    }
     match value {
         Value::Object(fields) => {
             let stay = fields.into_iter().filter(|(name, _)| !NEW.contains(&name.as_str()));
@@ -58,10 +66,16 @@ fn without_what_is_new(value: Value) -> Value {
 fn joined(events: Vec<Value>) -> Value {
     let (mut choices, mut rest) = (BTreeMap::<u64, Map<String, Value>>::new(), Vec::new());
     for event in events {
+        // Each event of `/generate` repeats all that came before it.
+        if let (Some(fields), true) = (event.as_object(), event["meta_info"].is_object()) {
+            choices.insert(event["index"].as_u64().unwrap_or_default(), fields.clone());
+            continue;
+        }
         for part in event["choices"].as_array().into_iter().flatten() {
             let choice = choices.entry(part["index"].as_u64().unwrap()).or_default();
             for (name, value) in part["delta"].as_object().into_iter().chain(part.as_object()).flatten() {
                 match (choice.get_mut(name), value) {
+                    (_, Value::Object(lists)) if name == "logprobs" => append_logprobs(choice, lists),
                     (_, Value::Null | Value::Object(_)) => {}
                     (Some(Value::String(text)), Value::String(more)) if name == "text" || name == "content" => {
                         *text += more;
@@ -77,6 +91,14 @@ fn joined(events: Vec<Value>) -> Value {
     json!({"choices": choices, "rest": rest})
 }
 
+fn append_logprobs(choice: &mut Map<String, Value>, lists: &Map<String, Value>) {
+    // The offsets depend on how the text was cut.
+    for (name, more) in lists.iter().filter(|(name, _)| *name != "text_offset") {
+        let list = choice.entry(format!("logprobs.{name}")).or_insert_with(|| json!([]));
+        list.as_array_mut().unwrap().extend(more.as_array().into_iter().flatten().cloned());
+    }
+}
+
 /// A stream whose events have names: the newer routes have such. Its text, and its last event.
 fn joined_by_name(text: &str) -> Value {
     let events = text.lines().filter_map(|line| serde_json::from_str::<Value>(line.strip_prefix("data: ")?).ok());
@@ -86,6 +108,9 @@ fn joined_by_name(text: &str) -> Value {
 }
 
 fn told(reply: &Reply) -> Value {
+    // The gateway keeps a slow stream alive with comments, which clients ignore.
+    let events = reply.text().split_inclusive("\n\n").filter(|event| !event.starts_with(':'));
+    let reply = Reply { body: events.collect::<String>().into(), ..reply.clone() };
     without_what_is_new(match reply.text() {
         text if text.starts_with("data: ") => joined(reply.events()),
         text if text.starts_with("event: ") => joined_by_name(text),
@@ -93,35 +118,101 @@ fn told(reply: &Reply) -> Value {
     })
 }
 
-/// Sends a case to an engine alone and to a gateway; what is wrong, in words.
-async fn compared(alone: &str, gateway: &str, model: &str, case: Case) -> Vec<String> {
-    let mut wrong = Vec::new();
-    let body = case.body.replace("MODEL", model);
-    let (engine, passed) = (ask(alone, &case, &body).await, ask(gateway, &case, &body).await);
-    if engine.status != case.status {
-        let said = engine.text();
-        wrong.push(format!("{}: the engine said {} and not {}: {said}", case.name, engine.status, case.status));
-    }
-    let (engine_said, passed_on) = (told(&engine), told(&passed));
-    let is_same = match case.sameness {
-        Sameness::Whole => engine_said == passed_on,
-        Sameness::Counts => engine_said["usage"] == passed_on["usage"],
-        Sameness::Status => true,
-    };
-    if engine.status != passed.status || !is_same {
-        wrong.push(format!(
-            "{}: the engine said {} {engine_said}, the gateway {} {passed_on}",
-            case.name, engine.status, passed.status
-        ));
-    }
-    wrong
+/// The kind of engines behind the gateway.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fleet {
+    /// With either connector.
+    Vllm,
+    /// Prefill and decode engines only.
+    Sglang,
 }
 
-/// Sends all of them, some at a time.
-async fn all_compared(alone: &str, gateway: &str, model: &str, cases: impl Iterator<Item = Case>) {
-    let answers = stream::iter(cases).map(|case| compared(alone, gateway, model, case)).buffer_unordered(AT_ONCE);
-    let wrong: Vec<String> = answers.collect::<Vec<_>>().await.concat();
-    assert!(wrong.is_empty(), "{} are wrong:\n{}", wrong.len(), wrong.join("\n"));
+/// One engine that serves by itself, and a gateway that must answer as it does.
+struct Comparison {
+    fleet: Fleet,
+    reference: String,
+    gateway: String,
+    model: String,
+}
+
+impl Comparison {
+    /// Sends both a case, and returns what is wrong.
+    async fn check(&self, case: Case, status: u16) -> Vec<String> {
+        let (mut wrong, name) = (Vec::new(), case.name);
+        let body = case.body.replace("MODEL", &self.model);
+        let (engine, gateway) = (ask(&self.reference, &case, &body).await, ask(&self.gateway, &case, &body).await);
+        if engine.status != status {
+            wrong.push(format!(
+                "{name}: the engine's status is {}, expected {status}: {}",
+                engine.status,
+                cut(engine.text())
+            ));
+        }
+        if let Some(deviation) = case.sglang_deviation.filter(|_| self.fleet == Fleet::Sglang) {
+            if gateway.status != deviation.status || !gateway.text().contains(deviation.text) {
+                wrong.push(format!("{name}: expected {deviation:?}, got {} {}", gateway.status, cut(gateway.text())));
+            }
+            return wrong;
+        }
+        let (expected, found) = (told(&engine), told(&gateway));
+        let difference = match case.sameness {
+            _ if engine.status != gateway.status => Some(format!(
+                "the engine sent {} {}, the gateway {} {}",
+                engine.status,
+                cut(engine.text()),
+                gateway.status,
+                cut(gateway.text())
+            )),
+            Sameness::Whole => first_difference("body", &expected, &found),
+            Sameness::Counts => first_difference("usage", &expected["usage"], &found["usage"]),
+            Sameness::Mentions(part) => [&engine, &gateway]
+                .into_iter()
+                .find(|reply| !reply.text().contains(part))
+                .map(|reply| format!("{part:?} is not in {}", cut(reply.text()))),
+            Sameness::Status => None,
+        };
+        wrong.extend(difference.map(|difference| format!("{name}: {difference}")));
+        wrong
+    }
+
+    /// Checks those of the cases that apply to the fleet, some at a time. Returns how many.
+    async fn check_all(&self, cases: impl Iterator<Item = Case>) -> usize {
+        let checks = cases.filter_map(|case| {
+            let status = if self.fleet == Fleet::Sglang { case.sglang } else { case.vllm }?;
+            Some(self.check(case, status))
+        });
+        let results: Vec<_> = stream::iter(checks).buffer_unordered(AT_ONCE).collect().await;
+        let wrong = results.concat();
+        assert!(wrong.is_empty(), "{} are wrong:\n{}", wrong.len(), wrong.join("\n"));
+        results.len()
+    }
+}
+
+/// The start of a text, for a message.
+fn cut(text: &str) -> String {
+    text.chars().take(400).collect()
+}
+
+/// The first place at which the gateway's JSON differs from the engine's.
+fn first_difference(path: &str, engine: &Value, gateway: &Value) -> Option<String> {
+    if engine == gateway {
+        return None;
+    }
+    let inner = match (engine, gateway) {
+        (Value::Object(left), Value::Object(right)) => (left.keys().chain(right.keys()))
+            .find_map(|name| first_difference(&format!("{path}.{name}"), &engine[name], &gateway[name])),
+        (Value::Array(left), Value::Array(right)) if left.len() == right.len() => {
+            (0..left.len()).find_map(|at| first_difference(&format!("{path}[{at}]"), &left[at], &right[at]))
+        }
+        _ => None,
+    };
+    let [engine, gateway] = [engine, gateway].map(|value| cut(&value.to_string()));
+    Some(inner.unwrap_or_else(|| format!("{path} is {engine} from the engine, {gateway} from the gateway")))
+}
+
+async fn check_common_cases(fleet: Fleet, reference: &Engine, gateway: &Host) {
+    let comparison = Comparison { fleet, reference: reference.url(), gateway: gateway.url(), model: "tiny".into() };
+    comparison.check_all(cases().filter(|case| case.is_common)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -129,9 +220,9 @@ async fn a_gateway_answers_as_one_engine_does() {
     let mut mesh = Mesh::new();
     let alone = mesh.engines.start(options());
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
-    let gateway = mesh.gateway().await;
+    let gateway = mesh.gateway_with("g0", "local_below_tokens = 64").await;
     gateway.knows(2).await;
-    all_compared(&alone.url(), &gateway.url(), "tiny", cases().filter(|case| case.is_common)).await;
+    check_common_cases(Fleet::Vllm, &alone, &gateway).await;
     assert!(mesh.engines.kv().fetched > 10, "many were split");
     assert_eq!(mesh.engines.kv().held, 0);
     for host in [gateway, p0, d0] {
@@ -139,12 +230,44 @@ async fn a_gateway_answers_as_one_engine_does() {
     }
 }
 
-/// `SEAM_ENGINE` and `SEAM_GATEWAY` are URLs, `SEAM_MODEL` is what they serve.
+/// The one command before a prefill and a decode engine that get both legs at once.
+async fn check_pair(fleet: Fleet, options: Options, settings: &[&str]) {
+    let engines = Engines::default();
+    // A decode engine of vLLM also serves by itself. One of SGLang does not.
+    let serves_by_itself = if fleet == Fleet::Sglang { Role::Both } else { Role::Decode };
+    let [reference, prefill, decode] =
+        [serves_by_itself, Role::Prefill, Role::Decode].map(|role| engines.start(Options { role, ..options.clone() }));
+    let gateway = Host::direct(&[(&prefill, EngineRole::Prefill), (&decode, EngineRole::Decode)], settings).await;
+    check_common_cases(fleet, &reference, &gateway).await;
+    assert!(engines.kv().fetched > 10, "many were split");
+    until("no KV is held", async || engines.kv().held == 0).await;
+    assert_eq!(get(&prefill.url(), "/health").await.unwrap().status, 200);
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_sglang_pair_answers_as_one_engine_does() {
+    check_pair(Fleet::Sglang, Options { kind: Kind::Sglang, ..options() }, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mooncake_pair_answers_as_one_engine_does() {
+    let options = Options { connector: Connector::Mooncake, ..options() };
+    check_pair(Fleet::Vllm, options, &["engine.connector=mooncake", "gateway.local_below_tokens=64"]).await;
+}
+
+/// `SEAM_ENGINE` and `SEAM_GATEWAY` are URLs, `SEAM_MODEL` is what they serve, and `SEAM_FLEET` is `vllm` or `sglang`.
 #[tokio::test]
-#[ignore = "needs real engines: testbed/engines/run"]
+#[ignore = "needs real engines: testbed/engines/run or testbed/engines/pairs"]
 async fn a_gateway_answers_as_one_real_engine_does() {
     let named = |name| std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set"));
-    let (alone, gateway, model) = (named("SEAM_ENGINE"), named("SEAM_GATEWAY"), named("SEAM_MODEL"));
-    all_compared(&alone, &gateway, &model, cases()).await;
-    println!("cases: {}", cases().count());
+    let comparison = Comparison {
+        fleet: if named("SEAM_FLEET") == "sglang" { Fleet::Sglang } else { Fleet::Vllm },
+        reference: named("SEAM_ENGINE"),
+        gateway: named("SEAM_GATEWAY"),
+        model: named("SEAM_MODEL"),
+    };
+    // `SEAM_CASES` selects the cases whose name contains it.
+    let part = std::env::var("SEAM_CASES").unwrap_or_default();
+    println!("cases: {}", comparison.check_all(cases().filter(|case| case.name.contains(&part))).await);
 }

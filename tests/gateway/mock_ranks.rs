@@ -218,6 +218,27 @@ async fn legs_in_different_rooms_both_fail_at_the_timeout() {
 }
 
 #[tokio::test]
+async fn only_sglangs_prefill_leg_has_the_prompts_logprobs_and_too_many_crash_it() {
+    let [prefill, decode, both] = [Role::Prefill, Role::Decode, Role::Both].map(|role| start(Kind::Sglang, role, 1));
+    let body = json!({"prompt": "one two six ", "max_tokens": 2, "echo": true, "logprobs": 128, "rid": "mine"});
+    let whole = send(&both, PLAIN, &body).await.json();
+    let tokens = |answer: &Value| answer["choices"][0]["logprobs"]["tokens"].as_array().unwrap().clone();
+    let expected = tokens(&whole);
+    assert_eq!((&whole["id"], &expected[0], expected.len()), (&json!("mine"), &json!("one "), 5));
+
+    let leg = in_room(body.clone(), &prefill, 1);
+    let (first, second) = tokio::join!(send(&prefill, PLAIN, &leg), send(&decode, PLAIN, &leg));
+    assert_eq!(tokens(&first.json()), expected[..4]);
+    assert_eq!(tokens(&second.json()), expected[3..]);
+    assert_eq!(second.json()["choices"][0]["text"], whole["choices"][0]["text"]);
+
+    let too_many = with(body, &json!({"logprobs": 129}));
+    assert_eq!(send(&both, PLAIN, &too_many).await.status, 200);
+    assert_eq!(send(&prefill, PLAIN, &in_room(too_many, &prefill, 2)).await.status, 500);
+    assert!(get(&prefill.url(), "/health").await.is_err());
+}
+
+#[tokio::test]
 async fn sglang_has_its_native_route_and_reports_each_rank() {
     let engine = start(Kind::Sglang, Role::Both, 2);
     for prompt in [json!({"text": "Once"}), json!({"input_ids": [1, 2]})] {

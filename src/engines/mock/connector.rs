@@ -4,6 +4,7 @@ use hyper::{HeaderMap, Uri};
 use serde_json::Value;
 
 use super::error::ApiError;
+use super::logprobs;
 use super::prompt::hash_text;
 use super::rank::Rank;
 use super::request::{Request, Route, count};
@@ -59,8 +60,8 @@ pub(super) enum Plan {
     SglangPrefill { room: u64 },
     /// A decode leg.
     Fetch(Source),
-    /// A NIXL decode leg with fewer blocks than its prompt needs, which crashes vLLM.
-    Crash,
+    /// A request that crashes the engine, and the cause.
+    Crash(&'static str),
     /// A NIXL decode leg without a source. vLLM never responds, and crashes when the client disconnects.
     CrashOnDisconnect,
 }
@@ -77,6 +78,11 @@ impl Plan {
                 "a KV transfer serves one prompt and one choice; send a pair of legs for each",
             )),
             (Kind::Vllm, Some(Connector::Mooncake), leg) => mooncake(leg, params),
+            (Kind::Sglang, _, Leg::Prefill)
+                if request.logprobs.is_some_and(|asked| asked.top > logprobs::SGLANG_TRANSFER_MAX) =>
+            {
+                Ok(Self::Crash("top_logprobs_num exceeds the disaggregation metadata capacity"))
+            }
             (Kind::Sglang, _, leg) => sglang(leg, body, rank, options),
         }
     }
@@ -94,11 +100,12 @@ pub(super) fn nixl_source(params: &Value) -> Option<Source> {
 }
 
 fn nixl_decode(request: &Request, params: &Value, options: &Options) -> Plan {
-    let Some(groups) = field(params, "remote_block_ids").as_array() else { return Plan::Crash };
+    const CRASH: Plan = Plan::Crash("the remote blocks do not cover the prompt");
+    let Some(groups) = field(params, "remote_block_ids").as_array() else { return CRASH };
     let blocks = groups.first().and_then(Value::as_array).map_or(groups.len(), Vec::len);
     let tokens = field(params, "remote_num_tokens").as_u64().unwrap_or((blocks * options.block_tokens) as u64);
     if request.prompts.first().is_some_and(|prompt| tokens < prompt.tokens.len() as u64) {
-        return Plan::Crash;
+        return CRASH;
     }
     nixl_source(params).map_or(Plan::CrashOnDisconnect, Plan::Fetch)
 }

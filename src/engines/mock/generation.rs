@@ -93,9 +93,9 @@ impl Generation {
             Plan::Aggregated | Plan::NixlPrefill | Plan::MooncakePrefill { .. } => self.prefill().await,
             Plan::SglangPrefill { room } => self.prefill_for_room(room).await?,
             Plan::Fetch(source) => self.fetch(source).await?,
-            Plan::Crash => {
+            Plan::Crash(cause) => {
                 self.connection.exit_process().await;
-                return Err(ApiError::internal("the engine crashed: the remote blocks do not cover the prompt"));
+                return Err(ApiError::internal(format!("the engine crashed: {cause}")));
             }
             Plan::CrashOnDisconnect => {
                 let _exit = self.connection.process.exit.clone().drop_guard();
@@ -153,7 +153,11 @@ impl Generation {
                     store.hold(hash_text(&request_id), kv)?;
                 }
             }
-            Plan::Aggregated | Plan::SglangPrefill { .. } | Plan::Fetch(_) | Plan::Crash | Plan::CrashOnDisconnect => {}
+            Plan::Aggregated
+            | Plan::SglangPrefill { .. }
+            | Plan::Fetch(_)
+            | Plan::Crash(_)
+            | Plan::CrashOnDisconnect => {}
         }
         Ok(params.unwrap_or_else(|| "null".to_owned()))
     }

@@ -144,6 +144,12 @@ impl Sequence {
     }
 }
 
+/// The text of any tokens, which may need escaping in JSON.
+pub(super) fn text_of(tokens: &[u32]) -> String {
+    let bytes: Vec<u8> = tokens.iter().flat_map(|token| token.to_le_bytes()).filter(|&byte| byte != 0).collect();
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
 /// FNV-1a.
 pub(super) fn hash_text(text: &str) -> u64 {
     text.bytes().fold(FNV_OFFSET, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME))

@@ -4,9 +4,10 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use super::error::ApiError;
+use super::logprobs::{self, Logprobs};
 use super::options::{DEFAULT_MODEL, DEFAULT_OUTPUT_TOKENS};
 use super::prompt::{Prompt, Sequence, Tokenizer};
-use super::{Kind, Options, field};
+use super::{Kind, Options, Role, field};
 
 const MAX_CHOICES: usize = 64;
 /// Of a model name or a request id, which every event of a stream repeats.
@@ -100,6 +101,26 @@ impl Route {
             Self::SglangGenerate => limit("max_new_tokens"),
         }
     }
+
+    fn logprobs(self, body: &Value, options: &Options) -> Result<Option<Logprobs>, ApiError> {
+        let (top, prompt_from) = match self {
+            Self::Completions => {
+                let top = count(body, "logprobs", 0)?;
+                let has_prompt = flag(body, "echo")? && (options.kind == Kind::Vllm || top != Some(0));
+                (top, has_prompt.then_some(0))
+            }
+            Self::Chat if flag(body, "logprobs")? => (count(body, "top_logprobs", 0)?, None),
+            Self::SglangGenerate if flag(body, "return_logprob")? => {
+                // A negative start means none of the prompt.
+                let start = count(body, "logprob_start_len", 0).unwrap_or_default();
+                (count(body, "top_logprobs_num", 0)?.or(Some(0)), start)
+            }
+            _ => return Ok(None),
+        };
+        // SGLang's decode engine never sees the logits of the prompt.
+        let prompt_from = prompt_from.filter(|_| (options.kind, options.role) != (Kind::Sglang, Role::Decode));
+        Ok(top.map(|top| Logprobs { top, prompt_from }))
+    }
 }
 
 /// A valid generation request.
@@ -116,6 +137,10 @@ pub(super) struct Request {
     pub(super) stream: bool,
     pub(super) include_usage: bool,
     pub(super) return_token_ids: bool,
+    /// Whether a completion's text begins with its prompt.
+    pub(super) echo: bool,
+    /// Chat responses omit them.
+    pub(super) logprobs: Option<Logprobs>,
     /// Whether SGLang's `/generate` responds with a list.
     pub(super) is_batch: bool,
 }
@@ -156,11 +181,11 @@ impl Request {
             stream: flag(body, "stream")?,
             include_usage: flag(field(body, "stream_options"), "include_usage")?,
             return_token_ids: flag(body, "return_token_ids")?,
+            echo: flag(body, "echo")?,
+            logprobs: route.logprobs(body, options)?,
             is_batch: choices > 1 || field(body, "text").is_array() || body.pointer("/input_ids/0/0").is_some(),
         };
-        if options.kind == Kind::Vllm {
-            request.check_vllm_rules(body)?;
-        }
+        request.check_rules(options.kind, body)?;
         request.check_size(options)?;
         Ok(request)
     }
@@ -198,9 +223,8 @@ impl Request {
         Err(ApiError::bad_request(message))
     }
 
-    /// What vLLM rejects when it serves a text-only model with default flags.
-    fn check_vllm_rules(&self, body: &Value) -> Result<(), ApiError> {
-        flag(body, "echo")?;
+    /// What the engines reject when they serve a text-only model with default flags.
+    fn check_rules(&self, kind: Kind, body: &Value) -> Result<(), ApiError> {
         flag(body, "use_beam_search")?;
         let sampling = self.route.sampling(body);
         let temperature = number(field(sampling, "temperature")).unwrap_or(1.0);
@@ -209,20 +233,28 @@ impl Request {
         let messages = || items(field(body, "messages"));
         let message = if count(sampling, "min_tokens", 0)?.is_some_and(|min| min > self.output_tokens) {
             "min_tokens must not exceed max_tokens"
-        } else if !self.stream && has("stream_options") {
-            "stream_options requires stream to be true"
         } else if temperature < 0.0 {
             "temperature must not be negative"
-        } else if temperature == 0.0 && self.choices > 1 {
-            "n must be 1 with greedy sampling"
-        } else if has("suffix") || has("chat_template") {
-            "suffix and chat_template are not supported"
-        } else if has("tools") && field(body, "tool_choice") == "auto" {
-            "tool_choice auto needs a tool call parser"
         } else if messages().any(|message| field(message, "role").is_null()) {
             "every message needs a role"
         } else if messages().flat_map(|one| items(field(one, "content"))).any(|part| field(part, "type") != "text") {
             "the model accepts only text"
+        } else if kind == Kind::Sglang {
+            let is_null = |name| body.get(name).is_some_and(Value::is_null);
+            if self.route != Route::Completions || !(is_null("model") || is_null("max_tokens")) {
+                return Ok(());
+            }
+            "model and max_tokens must not be null"
+        } else if !self.stream && has("stream_options") {
+            "stream_options requires stream to be true"
+        } else if temperature == 0.0 && self.choices > 1 {
+            "n must be 1 with greedy sampling"
+        } else if self.logprobs.is_some_and(|asked| asked.top > logprobs::VLLM_MAX) {
+            "more logprobs were requested than --max-logprobs allows"
+        } else if has("suffix") || has("chat_template") {
+            "suffix and chat_template are not supported"
+        } else if has("tools") && field(body, "tool_choice") == "auto" {
+            "tool_choice auto needs a tool call parser"
         } else if self.route == Route::VllmGenerate && !sampling.is_object() {
             "sampling_params is missing"
         } else {

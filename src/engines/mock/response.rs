@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use super::error::ApiError;
 use super::generation::Generation;
-use super::prompt::Sequence;
+use super::prompt::{Sequence, text_of};
 use super::request::{MAX_ECHOED_BYTES, Route};
-use super::unix_time;
+use super::{Kind, unix_time};
 
 const DONE: &str = "data: [DONE]\n\n";
 
@@ -26,6 +26,7 @@ impl Responder {
     /// `request_id` is the client's id for the request, if it sent one.
     pub(super) fn new(generation: Generation, request_id: Option<&str>) -> Self {
         let prefix = match generation.request.route {
+            Route::Chat | Route::Completions if generation.connection.shared.options.kind == Kind::Sglang => "",
             Route::Chat => "chatcmpl-",
             Route::Completions => "cmpl-",
             Route::Responses => "resp_",
@@ -145,7 +146,19 @@ impl Responder {
 
     fn choice(&self, index: usize, sequence: &Sequence, first: usize) -> String {
         let request = &self.generation.request;
-        let text = sequence.text_from(first);
+        let mut text = sequence.text_from(first);
+        let mut logprobs = Value::Null;
+        if request.route == Route::Completions {
+            // Only the first event of a stream has the prompt.
+            let prompt = if first == 0 { self.prompt(index) } else { &[] };
+            if let Some(asked) = request.logprobs {
+                logprobs = asked.completion(prompt, sequence.tokens_from(first));
+            }
+            if request.echo {
+                let quoted = Value::from(text_of(prompt)).to_string();
+                text.insert_str(0, quoted.get(1..quoted.len() - 1).unwrap_or_default());
+            }
+        }
         let content = match request.route {
             Route::SglangGenerate => return self.sglang_output(index, sequence),
             Route::Responses => return format!(r#""output_index":0,"content_index":0,"delta":"{text}""#),
@@ -160,7 +173,13 @@ impl Responder {
             (true, true) => r#""length""#,
             (true, false) => r#""stop""#,
         };
-        format!(r#"{{"index":{index},{content},"logprobs":null,"finish_reason":{finish},"stop_reason":null}}"#)
+        format!(r#"{{"index":{index},{content},"logprobs":{logprobs},"finish_reason":{finish},"stop_reason":null}}"#)
+    }
+
+    /// The prompt tokens of a sequence.
+    fn prompt(&self, index: usize) -> &[u32] {
+        let request = &self.generation.request;
+        request.prompts.get(index / request.choices).map_or(&[], |prompt| &prompt.tokens)
     }
 
     /// SGLang's native form. Each event of a stream repeats all output so far.
@@ -171,10 +190,12 @@ impl Responder {
             (true, true) => format!(r#"{{"type":"length","length":{generated}}}"#),
             (true, false) => r#"{"type":"stop","matched":0}"#.to_owned(),
         };
-        let prompt = request.prompts.get(index / request.choices).map_or(0, |prompt| prompt.tokens.len());
+        let prompt = self.prompt(index).len();
         let cached = cached_tokens.get(index / request.choices).unwrap_or(&0);
         let counts = format!(r#""prompt_tokens":{prompt},"completion_tokens":{generated},"cached_tokens":{cached}"#);
-        let meta = format!(r#"{{{},"finish_reason":{finish},{counts},"dp_rank":{}}}"#, self.head, rank.index);
+        let logprobs = request.logprobs.map(|asked| asked.meta_info(self.prompt(index), &sequence.tokens));
+        let (head, logprobs, rank) = (&self.head, logprobs.unwrap_or_default(), rank.index);
+        let meta = format!(r#"{{{head},"finish_reason":{finish},{counts}{logprobs},"dp_rank":{rank}}}"#);
         let index = if request.is_batch && request.stream { format!(r#","index":{index}"#) } else { String::new() };
         let (text, ids) = (sequence.text_from(0), id_list(&sequence.tokens));
         format!(r#"{{"text":"{text}","output_ids":{ids},"meta_info":{meta}{index}}}"#)

@@ -176,7 +176,7 @@ async fn generate(
 ) -> Response {
     let (shared, process) = (&connection.shared, &connection.process);
     let (options, in_flight) = (&shared.options, process.in_flight.add(1));
-    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+    let text = bytes.strip_prefix("\u{feff}".as_bytes()).filter(|_| options.kind == Kind::Vllm).unwrap_or(bytes);
     let body: Value = serde_json::from_slice(text).unwrap_or_default();
     let rank = process.pick_rank(named_rank(route, &head.headers, &body, options), options.kind);
     lock(&shared.log).record(head, bytes, Leg::of(&body, options), rank.as_ref().ok().map(|rank| rank.index));

@@ -9,9 +9,32 @@ pub(crate) enum Sameness {
     Whole,
     /// How many tokens there were: the text is drawn.
     Counts,
+    /// The status, and both bodies contain this. The rest of the error counts the fields of the request.
+    Mentions(&'static str),
     /// The status alone: the words name the program that says them.
     Status,
 }
+
+/// A response of the gateway that is not the engine's.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Deviation {
+    pub(crate) status: u16,
+    /// A part of the body.
+    pub(crate) text: &'static str,
+}
+
+/// The request needs an engine in mode `null`.
+const CANNOT_SPLIT: Deviation = Deviation { status: 400, text: "cannot_split" };
+/// SGLang accepts any model name. The gateway accepts those that an engine lists, and `default`.
+const UNKNOWN_MODEL: Deviation = Deviation { status: 404, text: "else" };
+/// More than 128 logprobs for a token crash a prefill engine of SGLang 0.5.23.
+const TOO_MANY_LOGPROBS: Deviation = Deviation { status: 400, text: "128" };
+/// SGLang reports its limit, so the gateway refuses a prompt that cannot fit.
+const PROMPT_TOO_LONG: Deviation = Deviation { status: 400, text: "context_length_exceeded" };
+/// The gateway writes the legs' bodies again, without what SGLang's parser rejects.
+const ACCEPTED: Deviation = Deviation { status: 200, text: "choices" };
+/// SGLang reports it in a stream with status 200. The gateway reads that far before it sends a status.
+const CONTEXT_EXCEEDED: Deviation = Deviation { status: 400, text: "context length" };
 
 #[derive(Clone, Debug)]
 pub(crate) struct Case {
@@ -21,8 +44,12 @@ pub(crate) struct Case {
     pub(crate) form: &'static str,
     /// `MODEL` stands for the model's name.
     pub(crate) body: String,
-    /// What vLLM answers.
-    pub(crate) status: u16,
+    /// vLLM's status, or `None` if the case is not sent to vLLM.
+    pub(crate) vllm: Option<u16>,
+    /// The status of one SGLang engine in mode `null`, or `None` if the case is not sent to SGLang.
+    pub(crate) sglang: Option<u16>,
+    /// Where a gateway that has only SGLang's prefill and decode engines differs from that engine on purpose.
+    pub(crate) sglang_deviation: Option<Deviation>,
     /// The mock engine supports this case too.
     pub(crate) is_common: bool,
     pub(crate) sameness: Sameness,
@@ -36,8 +63,10 @@ impl Case {
             route,
             form: "application/json",
             body: body.to_string(),
-            status,
-            is_common: [CHAT, PLAIN, OTHER].contains(&route),
+            vllm: Some(status),
+            sglang: Some(status),
+            sglang_deviation: None,
+            is_common: [CHAT, PLAIN, GENERATE, OTHER].contains(&route),
             sameness: Sameness::Whole,
         }
     }
@@ -53,6 +82,18 @@ impl Case {
     fn same(self, sameness: Sameness) -> Self {
         Self { sameness, ..self }
     }
+
+    fn sglang(self, status: u16) -> Self {
+        Self { sglang: Some(status), ..self }
+    }
+
+    fn sglang_deviation(self, deviation: Deviation) -> Self {
+        Self { sglang_deviation: Some(deviation), ..self }
+    }
+
+    fn real_only(self) -> Self {
+        Self { is_common: false, ..self }
+    }
 }
 
 const CHAT: &str = "/v1/chat/completions";
@@ -60,11 +101,12 @@ const PLAIN: &str = "/v1/completions";
 const OTHER: &str = "/v1/other";
 const RESPONSES: &str = "/v1/responses";
 const MESSAGES: &str = "/v1/messages";
+const GENERATE: &str = "/generate";
 const DOT: &str = "data:image/png;base64,iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mNkYPhfDwAChwGA60e6kgAAAABJRU5ErkJggg==";
 
-/// Longer than what one engine is left to compute alone.
+/// About 100 tokens. The gateways of these tests split prompts of 64 and more.
 fn long(text: &str) -> String {
-    format!("{text} {}", "ships that pass in the night ".repeat(60))
+    format!("{text} {}", "ships that pass in the night ".repeat(16))
 }
 
 fn with(body: Value, more: Value) -> Value {
@@ -102,7 +144,8 @@ fn user(content: Value) -> Value {
 }
 
 pub(crate) fn cases() -> impl Iterator<Item = Case> {
-    answered().into_iter().chain(drawn()).chain(refused()).chain(odd()).chain(of_other_routes())
+    let common = answered().into_iter().chain(drawn()).chain(refused()).chain(odd());
+    common.chain(logprobs()).chain(first_token_ends()).chain(sglang_native()).chain(of_other_routes())
 }
 
 /// With a text that follows from the prompt.
@@ -140,12 +183,12 @@ fn answered() -> Vec<Case> {
         plain("a prompt in pieces", json!({"stream": true}), 200),
         plain("a prompt, pieces and a count", json!({"stream": true, "stream_options": usage}), 200),
         plain("one token", json!({"max_tokens": 1}), 200),
-        plain("no limit", json!({"max_tokens": null}), 200),
+        plain("no limit", json!({"max_tokens": null}), 200).sglang(400),
         plain("two prompts", json!({"prompt": [long("one"), long("two")]}), 200),
         plain("two prompts in pieces", json!({"prompt": [long("one"), long("two")], "stream": true}), 200),
         plain("a list of one", json!({"prompt": [long("one")]}), 200),
-        plain("tokens", json!({"prompt": (0..400).map(|n| 100 + n % 50).collect::<Vec<_>>()}), 200),
-        plain("two lists of tokens", json!({"prompt": [vec![7; 300], vec![8; 300]]}), 200),
+        plain("tokens", json!({"prompt": (0..120).map(|n| 100 + n % 50).collect::<Vec<_>>()}), 200),
+        plain("two lists of tokens", json!({"prompt": [vec![7; 100], vec![8; 100]]}), 200),
         plain("fields that nobody knows", json!({"future": {"nested": [1, 2.5, null]}, "x-y": true}), 200),
         plain(
             "a list of texts as a stream",
@@ -155,12 +198,15 @@ fn answered() -> Vec<Case> {
         plain("who asks", json!({"user": "ann", "metadata": {"a": "b"}}), 200),
         plain("an end to stop at", json!({"stop": ["\n"], "include_stop_str_in_output": true}), 200),
         plain("a seed", json!({"seed": 7, "temperature": 0.0, "top_p": 1}), 200),
-        plain("no model named", json!({"model": null}), 200),
+        plain("no model named", json!({"model": null}), 200).sglang(400),
         plain("a cache of its own", json!({"cache_salt": "mine"}), 200),
         plain("a bias", json!({"logit_bias": {"50": -100}}), 200),
         plain("the tokens too", json!({"return_token_ids": true}), 200),
         plain("how likely it was", json!({"logprobs": 2}), 200),
-        plain("how likely the prompt was", json!({"prompt_logprobs": 1}), 200),
+        plain("ignore_eos", json!({"ignore_eos": true}), 200),
+        plain("best_of", json!({"best_of": 2}), 200),
+        plain("echo", json!({"echo": true}), 200),
+        plain("echo, streamed", json!({"echo": true, "stream": true}), 200),
         plain("numbers as words", json!({"max_tokens": "8", "temperature": "0"}), 200),
         plain("yes as a word", json!({"stream": "true"}), 200),
         chat("yes as a number", json!({"stream": 1}), 200),
@@ -188,17 +234,17 @@ fn refused() -> Vec<Case> {
         plain("a limit below nothing", json!({"max_tokens": -1}), 400),
         plain("a fraction of a token", json!({"max_tokens": 8.5}), 400),
         plain("more than fits", json!({"max_tokens": 1_000_000_000}), 400),
-        plain("a count without pieces", json!({"stream_options": {"include_usage": true}}), 400),
+        plain("a count without pieces", json!({"stream_options": {"include_usage": true}}), 400).sglang(200),
         plain("more at least than at most", json!({"min_tokens": 9}), 400),
-        plain("two choices that are the same", json!({"n": 2}), 400),
+        plain("two choices that are the same", json!({"n": 2}), 400).sglang(200),
         plain("no choices", json!({"n": 0}), 400),
         plain("an empty list of prompts", json!({"prompt": []}), 400),
         plain("no words", json!({"prompt": ""}), 400),
         plain("mixed prompts", json!({"prompt": ["a", [1, 2]]}), 400),
         plain("a negative temperature", json!({"temperature": -1}), 400),
-        plain("a suffix", json!({"suffix": "the end"}), 400),
-        chat("tools at will", json!({"tools": tool, "tool_choice": "auto"}), 400),
-        chat("a template of its own", json!({"chat_template": "{{ messages[0]['content'] }}"}), 400),
+        plain("a suffix", json!({"suffix": "the end"}), 400).sglang(200),
+        chat("tools at will", json!({"tools": tool, "tool_choice": "auto"}), 400).sglang(200),
+        chat("a template of its own", json!({"chat_template": "{{ messages[0]['content'] }}"}), 400).sglang(200),
         says("no messages at all", json!([]), 400),
         says("messages of no kind", json!("hello"), 400),
         says("a message without a role", json!([{"content": long("a")}]), 400),
@@ -214,15 +260,21 @@ fn refused() -> Vec<Case> {
 fn odd() -> impl Iterator<Item = Case> {
     let body = || prompt(json!({})).to_string();
     let taken = [
-        plain("a mark of the byte order", json!({}), 200).written(format!("\u{feff}{}", body())),
+        plain("a mark of the byte order", json!({}), 200)
+            .sglang(400)
+            .sglang_deviation(ACCEPTED)
+            .written(format!("\u{feff}{}", body())),
         plain("a field twice", json!({}), 200).written(body().replacen('{', "{\"max_tokens\": 2, ", 1)),
         plain("a form with its signs", json!({}), 200).of("application/json; charset=utf-8"),
         plain("another form", json!({}), 400).of("text/plain"),
     ];
     // The gateway knows it without an engine.
     let known = [
-        plain("a model that nobody has", json!({"model": "else"}), 404),
-        chat("a chat with a model that nobody has", json!({"model": "else"}), 404),
+        plain("a model that nobody has", json!({"model": "else"}), 404).sglang(200).sglang_deviation(UNKNOWN_MODEL),
+        plain("the model name default", json!({"model": "default"}), 404).sglang(200),
+        chat("a chat with a model that nobody has", json!({"model": "else"}), 404)
+            .sglang(200)
+            .sglang_deviation(UNKNOWN_MODEL),
         plain("a model that is no name", json!({"model": 7}), 400),
         Case::new("no prompt", PLAIN, &json!({"model": "MODEL"}), 400),
         Case::new("no messages", CHAT, &json!({"model": "MODEL"}), 400),
@@ -236,12 +288,106 @@ fn odd() -> impl Iterator<Item = Case> {
     taken.into_iter().chain(known.map(|case| case.same(Sameness::Status)))
 }
 
-/// Of vLLM alone, or with more of it than the mock engine has.
+/// Logprobs of the prompt, which only the engine that computes it has, and more logprobs than a KV transfer carries.
+fn logprobs() -> Vec<Case> {
+    let ids = |first: u32| (first..first + 80).collect::<Vec<_>>();
+    let echo = |name, more| plain(name, with(json!({"echo": true, "logprobs": 1, "max_tokens": 3}), more), 200);
+    let top = |count: u32| json!({"logprobs": true, "top_logprobs": count, "max_tokens": 2});
+    let too_many = |case: Case| case.sglang(200).sglang_deviation(TOO_MANY_LOGPROBS);
+    vec![
+        echo("echo with logprobs", json!({})),
+        echo("echo with logprobs, streamed", json!({"stream": true})),
+        echo("echo with logprobs, token ids", json!({"prompt": ids(300), "max_tokens": 1})),
+        echo("echo with logprobs, two prompts", json!({"prompt": [long("one"), long("two more")]})),
+        echo("echo with logprobs, two prompts, streamed", json!({"prompt": [long("a"), long("b c")], "stream": true})),
+        echo("echo with logprobs, two lists of token ids", json!({"prompt": [ids(400), ids(500)], "max_tokens": 1})),
+        echo("echo with logprobs 0", json!({"logprobs": 0})),
+        plain("prompt_logprobs", json!({"prompt_logprobs": 1}), 200),
+        chat("prompt_logprobs of a chat", json!({"prompt_logprobs": 1}), 200),
+        plain("logprobs, streamed", json!({"logprobs": 2, "stream": true}), 200),
+        chat("top_logprobs 128", top(128), 400).sglang(200).same(Sameness::Counts),
+        too_many(chat("top_logprobs 129", top(129), 400)),
+        Case {
+            vllm: None,
+            ..too_many(chat("top_logprobs 129, streamed", with(top(129), json!({"stream": true})), 400))
+        },
+        too_many(plain("logprobs 200", json!({"logprobs": 200, "max_tokens": 2}), 400)),
+        too_many(plain("logprobs 200 as a string", json!({"logprobs": "200", "max_tokens": 2}), 400)),
+    ]
+}
+
+/// The prefill engine's token already ends the answer. vLLM's connectors then offer no KV.
+fn first_token_ends() -> impl Iterator<Item = Case> {
+    // Each has its own prompt, so that no decode engine finds all of it in its cache.
+    let forced = |start: &str, more| {
+        let messages = user(json!(long(start)));
+        with(json!({"prompt": long(start), "messages": messages, "logit_bias": {"50": 100}}), more)
+    };
+    let cases = [
+        plain("a stop token first", forced("A", json!({"stop_token_ids": [50]})), 200),
+        chat("a stop token first, streamed", forced("B", json!({"stop_token_ids": [50], "stream": true})), 200),
+        // Token 50 is `S` in GPT-2's vocabulary, and `B` in SmolLM2's.
+        plain("a stop string first", forced("C", json!({"stop": ["S", "B"]})), 200),
+        plain("a stop token before min_tokens", forced("D", json!({"stop_token_ids": [50], "min_tokens": 2})), 200),
+    ];
+    cases.into_iter().map(Case::real_only)
+}
+
+/// SGLang's `/generate`.
+fn sglang_native() -> impl Iterator<Item = Case> {
+    let generate = |name, more| {
+        let sampling = json!({"max_new_tokens": 3, "temperature": 0});
+        Case::new(name, GENERATE, &with(json!({"text": long("Then"), "sampling_params": sampling}), more), 200)
+    };
+    let from = |start: i32, more| with(json!({"return_logprob": true, "logprob_start_len": start}), more);
+    let cases = [
+        generate("generate", json!({})),
+        generate("generate, streamed", json!({"stream": true})),
+        generate("generate with output logprobs", json!({"return_logprob": true})),
+        generate("generate with prompt logprobs", from(0, json!({}))),
+        generate("generate with prompt logprobs, streamed", from(0, json!({"stream": true})))
+            .sglang_deviation(CANNOT_SPLIT),
+        generate("generate with top logprobs from token 60", from(60, json!({"top_logprobs_num": 2}))),
+        generate(
+            "generate with prompt logprobs, two prompts",
+            from(0, json!({"text": ["one ship", "two more ships"]})),
+        )
+        .sglang_deviation(CANNOT_SPLIT),
+        generate("generate with top_logprobs_num 129", from(-1, json!({"top_logprobs_num": 129})))
+            .sglang_deviation(TOO_MANY_LOGPROBS),
+    ];
+    cases.into_iter().map(|case| Case { vllm: None, ..case })
+}
+
+/// Routes and options that the mock engine lacks.
 fn of_other_routes() -> impl Iterator<Item = Case> {
     let answer =
         |more| with(json!({"model": "MODEL", "input": long("Why?"), "max_output_tokens": 8, "temperature": 0}), more);
     let message = |more| with(json!({"model": "MODEL", "messages": user(json!(long("Why?"))), "temperature": 0}), more);
+    let tool = json!({"name": "now", "description": "The time", "input_schema": {"type": "object"}});
+    let named_tool = json!({"max_tokens": 8, "tools": [tool], "tool_choice": {"type": "tool", "name": "now"}});
+    // Each engine refuses it: vLLM for a budget above the limit, and SGLang for want of a reasoning parser.
+    let thinking = json!({"max_tokens": 8, "thinking": {"type": "enabled", "budget_tokens": 1_024}});
+    // The real engines have a context of 1,024 tokens.
+    let too_long =
+        |stream| message(json!({"messages": user(json!(long("").repeat(11))), "max_tokens": 8, "stream": stream}));
+    let high_limit = message(json!({"max_tokens": 1_000, "stream": true}));
+    let custom_tool = json!({"tools": [{"type": "custom", "name": "patch", "description": "Edits a file"}]});
     let cases = [
+        Case::new("a message with a named tool", MESSAGES, &message(named_tool), 400).sglang(200),
+        Case::new("a message with a thinking budget", MESSAGES, &message(thinking), 400)
+            .same(Sameness::Mentions("thinking")),
+        Case::new("a message beyond the context", MESSAGES, &too_long(false), 400).sglang_deviation(PROMPT_TOO_LONG),
+        Case::new("a message beyond the context, streamed", MESSAGES, &too_long(true), 400)
+            .sglang(200)
+            .sglang_deviation(PROMPT_TOO_LONG),
+        // vLLM lowers the limit instead.
+        Case {
+            vllm: None,
+            ..Case::new("a message with a limit beyond the context, streamed", MESSAGES, &high_limit, 200)
+        }
+        .sglang_deviation(CONTEXT_EXCEEDED),
+        Case::new("an answer with a custom tool", RESPONSES, &answer(custom_tool), 200),
         Case::new("an answer", RESPONSES, &answer(json!({})), 200),
         Case::new("an answer in pieces", RESPONSES, &answer(json!({"stream": true})), 200),
         Case::new("a message", MESSAGES, &message(json!({"max_tokens": 8})), 200),
@@ -249,25 +395,27 @@ fn of_other_routes() -> impl Iterator<Item = Case> {
         Case::new("a message without a limit", MESSAGES, &message(json!({})), 400).same(Sameness::Status),
         Case::new("tokens counted", "/v1/messages/count_tokens", &message(json!({})), 200),
         Case::new("the tokens of a text", "/tokenize", &json!({"model": "MODEL", "prompt": "Why?"}), 200),
-        Case::new("the text of tokens", "/detokenize", &json!({"model": "MODEL", "tokens": [5, 6]}), 200),
+        Case::new("the text of tokens", "/detokenize", &json!({"model": "MODEL", "tokens": [500, 600]}), 200),
         Case::new(
             "embeddings of a model that has none",
             "/v1/embeddings",
             &json!({"model": "MODEL", "input": "a"}),
             404,
-        ),
+        )
+        .sglang(400)
+        .sglang_deviation(CANNOT_SPLIT),
         Case::new(
             "ranks by a model that has none",
             "/rerank",
             &json!({"model": "MODEL", "query": "a", "documents": []}),
             404,
-        ),
-        plain("what came before is said again", json!({"echo": true}), 200),
-        plain("an echo in pieces", json!({"echo": true, "stream": true}), 200),
-        plain("an echo alone", json!({"echo": true, "max_tokens": 0, "logprobs": 1}), 200),
+        )
+        .sglang_deviation(CANNOT_SPLIT),
+        plain("an echo alone", json!({"echo": true, "max_tokens": 0, "logprobs": 1}), 200).sglang(400),
         plain("beam search", json!({"use_beam_search": true, "n": 2}), 200),
         plain("a prompt cut to its end", json!({"truncate_prompt_tokens": 20}), 200),
-        plain("tokens beyond the model's", json!({"prompt": vec![99_999_999; 300]}), 400),
+        // SGLang 0.5.23 does not check token ids, in any mode, so they would reach its model.
+        Case { sglang: None, ..plain("tokens beyond the model's", json!({"prompt": vec![99_999_999; 300]}), 400) },
         plain("JSON wanted", json!({"response_format": {"type": "json_object"}}), 200),
         chat(
             "a chat that goes on",
@@ -278,5 +426,5 @@ fn of_other_routes() -> impl Iterator<Item = Case> {
             200,
         ),
     ];
-    cases.into_iter().map(|case| Case { is_common: false, ..case })
+    cases.into_iter().map(Case::real_only)
 }
