@@ -66,6 +66,11 @@ class Gateway:
     def explain(self, request_id: str) -> str:
         return self._seamctl("explain", request_id)
 
+    def decode_engine(self, request_id: str) -> str:
+        """The name of the engine that the last attempt's response came from."""
+        record = json.loads(self._seamctl("explain", request_id, "--json"))
+        return str(record["tries"][-1]["decode"])
+
     def _seamctl(self, *arguments: str) -> str:
         done = subprocess.run(
             [self.programs / "seamctl", *arguments, "--agent", self.agent.url],

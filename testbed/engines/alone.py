@@ -57,13 +57,13 @@ def _whole(text: str, finish: str | None) -> str:
     return text + END if finish == "stop" else text
 
 
-def ask_alone(client: openai.OpenAI, prompt: Prompt) -> Alone:
+def ask_alone(client: openai.OpenAI, prompt: Prompt, model: str = MODEL) -> Alone:
     """Asks an engine itself, which must have nothing else to do."""
     # KV that came from another engine must not be found in its cache.
     apart = {"cache_salt": "alone"}
     if prompt.chat:
         chat = client.chat.completions.create(
-            model=MODEL,
+            model=model,
             messages=chat_messages(prompt),
             max_tokens=MAX_TOKENS,
             temperature=0,
@@ -83,7 +83,7 @@ def ask_alone(client: openai.OpenAI, prompt: Prompt) -> Alone:
         return Alone(chat.message.content or "", chat.finish_reason, tokens)
     [text] = prompt.messages
     choice = client.completions.create(
-        model=MODEL,
+        model=model,
         prompt=text,
         max_tokens=MAX_TOKENS,
         temperature=0,

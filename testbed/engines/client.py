@@ -4,6 +4,7 @@ import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+import httpx
 import httpx2
 import openai
 from openai.types.chat import ChatCompletionMessageParam
@@ -12,6 +13,8 @@ from engines import MODEL
 from prompts import MAX_TOKENS, Prompt, Request
 
 TIMEOUT_S = 60
+# SGLang comes with an older client, which is built on httpx.
+ERRORS = (openai.OpenAIError, httpx.HTTPError, httpx2.HTTPError, ValueError)
 
 
 @dataclass
@@ -37,18 +40,18 @@ def connect(url: str) -> openai.OpenAI:
     )
 
 
-def ask(client: openai.OpenAI, request: Request) -> Answer:
+def ask(client: openai.OpenAI, request: Request, model: str = MODEL) -> Answer:
     answer = Answer(request, request_id=f"ask-{uuid.uuid4()}")
     pieces = _chat if request.prompt.chat else _completion
     try:
         name = {"X-Request-Id": answer.request_id}
-        for answer_id, text, finish in pieces(client, request, name):
+        for answer_id, text, finish in pieces(client, request, model, name):
             answer.id = answer_id
             answer.text += text or ""
             answer.finish = finish or answer.finish
         if answer.finish is None:
             answer.error = "it stopped without a reason to finish"
-    except (openai.OpenAIError, httpx2.HTTPError, ValueError) as error:
+    except ERRORS as error:
         answer.error = f"{type(error).__name__}: {error}"
     return answer
 
@@ -56,13 +59,15 @@ def ask(client: openai.OpenAI, request: Request) -> Answer:
 Pieces = Iterator[tuple[str, str | None, str | None]]
 
 
-def _chat(client: openai.OpenAI, request: Request, headers: dict[str, str]) -> Pieces:
+def _chat(
+    client: openai.OpenAI, request: Request, model: str, headers: dict[str, str]
+) -> Pieces:
     """Each piece of an answer: its id, text and reason to finish."""
     create = client.chat.completions.create
     messages = chat_messages(request.prompt)
     if not request.stream:
         whole = create(
-            model=MODEL,
+            model=model,
             messages=messages,
             max_tokens=MAX_TOKENS,
             temperature=0,
@@ -71,7 +76,7 @@ def _chat(client: openai.OpenAI, request: Request, headers: dict[str, str]) -> P
         yield whole.id, whole.choices[0].message.content, whole.choices[0].finish_reason
         return
     with create(
-        model=MODEL,
+        model=model,
         messages=messages,
         max_tokens=MAX_TOKENS,
         temperature=0,
@@ -84,13 +89,13 @@ def _chat(client: openai.OpenAI, request: Request, headers: dict[str, str]) -> P
 
 
 def _completion(
-    client: openai.OpenAI, request: Request, headers: dict[str, str]
+    client: openai.OpenAI, request: Request, model: str, headers: dict[str, str]
 ) -> Pieces:
     create = client.completions.create
     [prompt] = request.prompt.messages
     if not request.stream:
         whole = create(
-            model=MODEL,
+            model=model,
             prompt=prompt,
             max_tokens=MAX_TOKENS,
             temperature=0,
@@ -99,7 +104,7 @@ def _completion(
         yield whole.id, whole.choices[0].text, whole.choices[0].finish_reason
         return
     with create(
-        model=MODEL,
+        model=model,
         prompt=prompt,
         max_tokens=MAX_TOKENS,
         temperature=0,

@@ -124,6 +124,8 @@ class Cluster:
         for engine in served:
             flag = "--worker-urls" if engine.role == "both" else f"--{engine.role}"
             flags += [flag, engine.url]
+            if engine.bootstrap_port:
+                flags.append(str(engine.bootstrap_port))
         gateway = start_one_command(self._programs, self.state, flags)
         self.processes.append(gateway.agent.process)
         wait_until(

@@ -1,4 +1,4 @@
-"""vLLM engines on 127.0.0.1: prefill and decode with NIXL, ordinary, or mocks."""
+"""vLLM engines on 127.0.0.1: with NIXL, with Mooncake, ordinary, or mocks."""
 
 import json
 import os
@@ -17,6 +17,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 CLIENT = ROOT / "testbed" / "packages" / "python"
 KV_ROLES = {"prefill": "kv_producer", "decode": "kv_consumer"}
+MOONCAKE_OVER_TCP = {"MC_FORCE_TCP": "1", "MOONCAKE_PROTOCOL": "tcp"}
 # So little that a prompt is forgotten before it comes again.
 KV_MIB = 128
 # Enough that neither a rank nor the gateway's prefix index evicts a conversation.
@@ -38,6 +39,8 @@ class Engine:
     role: Role
     port: int
     process: Started
+    bootstrap_port: int | None = None
+    """Of a prefill engine with Mooncake."""
 
     @property
     def url(self) -> str:
@@ -54,6 +57,15 @@ class Engine:
         """Whether it has no requests and holds no KV blocks."""
         gauges = "num_requests_running", "num_requests_waiting", "kv_cache_usage_perc"
         return self.healthy() and not any(self.metric(f"vllm:{it}") for it in gauges)
+
+    def is_idle_now(self) -> bool:
+        """The same after one more step, since vLLM updates its gauges only then."""
+        body = {"model": MODEL, "prompt": "Hello", "max_tokens": 1}
+        post(f"{self.url}/v1/completions", body)
+        return self.is_idle()
+
+    def holds_kv(self) -> bool:
+        return self.metric("vllm:kv_cache_usage_perc") > 0
 
     def running(self) -> int:
         return int(self.metric("vllm:num_requests_running"))
@@ -94,6 +106,26 @@ def start(
     log = state / f"{engine_id}.log"
     process = _start_vllm(name, port, installed, log, flags, environment)
     return Engine(name, role, port, process)
+
+
+def start_mooncake(name: str, role: Role, installed: Path, state: Path) -> Engine:
+    """Starts an engine with MooncakeConnector, which listens on every address."""
+    port, bootstrap_port = free_ports(2)
+    transfer = {
+        "kv_connector": "MooncakeConnector",
+        "kv_role": KV_ROLES[role],
+        "kv_connector_extra_config": {"mooncake_protocol": "tcp"},
+    }
+    flags = ["--kv-transfer-config", json.dumps(transfer)]
+    flags += ["--kv-cache-memory-bytes", str(RANK_KV_MIB << 20)]
+    environment = {"VLLM_MOONCAKE_BOOTSTRAP_PORT": str(bootstrap_port)}
+    log = state / f"{name}.log"
+    process = _start_vllm(
+        name, port, installed, log, flags, MOONCAKE_OVER_TCP | environment
+    )
+    return Engine(
+        name, role, port, process, bootstrap_port if role == "prefill" else None
+    )
 
 
 def start_ordinary(name: str, ranks: int, installed: Path, state: Path) -> Engine:

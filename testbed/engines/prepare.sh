@@ -1,9 +1,14 @@
+# shellcheck shell=bash
 # Sourced by the scripts beside it: finds Seam's `programs`, and installs the engines into `folder`.
+# A script may first set `packages` to another set that `install` knows.
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 programs=${SEAM_BIN:-$here/../../target/debug}
-folder=${SEAM_ENGINES_DIR:-$HOME/.cache/seam/engines}
-# Three engines, and what the rest of the machine must keep.
-NEEDED_GB=8
+# Three vLLM engines or four of SGLang, and what the rest of the machine must keep.
+if [ "${packages:=vllm}" = sglang ]; then
+    folder=${SEAM_SGLANG_DIR:-$HOME/.cache/seam/sglang} needed_gb=10
+else
+    folder=${SEAM_ENGINES_DIR:-$HOME/.cache/seam/engines} needed_gb=8
+fi
 
 for program in seam-agent seamctl; do
     if [ ! -x "$programs/$program" ]; then
@@ -12,8 +17,8 @@ for program in seam-agent seamctl; do
     fi
 done
 free_gb=$(($(sed -n 's/^MemAvailable: *\([0-9]*\) kB$/\1/p' /proc/meminfo) >> 20))
-if [ "$free_gb" -lt $NEEDED_GB ]; then
-    echo "skipped: three engines need $NEEDED_GB GB of memory, and $free_gb are free"
+if [ "$free_gb" -lt $needed_gb ]; then
+    echo "skipped: the engines need $needed_gb GB of memory, and $free_gb are free"
     exit 77
 fi
-"$here/install" "$folder"
+"$here/install" "$folder" "$packages"

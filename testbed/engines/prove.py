@@ -4,13 +4,9 @@ Started by `run`. README.md lists the checks.
 """
 
 import itertools
-import os
-import re
-import shutil
-import subprocess
 import sys
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 
@@ -18,13 +14,13 @@ import openai
 
 import ranks
 from agents import Gateway
-from alone import ALIKE, Alone, ask_alone
+from alone import Alone, ask_alone
+from checks import Expected, check_table, compare
 from client import Answer, ask, connect
 from cluster import Cluster, running
-from engines import MODEL, ROOT, Engine, end_by_a_request
+from engines import MODEL, Engine, end_by_a_request
 from figures import heading, row
 from load import Load
-from loopback import post
 from processes import end_all, wait_until
 from prompts import Prompt, Request, requests
 
@@ -36,8 +32,6 @@ IDLE_S = 15
 SPLIT_SHARE = 0.95
 VICTIM = "decode-1"
 REPORTING = "decode-0"
-
-Expected = Mapping[Prompt, Alone]
 
 
 def limit_s(answers: int) -> float:
@@ -63,29 +57,6 @@ def ask_engines(cluster: Cluster, prompts: list[Prompt]) -> dict[Prompt, Alone]:
     )
 
 
-def compare(answers: Iterable[Answer], expected: Expected) -> None:
-    """Fails unless every answer is what one engine alone gives."""
-    same, leads, wrong = 0, [], []
-    for answer in answers:
-        alone = expected[answer.request.prompt]
-        lead = None if answer.error else alone.lead(answer)
-        if lead == 0:
-            same += 1
-        elif lead is not None and lead < ALIKE:
-            leads.append(lead)
-        else:
-            wrong.append(
-                f"{answer.request_id}: {answer.error or repr(answer.text)}"
-                f" instead of {alone.text!r}"
-            )
-    row("  with the same text", same)
-    row("  with another word that is as likely", len(leads))
-    if leads:
-        row("    by how much the expected one leads, at most", f"{max(leads):.4f}")
-    if wrong:
-        raise RuntimeError("\n  ".join([f"{len(wrong)} wrong answers:", *wrong[:10]]))
-
-
 def answer_all(
     cluster: Cluster, gateway: Gateway, wanted: list[Request], expected: Expected
 ) -> Answer:
@@ -105,54 +76,15 @@ def answer_all(
     return answers[-1]
 
 
-def answer_alike(cluster: Cluster, name: str, gateway: Gateway) -> None:
-    """What clients send at all, well or badly made: the gateway answers as one engine
-    alone does, and as tests expect that have none."""
-    cargo = shutil.which("cargo")
-    if cargo is None:
-        return row(f"{name}: skipped, needs cargo", "-")
-    test = [cargo, "test", "--locked", "--quiet", "--test", "gateway"]
-    subprocess.run([*test, "--no-run"], cwd=ROOT, check=True, timeout=1800)
-    done = subprocess.run(
-        [cargo, "test", "--locked", "--quiet", "--test", "gateway", "--",
-         "--ignored", "--nocapture", "one_real_engine"],
-        cwd=ROOT,
-        env=os.environ
-        | {
-            "SEAM_ENGINE": cluster.decode[0].url,
-            "SEAM_GATEWAY": gateway.url,
-            "SEAM_MODEL": MODEL,
-            "RUST_BACKTRACE": "0",
-        },
-        capture_output=True,
-        text=True,
-        timeout=900,
-        check=False,
-    )  # fmt: skip
-    count = re.search(r"^cases: (\d+)$", done.stdout, re.MULTILINE)
-    if done.returncode != 0 or count is None:
-        raise RuntimeError(
-            f"answers differ, {name}:\n{done.stdout[-9000:]}{done.stderr[-9000:]}"
-        )
-    row(name, count[1])
-
-
 def check_idle(cluster: Cluster, gateway: Gateway) -> None:
     """No request is left in the gateway or an engine, and no KV block leaked."""
     wait_until(gateway.is_idle, IDLE_S, "the gateway has no requests in flight")
     for engine in cluster.engines.values():
         what = f"{engine.name} has no requests and holds no KV blocks"
-        wait_until(partial(is_idle_after_a_step, engine), IDLE_S, what)
+        wait_until(engine.is_idle_now, IDLE_S, what)
         if expired := engine.metric("vllm:nixl_num_kv_expired_reqs_total"):
             raise RuntimeError(f"{engine.name}: KV of {expired:.0f} requests expired")
     row("requests or KV blocks left behind", 0)
-
-
-def is_idle_after_a_step(engine: Engine) -> bool:
-    # vLLM updates its gauges only when it runs a step.
-    body = {"model": MODEL, "prompt": "Hello", "max_tokens": 1}
-    post(f"{engine.url}/v1/completions", body)
-    return engine.is_idle()
 
 
 def check_gateway(
@@ -253,7 +185,7 @@ def check_disaggregated(cluster: Cluster, count: int) -> None:
     heading("Kinds of requests answered as by one engine alone")
     gateways = {"one command": direct, "with agents": meshed}
     for name, gateway in gateways.items():
-        answer_alike(cluster, name, gateway)
+        check_table(name, "vllm", cluster.decode[0], gateway, MODEL)
 
     heading(f"{VICTIM} crashes")
     lose_an_engine(cluster, gateways, wanted, expected)
