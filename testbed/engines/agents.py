@@ -68,7 +68,9 @@ class Gateway:
 
     def decode_engine(self, request_id: str) -> str:
         """The name of the engine that the last attempt's response came from."""
-        record = json.loads(self._seamctl("explain", request_id, "--json"))
+        [record] = json.loads(self._seamctl("explain", request_id, "--json"))[
+            "requests"
+        ]
         return str(record["tries"][-1]["decode"])
 
     def _seamctl(self, *arguments: str) -> str:
