@@ -108,9 +108,9 @@ fn joined_by_name(text: &str) -> Value {
 }
 
 fn told(reply: &Reply) -> Value {
-    // The gateway keeps a slow stream alive with comments, which clients ignore.
+    // The gateway keeps a slow stream alive with comments or empty lines, which clients ignore.
     let events = reply.text().split_inclusive("\n\n").filter(|event| !event.starts_with(':'));
-    let reply = Reply { body: events.collect::<String>().into(), ..reply.clone() };
+    let reply = Reply { body: events.collect::<String>().trim_start().to_owned().into(), ..reply.clone() };
     without_what_is_new(match reply.text() {
         text if text.starts_with("data: ") => joined(reply.events()),
         text if text.starts_with("event: ") => joined_by_name(text),
