@@ -81,6 +81,8 @@ pub(crate) struct StatusTracker {
     work: f64,
     /// The engine has answered a request while `work` stayed the same.
     is_stale: bool,
+    /// The position of the rank that has a trial request, and `work` before that.
+    trial: Option<(usize, f64)>,
 }
 
 impl StatusTracker {
@@ -96,6 +98,7 @@ impl StatusTracker {
             missed_metrics: 0,
             work: 0.0,
             is_stale: false,
+            trial: None,
         }
     }
 
@@ -103,17 +106,20 @@ impl StatusTracker {
         &self.status
     }
 
-    /// The position of a rank whose requests have shown no progress for this many milliseconds.
-    pub(crate) fn stalled_rank(&self, now: Mono, ms: u64) -> Option<u32> {
-        let is_stalled =
-            |rank: &RankTracker| rank.progress.is_some_and(|progress| now.ms_since(progress.at) >= ms.max(1));
-        (0..).zip(&self.ranks).find(|(_, rank)| is_stalled(rank)).map(|(position, _)| position)
+    /// The position of a rank that is stuck. It stays so until [`end_trial`](Self::end_trial), because admitting a trial
+    /// request would look like progress.
+    pub(crate) fn begin_trial(&mut self) -> Option<usize> {
+        let rank = self.status.ranks.iter().position(|rank| rank.state == State::Stuck)?;
+        self.trial = Some((rank, self.work));
+        Some(rank)
     }
 
-    /// Ignores the metrics until they change.
-    pub(crate) fn distrust_metrics(&mut self) {
-        self.is_stale = true;
-        self.reset();
+    /// Metrics that have not changed in spite of an answer are ignored until they do.
+    pub(crate) fn end_trial(&mut self, is_answered: bool) {
+        if self.trial.take().is_some_and(|(_, work)| is_answered && work == self.work) {
+            self.is_stale = true;
+            self.reset();
+        }
     }
 
     pub(crate) fn update(&mut self, now: Now, limits: Limits, poll: Poll) -> &EngineStatus {
@@ -206,7 +212,9 @@ impl StatusTracker {
         let mut first_problem = None;
         for ((id, metrics), tracker) in ranks.iter().zip(&mut self.ranks) {
             tracker.rates.add(now, metrics);
-            let problem = tracker.problem(now, limits, metrics);
+            let is_on_trial = self.trial.is_some_and(|(rank, _)| rank == self.status.ranks.len());
+            let unanswered = || is_on_trial.then(|| (State::Stuck, "it has not answered a trial request".to_owned()));
+            let problem = tracker.problem(now, limits, metrics).or_else(unanswered);
             let state = problem.as_ref().map_or(State::Up, |(state, _)| *state);
             let load = load(now, metrics, &tracker.rates, self.status.load.bytes_per_token);
             self.status.ranks.push(RankStatus {

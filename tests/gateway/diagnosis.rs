@@ -129,7 +129,7 @@ async fn a_stream_that_breaks_after_status_200_is_a_failure() {
 async fn an_ejected_pair_is_a_finding() {
     let engines = Engines::default();
     let [prefill, decode] = [(); 2].map(|()| engines.start(options()));
-    let gateway = Host::direct(&[(&prefill, Prefill), (&decode, Decode)], &["gateway.local=false"]).await;
+    let gateway = Host::direct(&[(&prefill, Prefill), (&decode, Decode)], &[]).await;
     decode.set_faults(|faults| faults.error_status = Some(500));
     let requests = async {
         let body = plain(1);

@@ -100,6 +100,10 @@ async fn a_stream_gets_comments_until_its_engine_answers_and_then_any_error_as_a
         let reply = stream.whole().await.unwrap();
         assert!(reply.status == 200 && reply.text().ends_with(end), "{}", reply.text());
     }
+    gate.send_replace(false);
+    let mut request = asks(PLAIN, &with(plain(0), &json!({"stream": true})));
+    request.headers_mut().insert("user-agent", "Python/3.11 aiohttp/3.9".parse().unwrap());
+    assert!(open(&gateway.url(), request).await.unwrap().part().await.unwrap().unwrap().starts_with(b"\n"));
     gateway.ends().await;
 }
 

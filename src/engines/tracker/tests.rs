@@ -166,8 +166,9 @@ fn metrics_that_an_answer_has_shown_to_be_stale_are_ignored_until_they_change() 
     let running = |work| healthy(EngineMetrics { running: 8, work, ..EngineMetrics::default() });
     tracker.update(at(0), LIMITS, running(1.0));
     assert_eq!(tracker.update(at(30), LIMITS, running(1.0)).state, State::Stuck);
-    assert_eq!(tracker.stalled_rank(at(30).mono, 15_000), Some(0));
-    tracker.distrust_metrics();
+    assert_eq!(tracker.begin_trial(), Some(0));
+    assert_eq!(tracker.clone().update(at(31), LIMITS, running(1.01)).state, State::Stuck, "the trial is admitted");
+    tracker.end_trial(true);
     for (second, work, is_read) in [(31, 1.0, false), (99, 1.0, false), (100, 2.0, true)] {
         let status = tracker.update(at(second), LIMITS, running(work));
         assert_eq!((status.state, status.load.is_read, status.load.running > 0), (State::Up, is_read, is_read));

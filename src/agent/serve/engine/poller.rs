@@ -41,8 +41,8 @@ pub(crate) struct Poller {
     patient: Option<(Instant, AbortOnDropHandle<(Fetcher, Poll)>)>,
     /// How long the last patient fetch took, while polls time out and patient fetches do not.
     usual_delay: Duration,
-    /// Sends trial requests until one is answered.
-    trial: Option<AbortOnDropHandle<()>>,
+    /// The trial of a stuck rank.
+    trial: Option<AbortOnDropHandle<bool>>,
 }
 
 /// The outcome of one poll.
@@ -87,25 +87,24 @@ impl Poller {
         }
         let mut status = self.tracker.status().clone();
         self.add_settings(spec, &mut status);
-        self.try_if_stalled(spec, credentials, &status, clock());
+        self.try_if_stuck(spec, credentials, &status).await;
         Polled { status, health }
     }
 
     /// Metrics without progress may only be stale, and an engine that gets no requests would never refresh them.
-    fn try_if_stalled(&mut self, spec: &EngineSpec, credentials: &Credentials, status: &EngineStatus, now: Now) {
-        let Some(rank) = self.tracker.stalled_rank(now.mono, millis(spec.entry.stuck_after) / 2) else {
-            self.trial = None;
-            return;
-        };
-        if self.trial.take_if(|task| task.is_finished()).is_some() {
-            return self.tracker.distrust_metrics();
+    async fn try_if_stuck(&mut self, spec: &EngineSpec, credentials: &Credentials, status: &EngineStatus) {
+        if let Some(task) = self.trial.take_if(|task| task.is_finished() || status.state == State::Dead) {
+            let is_answered = task.is_finished() && task.await.unwrap_or(false);
+            return self.tracker.end_trial(is_answered);
         }
-        let model = status.models.first().filter(|_| self.trial.is_none() && status.serves_aggregated());
-        if let Some(model) = model.map(|model| model.id.clone()) {
+        if let Some(model) = status.models.first().filter(|_| self.trial.is_none() && status.serves_aggregated())
+            && let Some(rank) = self.tracker.begin_trial()
+        {
             let selector = self.fetcher.kind.map(|kind| kind.adapter().rank_selector);
-            let rank = selector.zip((status.ranks.len() > 1).then_some(rank));
-            let trial = Trial { url: spec.entry.url.to_string(), credentials: credentials.clone(), model, rank };
-            self.trial = Some(AbortOnDropHandle::new(tokio::spawn(trial.until_answered(self.fetcher.pool.clone()))));
+            let rank = selector.zip((status.ranks.len() > 1).then_some(rank as u32));
+            let (url, credentials, model) = (spec.entry.url.to_string(), credentials.clone(), model.id.clone());
+            let trial = Trial { url, credentials, model, rank }.until_response(self.fetcher.pool.clone());
+            self.trial = Some(AbortOnDropHandle::new(tokio::spawn(trial)));
         }
     }
 

@@ -83,9 +83,18 @@ async fn hosted(links: &Links, config: &AgentConfig) -> Vec<Trial> {
 }
 
 impl Trial {
-    pub(super) async fn until_answered(self, pool: Arc<Engines>) {
-        while self.send(&pool).await != Some(true) {
-            tokio::time::sleep(INTERVAL).await;
+    /// Sends it until it does not time out. Returns whether it has succeeded.
+    pub(super) async fn until_response(self, pool: Arc<Engines>) -> bool {
+        loop {
+            match self.send(&pool).await {
+                Some(true) => return true,
+                Some(false) => {}
+                // An engine that rejects trials, such as one for embeddings, is judged by its metrics alone.
+                None => {
+                    tokio::time::sleep(INTERVAL).await;
+                    return false;
+                }
+            }
         }
     }
 

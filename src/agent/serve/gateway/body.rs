@@ -15,13 +15,15 @@ use flate2::read::{MultiGzDecoder, ZlibDecoder};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 
 use super::Gateway;
 use super::error::GatewayError;
 use crate::config::{GatewayOptions, format_size};
 
-/// How long the rest of a refused body is read and thrown away.
+/// How long the rest of a refused body is read and thrown away, and how long it may pause.
 const LINGER: Duration = Duration::from_secs(30);
+const LINGER_PAUSE: Duration = Duration::from_secs(2);
 /// A body is unpacked in steps of this many bytes.
 const UNPACK_STEP: u64 = 256 << 10;
 
@@ -72,7 +74,7 @@ pub(super) async fn read(
     headers: &mut HeaderMap,
     body: Body,
 ) -> Result<(Bytes, OwnedSemaphorePermit), GatewayError> {
-    let (max_bytes, timeout) = gateway.option(|options| (options.max_body(), options.read_timeout()));
+    let (max_bytes, limit) = gateway.option(|options| (options.max_body(), options.read_timeout()));
     let encoding = take_encoding(headers)?;
     let declared = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     let read = async {
@@ -83,8 +85,8 @@ pub(super) async fn read(
             tokio::task::spawn_blocking(move || Ok((unpack(encoding, &body, &mut allowance)?, allowance.permit)));
         unpacked.await.unwrap_or_else(|error| Err(BodyError::Broken(error.to_string())))
     };
-    let Ok(result) = tokio::time::timeout(timeout, read).await else {
-        let message = format!("the body was not complete within {} s (gateway.read_timeout)", timeout.as_secs());
+    let Ok(result) = timeout(limit, read).await else {
+        let message = format!("the body was not complete within {} s (gateway.read_timeout)", limit.as_secs());
         return Err(GatewayError::new(StatusCode::REQUEST_TIMEOUT, "slow_body", message));
     };
     result.map_err(|error| explain(gateway, error))
@@ -202,7 +204,9 @@ impl Drop for Lingering {
         if let Some(mut body) = self.body.take().filter(|body| self.is_sending && !body.is_end_stream())
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            runtime.spawn(tokio::time::timeout(LINGER, async move { while let Some(Ok(_)) = body.frame().await {} }));
+            runtime.spawn(timeout(LINGER, async move {
+                while let Ok(Some(Ok(_))) = timeout(LINGER_PAUSE, body.frame()).await {}
+            }));
         }
     }
 }

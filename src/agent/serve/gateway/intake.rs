@@ -10,7 +10,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::accounting::{self, Accounting};
 use super::error::GatewayError;
-use super::keep_alive::{self, EngineCalls};
+use super::keep_alive::{EngineCalls, KeepAlive, Pending};
 use super::proxy::Proxy;
 use super::{Gateway, body, choices, headers, traces};
 use crate::config::GatewayOptions;
@@ -61,26 +61,21 @@ pub(super) async fn serve(
             .read_router(|router| router.rules().serves_in_parts(router.fleet(), &request.demand, parts))
     });
     let interval = gateway.option(GatewayOptions::keep_alive);
-    let calls = (request.demand.is_streamed && !interval.is_zero()).then(EngineCalls::default);
-    if parts.is_some() || calls.is_some() || request.needs_prompt_logprobs {
+    let has_keep_alive = request.demand.is_streamed && !interval.is_zero();
+    let keep_alive = has_keep_alive.then(|| KeepAlive::new(route, interval, &caller.headers));
+    if parts.is_some() || has_keep_alive || request.needs_prompt_logprobs {
         // The gateway parses the response, or sends its headers before the engine does.
         caller.headers.remove(ACCEPT_ENCODING);
     }
-    caller.calls.clone_from(&calls);
+    caller.calls = keep_alive.as_ref().map(|keep_alive| keep_alive.calls.clone());
     let caller = Arc::new(caller);
-    match (parts, calls) {
-        (None, None) => Proxy::serve(gateway, caller, request, accounting, permit).await,
-        (None, Some(calls)) => {
-            let response = Box::pin(Proxy::serve(gateway, caller, request, accounting, permit));
-            keep_alive::bridge(response, route, interval, calls).await
-        }
-        (Some(parts), calls) => {
-            let response = Box::pin(choices::serve(gateway, caller, parts, accounting, permit));
-            match calls {
-                Some(calls) => keep_alive::bridge(response, route, interval, calls).await,
-                None => response.await,
-            }
-        }
+    let response: Pending = match parts {
+        Some(parts) => Box::pin(choices::serve(gateway, caller, parts, accounting, permit)),
+        None => Box::pin(Proxy::serve(gateway, caller, request, accounting, permit)),
+    };
+    match keep_alive {
+        Some(keep_alive) => keep_alive.bridge(response).await,
+        None => response.await,
     }
 }
 

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::HeaderMap;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, USER_AGENT};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::timeout;
 
@@ -19,9 +19,8 @@ use super::call::MAX_ERROR;
 use super::{error, headers};
 use crate::routing::{Phase, Route};
 
-const COMMENT: Bytes = Bytes::from_static(b": keep-alive\n\n");
-
-type Pending = Pin<Box<dyn Future<Output = Response> + Send>>;
+/// A response that has not begun.
+pub(super) type Pending = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 /// Counts the parts of one request that an engine has.
 #[derive(Clone, Default)]
@@ -38,25 +37,43 @@ impl EngineCalls {
     }
 }
 
-/// The response, or a stream of comments that continues with it. That starts when an engine has had the request for
-/// between half of `interval` and all of it.
-pub(super) async fn bridge(mut response: Pending, route: Route, interval: Duration, calls: EngineCalls) -> Response {
-    let mut checks_in_engine = 0;
-    while checks_in_engine < 2 {
-        if let Ok(response) = timeout(interval / 2, &mut response).await {
-            return response;
-        }
-        checks_in_engine = if calls.0.load(Ordering::Relaxed) > 0 { checks_in_engine + 1 } else { 0 };
+/// The keep-alives of one request.
+pub(super) struct KeepAlive {
+    route: Route,
+    interval: Duration,
+    text: &'static str,
+    pub(super) calls: EngineCalls,
+}
+
+impl KeepAlive {
+    pub(super) fn new(route: Route, interval: Duration, client: &HeaderMap) -> Self {
+        // aiohttp has no parser for events, and its users, such as SGLang's benchmark, take each line with text for JSON.
+        let agent = client.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+        let text = if agent.contains("aiohttp") { "\n" } else { ": keep-alive\n\n" };
+        Self { route, interval, text, calls: EngineCalls::default() }
     }
-    let bodies = stream::unfold(Some(response), move |pending| async move {
-        let mut response = pending?;
-        Some(match timeout(interval, &mut response).await {
-            Ok(response) => (events(response, route).await, None),
-            Err(_) => (Body::from(COMMENT), Some(response)),
-        })
-    });
-    let body = stream::iter([Body::from(COMMENT)]).chain(bodies).flat_map(Body::into_data_stream);
-    ([(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")], Body::from_stream(body)).into_response()
+
+    /// The response, or a stream of comments that continues with it. That starts when an engine has had the request for
+    /// between half of the interval and all of it.
+    pub(super) async fn bridge(self, mut response: Pending) -> Response {
+        let Self { route, interval, text, calls } = self;
+        let mut checks_in_engine = 0;
+        while checks_in_engine < 2 {
+            if let Ok(response) = timeout(interval / 2, &mut response).await {
+                return response;
+            }
+            checks_in_engine = if calls.0.load(Ordering::Relaxed) > 0 { checks_in_engine + 1 } else { 0 };
+        }
+        let bodies = stream::unfold(Some(response), move |pending| async move {
+            let mut response = pending?;
+            Some(match timeout(interval, &mut response).await {
+                Ok(response) => (events(response, route).await, None),
+                Err(_) => (Body::from(text), Some(response)),
+            })
+        });
+        let body = stream::iter([Body::from(text)]).chain(bodies).flat_map(Body::into_data_stream);
+        ([(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")], Body::from_stream(body)).into_response()
+    }
 }
 
 /// The body of a response whose status and headers can no longer be sent.
