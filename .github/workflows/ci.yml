@@ -51,6 +51,9 @@ jobs:
         uses: taiki-e/install-action@v2
         with:
           tool: cargo-deny@0.19.0
+      # These run their engines in a network namespace.
+      - if: matrix.stage == 'sglang' || matrix.stage == 'mooncake'
+        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run ${{ matrix.stage }}
 
   oldest-rust:

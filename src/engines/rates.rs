@@ -45,12 +45,12 @@ impl RecentRates {
         }
     }
 
-    /// Whether there are new output tokens since the sample before. Where an engine does not count them, progress of the
-    /// same requests stands for that.
-    pub(super) fn is_generating(&self, now: Mono) -> bool {
-        self.samples.front().zip(self.samples.get(1)).is_some_and(|(new, old)| match self.token_time_ms(now) {
-            Some(_) => new.token_count > old.token_count,
-            None => new.work != old.work && (new.running, new.waiting) == (old.running, old.waiting),
+    /// Whether there are new output tokens since the sample before. Not every engine counts all of them, so progress of
+    /// the same requests stands for that too.
+    pub(super) fn is_generating(&self) -> bool {
+        self.samples.front().zip(self.samples.get(1)).is_some_and(|(new, old)| {
+            new.token_count > old.token_count
+                || new.work != old.work && (new.running, new.waiting) == (old.running, old.waiting)
         })
     }
 

@@ -217,12 +217,7 @@ impl StatusTracker {
             let problem = tracker.problem(now, limits, metrics).or_else(unanswered);
             let state = problem.as_ref().map_or(State::Up, |(state, _)| *state);
             let load = load(now, metrics, &tracker.rates, self.status.load.bytes_per_token);
-            self.status.ranks.push(RankStatus {
-                id: *id,
-                state,
-                load,
-                is_generating: tracker.rates.is_generating(now),
-            });
+            self.status.ranks.push(RankStatus { id: *id, state, load, is_generating: tracker.rates.is_generating() });
             first_problem = first_problem.or(problem.map(|problem| (id, problem)));
         }
         match first_problem {

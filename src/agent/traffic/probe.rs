@@ -221,7 +221,9 @@ async fn measure(links: &Links, probe: &Probe) -> Seen {
     if !probe.expected.is_some_and(|expected| expected.needs_explanation(probe.kind, &measured)) {
         return Seen::Measured(measured, Interference::default());
     }
-    let remote = responder_load(rail, probe, start, elapsed).await.unwrap_or_default();
+    // A path that has gone silent must not delay its own report.
+    let round_trip = if measured.ended == Ended::TimedOut { Duration::ZERO } else { elapsed };
+    let remote = responder_load(rail, probe, start, round_trip).await.unwrap_or_default();
     tracing::debug!(
         path = %probe.path.id,
         bytes,
@@ -235,8 +237,8 @@ async fn measure(links: &Links, probe: &Probe) -> Seen {
 }
 
 /// Asks the responder of a probe that was sent at `start` whether it was stalled or busy.
-async fn responder_load(rail: &Rail, probe: &Probe, start: Instant, elapsed: Duration) -> Option<Interference> {
-    let deadline = (2 * elapsed).max(Duration::from_millis(MIN_DEADLINE_MS));
+async fn responder_load(rail: &Rail, probe: &Probe, start: Instant, round_trip: Duration) -> Option<Interference> {
+    let deadline = (2 * round_trip).max(Duration::from_millis(MIN_DEADLINE_MS));
     let load = rail.quic.as_ref()?.load_of(&peer(&probe.path), start, deadline).await?;
     Some(Interference { responder_late_ms: load.stalled.as_secs_f64() * 1e3, has_bulk_probe: load.bulk_probes > 0 })
 }

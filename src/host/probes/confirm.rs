@@ -25,6 +25,8 @@ const REPEATS_IF_SUSPECT: u32 = 2;
 const BASELINE_SAMPLES: usize = 10;
 /// A bulk probe is suspect if it takes this share longer than the path's previous one.
 const BULK_MARGIN: f64 = 0.25;
+/// Other bulk probes explain this multiple of the usual time at most. On a slow link all of them overlap.
+const MAX_CROWDING: f64 = 16.0;
 /// Agents notice stalls by a timer, which misses the start of each and all of a short one. So measured lateness may
 /// explain this multiple of itself: in a small probe, and in a bulk probe, which spans many time slices.
 const LATENESS_FACTOR: f64 = 2.0;
@@ -128,12 +130,14 @@ impl Reading {
         measured.elapsed_ms -= stalled_ms;
         // Health would discard it, so it can neither confirm a delay nor be its round's sample.
         let is_late = expected.is_late(&measured);
+        let is_crowded = interference.has_bulk_probe
+            && (kind == SampleKind::Probe || time_ms < MAX_CROWDING * expected.usual_ms.max(expected.margin_ms));
         Self {
             measured,
             time_ms: if is_late { f64::INFINITY } else { time_ms - stalled_ms },
             is_suspect: expected.is_exceeded_by(time_ms),
             is_harmful: excess_ms - stalled_ms > slow_ms,
-            is_slow: unexplained_ms > slow_ms && !interference.has_bulk_probe && !is_late,
+            is_slow: unexplained_ms > slow_ms && !is_crowded && !is_late,
         }
     }
 

@@ -3,7 +3,7 @@
 //! An engine that dies closes its connections, which needs no verdict here. While a connection is open, a failed or late
 //! health check is no proof of death: the engine may be stopping gracefully, or its server may be busy.
 
-use super::{EndpointId, Engine, Fleet};
+use super::{Endpoint, EndpointId, Engine, Fleet, Target};
 use crate::core::Mono;
 use crate::engines::State;
 use crate::routing::Demand;
@@ -59,6 +59,15 @@ impl Fleet {
         let states = engine.down_since.map(|_| engine.status.state).into_iter().chain(rank.map(|rank| rank.state));
         let state = states.into_iter().find(|state| matches!(state, State::Dead | State::Stuck))?;
         Some(format!("the engine {} is {}: {}", engine.contact.name, state.as_str(), engine.status.detail))
+    }
+
+    /// Whether an endpoint has lost a request by hanging, as opposed to aborting it or going to sleep.
+    pub(in crate::routing) fn has_hung(&self, now: Mono, target: &Target) -> bool {
+        let Some(engine) = self.engine(target.endpoint.engine) else { return false };
+        let has_stopped = |rank: &Endpoint| {
+            rank.state == State::Stuck || rank.idle_since.is_some_and(|since| now.ms_since(since) >= MIN_LOST_AFTER_MS)
+        };
+        engine.status.is_late || engine.endpoints.get(usize::from(target.endpoint.rank)).is_some_and(has_stopped)
     }
 
     /// Whether an engine for the request is down only because its status has been late, and not for long.

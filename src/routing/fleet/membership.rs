@@ -316,7 +316,7 @@ impl Engine {
             endpoint.idle_since = is_idle.then(|| endpoint.idle_since.unwrap_or(now));
             (endpoint.unreported_responses, endpoint.ended_responses) = (0, 0);
             (endpoint.reported_responses, endpoint.has_agent) = (endpoint.responses, self.agent.is_some());
-            endpoint.token_time.report(now, load.token_time_ms, is_generating);
+            endpoint.token_time.report(now, load.token_time_ms);
             (endpoint.global_rank, endpoint.state, endpoint.load) = (global_rank, state, load);
         }
         self.down_since = (status.state.is_down() && !status.is_finishing).then(|| self.down_since.unwrap_or(now));

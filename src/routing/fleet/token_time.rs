@@ -55,10 +55,10 @@ impl TokenTime {
     }
 
     /// Takes the token time of a new status.
-    pub(super) fn report(&mut self, now: Mono, reported_ms: Option<f64>, is_generating: bool) {
+    pub(super) fn report(&mut self, now: Mono, reported_ms: Option<f64>) {
         let share = self.prompt_share(now);
         // An engine that generates nothing repeats its last figure, which the present share does not explain.
-        let is_new = std::mem::replace(&mut self.reported_ms, reported_ms) != reported_ms || is_generating;
+        let is_new = std::mem::replace(&mut self.reported_ms, reported_ms) != reported_ms;
         self.measured = reported_ms.and_then(|reported| match self.measured {
             _ if is_new && share <= MAX_PROMPT_SHARE => Some((now, reported * (1.0 - share))),
             Some((at, ms)) if !is_new || now.ms_since(at) < TOKEN_TIME_HOLDS_MS => Some((at, ms.min(reported))),

@@ -71,7 +71,10 @@ impl RequestState {
             return;
         }
         let (fingerprint, until) = (self.demand.fingerprint, now.plus_ms(self.rules.poison_ttl_ms));
-        let is_certain = matches!(cause, Cause::Disconnected | Cause::StaleConnection);
+        let is_certain = match cause {
+            Cause::Lost => fleet.has_hung(now, leg.target()),
+            _ => matches!(cause, Cause::Disconnected | Cause::StaleConnection),
+        };
         fleet.record_crash(now, (fingerprint, until), (leg.target(), is_certain), leg.partner());
         if leg.partner().is_some() && cause != Cause::ServerError {
             self.not_before = now.plus_ms(NEXT_POLL_MS);

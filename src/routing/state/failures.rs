@@ -77,6 +77,10 @@ impl RequestState {
                 return self.resume(now, fleet, Resume { split, is_retry: false });
             }
             // Every other prefill engine would say the same.
+            Cause::Unsupported if is_prefill && !self.rules.allows_aggregated(fleet, &self.demand) => {
+                let message = format!("the request failed on {target}, and no engine may serve it alone: {failure}");
+                return self.reject(RejectReason::EnginesFailed, message);
+            }
             Cause::Unsupported if is_prefill => return self.aggregate(now, fleet, NotSplit::NoPrefill),
             Cause::Unsupported => (false, false),
             Cause::NoModel => {

@@ -66,3 +66,17 @@ fn a_request_that_crashes_both_of_its_engines_gets_no_second_pair() {
         assert_eq!(gateway.after(750).next(request, StepResult::Waited), expected);
     }
 }
+
+#[test]
+fn a_request_that_hangs_two_engines_is_refused_but_not_one_that_they_abort() {
+    for (hangs, expected) in [(true, "502 engines_failed"), (false, "aggregated w2")] {
+        let mut gateway = pool_of_three();
+        let request = gateway.begin(&long('a'), "aggregated w0");
+        let steps = ["w0", "w1"].map(|engine| {
+            gateway
+                .change(engine, |it| (it.state, it.is_late) = (if hangs { State::Dead } else { State::Asleep }, hangs));
+            gateway.next(request, failed(Cause::Lost))
+        });
+        assert_eq!(steps, ["aggregated w1", expected]);
+    }
+}

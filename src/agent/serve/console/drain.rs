@@ -53,9 +53,10 @@ impl EngineWork {
     pub(crate) fn of_direct(engine: &EngineView) -> Self {
         let ranks = || engine.ranks.iter().filter(|rank| rank.state == State::Up);
         Self {
-            requests: ranks().map(|rank| u64::from(rank.requests)).sum(),
+            // An engine that is late or stopping counts as dead, and still has its streams.
+            requests: engine.ranks.iter().filter(|it| it.state != State::Stuck).map(|it| u64::from(it.requests)).sum(),
             // Without metrics these are the gateways' own counts. With them, they may be from a poll long ago.
-            is_confirmed: ranks().all(|rank| rank.kv_tokens == 0),
+            is_confirmed: engine.state == State::Up && ranks().all(|rank| rank.kv_tokens == 0),
             kv_tokens: ranks().map(|it| it.kv_tokens.saturating_sub(it.kv_tokens_free)).fold(0, u64::saturating_add),
             offers_kv: engine.role == EngineRole::Prefill,
             is_unreadable: false,

@@ -122,8 +122,7 @@ impl<'a> Call<'a> {
                 let found = match route {
                     _ if is_stream => stream_start(&start),
                     // Its status follows the tools and instructions of the request.
-                    Route::Responses if !rest.is_end_stream() => StreamStart::Preamble,
-                    Route::Responses => failed_response(&start).map_or(StreamStart::Content, StreamStart::Error),
+                    Route::Responses => StreamStart::Preamble,
                     _ => StreamStart::Content,
                 };
                 match found {
@@ -131,6 +130,9 @@ impl<'a> Call<'a> {
                     StreamStart::Preamble | StreamStart::Content => break,
                     StreamStart::Error(event) => return self.blame(error_response(route, &event), false),
                 }
+            }
+            if let Some(failed) = (route == Route::Responses && !is_stream).then(|| failed_response(&start)).flatten() {
+                return self.blame(error_response(route, &failed), false);
             }
             if start.is_empty() && parts.status.is_success() && !route.is_auxiliary() {
                 return Err(Cause::Disconnected.because("the response is empty").into());

@@ -8,9 +8,10 @@ use axum::http::header::CONTENT_LENGTH;
 use axum::http::{StatusCode, response};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use futures_util::stream;
 use http_body_util::BodyExt;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinSet;
 
 use super::accounting::{Accounting, Ending};
@@ -50,6 +51,8 @@ struct Choices {
     parts: Parts,
     pending: BTreeSet<usize>,
     in_flight: usize,
+    /// 1 until a part has been prefilled, so that a request that crashes engines does not reach all of them at once.
+    max_in_flight: usize,
     /// No part was deferred since the last one ended, and those in flight are not too large together.
     may_begin: bool,
     tasks: JoinSet<()>,
@@ -74,6 +77,7 @@ pub(super) async fn serve(
         pending: (0..parts.count()).collect(),
         parts,
         in_flight: 0,
+        max_in_flight: 1,
         may_begin: true,
         tasks,
         sender,
@@ -109,16 +113,18 @@ impl Choices {
     /// The next event of any part. A part that found no capacity starts again when another has ended.
     async fn next_event(&mut self) -> Received {
         while self.tasks.try_join_next().is_some() {}
-        while self.may_begin
-            && self.in_flight < MAX_IN_FLIGHT
-            && let Some(index) = self.pending.pop_first()
-        {
-            if let Err(error) = self.begin(index) {
-                self.defer(index, error.into_response())?;
-            }
-        }
+        self.begin_more()?;
         loop {
-            match self.receiver.recv().await.ok_or_else(|| cut_off(0))?? {
+            let prefilled = self.caller.prefilled.clone().filter(|_| self.max_in_flight == 1);
+            let received = tokio::select! {
+                received = self.receiver.recv() => received,
+                Some(()) = OptionFuture::from(prefilled.as_deref().map(Notify::notified)) => {
+                    self.max_in_flight = MAX_IN_FLIGHT;
+                    self.begin_more()?;
+                    continue;
+                }
+            };
+            match received.ok_or_else(|| cut_off(0))?? {
                 (index, Event::Deferred(refusal)) => {
                     self.in_flight -= 1;
                     self.defer(index, refusal)?;
@@ -130,6 +136,18 @@ impl Choices {
                 event => return Ok(event),
             }
         }
+    }
+
+    fn begin_more(&mut self) -> Result<(), Box<ChoiceError>> {
+        while self.may_begin
+            && self.in_flight < self.max_in_flight
+            && let Some(index) = self.pending.pop_first()
+        {
+            if let Err(error) = self.begin(index) {
+                self.defer(index, error.into_response())?;
+            }
+        }
+        Ok(())
     }
 
     /// The error becomes the request's if no part is left to wait for.

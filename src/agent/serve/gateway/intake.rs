@@ -6,7 +6,7 @@ use axum::extract::Request as HttpRequest;
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::Response;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use super::accounting::{self, Accounting};
 use super::error::GatewayError;
@@ -37,6 +37,8 @@ pub(super) struct Caller {
     pub(super) deadline: Option<Mono>,
     /// Set if it gets keep-alives.
     pub(super) calls: Option<EngineCalls>,
+    /// Set for a request in parts. Notified when a part has passed its prefill engine.
+    pub(super) prefilled: Option<Arc<Notify>>,
 }
 
 /// Serves a request with the id `id`, from the owner of the key `client`.
@@ -68,6 +70,7 @@ pub(super) async fn serve(
         caller.headers.remove(ACCEPT_ENCODING);
     }
     caller.calls = keep_alive.as_ref().map(|keep_alive| keep_alive.calls.clone());
+    caller.prefilled = parts.is_some().then(Arc::default);
     let caller = Arc::new(caller);
     let response: Pending = match parts {
         Some(parts) => Box::pin(choices::serve(gateway, caller, parts, accounting, permit)),
@@ -97,7 +100,11 @@ async fn accept(
     let (workload, class) = class(gateway, headers.get(WORKLOAD), name.as_deref(), &request.demand)?;
     let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));
     let id = headers::loggable_request_id(&headers);
-    Ok((Caller { headers, name, id, workload, class, arrived, deadline, calls: None }, request, permit))
+    Ok((
+        Caller { headers, name, id, workload, class, arrived, deadline, calls: None, prefilled: None },
+        request,
+        permit,
+    ))
 }
 
 fn is_multipart(headers: &HeaderMap) -> bool {

@@ -175,6 +175,9 @@ impl Proxy {
         if let Some(calls) = &self.caller.calls {
             calls.change_phase(before, phase);
         }
+        if let Some(prefilled) = self.caller.prefilled.as_ref().filter(|_| phase == Some(Phase::Answering)) {
+            prefilled.notify_one();
+        }
     }
 
     fn call<'a>(&'a self, attempt: Attempt<'a>, target: &'a Target) -> Call<'a> {

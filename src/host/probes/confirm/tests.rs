@@ -265,7 +265,7 @@ fn bulk_probes_that_are_slow_once_or_for_a_known_reason_degrade_nothing() {
         let scripts: [fn(usize) -> Option<Answer>; 3] = [
             |number| (number % 2 == 0).then(|| after(200.0)),
             |_| Some(stalled(200.0, 100.0)),
-            |_| Some(behind_bulk(200.0)),
+            |_| Some(behind_bulk(45.0)),
         ];
         for (index, script) in scripts.into_iter().enumerate() {
             let mut bench = Bench::warm(backend, Profile::Mesh, 200);
@@ -273,6 +273,13 @@ fn bulk_probes_that_are_slow_once_or_for_a_known_reason_degrade_nothing() {
             assert_eq!(bench.alarms, [], "{backend}, script {index}");
         }
     }
+}
+
+#[test]
+fn a_link_so_slow_that_all_bulk_probes_overlap_is_noticed() {
+    let mut bench = Bench::warm("quic", Profile::Mesh, 200);
+    bench.run(60, SampleKind::Bulk, |_| Some(behind_bulk(500.0)));
+    assert!(!bench.alarms.is_empty());
 }
 
 #[test]

@@ -178,8 +178,12 @@ impl Proxy {
             Err(Stopped::Decode(error)) => error.failure.cause == Cause::Connect,
             _ => false,
         };
-        let discards = is_unasked && protocol.prefill_must_finish;
-        leg.cleanup = if discards { Cleanup::FinishAndDiscard } else { Cleanup::Close };
+        leg.cleanup = match &result {
+            _ if is_unasked && protocol.prefill_must_finish => Cleanup::FinishAndDiscard,
+            // That engine may only be late, and still wait for the KV cache.
+            Err(Stopped::Decode(error)) if error.failure.cause == Cause::Lost => cleanup,
+            _ => Cleanup::Close,
+        };
         match result {
             Ok(started) => self.on_response(decode, Ok(Outcome::Served(started))),
             Err(Stopped::PrefillRejected(response) | Stopped::DecodeRejected(response)) => Next::ClientError(response),
