@@ -88,8 +88,20 @@ impl Plan {
     }
 }
 
+/// The KV that a decode leg would have fetched, had vLLM not rejected it.
+pub(super) fn rejected_source(body: &Value, options: &Options) -> Option<Source> {
+    let params = field(body, "kv_transfer_params");
+    match options.vllm_connector()? {
+        Connector::Nixl => nixl_source(params),
+        Connector::Mooncake => match mooncake(Leg::Decode, params) {
+            Ok(Plan::Fetch(source)) => Some(source),
+            _ => None,
+        },
+    }
+}
+
 /// The source that NIXL's `kv_transfer_params` name.
-pub(super) fn nixl_source(params: &Value) -> Option<Source> {
+fn nixl_source(params: &Value) -> Option<Source> {
     let text = |name| field(params, name).as_str();
     let engine_id = Some(text("remote_engine_id")?.to_owned());
     Some(Source {

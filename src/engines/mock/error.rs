@@ -22,6 +22,9 @@ pub enum StartError {
     },
 }
 
+/// How vLLM starts the message for a request that does not fit its schema.
+pub(super) const SCHEMA_ERROR: &str = "1 validation error";
+
 /// An error response.
 #[derive(Debug)]
 pub(super) struct ApiError {

@@ -19,14 +19,14 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use super::connector::{Leg, Plan, named_rank, nixl_source};
-use super::error::ApiError;
+use super::connector::{Leg, Plan, named_rank, rejected_source};
+use super::error::{ApiError, SCHEMA_ERROR};
 use super::generation::Generation;
 use super::process::{Connection, Process, Shared};
 use super::rank::{GaugeGuard, Rank};
 use super::request::{Request, Route, flag};
 use super::response::{Responder, error_events};
-use super::{Connector, Faults, Kind, control, field, lock, status, tokenize};
+use super::{Faults, Kind, control, field, lock, status, tokenize};
 
 pub(super) type Response = hyper::Response<UnsyncBoxBody<Bytes, Infallible>>;
 
@@ -198,8 +198,8 @@ async fn generate(
             Generation::new(Arc::clone(connection), rank, request, plan, [in_flight, body_bytes])
         }
         Err(error) => {
-            let source = nixl_source(field(&body, "kv_transfer_params"));
-            if let Some(source) = source.filter(|_| options.vllm_connector() == Some(Connector::Nixl)) {
+            // vLLM reads the transfer parameters only of a request that fits its schema.
+            if let Some(source) = rejected_source(&body, options).filter(|_| !error.message.starts_with(SCHEMA_ERROR)) {
                 source.release().await;
             }
             return failure(error);

@@ -240,7 +240,7 @@ fn refused() -> Vec<Case> {
         plain("no choices", json!({"n": 0}), 400),
         plain("an empty list of prompts", json!({"prompt": []}), 400),
         plain("no words", json!({"prompt": ""}), 400),
-        plain("mixed prompts", json!({"prompt": ["a", [1, 2]]}), 400),
+        plain("mixed prompts", json!({"prompt": ["a", [1, 2]]}), 400).sglang_deviation(CANNOT_SPLIT),
         plain("a negative temperature", json!({"temperature": -1}), 400),
         plain("a suffix", json!({"suffix": "the end"}), 400).sglang(200),
         chat("tools at will", json!({"tools": tool, "tool_choice": "auto"}), 400).sglang(200),
