@@ -30,7 +30,10 @@ pub fn run(data: &[u8]) {
             for route in [routing::Route::Generate, routing::Route::GenerateTokens] {
                 let Ok(request) = Request::parse(route, rest.to_vec().into()) else { continue };
                 for leg in [Leg::Prefill, Leg::Aggregated] {
-                    let body = request.body(leg, Additions { rank: Some(("routed_dp_rank", 1)), ignores_stops: true, ..Additions::default() });
+                    let body = request.body(
+                        leg,
+                        Additions { rank: Some(("routed_dp_rank", 1)), ignores_stops: true, ..Additions::default() },
+                    );
                     let fields: BTreeMap<String, Box<RawValue>> =
                         serde_json::from_slice(&body.joined()).expect("a leg is a JSON object");
                     assert_eq!(fields["routed_dp_rank"].get(), "1");
