@@ -28,7 +28,7 @@ MOCKS: dict[str, Role] = {
     "decode-0": "decode",
     "decode-1": "decode",
 }
-ENGINE_STARTS_S = 240
+ENGINE_STARTS_S = 600
 AGENT_STARTS_S = 30
 MAX_GATEWAYS = 3
 

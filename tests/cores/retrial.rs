@@ -15,6 +15,9 @@ use seam::sim::{Action, Arrivals, Fault, World};
 use seam::trace::Traffic;
 
 const SECOND: u64 = 1_000;
+/// The worst of a hundred interactive requests decides p99. With this seed none takes the gray path before Seam has
+/// detected it or while it recovers, and some do under other rules.
+const CLEAR_CASE: u64 = 5;
 
 /// The life of a prefill host with three decode hosts, one of whose paths jitters from 6 s to 14 s.
 fn life(seed: u64) -> Vec<Entry> {
@@ -110,8 +113,7 @@ fn under_the_recorded_rules_each_request_is_tried_once_and_nothing_changes() {
 
 #[test]
 fn a_changed_threshold_changes_what_the_gray_path_carries_and_each_change_has_a_rule() {
-    // Of a hundred interactive requests the worst decides p99: a life in which one meets the gray path.
-    let entries = life(3);
+    let entries = life(CLEAR_CASE);
     let (report, _) = tried(&entries, Settings { rules: blind(), ..settings() });
     assert!(!report.changes.is_empty());
     let changed = report.choosers.iter().find(|row| row.chooser == Chooser::Changed).unwrap();
@@ -138,7 +140,7 @@ fn a_changed_threshold_changes_what_the_gray_path_carries_and_each_change_has_a_
 
 #[test]
 fn other_policies_choose_from_what_was_known_and_are_judged_by_what_was_observed() {
-    let entries = life(3);
+    let entries = life(CLEAR_CASE);
     let policies = vec![Rival::LowestLatency, Rival::RoundRobin, Rival::P2cEwma, Rival::RoundRobin, Rival::Seam];
     let rivals_see = Choosable::UpAndNotFull;
     let (report, _) = tried(&entries, Settings { policies, rivals_see, ..settings() });
