@@ -9,7 +9,7 @@ pub enum Feature {
     PromptLogprobs,
     /// Another output for each token of the prompt, or logprobs that each event of a stream repeats.
     PromptOutputs,
-    /// More than [`MAX_TRANSFERRED_LOGPROBS`] logprobs for each token.
+    /// More than `MAX_TRANSFERRED_LOGPROBS` logprobs for each token.
     ManyLogprobs,
     /// `best_of` is above 1.
     BestOf,
