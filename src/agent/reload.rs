@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::{Agent, engine, gateway, identity, settings};
 use crate::agent::serve::api::{Access, ApiError};
@@ -111,16 +113,18 @@ impl Agent {
             hosted.set_credentials(hosted_credentials);
         }
         config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        let reloaded = Reloaded { changed: differences(&old, &config), at_next_start: differences(&config, &new) };
+        // Before the cores get it, so that no decision carries a hash that the status does not show yet.
+        let config = Arc::new(config);
+        self.links.metrics.configured(config.policy.profile.as_str(), &config.hash());
+        self.config.send_replace(config.clone());
         self.links.router.configure(&config);
         self.links.tell_health(health::Input::Configure(settings::health(&config)));
         self.links.tell_policy(policy::Input::Configure(Box::new(self.links.policy_settings(&config))));
         if let Some(terms) = hosted.map_or_else(|| settings::ledger(&config, None), |it| it.ledger_settings(&config)) {
             self.links.tell_ledger(ledger::Input::Configure(Box::new(terms)));
         }
-        self.links.metrics.configured(config.policy.profile.as_str(), &config.hash());
-        let reloaded = Reloaded { changed: differences(&old, &config), at_next_start: differences(&config, &new) };
-        self.config.send_replace(config.into());
-        self.reloads.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        self.reloads.fetch_add(1, Ordering::Relaxed);
         Ok(reloaded)
     }
 }

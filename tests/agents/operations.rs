@@ -24,12 +24,13 @@ async fn a_changed_file_holds_from_sighup_on_and_a_bad_one_changes_nothing() {
 
     d0.rewrite("max_sessions = 4", "max_sessions = 9");
     d0.signal(Signal::HUP);
+    until("the reload is complete", async || d0.metric(OK).await == Some(1.0)).await;
     until("the new limit is told to the mesh", async || d0.alive("d0").await.unwrap().sessions == Some((0, 9))).await;
     let changed = d0.status().await;
     assert_eq!(changed.config_reloads, 1);
     assert_ne!(changed.config_hash, before.config_hash);
     let info = format!("seam_config_info{{config_hash=\"{}\"}}", changed.config_hash);
-    assert_eq!((d0.metric(&info).await, d0.metric(OK).await), (Some(1.0), Some(1.0)));
+    assert_eq!(d0.metric(&info).await, Some(1.0));
 
     // One key that may change, and one that may not: refused as a whole for a third that is wrong.
     d0.rewrite("max_sessions = 9", "max_sessions = 7\nsoft_fraction = 7.0");

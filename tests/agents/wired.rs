@@ -234,9 +234,10 @@ async fn speak_of(decode: &Process, prefill: &Process) {
     let _: serde_json::Value = prefill.client.put("/v1/overrides", &word).await.unwrap();
     let _: Done = prefill.client.delete(&format!("/v1/overrides?target={}", decode.name)).await.unwrap();
     for (host, from, to) in [(decode, "max_sessions = 4", "max_sessions = 5"), (prefill, "250ms", "260ms")] {
-        let before = host.status().await.config_hash;
+        let before = host.status().await;
         host.rewrite(from, to);
         host.signal(Signal::HUP);
-        until("its configuration has changed", async || host.status().await.config_hash != before).await;
+        until("the reload is complete", async || host.status().await.config_reloads > before.config_reloads).await;
+        assert_ne!(host.status().await.config_hash, before.config_hash);
     }
 }
