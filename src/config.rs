@@ -5,6 +5,7 @@
 mod address;
 pub(crate) mod agent;
 mod check;
+pub(crate) mod discovery;
 mod engine;
 mod engines;
 mod gateway;

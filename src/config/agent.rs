@@ -13,7 +13,7 @@ use crate::model::{RailName, Role};
 use crate::routing::Rules;
 
 /// The keys that [`Config`] does not have.
-pub(super) const ADDED_KEYS: [&str; 13] = [
+pub(super) const ADDED_KEYS: [&str; 15] = [
     "engines",
     "gateway.policy",
     "gateway.prefill_policy",
@@ -27,6 +27,8 @@ pub(super) const ADDED_KEYS: [&str; 13] = [
     "gateway.connect_timeout",
     "gateway.read_timeout",
     "gateway.idle_timeout",
+    "gateway.tls",
+    "gateway.discovery",
 ];
 
 /// [`ADDED_KEYS`], and whether `decode.max_sessions` is set. All other keys are skipped.

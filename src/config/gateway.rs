@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::EngineUrl;
 use super::address::bind;
+use super::discovery::DiscoveryConfig;
 use super::units::{duration, size};
+use super::{ApiTls, EngineUrl};
 use crate::model::WorkloadName;
 use crate::routing::Policy;
 
@@ -98,6 +99,9 @@ pub(crate) struct GatewayOptions {
     pub(super) connect_timeout: Option<Span>,
     pub(super) read_timeout: Option<Span>,
     pub(super) idle_timeout: Option<Span>,
+    /// The certificate that clients are shown. Without it the gateway serves plain HTTP.
+    pub(crate) tls: Option<ApiTls>,
+    pub(crate) discovery: Option<DiscoveryConfig>,
 }
 
 impl GatewayOptions {

@@ -1,5 +1,6 @@
 //! The command line, and the configuration that it stands for.
 
+mod discovery;
 mod engines;
 mod router_flags;
 mod router_table;
@@ -14,6 +15,7 @@ use seam::unstable::ConfigSource;
 use seam::unstable::routing::EngineRole;
 
 use crate::log;
+use discovery::DiscoveryFlags;
 use router_flags::RouterFlags;
 
 const EXAMPLES: &str = "  \
@@ -64,6 +66,8 @@ struct Cli {
     log_format: log::Format,
     #[command(flatten)]
     router: RouterFlags,
+    #[command(flatten)]
+    discovery: DiscoveryFlags,
 }
 
 /// What a command line asks for.
@@ -120,7 +124,8 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Launch, 
 impl Cli {
     fn starts_without_engines(&self) -> bool {
         let has_address = self.host.is_some() || self.port.is_some();
-        self.config.is_some() || has_address || self.allow_worker_changes || !self.set.is_empty()
+        let discovers = !self.discovery.settings().is_ok_and(|settings| settings.is_empty());
+        self.config.is_some() || has_address || discovers || self.allow_worker_changes || !self.set.is_empty()
     }
 
     fn source(&self, engines: &[engines::Engine]) -> Result<ConfigSource, clap::Error> {
@@ -130,6 +135,7 @@ impl Cli {
             source.add_engine(&engine.url, engine.role, None, engine.bootstrap_port);
         }
         let mut settings = self.router.settings(self.host);
+        settings.extend(self.discovery.settings().map_err(usage_error)?);
         settings.extend(self.allow_worker_changes.then(|| "gateway.allow_worker_changes=true".to_owned()));
         // `--set` comes last, so it overrides the keys that other flags imply.
         for setting in settings.iter().chain(&self.set) {

@@ -44,6 +44,10 @@ pub(super) struct RouterFlags {
     prometheus_port: Option<u16>,
     #[arg(long, hide = true, overrides_with = "disable_retries")]
     disable_retries: bool,
+    #[arg(long, hide = true, overrides_with = "tls_cert_path", requires = "tls_key_path")]
+    tls_cert_path: Option<String>,
+    #[arg(long, hide = true, overrides_with = "tls_key_path", requires = "tls_cert_path")]
+    tls_key_path: Option<String>,
 }
 
 impl RouterFlags {
@@ -61,6 +65,9 @@ impl RouterFlags {
             settings.push(format!("metrics.bind=\"{bind}\""));
         }
         settings.extend(self.disable_retries.then(|| "gateway.retries=0".to_owned()));
+        for (key, path) in [("cert", &self.tls_cert_path), ("key", &self.tls_key_path)] {
+            settings.extend(path.as_deref().map(|path| format!("gateway.tls.{key}={}", toml::Value::from(path))));
+        }
         settings
     }
 

@@ -199,10 +199,6 @@ pub(super) const TOPICS: &[Topic] = &[
         ),
     },
     Topic {
-        flags: &[("tls-cert-path", One), ("tls-key-path", One)],
-        action: reject("the gateway serves plain HTTP; terminate TLS in a proxy in front of it"),
-    },
-    Topic {
         flags: &[("client-cert-path", One), ("client-key-path", One)],
         action: reject(
             "Seam presents no client certificate to engines; it can send a key (--set engine.token_file=FILE)",
@@ -221,18 +217,10 @@ pub(super) const TOPICS: &[Topic] = &[
         action: reject("Seam runs no middleware; run it in a proxy in front of the gateway"),
     },
     Topic {
-        flags: &[
-            ("service-discovery", Switch),
-            ("service-discovery-port", One),
-            ("service-discovery-namespace", One),
-            ("selector", List),
-            ("prefill-selector", List),
-            ("decode-selector", List),
-            ("vllm-discovery-address", One),
-        ],
+        flags: &[("vllm-discovery-address", One)],
         action: reject(
-            "Seam does not discover engines; list them with --worker-urls, --prefill and --decode, or \
-             add them at run time with `seamctl engines add`",
+            "engines cannot register over ZeroMQ; use --service-discovery on Kubernetes, list them with \
+             --worker-urls, --prefill and --decode, or add them at run time with `seamctl engines add`",
         ),
     },
     Topic {
