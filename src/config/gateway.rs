@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::address::bind;
 use super::discovery::DiscoveryConfig;
 use super::units::{duration, size};
-use super::{ApiTls, EngineUrl};
+use super::{AgentConfig, ApiTls, EngineUrl};
 use crate::model::WorkloadName;
 use crate::routing::Policy;
 
@@ -128,6 +128,14 @@ impl GatewayOptions {
     /// request.
     pub(crate) fn idle_timeout(&self) -> Duration {
         seconds_or(self.idle_timeout, 620)
+    }
+}
+
+impl AgentConfig {
+    /// Whether clients call the gateway by `https`.
+    #[must_use]
+    pub fn gateway_has_tls(&self) -> bool {
+        self.gateway_options.tls.is_some()
     }
 }
 

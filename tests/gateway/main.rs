@@ -25,6 +25,7 @@ mod faults;
 mod front;
 mod gray;
 mod intake;
+mod listener;
 mod manual;
 mod mesh;
 mod mock_control;

@@ -8,6 +8,7 @@ mod console;
 mod error;
 mod guard;
 mod handlers;
+mod http2;
 mod listen;
 mod problem;
 mod routes;
@@ -30,8 +31,10 @@ use crate::config::ApiConfig;
 use crate::metrics::Metrics;
 
 pub use access::Access;
+pub(in crate::agent) use access::gateway_acceptor;
 pub use error::ApiError;
 pub(in crate::agent) use guard::refuse_foreign_pages;
+pub(in crate::agent) use listen::Protocols;
 pub use routes::route_list;
 pub(in crate::agent) use token::bearer;
 
@@ -144,8 +147,10 @@ pub async fn serve(
     };
 
     let shared = Arc::new(Shared::new(service, metrics, limits, access));
-    let connections =
-        listen::Connections::new(routes::service(Arc::clone(&shared)), Arc::clone(&shared), "api_connections");
+    let current = Arc::clone(&shared);
+    let protocols = Protocols { tls: Arc::new(move || current.access().tls.clone()), http2_until: None };
+    let routes = routes::service(Arc::clone(&shared));
+    let connections = listen::Connections::new(routes, Arc::clone(&shared), protocols, "api_connections");
     let mut listeners = JoinSet::new();
     listeners.spawn(listen::accept_tcp(tcp, connections.clone()));
     if let Some(unix) = unix {
@@ -159,9 +164,9 @@ pub async fn serve(
 ///
 /// # Errors
 /// The address cannot be had; `key` names it.
-pub(crate) async fn serve_apart(
+pub(in crate::agent) async fn serve_apart(
     (key, queue): (&'static str, &'static str),
-    bind: SocketAddr,
+    (bind, protocols): (SocketAddr, Protocols),
     service: impl listen::Answers,
     metrics: Arc<Metrics>,
     limits: Limits,
@@ -171,7 +176,7 @@ pub(crate) async fn serve_apart(
     let address = tcp.local_addr().map_err(unbound)?;
     let shared = Arc::new(Shared::new(Service::closed(), metrics, limits, Access::default()));
     let mut listeners = JoinSet::new();
-    listeners.spawn(listen::accept_tcp(tcp, listen::Connections::new(service, Arc::clone(&shared), queue)));
+    listeners.spawn(listen::accept_tcp(tcp, listen::Connections::new(service, Arc::clone(&shared), protocols, queue)));
     Ok(ApiServer { address, socket: None, shared, listeners })
 }
 
@@ -184,7 +189,8 @@ pub(crate) async fn serve_metrics(bind: SocketAddr, metrics: Arc<Metrics>) -> Re
     let router =
         axum::Router::new().route("/metrics", axum::routing::get(async move || handlers::metrics_text(shown.render())));
     let limits = Limits { connections: 64, ..Limits::default() };
-    serve_apart(("metrics.bind", "metrics_connections"), bind, TowerToHyperService::new(router), metrics, limits).await
+    let names = ("metrics.bind", "metrics_connections");
+    serve_apart(names, (bind, Protocols::default()), TowerToHyperService::new(router), metrics, limits).await
 }
 
 impl ApiServer {

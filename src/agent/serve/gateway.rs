@@ -90,6 +90,7 @@ pub(crate) async fn start(
     let current = config.borrow().clone();
     let handle = Arc::new(GatewayHandle::new(ClientAccess::load(&current)?));
     let _ = links.gateway.set(handle.clone());
+    let protocols = handle.protocols();
     let (spans, unsent) = mpsc::channel(traces::MAX_UNSENT);
     let shared = Arc::new(Gateway {
         leases: leases::Leases::start(links.clone(), node.clone(), generation),
@@ -115,7 +116,7 @@ pub(crate) async fn start(
     let head_timeout = current.gateway_options.idle_timeout();
     let limits = Limits { connections: 16_384, head_timeout, grace: gateway.drain, ..Limits::default() };
     let names = ("gateway.bind", "gateway_connections");
-    let server = serve_apart(names, gateway.bind, service, links.metrics.clone(), limits).await?;
+    let server = serve_apart(names, (gateway.bind, protocols), service, links.metrics.clone(), limits).await?;
     tracing::info!(address = %server.address(), "gateway is listening");
     Ok(server)
 }

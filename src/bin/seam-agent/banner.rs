@@ -19,6 +19,7 @@ pub(crate) struct Banner {
     /// Flags made this a gateway, so it prints a banner even without engines.
     is_from_flags: bool,
     api_has_tls: bool,
+    gateway_has_tls: bool,
 }
 
 /// Where the agent listens.
@@ -31,7 +32,7 @@ struct Addresses {
 impl Banner {
     pub(crate) fn new(source: &ConfigSource, config: &AgentConfig) -> Self {
         let is_from_flags = source.file.is_none() || source.host.is_some() || source.port.is_some();
-        Self { is_from_flags, api_has_tls: config.api.tls.is_some() }
+        Self { is_from_flags, api_has_tls: config.api.tls.is_some(), gateway_has_tls: config.gateway_has_tls() }
     }
 
     /// Waits for each engine's first poll, then prints. A file whose engines all have agents prints nothing.
@@ -51,13 +52,16 @@ impl Banner {
 
     fn render(&self, addresses: &Addresses, engines: &[EngineView]) -> String {
         let Addresses { gateway, api, metrics } = *addresses;
-        let api_url = format!("{}://{}", if self.api_has_tls { "https" } else { "http" }, reachable(api));
+        let url = |has_tls, address| format!("{}://{}", if has_tls { "https" } else { "http" }, reachable(address));
+        let api_url = url(self.api_has_tls, api);
         let is_default_api = !self.api_has_tls && reachable(api) == ApiConfig::default().bind;
         let agent_flag = if is_default_api { String::new() } else { format!(" --agent {api_url}") };
         let scope = if gateway.ip().is_unspecified() { " (listening on all interfaces)" } else { "" };
 
-        let mut lines =
-            vec![format!("Base URL  http://{}/v1{scope}", reachable(gateway)), format!("Console   {api_url}/")];
+        let mut lines = vec![
+            format!("Base URL  {}/v1{scope}", url(self.gateway_has_tls, gateway)),
+            format!("Console   {api_url}/"),
+        ];
         lines.extend(metrics.map(|metrics| format!("Metrics   http://{}/metrics", reachable(metrics))));
         lines.extend((!is_default_api).then(|| format!("Status    seamctl status{agent_flag}")));
         let up = engines.iter().filter(|engine| engine.state == State::Up).count();
@@ -129,7 +133,7 @@ mod tests {
 
     fn render(gateway: &str, api: &str, engines: &[EngineView]) -> String {
         let addresses = Addresses { gateway: gateway.parse().unwrap(), api: api.parse().unwrap(), metrics: None };
-        Banner { is_from_flags: true, api_has_tls: false }.render(&addresses, engines)
+        Banner { is_from_flags: true, api_has_tls: false, gateway_has_tls: false }.render(&addresses, engines)
     }
 
     #[test]

@@ -56,8 +56,8 @@ fn text(findings: &[Finding], configured: bool) -> String {
         }
     }
     text.push_str(match configured {
-        true => "\nNext: seam-agent --config FILE --check, then start it\n",
-        false => "\nNext: seamctl doctor --config FILE looks at what a configuration asks of this host\n",
+        true => "\nNext: seam-agent --config FILE --check, then start it. For an agent that runs: seamctl status\n",
+        false => "\nNext: seamctl doctor --config FILE looks at what a configuration asks of this host.\nFor an agent that runs: seamctl status\n",
     });
     text
 }

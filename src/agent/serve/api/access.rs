@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
 
@@ -25,7 +25,8 @@ impl Access {
     /// [`ApiError::File`]: one cannot be used.
     pub fn load(config: &ApiConfig) -> Result<Self, ApiError> {
         let token = config.token_file.as_deref().map(Token::load).transpose()?;
-        let tls = config.tls.as_ref().map(acceptor).transpose()?;
+        let tls = config.tls.as_ref().map(|files| acceptor(files, ["api.tls.cert", "api.tls.key"], &["http/1.1"]));
+        let tls = tls.transpose()?;
         Ok(Self { token, tls })
     }
 
@@ -35,22 +36,36 @@ impl Access {
     }
 }
 
-/// The server's side of TLS.
-fn acceptor(files: &ApiTls) -> Result<TlsAcceptor, ApiError> {
-    let unusable = |key: &'static str, path: &Path| {
-        let path = path.to_owned();
-        move |detail: String| ApiError::File { key, path, detail }
-    };
-    let chain = CertificateDer::pem_file_iter(&files.cert)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|error| unusable("api.tls.cert", &files.cert)(error.to_string()))?;
-    let key = PrivateKeyDer::from_pem_file(&files.key)
-        .map_err(|error| unusable("api.tls.key", &files.key)(error.to_string()))?;
+/// The gateway's side of TLS.
+pub(in crate::agent) fn gateway_acceptor(files: &ApiTls) -> Result<TlsAcceptor, ApiError> {
+    acceptor(files, ["gateway.tls.cert", "gateway.tls.key"], &["h2", "http/1.1"])
+}
+
+/// Errors name the files by their configuration keys.
+fn acceptor(files: &ApiTls, keys: [&'static str; 2], protocols: &[&str]) -> Result<TlsAcceptor, ApiError> {
+    let [cert_key, key_key] = keys;
+    let bad_cert = |detail| ApiError::File { key: cert_key, path: files.cert.clone(), detail };
+    let bad_key = |detail| ApiError::File { key: key_key, path: files.key.clone(), detail };
+    let chain = read_pem::<CertificateDer>(&files.cert, "certificate").map_err(bad_cert)?;
+    let key = read_pem::<PrivateKeyDer>(&files.key, "unencrypted private key").map_err(bad_key)?.swap_remove(0);
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
-        .map_err(|error| unusable("api.tls.cert", &files.cert)(error.to_string()))?;
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        .map_err(|error| match error {
+            rustls::Error::InconsistentKeys(_) => bad_cert(format!("the first certificate does not match {key_key}")),
+            error => bad_cert(error.to_string()),
+        })?;
+    config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
     Ok(TlsAcceptor::from(Arc::new(config)))
+}
+
+/// The sections of one kind in a PEM file; at least one.
+fn read_pem<T: PemObject>(path: &Path, kind: &str) -> Result<Vec<T>, String> {
+    let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
+    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    match T::pem_slice_iter(text).collect::<Result<Vec<_>, pem::Error>>() {
+        Ok(found) if found.is_empty() => Err(format!("found no {kind} in PEM format")),
+        found => found.map_err(|error| format!("invalid PEM: {error}")),
+    }
 }

@@ -13,28 +13,44 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::Service;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::sync::CancellationToken;
 
-use super::Shared;
 use super::caller::Caller;
+use super::{Shared, http2};
+use crate::metrics::Metrics;
 
 /// Bytes of a request's head at most, and of hyper's read buffer.
-const HEAD_BYTES: usize = 64 * 1024;
+pub(super) const HEAD_BYTES: usize = 64 * 1024;
+
+/// The first byte of a TLS connection.
+const TLS_HANDSHAKE: u8 = 0x16;
+/// How an HTTP/2 connection starts, and no HTTP/1.1 request.
+const HTTP2_PREFACE: [u8; 3] = *b"PRI";
+const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\
+    content-length: 37\r\n\r\nthis port uses TLS: call it by https\n";
 
 /// Bytes that were sent and not acknowledged for so long mean that nobody is there.
 const DEAD_PEER: Duration = Duration::from_secs(60);
 
 /// What answers the requests of connections.
 pub(crate) trait Answers:
-    Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send> + Clone + Send + Sync + 'static
+    Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>
+    + Clone
+    + Send
+    + Sync
+    + 'static
 {
 }
 
 impl<S> Answers for S where
-    S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send>
+    S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>
         + Clone
         + Send
         + Sync
@@ -42,32 +58,94 @@ impl<S> Answers for S where
 {
 }
 
+/// What a TCP listener speaks besides plain HTTP/1.1.
+#[derive(Clone)]
+pub(crate) struct Protocols {
+    /// Asked for each connection, so that new ones get a renewed certificate.
+    pub(crate) tls: Arc<dyn Fn() -> Option<TlsAcceptor> + Send + Sync>,
+    /// Enables HTTP/2. Once this is cancelled, its clients are told to connect elsewhere.
+    pub(crate) http2_until: Option<CancellationToken>,
+}
+
+impl Default for Protocols {
+    fn default() -> Self {
+        Self { tls: Arc::new(|| None), http2_until: None }
+    }
+}
+
+/// The limit on a server's connections.
+#[derive(Clone)]
+pub(super) struct Admission {
+    permits: Arc<Semaphore>,
+    metrics: Arc<Metrics>,
+    /// The label under which those beyond the limit are counted.
+    queue: &'static str,
+}
+
+impl Admission {
+    pub(super) fn admit(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = Arc::clone(&self.permits).try_acquire_owned().ok();
+        if permit.is_none() {
+            self.metrics.dropped(self.queue);
+        }
+        permit
+    }
+}
+
 /// How a connection is served, and how many there may be.
 #[derive(Clone)]
 pub(super) struct Connections<S> {
     service: S,
     shared: Arc<Shared>,
-    room: Arc<Semaphore>,
-    /// What counts those that find no room.
-    queue: &'static str,
+    protocols: Protocols,
+    admission: Admission,
 }
 
 impl<S: Answers> Connections<S> {
-    pub(super) fn new(service: S, shared: Arc<Shared>, queue: &'static str) -> Self {
-        let room = Arc::new(Semaphore::new(shared.limits.connections));
-        Self { service, shared, room, queue }
+    pub(super) fn new(service: S, shared: Arc<Shared>, protocols: Protocols, queue: &'static str) -> Self {
+        let permits = Arc::new(Semaphore::new(shared.limits.connections));
+        let admission = Admission { permits, metrics: shared.metrics.clone(), queue };
+        Self { service, shared, protocols, admission }
     }
 
-    /// A place for one more connection; beyond the limit it is closed at once and counted.
-    fn admit(&self) -> Option<OwnedSemaphorePermit> {
-        let place = Arc::clone(&self.room).try_acquire_owned().ok();
-        if place.is_none() {
-            self.shared.metrics.dropped(self.queue);
+    /// Chooses the protocol by the first bytes. The rarer ones are boxed, because a task is as large as its largest branch.
+    async fn serve_tcp(self, stream: TcpStream, permit: OwnedSemaphorePermit) {
+        let mut start = [0; HTTP2_PREFACE.len()];
+        let peeked = tokio::select! {
+            biased;
+            peeked = timeout(self.shared.limits.head_timeout, stream.peek(&mut start)) => peeked,
+            () = self.shared.closing.cancelled() => return,
+        };
+        let Ok(Ok(1..)) = peeked else { return };
+        match (self.protocols.tls)() {
+            Some(tls) if start.starts_with(&[TLS_HANDSHAKE]) => Box::pin(self.serve_tls(tls, stream, permit)).await,
+            Some(_) => _ = Box::pin(timeout(Duration::from_secs(1), refuse_plain(stream))).await,
+            None if start == HTTP2_PREFACE => Box::pin(self.serve_http2(Box::new(Caller(stream)))).await,
+            None => self.serve_http1(Caller(stream), permit).await,
         }
-        place
     }
 
-    async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin + 'static, _place: OwnedSemaphorePermit) {
+    async fn serve_tls(self, tls: TlsAcceptor, stream: TcpStream, permit: OwnedSemaphorePermit) {
+        let handshake = timeout(self.shared.limits.body_timeout, tls.accept(Caller(stream)));
+        let stream: TlsStream<_> = match handshake.await {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake failed"),
+            Err(_) => return tracing::debug!("TLS handshake timed out"),
+        };
+        match stream.get_ref().1.alpn_protocol() {
+            Some(b"h2") => self.serve_http2(Box::new(stream)).await,
+            _ => self.serve_http1(stream, permit).await,
+        }
+    }
+
+    async fn serve_http2(self, transport: Box<dyn http2::Transport>) {
+        let Self { service, shared, protocols, admission } = self;
+        let Some(stopping) = protocols.http2_until else { return };
+        let handler: http2::Handler = Box::new(move |request| Box::pin(service.call(request)));
+        http2::serve(transport, handler, admission, shared, stopping).await;
+    }
+
+    async fn serve_http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + 'static, _permit: OwnedSemaphorePermit) {
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(self.shared.limits.head_timeout)
@@ -75,12 +153,21 @@ impl<S: Answers> Connections<S> {
             .serve_connection(TokioIo::new(stream), self.service);
         let mut connection = std::pin::pin!(connection);
         tokio::select! {
-            // Broken connections are the client's affair.
+            // A request that has arrived is read before the shutdown can close its connection.
+            biased;
             _ = connection.as_mut() => return,
             () = self.shared.closing.cancelled() => connection.as_mut().graceful_shutdown(),
         }
-        let _ = tokio::time::timeout(self.shared.limits.grace, connection).await;
+        let _ = timeout(self.shared.limits.grace, connection).await;
     }
+}
+
+/// Reads on after the response, because closing a socket with unread bytes would reset it.
+async fn refuse_plain(mut stream: TcpStream) -> io::Result<()> {
+    stream.write_all(NEEDS_TLS).await?;
+    stream.shutdown().await?;
+    while stream.read(&mut [0; 4096]).await? > 0 {}
+    Ok(())
 }
 
 /// Accepts until the server shuts down, then waits for the connections.
@@ -88,25 +175,11 @@ pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections<i
     let mut tasks = JoinSet::new();
     while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
         let stream: TcpStream = stream;
-        let Some(place) = connections.admit() else { continue };
-        // Answers are single writes; a dead client must not hold its place.
+        let Some(permit) = connections.admission.admit() else { continue };
+        // Responses are single writes; a dead client must not hold its permit.
         let _ = stream.set_nodelay(true);
         let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(DEAD_PEER));
-        let (stream, connections) = (Caller(stream), connections.clone());
-        // The certificate of now: connections that are open keep theirs.
-        match connections.shared.access().tls.clone() {
-            None => {
-                tasks.spawn(connections.serve(stream, place));
-            }
-            Some(tls) => {
-                let limit = connections.shared.limits.body_timeout;
-                tasks.spawn(async move {
-                    if let Ok(Ok(stream)) = tokio::time::timeout(limit, tls.accept(stream)).await {
-                        connections.serve(stream, place).await;
-                    }
-                });
-            }
-        }
+        tasks.spawn(connections.clone().serve_tcp(stream, permit));
     }
     // Whoever comes now is refused, and not left waiting for connections that end.
     drop(listener);
@@ -118,8 +191,8 @@ pub(super) async fn accept_unix(listener: UnixListener, connections: Connections
     let mut tasks = JoinSet::new();
     while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
         let stream: UnixStream = stream;
-        let Some(place) = connections.admit() else { continue };
-        tasks.spawn(connections.clone().serve(Caller(stream), place));
+        let Some(permit) = connections.admission.admit() else { continue };
+        tasks.spawn(connections.clone().serve_http1(Caller(stream), permit));
     }
     // Whoever comes now is refused, and not left waiting for connections that end.
     drop(listener);
@@ -143,8 +216,8 @@ where
                 Ok((stream, _)) => return Some(stream),
                 Err(error) => {
                     // Most often there are no descriptors left: wait for some to be closed.
-                    connections.shared.metrics.dropped(connections.queue);
-                    tracing::warn!(%error, "the API cannot accept a connection");
+                    connections.shared.metrics.dropped(connections.admission.queue);
+                    tracing::warn!(%error, "failed to accept a connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             },

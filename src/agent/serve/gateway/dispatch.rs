@@ -8,9 +8,9 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_REQUEST_METHOD, AUTHORIZATION,
-    ORIGIN, VARY,
+    CONNECTION, ORIGIN, VARY,
 };
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 use http_body_util::Full;
 use serde::Serialize;
@@ -67,6 +67,7 @@ impl<'a> Resource<'a> {
 pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Result<Response, Infallible> {
     let id = headers::request_id(request.headers()).unwrap_or_else(|| gateway.next_request().1);
     let (method, uri) = (request.method().clone(), request.uri().clone());
+    let is_http1 = request.version() < Version::HTTP_2;
     // Engines redirect a trailing slash; here it is ignored.
     let path = uri.path().strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or(uri.path());
     let resource = Resource::of(path);
@@ -110,7 +111,8 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
             let message = format!(
                 "{path} is not served here; there are POST /v1/chat/completions, /v1/completions, /v1/responses, \
                  /v1/messages, /generate and /inference/v1/generate, the routes of single engines (/v1/embeddings, \
-                 /tokenize, …), and GET /v1/models, /workers, /readiness and /liveness. Seam's own API is at api.bind"
+                 /tokenize, …), and GET /v1/models, /workers, /readiness and /liveness. Seam's own API and its \
+                 /metrics are at api.bind (port 7980 by default)"
             );
             let error = GatewayError::new(StatusCode::NOT_FOUND, "unknown_url", message);
             accounting::refuse_uncounted(&gateway, &id, (path, client), error)
@@ -122,6 +124,10 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         let _ = tokio::time::timeout(CORS_TIMEOUT, copy).await;
     }
     headers::set_request_id(response.headers_mut(), &id);
+    // Load balancers move only new connections. HTTP/2 has GOAWAY for this.
+    if is_http1 && gateway.handle.is_stopping() {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
     Ok(response)
 }
 

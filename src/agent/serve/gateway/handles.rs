@@ -1,13 +1,15 @@
 //! How the rest of the agent reaches its gateway and its router.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
 
 use super::keys::Keys;
 use crate::agent::clock::Clock;
-use crate::agent::serve::api::{Access, ApiError};
+use crate::agent::serve::api::{Access, ApiError, Protocols, gateway_acceptor};
 use crate::config::AgentConfig;
 use crate::core::{Core as _, Mono};
 use crate::routing::{Fleet, Input, Output, Phase, Router};
@@ -18,25 +20,30 @@ pub(crate) struct ClientAccess {
     pub(super) keys: Option<Keys>,
     /// The API's token also lets an operator change workers.
     pub(super) api: Access,
+    tls: Option<TlsAcceptor>,
 }
 
 impl ClientAccess {
     /// Reads the files that the configuration names.
     pub(crate) fn load(config: &AgentConfig) -> Result<Self, ApiError> {
-        Ok(Self { keys: config.gateway.as_ref().map_or(Ok(None), Keys::of)?, api: Access::load(&config.api)? })
+        Ok(Self {
+            keys: config.gateway.as_ref().map_or(Ok(None), Keys::of)?,
+            api: Access::load(&config.api)?,
+            tls: config.gateway_options.tls.as_ref().map(gateway_acceptor).transpose()?,
+        })
     }
 }
 
 pub(crate) struct GatewayHandle {
     access: RwLock<ClientAccess>,
-    is_stopping: AtomicBool,
+    stopping: CancellationToken,
     /// The requests in each [`Phase`].
     phases: [AtomicUsize; Phase::ALL.len()],
 }
 
 impl GatewayHandle {
     pub(super) fn new(access: ClientAccess) -> Self {
-        Self { access: RwLock::new(access), is_stopping: AtomicBool::new(false), phases: Default::default() }
+        Self { access: RwLock::new(access), stopping: CancellationToken::new(), phases: Default::default() }
     }
 
     pub(super) fn access(&self) -> RwLockReadGuard<'_, ClientAccess> {
@@ -47,13 +54,18 @@ impl GatewayHandle {
         *self.access.write().unwrap_or_else(PoisonError::into_inner) = access;
     }
 
-    /// Fails the readiness check from now on.
+    pub(super) fn protocols(self: &Arc<Self>) -> Protocols {
+        let handle = self.clone();
+        Protocols { tls: Arc::new(move || handle.access().tls.clone()), http2_until: Some(self.stopping.clone()) }
+    }
+
+    /// From now on, fails the readiness check and asks clients to close their connections.
     pub(crate) fn mark_stopping(&self) {
-        self.is_stopping.store(true, Ordering::Relaxed);
+        self.stopping.cancel();
     }
 
     pub(super) fn is_stopping(&self) -> bool {
-        self.is_stopping.load(Ordering::Relaxed)
+        self.stopping.is_cancelled()
     }
 
     /// Counts a request in another phase; `None` before it begins and after it ends.
