@@ -16,7 +16,10 @@ pub fn explain(request: &RequestRecord) -> String {
         false => page.line(2, &format!("{route}{client} ({class}{model}), a prompt of about {tokens} tokens")),
     }
     if let (Some(first), Some(total)) = (request.first_byte_ms, request.total_ms) {
-        page.line(2, &format!("first byte after {first} ms, the last after {total} ms"));
+        match request.status {
+            400.. => page.line(2, &format!("the error was sent after {total} ms")),
+            _ => page.line(2, &format!("first byte after {first} ms, the last after {total} ms")),
+        }
     }
     for (number, attempt) in (1..).zip(&request.tries) {
         let choice = attempt.choice.map_or_else(String::new, |index| format!(" for choice {index}"));
@@ -42,7 +45,11 @@ pub(crate) fn summarize(request: &RequestRecord) -> String {
 
 /// In a pool of aggregated engines there are no legs, and so no reason for not splitting.
 fn last_leg(attempt: &Attempt) -> &'static str {
-    if attempt.prefill.is_none() && attempt.prefill_why.is_empty() { "served" } else { "decode" }
+    match attempt.prefill.is_none() && attempt.prefill_why.is_empty() {
+        true if attempt.failed.is_some() => "tried",
+        true => "served",
+        false => "decode",
+    }
 }
 
 fn headline(request: &RequestRecord) -> String {

@@ -73,6 +73,8 @@ pub(crate) struct RequestState {
     unplaced: u32,
     ticket: Ticket,
     waiting_since: Option<Mono>,
+    /// Since when its next attempt has waited for the retry budget.
+    throttled_since: Option<Mono>,
     has_queued: bool,
     /// Its client has been charged a turn in the queue.
     is_charged: bool,
@@ -152,6 +154,7 @@ impl RequestState {
             unplaced: 0,
             ticket: Ticket::default(),
             waiting_since: None,
+            throttled_since: None,
             has_queued: false,
             is_charged: false,
         }

@@ -126,6 +126,28 @@ async fn a_stream_that_breaks_after_status_200_is_a_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_ejected_engine_is_not_listed_as_ready() {
+    let engines = Engines::default();
+    let [failing, healthy] = [(); 2].map(|()| engines.start(aggregated()));
+    let gateway = Host::direct(&[(&failing, Both), (&healthy, Both)], &[]).await;
+    failing.set_faults(|faults| faults.error_status = Some(500));
+    let requests = async {
+        for number in 0.. {
+            assert_eq!(gateway.ask(PLAIN, &plain(number)).await.status, 200);
+        }
+    };
+    let listed = until("it is listed as ejected", async || {
+        let hosts = overview(&gateway).await.hosts;
+        hosts.iter().any(|host| host.words == "engine ejected" && host.roles.len() == 2 && !host.takes_work())
+    });
+    tokio::select! {
+        () = requests => {}
+        () = listed => {}
+    }
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_ejected_pair_is_a_finding() {
     let engines = Engines::default();
     let [prefill, decode] = [(); 2].map(|()| engines.start(options()));

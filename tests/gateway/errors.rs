@@ -99,6 +99,10 @@ async fn a_stream_gets_comments_until_its_engine_answers_and_then_any_error_as_a
         gate.send_replace(true);
         let reply = stream.whole().await.unwrap();
         assert!(reply.status == 200 && reply.text().ends_with(end), "{}", reply.text());
+        if body.get("fail").is_some() {
+            let ended = gateway.record(&reply).await.ended.unwrap();
+            assert!(ended.contains("the client got status 200"), "{ended}");
+        }
     }
     gate.send_replace(false);
     let mut request = asks(PLAIN, &with(plain(0), &json!({"stream": true})));

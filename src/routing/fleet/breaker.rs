@@ -33,6 +33,12 @@ impl Key {
         Self::Pair { prefill: prefill.endpoint.engine, decode: decode.endpoint.engine }
     }
 
+    /// All that a leg on `target` passes; `source` is the prefill endpoint of a decode leg.
+    pub(super) fn all(target: &Target, source: Option<&Target>) -> impl Iterator<Item = Self> {
+        let own = [Self::Engine(target.endpoint.engine), Self::Rank(target.endpoint)];
+        own.into_iter().chain(source.map(|prefill| Self::pair(prefill, target)))
+    }
+
     /// The target's rank if the request selected one of several, and otherwise its engine.
     pub(super) fn narrowest(target: &Target) -> Self {
         if target.has_siblings() { Self::Rank(target.endpoint) } else { Self::Engine(target.endpoint.engine) }
@@ -65,6 +71,10 @@ impl Breakers {
 
     pub(super) fn is_confirmed(&self, key: Key) -> bool {
         self.0.get(&key).is_some_and(|breaker| breaker.is_confirmed)
+    }
+
+    pub(super) fn has_trial(&self, key: Key) -> bool {
+        self.0.get(&key).is_some_and(|breaker| breaker.has_trial)
     }
 
     pub(super) fn has_pairs(&self) -> bool {

@@ -80,8 +80,12 @@ impl Fleet {
 
     /// Whether it has failed a request that was served elsewhere, and has served none since.
     pub(in crate::routing) fn is_known_broken(&self, target: &Target, source: Option<&Target>) -> bool {
-        let keys = [Key::Engine(target.endpoint.engine), Key::Rank(target.endpoint)].into_iter();
-        keys.chain(source.map(|prefill| Key::pair(prefill, target))).any(|key| self.breakers.is_confirmed(key))
+        Key::all(target, source).any(|key| self.breakers.is_confirmed(key))
+    }
+
+    /// Whether it is ejected, and one request has been let through to test it.
+    pub(in crate::routing) fn is_on_trial(&self, target: &Target, source: Option<&Target>) -> bool {
+        Key::all(target, source).any(|key| self.breakers.has_trial(key))
     }
 
     /// A request has failed alike on two engines.

@@ -61,6 +61,7 @@ impl RequestState {
         }
         self.note(|attempt| attempt.failed = Some(format!("{target}: {failure}")));
         (self.failed_prefill.is_retry, self.failed_decode.is_retry) = (true, true);
+        let was_trial = fleet.is_on_trial(target, source);
         // The ranks of an engine share its server, its routes and its connector, so only some causes concern one rank.
         let (is_retry, is_rank_fault) = match failure.cause {
             Cause::Overloaded => {
@@ -137,7 +138,8 @@ impl RequestState {
             };
             return self.reject(RejectReason::EnginesFailed, message);
         }
-        self.resume(now, fleet, Resume { split, is_retry })
+        // The circuit breaker already limits trials, and their clients should not wait for the gateway's experiment.
+        self.resume(now, fleet, Resume { split, is_retry: is_retry && !was_trial })
     }
 
     /// Keeps later attempts away from what has failed.

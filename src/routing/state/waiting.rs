@@ -58,15 +58,19 @@ impl RequestState {
         if resume.is_retry && self.may_be_faulty() && fleet.has_faulty_requests(now) {
             // Such requests must neither use up the retries of others, nor wait for their error.
             if fleet.suspect_retry_budget.withdraw(now).is_err() {
+                self.add_to_failure("not retried, because other requests have just failed on every engine");
                 let last = self.attempts.last().and_then(|attempt| attempt.failed.as_deref()).unwrap_or_default();
-                let message =
-                    format!("the request failed on {last}; it is not retried, because others failed everywhere");
+                let message = format!("the request failed on {last}");
                 return self.reject(RejectReason::EnginesFailed, message);
             }
         } else if resume.is_retry
             && let Err(refill_at) = fleet.retry_budget.withdraw(now)
         {
+            self.throttled_since.get_or_insert(now);
             return self.wait(now, fleet, resume, Some(refill_at));
+        }
+        if let Some(since) = self.throttled_since.take() {
+            self.add_to_failure(&format!("the retry waited {} ms for the retry budget", now.ms_since(since)));
         }
         let step = match resume.split {
             true => self.split(now, fleet),
@@ -83,6 +87,11 @@ impl RequestState {
             }
         }
         step
+    }
+
+    /// Records what followed from the last attempt's failure.
+    fn add_to_failure(&mut self, text: &str) {
+        self.note(|attempt| attempt.failed.iter_mut().for_each(|failed| failed.extend(["; ", text])));
     }
 
     pub(super) fn on_waited(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume) -> Step {

@@ -78,6 +78,23 @@ fn a_retry_beyond_the_budget_waits() {
     let waits = requests.map(|request| gateway.next(request, failed(Cause::ServerError)) == "wait");
     assert_eq!(waits, [false, false, false, true]);
     assert_eq!(gateway.at(10_000).next(requests[3], StepResult::Waited), "aggregated d0");
+    let failure = gateway.end(requests[3]).attempts[0].failed.clone().unwrap();
+    assert!(failure.ends_with("; the retry waited 10000 ms for the retry budget"), "{failure}");
+}
+
+#[test]
+fn one_failing_engine_makes_no_request_wait_under_light_traffic() {
+    let (mut gateway, mut failures) = (mesh(), 0);
+    for ms in (0..60_000).step_by(300) {
+        let (request, step) = gateway.at(ms).begin_as(&short(), Class::FIRST, None);
+        if step == "aggregated d0" {
+            failures += 1;
+            assert_eq!(gateway.next(request, failed(Cause::ServerError)), "aggregated d1", "at {ms} ms");
+        }
+        gateway.send(Input::FirstByte(request));
+        gateway.end(request);
+    }
+    assert!((5..12).contains(&failures), "three eject it, and then only trials reach it: {failures}");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! What is reported about a request: its record, its metrics, its span and its log line.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -75,6 +76,8 @@ pub(super) struct Accounting {
     span: Option<Span>,
     /// Its model, if that is a known one. Metrics must not have names that clients make up.
     model: Option<Arc<str>>,
+    /// Whether keep-alives have begun its response, if it may get any.
+    pub(super) has_keep_alives: Option<Arc<AtomicBool>>,
 }
 
 impl Accounting {
@@ -110,12 +113,21 @@ impl Accounting {
             choice: None,
             span,
             model: demand.model.clone().filter(|_| is_known_model),
+            has_keep_alives: None,
         }
     }
 
     pub(super) fn for_choice(&self, index: usize) -> Self {
         let (gateway, entry) = (self.gateway.clone(), self.entry.clone());
-        Self { gateway, entry, arrived: self.arrived, choice: Some(index), span: None, model: None }
+        Self {
+            gateway,
+            entry,
+            arrived: self.arrived,
+            choice: Some(index),
+            span: None,
+            model: None,
+            has_keep_alives: None,
+        }
     }
 
     pub(super) fn add_trace(&self, Trace { mode, not_split, attempts }: Trace) {
@@ -164,7 +176,11 @@ impl Accounting {
         } else if ending == Ending::ClientLeft && record.status == 0 {
             metrics.gateway_unfinished(&record.workload, "left");
         }
-        (record.total_ms, record.ended) = (Some(millis(elapsed)), Some(ending.text(record.status)));
+        let mut ended = ending.text(record.status);
+        if record.status >= 400 && self.has_keep_alives.as_ref().is_some_and(|has| has.load(Ordering::Relaxed)) {
+            ended.push_str(" (the client got status 200 with keep-alives, then an error event)");
+        }
+        (record.total_ms, record.ended) = (Some(millis(elapsed)), Some(ended));
         self.gateway.links.gateway_log.count(&record);
         if let Some(span) = self.span {
             traces::end(&self.gateway, span.ended(record.status >= 500 || ending.is_broken()), &record);

@@ -55,7 +55,7 @@ pub(super) async fn serve(
     };
     let span = traces::begin(&gateway, &mut caller.headers);
     let is_known_model = gateway.links.router.read_router(|router| router.fleet().prepare(&mut request.demand));
-    let accounting = Accounting::open(&gateway, id, &caller, (&request.demand, is_known_model), span);
+    let mut accounting = Accounting::open(&gateway, id, &caller, (&request.demand, is_known_model), span);
     let parts = request.parts().filter(|parts| {
         gateway
             .links
@@ -70,6 +70,7 @@ pub(super) async fn serve(
         caller.headers.remove(ACCEPT_ENCODING);
     }
     caller.calls = keep_alive.as_ref().map(|keep_alive| keep_alive.calls.clone());
+    accounting.has_keep_alives = keep_alive.as_ref().map(|keep_alive| keep_alive.has_begun.clone());
     caller.prefilled = parts.is_some().then(Arc::default);
     let caller = Arc::new(caller);
     let response: Pending = match parts {

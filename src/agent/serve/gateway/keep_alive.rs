@@ -5,7 +5,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -43,6 +43,8 @@ pub(super) struct KeepAlive {
     interval: Duration,
     text: &'static str,
     pub(super) calls: EngineCalls,
+    /// Set when the first comment is sent.
+    pub(super) has_begun: Arc<AtomicBool>,
 }
 
 impl KeepAlive {
@@ -50,13 +52,13 @@ impl KeepAlive {
         // aiohttp has no parser for events, and its users, such as SGLang's benchmark, take each line with text for JSON.
         let agent = client.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
         let text = if agent.contains("aiohttp") { "\n" } else { ": keep-alive\n\n" };
-        Self { route, interval, text, calls: EngineCalls::default() }
+        Self { route, interval, text, calls: EngineCalls::default(), has_begun: Arc::default() }
     }
 
     /// The response, or a stream of comments that continues with it. That starts when an engine has had the request for
     /// between half of the interval and all of it.
     pub(super) async fn bridge(self, mut response: Pending) -> Response {
-        let Self { route, interval, text, calls } = self;
+        let Self { route, interval, text, calls, has_begun } = self;
         let mut checks_in_engine = 0;
         while checks_in_engine < 2 {
             if let Ok(response) = timeout(interval / 2, &mut response).await {
@@ -64,6 +66,7 @@ impl KeepAlive {
             }
             checks_in_engine = if calls.0.load(Ordering::Relaxed) > 0 { checks_in_engine + 1 } else { 0 };
         }
+        has_begun.store(true, Ordering::Relaxed);
         let bodies = stream::unfold(Some(response), move |pending| async move {
             let mut response = pending?;
             Some(match timeout(interval, &mut response).await {

@@ -10,7 +10,7 @@ use crate::agent::serve::engine::credentials;
 use crate::agent::serve::engine::direct::AddError;
 use crate::api::{EngineLine, MemberLine};
 use crate::config::{EngineUrl, MAX_ENGINES};
-use crate::console::{Kind, Report, names};
+use crate::console::{Condition, Host, Kind, Report, names};
 use crate::engines::State;
 use crate::model::{Action, NodeName, Role};
 use crate::routing::{EngineRole, EngineView};
@@ -181,6 +181,19 @@ impl Agency {
             (member, report)
         };
         direct.map(member).collect()
+    }
+
+    /// Adds what only the router knows to the hosts of an overview: that an engine is ejected, or serves both legs.
+    pub(super) fn add_routing_state(&self, hosts: &mut [Host]) {
+        for engine in self.engine_views() {
+            let Some(host) = hosts.iter_mut().find(|host| host.node == engine.name) else { continue };
+            if host.condition == Condition::Ready && engine.ranks.iter().all(|rank| rank.ejected) {
+                (host.condition, host.words) = (Condition::EngineDown, "engine ejected".to_owned());
+            }
+            if engine.agent.is_none() && engine.role == EngineRole::Both {
+                host.roles = vec![Role::Prefill, Role::Decode];
+            }
+        }
     }
 
     /// What a drain of an engine without an agent still waits for.

@@ -87,6 +87,7 @@ impl Service {
         let orders = OrderLine::all(&links.orders(), now_ms);
         let history = links.console.memory.shared();
         let mut mesh = Overview::with_failures((agency.node.clone(), now_ms), members, &failures, orders, history);
+        agency.add_routing_state(&mut mesh.hosts);
         let times = |each: Duration, count: usize| each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX));
         let cells = mesh.rows.iter().map(|row| row.cells.len()).sum();
         let pace = (times(PACE.0, mesh.hosts.len()) + times(PACE.1, cells)).max(PACE.2);
