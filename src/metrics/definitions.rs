@@ -171,6 +171,24 @@ pub const DEFINITIONS: &[Definition] = &[
         "1 while all engines of a kind that this agent watches take requests; 0 while one is dead, asleep or stuck.",
     ),
     gauge(
+        "seam_discovery_up",
+        None,
+        &[],
+        "1 while the gateway's watch of Kubernetes pods works; 0 while it serves from the last known pods.",
+    ),
+    gauge(
+        "seam_discovery_pods",
+        None,
+        &["role", "state"],
+        "Pods that the selectors match, by role and state: ready, unready or terminating.",
+    ),
+    counter(
+        "seam_discovery_errors_total",
+        None,
+        &["reason"],
+        "Failed requests to the Kubernetes API server: credentials (unreadable), unreachable, unauthorized, forbidden, expired (resource version), silent, invalid (response), or status (any other error).",
+    ),
+    gauge(
         "seam_gateway_engines",
         None,
         &["state"],

@@ -54,6 +54,11 @@ impl Metrics {
         }
     }
 
+    /// A request to the Kubernetes API server failed.
+    pub(crate) fn discovery_failed(&self, reason: &'static str) {
+        self.registry.counter("seam_discovery_errors_total", vec![Label::new("reason", reason)]).increment(1);
+    }
+
     /// The gateway began to answer a request.
     pub fn gateway_answered(
         &self,
