@@ -1,6 +1,6 @@
 //! Whether two URLs name the same engine.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,10 @@ pub struct Address {
 }
 
 impl Address {
+    pub(crate) fn sockets(&self) -> impl Iterator<Item = SocketAddr> {
+        self.ips.iter().map(|ip| SocketAddr::new(*ip, self.port))
+    }
+
     /// Two unrelated names for one IP address count as different engines: an ingress may route them by `Host`.
     pub(crate) fn is_same_engine(&self, other: &Self) -> bool {
         if self.host.is_empty() || self.port != other.port || self.path != other.path {

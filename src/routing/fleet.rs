@@ -17,6 +17,7 @@ mod pace;
 mod pairs;
 mod peers;
 mod pick;
+mod pods;
 mod poison;
 mod prompts;
 mod queue;
@@ -29,6 +30,7 @@ mod token_time;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -84,6 +86,8 @@ pub struct Fleet {
     unreported_hosts: BTreeSet<NodeName>,
     first_status_at: Option<Mono>,
     breakers: Breakers,
+    /// The engines at these addresses count as draining, because their pods are not ready or are terminating.
+    unready_pods: BTreeSet<SocketAddr>,
     slowness: Slowness,
     affinity: Affinity,
     /// The tokens that each model's engines count for one of the gateway's.

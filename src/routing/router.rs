@@ -1,6 +1,7 @@
 //! The gateway's [`Core`]: every change to the fleet and every request passes through [`Router::step`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +34,10 @@ pub enum Input {
     AgentGone(NodeName),
     /// The mesh members with the role decode.
     DecodeHosts(BTreeSet<NodeName>),
+    /// The engine addresses of the discovered pods that are not ready, or are terminating.
+    UnreadyPods(BTreeSet<SocketAddr>),
+    /// The pod that served at this address was deleted, restarted or replaced. It follows [`Input::EngineRemoved`].
+    PodGone(SocketAddr),
     /// The models of `gateway.models`.
     ConfiguredModels(BTreeSet<String>),
     /// The models of the mesh members whose engines are not up.
@@ -175,6 +180,8 @@ impl Core for Router {
             Input::StatusOfRemoved(name, status) => fleet.update_removed(now, &name, *status),
             Input::AgentGone(host) => fleet.mark_agent_gone(now, &host),
             Input::DecodeHosts(hosts) => fleet.set_decode_hosts(hosts),
+            Input::UnreadyPods(sockets) => fleet.set_unready_pods(sockets),
+            Input::PodGone(socket) => fleet.retire_pod(socket),
             Input::ConfiguredModels(models) => fleet.catalog.configured = models,
             Input::MemberModels(models) => fleet.catalog.of_members = models,
             Input::Trial { endpoint, is_answered } => fleet.record_trial(now, endpoint, is_answered),

@@ -45,6 +45,7 @@ impl Fleet {
     pub(crate) fn update(&mut self, now: Mono, mut update: StatusUpdate) {
         self.first_status_at.get_or_insert(now);
         self.qualify_name(&mut update);
+        update.status.draining |= self.is_unready_pod(&update.address);
         let id = match update.agent.clone() {
             Some(host) => self.admit_agent(host, &update),
             None => self.admit_direct(&update),

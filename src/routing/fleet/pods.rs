@@ -1,0 +1,31 @@
+//! What Kubernetes knows about an engine, and neither the engine nor its agent does.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use super::Fleet;
+use crate::routing::Address;
+
+impl Fleet {
+    /// An engine that leaves this set gets requests again after its next status.
+    pub(crate) fn set_unready_pods(&mut self, sockets: BTreeSet<SocketAddr>) {
+        for engine in &mut self.engines {
+            engine.status.draining |= engine.address.sockets().any(|socket| sockets.contains(&socket));
+        }
+        self.unready_pods = sockets;
+    }
+
+    pub(super) fn is_unready_pod(&self, address: &Address) -> bool {
+        address.sockets().any(|socket| self.unready_pods.contains(&socket))
+    }
+
+    /// Lets the engine at `socket` finish its requests, and keeps the next one there from inheriting its state. An agent
+    /// that still reports that address reports a new engine.
+    pub(crate) fn retire_pod(&mut self, socket: SocketAddr) {
+        let unlisted = self.engines.iter_mut().filter(|engine| engine.direct_name.is_none());
+        for engine in unlisted.filter(|engine| engine.address.sockets().any(|own| own == socket)) {
+            (engine.agent, engine.address) = (None, Address::default());
+            self.by_agent_name.retain(|_, id| *id != engine.id);
+        }
+    }
+}
