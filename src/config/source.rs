@@ -117,7 +117,12 @@ impl ConfigSource {
             listed.extend(self.engines.iter().map(with_defaults));
             table.entry("gateway").or_insert_with(|| Table::new().into());
         }
-        if !defaults.is_empty() && !table.contains_key("engines") {
+        if get(table, "gateway.discovery").is_some() {
+            for (key, value) in &defaults {
+                set(table, &format!("gateway.discovery.engine.{key}"), value.clone())
+                    .map_err(|detail| (format!("engine.{key}"), detail))?;
+            }
+        } else if !defaults.is_empty() && !table.contains_key("engines") {
             self.check_defaults(&defaults)?;
         }
         if self.host.is_some() || self.port.is_some() {

@@ -111,6 +111,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Launch, 
         warnings.push("only prefill engines are listed; requests need a decode engine too (--decode URL)".to_owned());
     }
     warnings.extend(cli.router.policy_warning());
+    warnings.extend(cli.discovery.warning());
     warnings.extend(router_flags::table_warnings(&matches));
     Ok(Launch {
         source: cli.source(&listed.engines)?,

@@ -26,6 +26,11 @@ pub(super) struct DiscoveryFlags {
 }
 
 impl DiscoveryFlags {
+    /// The flags that have no effect.
+    pub(super) fn warning(&self) -> Option<String> {
+        None
+    }
+
     /// The `KEY=VALUE` settings that these flags stand for; none without discovery.
     pub(super) fn settings(&self) -> Result<Vec<String>, String> {
         if !self.service_discovery {
