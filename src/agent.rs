@@ -376,8 +376,8 @@ impl Agent {
         if let Some(rails) = self.links.rails.get() {
             rails.close().await;
         }
-        let data_dir = self.config.borrow().node.data_dir.clone();
-        end_life(&self.links, &Past::of(&data_dir)).await;
+        let past = start::past(&self.config.borrow());
+        end_life(&self.links, &past).await;
         self.tasks.shutdown().await;
         take_down(&self.links, &self.supervisor).await;
     }

@@ -112,7 +112,7 @@ pub struct Settings {
     pub node: NodeName,
     /// Its cluster; part of every certificate's name and of every signature.
     pub cluster: String,
-    /// The certificate of the cluster's authority, DER.
+    /// The certificate of the cluster's CA, DER; of several, one after the other.
     pub ca_der: Vec<u8>,
     /// Where others reach this node's mesh endpoint.
     pub addr: SocketAddr,
@@ -171,7 +171,8 @@ pub enum Input {
         /// Which.
         exchange: u64,
     },
-    /// What this node says of itself from now on.
+    /// What this node says of itself from now on. CA certificates that follow its own in `certificate` are not
+    /// published: they replace [`Settings::ca_der`].
     PublishNode(NodeRecord),
     /// Its headroom from now on.
     PublishLoad(LoadRecord),

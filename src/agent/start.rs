@@ -143,6 +143,11 @@ pub(super) fn host_record(links: &Links) -> HostRecord {
     HostRecord { build: crate::BUILD.to_owned(), engine, ..HostRecord::default() }
 }
 
+/// Where the ledger notes its leases for the next run.
+pub(super) fn past(config: &AgentConfig) -> Past {
+    if config.fallbacks.no_data_dir { Past::default() } else { Past::of(&config.node.data_dir) }
+}
+
 pub(super) async fn start_cores(
     config: &AgentConfig,
     links: &Arc<Links>,
@@ -160,7 +165,7 @@ pub(super) async fn start_cores(
     let _ = links.policy.set(policy);
     if let Some(terms) = settings::ledger(config, None) {
         let ledger = Ledger::new(config.node.name.clone(), generation, terms);
-        let past = Past::of(&config.node.data_dir);
+        let past = past(config);
         let lost = past.longest_lease();
         let headroom = Headroom::new(config.node.name.clone(), generation, host_record(links));
         let effects = LedgerEffects::new(links.clone(), headroom, past);

@@ -44,7 +44,17 @@ static SIGNED_WITH: &[&dyn SignatureVerificationAlgorithm] = &[
 /// An Ed25519 `SubjectPublicKeyInfo` up to the key's 32 bytes.
 const ED25519_SPKI: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// The key of `node` out of its certificate, if the authority vouches for it at this time.
+/// Splits concatenated DER certificates after the first. Bytes that are not DER count as one certificate.
+pub(crate) fn split_certificate(bytes: &[u8]) -> (&[u8], &[u8]) {
+    let length = match *bytes {
+        [0x30, 0x81, length, ..] => 3 + usize::from(length),
+        [0x30, 0x82, high, low, ..] => 4 + usize::from(u16::from_be_bytes([high, low])),
+        _ => bytes.len(),
+    };
+    bytes.split_at(length.min(bytes.len()))
+}
+
+/// The key in `node`'s certificate, if one of the concatenated CAs in `ca_der` issued it and it is valid at this time.
 pub(crate) fn key_of(
     ca_der: &[u8],
     cluster: &str,
@@ -52,12 +62,17 @@ pub(crate) fn key_of(
     certificate: &[u8],
     wall_ms: u64,
 ) -> Option<PublicKey> {
-    let authority = CertificateDer::from(ca_der);
-    let anchor = anchor_from_trusted_cert(&authority).ok()?;
+    let (mut cas, mut rest) = (Vec::new(), ca_der);
+    while !rest.is_empty() {
+        let (ca, after) = split_certificate(rest);
+        cas.push(CertificateDer::from(ca));
+        rest = after;
+    }
+    let anchors: Vec<_> = cas.iter().filter_map(|ca| anchor_from_trusted_cert(ca).ok()).collect();
     let certificate = CertificateDer::from(certificate);
     let certificate = EndEntityCert::try_from(&certificate).ok()?;
     let at = UnixTime::since_unix_epoch(Duration::from_millis(wall_ms));
-    certificate.verify_for_usage(SIGNED_WITH, &[anchor], &[], at, KeyUsage::client_auth(), None, None).ok()?;
+    certificate.verify_for_usage(SIGNED_WITH, &anchors, &[], at, KeyUsage::client_auth(), None, None).ok()?;
     let mut names = certificate.valid_uri_names().filter(|name| name.starts_with("spiffe:"));
     if names.next()? != node_uri(cluster, node) || names.next().is_some() {
         return None;

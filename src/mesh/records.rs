@@ -76,6 +76,11 @@ impl Records {
         Self { cluster, ca_der, origins: BTreeMap::new(), expiries: BTreeSet::new(), first, summary }
     }
 
+    /// Verifies certificates against these concatenated CAs from now on.
+    pub(crate) fn set_cas(&mut self, ca_der: &[u8]) {
+        self.ca_der = ca_der.to_vec();
+    }
+
     /// Keeps a record of another node if it is newer than what is known and proves its origin.
     /// `life` is the generation in which the origin takes part, if it does. Nothing comes back for
     /// a version that is known already.

@@ -214,6 +214,16 @@ impl NodeIdentity {
         self.trust.ca()
     }
 
+    /// The certificates of all CAs that it accepts, one after the other.
+    pub(crate) fn accepted_cas(&self) -> Vec<u8> {
+        self.ca_der().to_vec()
+    }
+
+    /// Its certificate as [`PublishNode`](crate::mesh::Input::PublishNode) takes it.
+    pub(crate) fn certificate_for_mesh(&self) -> Vec<u8> {
+        self.certificate_der().to_vec()
+    }
+
     /// Whether what the one's CA has signed is good for the other: a CA is its name and its key, and its certificate
     /// may be renewed.
     pub(super) fn has_ca_of(&self, other: &Self) -> bool {

@@ -301,7 +301,7 @@ impl MeshHandle {
         let signer =
             RecordSigner::from_pkcs8(identity.private_key_pkcs8()).map_err(|error| NetError::Tls(error.to_string()))?;
         self.inner.endpoint.set_identity(identity)?;
-        let certificate = identity.certificate_der().to_vec();
+        let certificate = identity.certificate_for_mesh();
         // An actor that is gone signs nothing.
         let _ = self.inner.actor.cast(Message::Renewed { signer: Box::new(signer), certificate });
         Ok(())

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::super::identity::split_certificate;
 use super::super::wire::{Envelope, MAX_RECORD, MAX_RUMOUR, RecordKind, first};
 use super::super::{MAX_CHUNKS, Output, Refusal};
 use super::MeshCore;
@@ -53,9 +54,14 @@ impl Own {
 
 impl MeshCore {
     pub(super) fn publish_node(&mut self, now: Now, record: &NodeRecord, out: &mut Vec<Output>) {
+        let (certificate, cas) = split_certificate(&record.certificate);
+        if !cas.is_empty() {
+            self.records.set_cas(cas);
+        }
+        let record = NodeRecord { certificate: certificate.to_vec(), ..record.clone() };
         let known = self.records.node(&self.settings.node);
         let new_key = known.is_some_and(|known| known.certificate != record.certificate);
-        self.publish(now, RecordKind::Node, &first::Node::from(record.clone()), out);
+        self.publish(now, RecordKind::Node, &first::Node::from(record), out);
         if new_key {
             // Nobody could prove by the new certificate what the old key has signed.
             self.publish_again(now, out);

@@ -15,20 +15,22 @@ use crate::ledger::LongestLease;
 const FILE: &str = "leases";
 
 /// The file.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Past {
-    path: PathBuf,
+    /// `None` for an agent that stores nothing.
+    path: Option<PathBuf>,
 }
 
 impl Past {
     pub(crate) fn of(data_dir: &Path) -> Self {
-        Self { path: data_dir.join(FILE) }
+        Self { path: Some(data_dir.join(FILE)) }
     }
 
     /// The longest lease that the earlier life granted; none if it left nothing behind. What cannot
     /// be read is taken for the longest time to live that there is.
     pub(crate) fn longest_lease(&self) -> Option<LongestLease> {
-        let detail = match std::fs::read_to_string(&self.path) {
+        let path = self.path.as_ref()?;
+        let detail = match std::fs::read_to_string(path) {
             Ok(text) => {
                 let mut numbers = text.split_whitespace().map(str::parse);
                 match (numbers.next(), numbers.next().unwrap_or(Ok(0)), numbers.next()) {
@@ -39,29 +41,31 @@ impl Past {
             Err(missing) if missing.kind() == ErrorKind::NotFound => return None,
             Err(other) => other.to_string(),
         };
-        tracing::warn!(file = %self.path.display(), %detail, "what the earlier life granted is not known");
+        tracing::warn!(file = %path.display(), %detail, "what the earlier life granted is not known");
         Some(LongestLease { ttl_ms: MAX_LEASE_TTL_MS, fence_max_ms: 0 })
     }
 
     /// Notes, whole or not at all, for how long leases last at most. Where that fails the host
     /// goes on: only if it is killed too would the next life take that for a clean end.
     pub(crate) fn note(&self, longest: LongestLease) {
+        let Some(path) = &self.path else { return };
         let write = || {
-            let dir = self.path.parent().unwrap_or(Path::new("."));
+            let dir = path.parent().unwrap_or(Path::new("."));
             let mut file = tempfile::NamedTempFile::new_in(dir)?;
             writeln!(file, "{} {}", longest.ttl_ms, longest.fence_max_ms)?;
-            file.persist(&self.path).map_err(|persist| persist.error)
+            file.persist(path).map_err(|persist| persist.error)
         };
         if let Err(error) = write() {
-            tracing::error!(file = %self.path.display(), %error, "leases cannot be noted: a life after a kill would not know of them");
+            tracing::error!(file = %path.display(), %error, "leases cannot be noted: a life after a kill would not know of them");
         }
     }
 
     /// This life ends and leaves nothing behind.
     pub(crate) fn forget(&self) {
-        match std::fs::remove_file(&self.path) {
+        let Some(path) = &self.path else { return };
+        match std::fs::remove_file(path) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                tracing::warn!(file = %self.path.display(), %error, "a clean end cannot be noted");
+                tracing::warn!(file = %path.display(), %error, "a clean end cannot be noted");
             }
             _ => {}
         }

@@ -145,7 +145,7 @@ impl Mesh {
         let core = MeshCore::new(Settings {
             node: me.clone(),
             cluster: settings.cluster.clone(),
-            ca_der: identity.ca_der().to_vec(),
+            ca_der: identity.accepted_cas(),
             addr,
             generation,
             size: settings.size,
@@ -162,7 +162,7 @@ impl Mesh {
             tape,
             clock: life.clock,
             signer,
-            certificate: identity.certificate_der().to_vec(),
+            certificate: identity.certificate_for_mesh(),
             peers: Arc::clone(&peers),
             latest: Arc::clone(&latest),
             shared: Arc::clone(&shared),
