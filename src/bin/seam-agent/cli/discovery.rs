@@ -45,7 +45,7 @@ impl DiscoveryFlags {
         let texts = selectors.map(|(key, labels)| (key, labels.join(",")));
         let texts = texts.chain(self.service_discovery_namespace.clone().map(|name| ("namespace", name)));
         let values = texts.map(|(key, text)| (key, toml::Value::from(text)));
-        let values = values.chain(self.service_discovery_port.map(|port| ("port", port.into())));
+        let values = values.chain(self.service_discovery_port.map(|port| ("port", i64::from(port).into())));
         Ok(values.map(|(key, value)| format!("gateway.discovery.{key}={value}")).collect())
     }
 }
