@@ -73,6 +73,9 @@ jobs:
     # The programs need a C library as new as the one they were linked with.
     runs-on: ubuntu-22.04
     timeout-minutes: 40
+    permissions:
+      contents: read
+      packages: write
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
@@ -85,3 +88,17 @@ jobs:
           name: seam-${{ github.ref_name }}
           path: target/packages/
           if-no-files-found: error
+      - uses: azure/setup-helm@v4
+      - name: Publish the image and the chart
+        env:
+          TOKEN: ${{ github.token }}
+        run: |
+          version=${GITHUB_REF_NAME#v} image=ghcr.io/${GITHUB_REPOSITORY,,}
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          docker tag "seam:$version" "$image:$version"
+          docker push "$image:$version"
+          sed -i "s|^  repository: seam$|  repository: $image|" configs/helm/seam/values.yaml
+          grep -qxF "  repository: $image" configs/helm/seam/values.yaml
+          helm package configs/helm/seam
+          helm push "seam-$version.tgz" "oci://$image/charts"

@@ -140,6 +140,7 @@ spec:
 #   podMetricsEndpoints:
 #     - port: metrics
 #       interval: 15s
+#       honorLabels: true
 #       relabelings:
 #         - {sourceLabels: [__meta_kubernetes_pod_name], targetLabel: node}
 #         - {sourceLabels: [__meta_kubernetes_pod_label_seam_role], targetLabel: role}

@@ -1,5 +1,6 @@
 //! `seamctl init` and `seamctl files`, in a folder that has nothing else.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -160,4 +161,32 @@ fn the_files_that_come_with_the_programs_are_those_that_are_checked() {
     );
     done(&dir, "files K8s --out base");
     assert_eq!(names(&dir.path().join("base")), names(Path::new("configs/k8s")));
+}
+
+/// The text of every file below `dir`, by its relative path.
+fn tree(dir: &Path) -> BTreeMap<String, String> {
+    let mut files = BTreeMap::new();
+    for name in names(dir) {
+        let path = dir.join(&name);
+        if path.is_dir() {
+            files.extend(tree(&path).into_iter().map(|(inner, text)| (format!("{name}/{inner}"), text)));
+        } else {
+            files.insert(name, fs::read_to_string(path).unwrap());
+        }
+    }
+    files
+}
+
+#[test]
+fn the_helm_chart_is_written_whole_and_has_the_programs_version() {
+    let dir = TempDir::new().unwrap();
+    done(&dir, "files helm --out charts/seam");
+    let (written, source) = (tree(&dir.path().join("charts/seam")), tree(Path::new("configs/helm/seam")));
+    assert_eq!(written.keys().collect::<Vec<_>>(), source.keys().collect::<Vec<_>>());
+    assert!(written == source);
+    let version = env!("CARGO_PKG_VERSION");
+    assert!(written["Chart.yaml"].contains(&format!("\nversion: {version}\nappVersion: \"{version}\"\n")));
+
+    let (status, said) = seamctl(&dir, "files helm");
+    assert!(status == 2 && said.contains("--out DIR"), "{status}, {said}");
 }

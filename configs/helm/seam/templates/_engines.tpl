@@ -1,0 +1,96 @@
+{{/* An example engine's command line. Takes (list $ ROLE). */}}
+{{- define "seam.engineCommand" -}}
+{{- $ := first . -}}
+{{- $role := last . -}}
+{{- $kind := $.Values.engines.kind -}}
+{{- $model := include "seam.model" $ -}}
+{{- if eq $kind "mock" -}}
+command: [seamctl, mock-engine]
+args:
+  - {{ include "seam.literal" (printf "--model=%s" $model) }}
+  - --role={{ $role }}
+  - --name=$(POD_NAME)
+{{- else if eq $kind "vllm" -}}
+command: [vllm, serve]
+args:
+  - {{ include "seam.literal" $model }}
+  {{- if eq $role "prefill" }}
+  - '--kv-transfer-config={"kv_connector": "NixlConnector", "kv_role": "kv_producer"}'
+  {{- else if eq $role "decode" }}
+  - '--kv-transfer-config={"kv_connector": "NixlConnector", "kv_role": "kv_consumer", "kv_load_failure_policy": "recompute"}'
+  {{- end }}
+{{- else -}}
+command: [python3, -m, sglang.launch_server]
+args:
+  - {{ include "seam.literal" (printf "--model-path=%s" $model) }}
+  - --enable-metrics
+  {{- if ne $role "both" }}
+  - --disaggregation-mode={{ $role }}
+  {{- end }}
+{{- end }}
+  - "--host={{ include "seam.anyAddress" $ }}"
+  - --port={{ int $.Values.discovery.port }}
+  {{- range (get $.Values.engines $role).extraArgs }}
+  - {{ kindIs "string" . | ternary . (toJson .) | quote }}
+  {{- end }}
+{{- end -}}
+
+{{/*
+An engine's preStop hook. Engines may abort their requests at SIGTERM, so this delays it until the engine has been idle
+for a while. That also covers the time that gateways need to notice, and KV caches that are about to be fetched.
+*/}}
+{{- define "seam.waitUntilIdle" -}}
+{{- $url := printf "http://localhost:%d/metrics" (int .Values.discovery.port) -}}
+{{- $fetch := printf "python3 -c 'import urllib.request as r; print(r.urlopen(\"%s\", timeout=10).read().decode())'" $url -}}
+{{- if eq .Values.engines.kind "mock" }}{{ $fetch = printf "busybox wget -q -O - %s" $url }}{{ end -}}
+busy='^(vllm:num_requests_(running|waiting)|sglang:num_(running|queue)_reqs)[{].*[}] [1-9]'
+idle=0
+while [ $idle -lt {{ int .Values.engines.idleSeconds }} ]; do
+  sleep 1
+  if {{ $fetch }} | grep -Eq "$busy"; then idle=0; else idle=$((idle + 1)); fi
+done
+{{- end -}}
+
+{{/* The agent beside an engine. Takes (list $ ROLE). docs/kubernetes.md has the same for users' own pods. */}}
+{{- define "seam.agentSidecar" -}}
+{{- $ := first . -}}
+- name: seam-agent
+  restartPolicy: Always
+  image: {{ include "seam.image" $ | quote }}
+  imagePullPolicy: {{ $.Values.image.pullPolicy }}
+  command: [seam-agent]
+  args:
+    - --role={{ last . }}
+    - --engine=http://{{ ternary "[::1]" "127.0.0.1" $.Values.ipv6 }}:{{ int $.Values.discovery.port }}
+    {{- if $.Values.gateway.engineKey.secretName }}
+    - --set=engine.token_file=/etc/seam/engine-key/value
+    {{- end }}
+    {{- include "seam.commonArgs" (list $ $.Values.agents.config) | nindent 4 }}
+  env:
+    - {name: TOKIO_WORKER_THREADS, value: "2"}
+  ports:
+    - {name: seam-metrics, containerPort: 7986}
+    - {name: mesh, containerPort: 7981, protocol: UDP}
+    - {name: probes, containerPort: 8981, protocol: UDP}
+  # The API is on loopback, where the kubelet cannot reach it.
+  livenessProbe:
+    exec: {command: [seamctl, status]}
+    initialDelaySeconds: 20
+    periodSeconds: 20
+    timeoutSeconds: 10
+    terminationGracePeriodSeconds: 10
+  # Stops new requests as soon as the pod is deleted. As a sidecar, the agent gets SIGTERM after the engine has exited.
+  lifecycle:
+    preStop:
+      exec: {command: [seamctl, drain]}
+  terminationMessagePolicy: FallbackToLogsOnError
+  resources: {{- toYaml $.Values.agents.resources | nindent 4 }}
+  securityContext:
+    {{- include "seam.containerSecurity" $ | nindent 4 }}
+    readOnlyRootFilesystem: true
+  volumeMounts:
+    - {name: mesh, mountPath: /etc/seam/mesh, readOnly: true}
+    {{- if $.Values.gateway.engineKey.secretName }}
+    - {name: engine-key, mountPath: /etc/seam/engine-key, readOnly: true}
+    {{- end }}
+{{- end -}}
