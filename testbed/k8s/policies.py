@@ -1,8 +1,15 @@
-"""Whom network policies let talk to whom."""
+"""Evaluates the NetworkPolicies of configs/k8s. The cluster of testbed/kubernetes does not enforce them."""
 
+import itertools
+import sys
+from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
-from manifests import Labels, Object, Port, selects
+from manifests import Labels, Object, Port, containers_of, parse, ports_of, selects
+
+BASE = Path(__file__).resolve().parents[2] / "configs/k8s"
+NAMESPACE = "seam"
 
 
 @dataclass(frozen=True)
@@ -43,3 +50,46 @@ def _names(peer: Object, own: End, other: End) -> bool:
     namespaces = peer.get("namespaceSelector", {"matchLabels": {name: own.namespace}})
     is_there = selects(namespaces, {name: other.namespace})
     return is_there and selects(peer.get("podSelector", {}), other.labels)
+
+
+def violations(objects: list[Object]) -> Iterator[str]:
+    """The policies must allow what is needed, and block what would do harm."""
+    pods = {one["metadata"]["name"]: one["spec"]["template"] for one in objects if one["kind"] == "StatefulSet"}
+    ends = {name: End(NAMESPACE, pod["metadata"]["labels"]) for name, pod in pods.items()} | {
+        "client": End("default", {}),
+        "neighbour": End(NAMESPACE, {}),
+        "prometheus": End("monitoring", {}),
+        "outside": End(None, {}),
+    }
+    agents, engines, strangers = (
+        list(pods),
+        ["prefill", "decode"],
+        ["client", "neighbour"],
+    )
+    containers = containers_of(pods["gateway"]["spec"]) + containers_of(pods["prefill"]["spec"])
+    port = {name: port for one in containers for name, port in ports_of(one).items()}
+    any_port = (40000, "TCP")
+    rules: list[tuple[bool, list[str], list[str], list[Port]]] = [
+        (True, agents, agents, [port["mesh"]]),
+        (True, engines, engines, [port["probes"], any_port]),
+        (True, ["gateway"], engines, [port["engine"]]),
+        (True, strangers, ["gateway"], [port["http"]]),
+        (True, ["prometheus"], agents, [port["metrics"]]),
+        (True, agents, ["outside"], [(53, "UDP"), (53, "TCP")]),
+        (True, engines, ["outside"], [(443, "TCP")]),
+        (False, strangers, engines, [*port.values(), any_port]),
+        (False, strangers, ["gateway"], [port["mesh"], port["metrics"]]),
+        (False, agents, ["outside", *strangers], [any_port]),
+    ]
+    policies = [one for one in objects if one["kind"] == "NetworkPolicy"]
+    for is_open, sources, targets, ports in rules:
+        for source, target, one in itertools.product(sources, targets, ports):
+            if connects(policies, ends[source], ends[target], one) != is_open:
+                state = "closed" if is_open else "open"
+                yield f"NetworkPolicy: {one} is {state} from {source} to {target}"
+
+
+if __name__ == "__main__":
+    if found := list(violations([one for file in BASE.iterdir() for one in parse(file.read_text())])):
+        sys.exit("\n".join(found))
+    print("the network policies of configs/k8s are right")

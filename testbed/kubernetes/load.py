@@ -1,0 +1,108 @@
+"""Clients of the gateway."""
+
+import http.client
+import json
+import threading
+import time
+import uuid
+from dataclasses import dataclass
+from typing import Any
+
+from cluster import TIMEOUT, wait_for
+
+PORT = 7985
+CLIENTS = 8
+
+
+class RequestError(OSError):
+    """An error status, or an incomplete or wrong response."""
+
+
+@dataclass(frozen=True)
+class Response:
+    sent: float
+    # The pod that served it, or the prefill and the decode pod.
+    engines: list[str]
+
+
+def connect(host: str, port: int = PORT) -> http.client.HTTPConnection:
+    return http.client.HTTPConnection(host, port, timeout=TIMEOUT / 2)
+
+
+def get(host: str, path: str, port: int = PORT) -> str:
+    connection = connect(host, port)
+    try:
+        connection.request("GET", path)
+        return connection.getresponse().read().decode()
+    finally:
+        connection.close()
+
+
+def get_json(host: str, path: str, port: int = PORT) -> Any:
+    return json.loads(get(host, path, port))
+
+
+def complete(
+    connection: http.client.HTTPConnection, tokens: int = 20, headers: dict[str, str] | None = None
+) -> Response:
+    """Streams one completion. Its prompt is in no cache, and long enough to be split."""
+    body = {"prompt": uuid.uuid4().hex + " word" * 400, "max_tokens": tokens, "stream": True}
+    sent = time.monotonic()
+    headers = {"content-type": "application/json", **(headers or {})}
+    try:
+        connection.request("POST", "/v1/completions", json.dumps(body), headers)
+        response = connection.getresponse()
+        text = response.read().decode()
+    except http.client.HTTPException as error:
+        raise RequestError(repr(error)) from error
+    chunks = [json.loads(line[5:]) for line in text.splitlines() if line.startswith("data: {")]
+    output = "".join(choice["text"] for chunk in chunks for choice in chunk.get("choices", []))
+    # A mock's token has four bytes, and is in capitals if it was computed from the wrong KV cache.
+    if response.status != 200 or len(output) != 4 * tokens or not output.islower() or "[DONE]" not in text:
+        raise RequestError(f"{response.status} {text[-400:]!r}")
+    return Response(sent, chunks[0]["system_fingerprint"].split(">"))
+
+
+def complete_once(host: str, tokens: int = 20, port: int = PORT) -> Response:
+    connection = connect(host, port)
+    try:
+        return complete(connection, tokens)
+    finally:
+        connection.close()
+
+
+class Load:
+    """Clients that keep their connections, do not check a socket before they reuse it, and never retry."""
+
+    def __init__(self, host: str) -> None:
+        self.responses: list[Response] = []
+        self.failures: list[str] = []
+        self._stop = threading.Event()
+        self._threads = [threading.Thread(target=self._client, args=[host, n]) for n in range(CLIENTS)]
+        for thread in self._threads:
+            thread.start()
+
+    def _client(self, host: str, number: int) -> None:
+        connection = connect(host)
+        while not self._stop.is_set():
+            try:
+                # Different lengths keep the clients out of step.
+                self.responses.append(complete(connection, tokens=12 + 3 * number))
+            except (OSError, ValueError, KeyError) as error:
+                self.failures.append(f"{time.strftime('%T')} {error!r}")
+                connection.close()
+                self._stop.wait(0.5)
+        connection.close()
+
+    def first_sent_to(self, pod: str) -> float:
+        """Waits until a pod has served a request, and returns when the first one was sent."""
+        return min(wait_for(f"traffic at {pod}", lambda: [r.sent for r in self.responses if pod in r.engines]))
+
+    def await_fresh_responses(self) -> None:
+        now = time.monotonic()
+        wait_for("responses", lambda: sum(response.sent > now for response in self.responses) >= 2 * CLIENTS)
+
+    def stop(self) -> None:
+        self._stop.set()
+        for thread in self._threads:
+            thread.join()
