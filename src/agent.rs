@@ -270,6 +270,7 @@ impl Agent {
         if config.gateway.is_some() {
             links.direct.configure(&links, engine::direct::load(&config)?);
             tasks.spawn(supervisor::vital("direct engines", engine::direct::watch(links.clone())));
+            tasks.spawn(supervisor::vital("discovery", engine::discovery::run(links.clone())));
         }
         if links.hosted.get().is_some() || config.gateway.is_some() {
             tasks.spawn(supervisor::vital("trials", engine::trial::run(links.clone(), current.clone())));

@@ -40,7 +40,10 @@ pub async fn first_statuses(agent: &Agent, timeout: Duration) -> Vec<EngineView>
     let views = || links.router.read(|fleet, now| fleet.views(now));
     let mut changes = links.router.subscribe();
     let is_pending = |engine: &EngineView| engine.agent.is_none() && engine.state == State::Unknown;
-    let all_polled = async { while views().iter().any(is_pending) && changes.changed().await.is_ok() {} };
+    let all_polled = async {
+        links.direct.discovery.first_result().await;
+        while views().iter().any(is_pending) && changes.changed().await.is_ok() {}
+    };
     let _ = tokio::time::timeout(timeout, all_polled).await;
     links.direct.logs_first_status.store(true, Ordering::Relaxed);
     views()

@@ -59,6 +59,16 @@ pub struct Status {
     pub notes: Vec<String>,
 }
 
+impl Status {
+    /// How each note of pod discovery begins.
+    pub(crate) const DISCOVERY_NOTE: &str = "discovery: ";
+
+    /// The notes on why Kubernetes pods are not engines of this agent's gateway.
+    pub fn discovery_notes(&self) -> impl Iterator<Item = &str> {
+        self.notes.iter().map(String::as_str).filter(|note| note.starts_with(Self::DISCOVERY_NOTE))
+    }
+}
+
 /// One line of `GET /v1/members`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MemberLine {

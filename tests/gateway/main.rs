@@ -18,6 +18,7 @@ mod common;
 mod console;
 mod diagnosis;
 mod direct;
+mod discovery;
 mod engine_cases;
 mod engines;
 mod errors;

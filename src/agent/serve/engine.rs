@@ -3,12 +3,15 @@
 //! ```text
 //! Poller ─┬─ hosted.rs: engines of this host's roles ──▶ its ledger, and every gateway of the mesh
 //!         └─ direct.rs: engines without an agent ──────▶ this agent's own gateway
+//!               ▲
+//!            discovery.rs: Kubernetes pods
 //! ```
 
 mod client;
 pub(crate) mod credentials;
 mod detect;
 pub(crate) mod direct;
+pub(crate) mod discovery;
 mod fetcher;
 pub(crate) mod hosted;
 mod poller;

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use seam::agent::Agent;
+use seam::api::Status;
 use seam::config::ApiConfig;
 use seam::unstable::engines::State;
 use seam::unstable::routing::EngineView;
@@ -42,7 +43,9 @@ impl Banner {
         if !self.is_from_flags && engines.iter().all(|engine| engine.agent.is_some()) {
             return;
         }
-        let text = self.render(&Addresses { gateway, api: agent.api_addr(), metrics: agent.metrics_addr() }, &engines);
+        let addresses = Addresses { gateway, api: agent.api_addr(), metrics: agent.metrics_addr() };
+        let status = agent.service().status().await.ok();
+        let text = self.render(&addresses, &engines, &Vec::from_iter(status.iter().flat_map(Status::discovery_notes)));
         // On its own thread, so that a full pipe blocks neither requests nor the exit. A closed one is no failure.
         let write = move || _ = std::io::stdout().write_all(text.as_bytes());
         if let Err(error) = std::thread::Builder::new().name("banner".to_owned()).spawn(write) {
@@ -50,7 +53,7 @@ impl Banner {
         }
     }
 
-    fn render(&self, addresses: &Addresses, engines: &[EngineView]) -> String {
+    fn render(&self, addresses: &Addresses, engines: &[EngineView], discovery_notes: &[&str]) -> String {
         let Addresses { gateway, api, metrics } = *addresses;
         let url = |has_tls, address| format!("{}://{}", if has_tls { "https" } else { "http" }, reachable(address));
         let api_url = url(self.api_has_tls, api);
@@ -66,11 +69,13 @@ impl Banner {
         lines.extend((!is_default_api).then(|| format!("Status    seamctl status{agent_flag}")));
         let up = engines.iter().filter(|engine| engine.state == State::Up).count();
         lines.push(match engines.len() {
+            0 if !discovery_notes.is_empty() => "Engines   none yet".to_owned(),
             0 => format!("Engines   none; add one with: seamctl engines add URL --role both{agent_flag}"),
             all if up == all => format!("Engines   {up} of {all} up"),
             all => format!("Engines   {up} of {all} up; the others get requests once they are up"),
         });
         lines.extend(engine_lines(engines));
+        lines.extend(discovery_notes.iter().map(|note| format!("  {note}")));
         lines.join("\n") + "\n"
     }
 }
@@ -133,7 +138,7 @@ mod tests {
 
     fn render(gateway: &str, api: &str, engines: &[EngineView]) -> String {
         let addresses = Addresses { gateway: gateway.parse().unwrap(), api: api.parse().unwrap(), metrics: None };
-        Banner { is_from_flags: true, api_has_tls: false, gateway_has_tls: false }.render(&addresses, engines)
+        Banner { is_from_flags: true, api_has_tls: false, gateway_has_tls: false }.render(&addresses, engines, &[])
     }
 
     #[test]

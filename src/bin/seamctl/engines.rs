@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use seam::api::Done;
+use seam::api::{Done, Status};
 use seam::client::{Client, ClientError, segment};
 use seam::unstable::NewEngine;
 use seam::unstable::engines::State;
@@ -73,7 +73,11 @@ impl Engines {
         let (client, json) = (self.plain.agent.client()?, self.plain.json);
         match self.change {
             None if json => print_json(&client.get::<Value>(PATH).await.map_err(failure)?),
-            None => print(&text::list(&client.get::<Vec<EngineView>>(PATH).await.map_err(failure)?)),
+            None => {
+                let engines: Vec<EngineView> = client.get(PATH).await.map_err(failure)?;
+                let status = client.get::<Status>("/v1/status").await.ok();
+                print(&text::with_notes(&engines, status.iter().flat_map(Status::discovery_notes)))
+            }
             Some(Change::Add(add)) => {
                 let engine = add.send(&client).await?;
                 if json { print_json(&engine) } else { print(&text::added(&engine)) }

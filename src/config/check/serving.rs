@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Checks, HOUR, SECOND};
+use crate::config::discovery::{DiscoveryConfig, is_dns_label};
 use crate::config::gateway::{Size, Span};
 use crate::config::{AgentConfig, Config, EngineEntry, GatewayConfig, MAX_ENGINES};
 use crate::model::{Mover, Role, Workload, WorkloadName};
@@ -94,8 +95,41 @@ pub(super) fn added(checks: &mut Checks, config: &AgentConfig) {
             checks.lasts(key, duration, least, most);
         }
     }
+    if let Some(config) = &options.discovery {
+        discovery(checks, config);
+    }
     if let Some(sessions) = config.max_sessions.filter(|_| config.decode.is_none()) {
         checks.between("decode.max_sessions", sessions, 1, 1_000_000);
+    }
+}
+
+fn discovery(checks: &mut Checks, config: &DiscoveryConfig) {
+    let key = |name: &str| format!("gateway.discovery.{name}");
+    checks.require(config.selectors().next().is_some(), "gateway.discovery", || {
+        "found no selector; set selector, or prefill_selector and decode_selector, to labels such as app=vllm"
+            .to_owned()
+    });
+    for (index, (name, _, selector)) in config.selectors().enumerate() {
+        if let Some((first, ..)) = config.selectors().take(index).find(|(_, _, first)| first.covers(selector)) {
+            checks
+                .refuse(key(name), format!("found {selector}, but {first} takes all of those pods; add a label there"));
+        }
+    }
+    if let Some(name) = config.namespace.as_ref().filter(|name| !is_dns_label(name)) {
+        let allowed = "one name of at most 63 lower-case letters, digits and '-'";
+        checks.refuse(key("namespace"), format!("found {:?}, allowed {allowed}", format!("{name:.80}")));
+    }
+    checks.between(&key("port"), config.port.unwrap_or(1), 1, u16::MAX);
+    checks.lasts(&key("watch_timeout"), config.watch_timeout(), SECOND, HOUR);
+    if let Some(url) = config.api_server.as_ref().filter(|url| !url.is_tls()) {
+        checks.require(config.ca.is_none(), &key("ca"), || format!("found beside {url}; allowed with https://"));
+        checks.require(config.token_file.is_none() || url.is_loopback(), &key("token_file"), || {
+            format!("found beside {url}, which would get the token unencrypted; allowed with https://, or on loopback")
+        });
+    }
+    match config.engine_template() {
+        Ok(template) => entry(checks, &key("engine"), &template),
+        Err(problem) => checks.refuse(key("engine"), problem),
     }
 }
 

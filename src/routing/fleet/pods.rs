@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use super::Fleet;
+use crate::engines::EngineStatus;
+use crate::model::NodeName;
 use crate::routing::Address;
 
 impl Fleet {
@@ -17,6 +19,11 @@ impl Fleet {
 
     pub(super) fn is_unready_pod(&self, address: &Address) -> bool {
         address.sockets().any(|socket| self.unready_pods.contains(&socket))
+    }
+
+    /// The last status of the engine that the gateway lists under this name, whoever has reported it.
+    pub(crate) fn status_of_direct(&self, name: &NodeName) -> Option<&EngineStatus> {
+        Some(&self.engine(*self.by_direct_name.get(name)?)?.status)
     }
 
     /// Lets the engine at `socket` finish its requests, and keeps the next one there from inheriting its state. An agent

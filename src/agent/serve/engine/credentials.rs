@@ -16,8 +16,8 @@ const END: &str = "-----END CERTIFICATE-----";
 
 pub(crate) fn load(entry: &EngineEntry) -> Result<Credentials, ApiError> {
     Ok(Credentials {
-        key: entry.token_file.as_deref().map(key).transpose()?,
-        ca: entry.ca.as_deref().map(authorities).transpose()?,
+        key: entry.token_file.as_deref().map(|path| read_key("engine.token_file", path, MAX_KEY)).transpose()?,
+        ca: entry.ca.as_deref().map(|path| authorities("engine.ca", path)).transpose()?,
         is_untrusted: false,
     })
 }
@@ -28,27 +28,31 @@ pub(crate) fn load_all(specs: &[EngineSpec]) -> Result<Vec<Credentials>, ApiErro
 
 /// Checks that a key can stand in a header. The error does not show it.
 pub(crate) fn parse_key(text: &str) -> Result<Secret, String> {
+    parse_bearer(text, MAX_KEY)
+}
+
+fn parse_bearer(text: &str, max_bytes: usize) -> Result<Secret, String> {
     let key = text.trim_start_matches('\u{feff}').trim();
-    if key.is_empty() || key.len() > MAX_KEY || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
+    if key.is_empty() || key.len() > max_bytes || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
         let bytes = text.len();
         return Err(format!(
-            "found {bytes} bytes, allowed one key of printable ASCII characters without space, {MAX_KEY} at most"
+            "found {bytes} bytes, allowed one key of printable ASCII characters without space, {max_bytes} at most"
         ));
     }
     Ok(Secret(key.to_owned()))
 }
 
-fn key(path: &Path) -> Result<Secret, ApiError> {
-    const KEY: &str = "engine.token_file";
-    parse_key(&read(KEY, path)?).map_err(|detail| ApiError::File { key: KEY, path: path.to_owned(), detail })
+/// A bearer token from the file that the configuration's `key` names.
+pub(super) fn read_key(key: &'static str, path: &Path, max_bytes: usize) -> Result<Secret, ApiError> {
+    parse_bearer(&read(key, path)?, max_bytes).map_err(|detail| ApiError::File { key, path: path.to_owned(), detail })
 }
 
-fn authorities(path: &Path) -> Result<Secret, ApiError> {
-    const KEY: &str = "engine.ca";
-    let unusable = |detail: String| ApiError::File { key: KEY, path: path.to_owned(), detail };
-    let text = read(KEY, path)?;
+/// The CA certificates from the file that the configuration's `key` names.
+pub(super) fn authorities(key: &'static str, path: &Path) -> Result<Secret, ApiError> {
+    let unusable = |detail: String| ApiError::File { key, path: path.to_owned(), detail };
+    let text = read(key, path)?;
     if text.len() > MAX_CA {
-        return Err(unusable(format!("found {} bytes, allowed {MAX_CA}: name only the engine's CA", text.len())));
+        return Err(unusable(format!("found {} bytes, allowed {MAX_CA}: name only the server's CA", text.len())));
     }
     // The file may also hold a private key, which must not leave this host.
     let sections = text.split_inclusive(END).filter_map(|section| section.get(section.find(BEGIN)?..));
@@ -78,12 +82,12 @@ mod tests {
         let (certificate, key) = (read(crate::net::certs::CA_CERT), read("ca-key.pem"));
         let path = dir.path().join("engine.pem");
         std::fs::write(&path, format!("a note\n{key}{certificate}{certificate}")).unwrap();
-        let Secret(shared) = authorities(&path).unwrap();
+        let Secret(shared) = authorities("engine.ca", &path).unwrap();
         assert!(!shared.contains("PRIVATE") && !shared.contains("note"), "{shared}");
         assert_eq!(shared.matches(BEGIN).count(), 2);
         for (text, words) in [(key, "found no certificate"), (format!("{BEGIN}\nAAAA\n{END}\n"), "engine.ca")] {
             std::fs::write(&path, text).unwrap();
-            let error = authorities(&path).unwrap_err().to_string();
+            let error = authorities("engine.ca", &path).unwrap_err().to_string();
             assert!(error.contains(words), "{error}");
         }
     }

@@ -1,6 +1,7 @@
-//! The engines that a gateway watches itself, from its configuration or added at run time.
+//! The engines that a gateway watches itself, from its configuration, added at run time, or discovered.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -9,6 +10,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::discovery::{self, Discovery, Guard, PodEngine};
 use super::poller::initial_status;
 use super::{POLL_INTERVAL, Poller, RESOLVE_INTERVAL, credentials, is_news, log_status, resolve, unresolved};
 use crate::agent::links::Links;
@@ -31,19 +33,45 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct DirectEngines {
     engines: watch::Sender<BTreeMap<NodeName, Arc<DirectEngine>>>,
     added: AtomicU64,
+    pub(crate) discovery: Discovery,
     /// Until this is set, an engine's first status is not logged, because the program is about to print it.
     pub(crate) logs_first_status: AtomicBool,
 }
 
+/// The part of a configuration that names direct engines, with the files that it refers to.
+pub(crate) struct Loaded {
+    engines: Vec<(EngineSpec, Credentials)>,
+    discovery: Option<discovery::Settings>,
+}
+
+#[derive(PartialEq, Eq)]
+enum Origin {
+    Configured,
+    Added,
+    Discovered(PodEngine),
+}
+
 struct DirectEngine {
+    origin: Origin,
     spec: EngineSpec,
     credentials: Credentials,
-    /// Of two entries for one engine, a configured one stays, or else the one with the lower number.
     number: u64,
     address: Mutex<Address>,
 }
 
 impl DirectEngine {
+    fn pod(&self) -> Option<&PodEngine> {
+        match &self.origin {
+            Origin::Discovered(pod) => Some(pod),
+            Origin::Configured | Origin::Added => None,
+        }
+    }
+
+    /// Of two entries for one engine, the one with the lower value stays.
+    fn precedence(&self) -> (bool, bool, u64) {
+        (self.pod().is_some(), self.origin == Origin::Added, self.number)
+    }
+
     fn address(&self) -> Address {
         self.address.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -65,9 +93,10 @@ pub(crate) enum AddError {
 
 impl DirectEngines {
     /// Makes these the configured engines. Those added at run time stay.
-    pub(crate) fn configure(&self, links: &Links, configured: Vec<(EngineSpec, Credentials)>) {
+    pub(crate) fn configure(&self, links: &Links, Loaded { engines: configured, discovery }: Loaded) {
+        self.discovery.configure(discovery);
         let known = self.engines.borrow().clone();
-        for (name, engine) in known.iter().filter(|(_, engine)| !engine.credentials.is_untrusted) {
+        for (name, engine) in known.iter().filter(|(_, engine)| engine.origin == Origin::Configured) {
             if !configured.iter().any(|(spec, _)| spec.name == *name && spec.entry.url == engine.spec.entry.url) {
                 self.remove(links, name);
             }
@@ -76,7 +105,8 @@ impl DirectEngines {
             let current = known.get(&spec.name);
             if current.is_none_or(|engine| engine.spec != spec || engine.credentials != credentials) {
                 let address = current.filter(|it| it.spec.entry.url == spec.entry.url).map(|engine| engine.address());
-                let engine = self.create(address.unwrap_or_else(|| unresolved(&spec.entry.url)), spec, credentials);
+                let address = address.unwrap_or_else(|| unresolved(&spec.entry.url));
+                let engine = self.create(Origin::Configured, address, spec, credentials);
                 self.engines.send_modify(|engines| {
                     links.router.report(engine.update(initial_status(&engine.spec)));
                     engines.insert(engine.spec.name.clone(), engine);
@@ -88,7 +118,8 @@ impl DirectEngines {
     /// Adds an engine at run time. It is untrusted: it gets no key but its own.
     pub(crate) async fn add(&self, links: &Links, spec: EngineSpec, credentials: Credentials) -> Result<(), AddError> {
         let address = resolve(&spec.entry.url).await;
-        let engine = self.create(address.clone(), spec, Credentials { is_untrusted: true, ..credentials });
+        let engine =
+            self.create(Origin::Added, address.clone(), spec, Credentials { is_untrusted: true, ..credentials });
         let mut result = Ok(());
         self.engines.send_if_modified(|engines| {
             let is_same = |other: &&Arc<DirectEngine>| {
@@ -109,9 +140,66 @@ impl DirectEngines {
         result
     }
 
-    fn create(&self, address: Address, spec: EngineSpec, credentials: Credentials) -> Arc<DirectEngine> {
+    /// Makes these the discovered engines, except where another engine has the name or the address. The pods that
+    /// served at the addresses `gone` will not come back.
+    pub(super) fn discover(
+        &self,
+        links: &Links,
+        found: Vec<(PodEngine, EngineSpec, Credentials)>,
+        gone: &[SocketAddr],
+    ) {
+        self.engines.send_modify(|engines| {
+            let wanted = BTreeMap::from_iter(found.iter().map(|(pod, spec, _)| (&spec.name, pod)));
+            engines.retain(|name, engine| {
+                let stays = engine.pod().is_none_or(|pod| wanted.get(name) == Some(&pod));
+                if !stays {
+                    tracing::info!(engine = %name, "its pod is no longer ready; the engine gets no new requests");
+                    links.console.memory.saw(name, Kind::Engine, format!("{name}: engine removed"));
+                    links.router.report(Input::EngineRemoved(name.clone()));
+                }
+                stays
+            });
+            for socket in gone {
+                links.router.report(Input::PodGone(*socket));
+            }
+            let listed = Vec::from_iter(engines.values().filter(|it| it.pod().is_none()).map(|it| it.address()));
+            for (pod, spec, credentials) in found {
+                let (current, address) = (engines.get(&spec.name), unresolved(&spec.entry.url));
+                let is_outdated = |it: &Arc<DirectEngine>| {
+                    it.pod() == Some(&pod) && (it.spec != spec || it.credentials != credentials)
+                };
+                if !current.is_none_or(is_outdated) || listed.iter().any(|other| other.is_same_engine(&address)) {
+                    continue;
+                }
+                if current.is_none() {
+                    if engines.len() >= MAX_ENGINES {
+                        links.metrics.dropped("gateway_engines");
+                        continue;
+                    }
+                    let (name, role) = (&spec.name, spec.entry.role);
+                    tracing::info!(engine = %name, url = %spec.address, %role, "engine discovered");
+                    links.console.memory.saw(name, Kind::Engine, format!("{name}: engine discovered"));
+                }
+                let engine = self.create(Origin::Discovered(pod), address, spec, credentials);
+                links.router.report(engine.update(initial_status(&engine.spec)));
+                engines.insert(engine.spec.name.clone(), engine);
+            }
+        });
+    }
+
+    pub(crate) fn is_discovered(&self, name: &NodeName) -> bool {
+        self.engines.borrow().get(name).is_some_and(|engine| engine.pod().is_some())
+    }
+
+    fn create(
+        &self,
+        origin: Origin,
+        address: Address,
+        spec: EngineSpec,
+        credentials: Credentials,
+    ) -> Arc<DirectEngine> {
         let number = self.added.fetch_add(1, Ordering::Relaxed);
-        Arc::new(DirectEngine { spec, credentials, number, address: Mutex::new(address) })
+        Arc::new(DirectEngine { origin, spec, credentials, number, address: Mutex::new(address) })
     }
 
     /// Sends an engine no new requests. Returns false if none has this name.
@@ -164,9 +252,11 @@ impl DirectEngines {
             other.spec.name != engine.spec.name && other.address().is_same_engine(&address)
         };
         let Some(twin) = self.engines.borrow().values().find(is_twin).cloned() else { return };
-        let order = |it: &DirectEngine| (it.credentials.is_untrusted, it.number);
-        let (kept, dropped) =
-            if order(&twin) < order(engine) { (&twin.spec, &engine.spec) } else { (&engine.spec, &twin.spec) };
+        let (kept, dropped) = if twin.precedence() < engine.precedence() {
+            (&twin.spec, &engine.spec)
+        } else {
+            (&engine.spec, &twin.spec)
+        };
         if self.remove(links, &dropped.name) {
             tracing::warn!(
                 "duplicate engine {}: it is the same as {}; using the first entry",
@@ -177,11 +267,11 @@ impl DirectEngines {
     }
 }
 
-/// The configured engines with their credentials, read from their files.
-pub(crate) fn load(config: &AgentConfig) -> Result<Vec<(EngineSpec, Credentials)>, ApiError> {
+/// Reads the credentials of the configured engines and of discovery.
+pub(crate) fn load(config: &AgentConfig) -> Result<Loaded, ApiError> {
     let specs = config.direct_engines();
     let credentials = credentials::load_all(&specs)?;
-    Ok(specs.into_iter().zip(credentials).collect())
+    Ok(Loaded { engines: specs.into_iter().zip(credentials).collect(), discovery: discovery::Settings::load(config)? })
 }
 
 /// Runs one task for each direct engine; never returns.
@@ -205,13 +295,17 @@ async fn watch_one(links: Arc<Links>, engine: Arc<DirectEngine>) {
     let (spec, name) = (&engine.spec, &engine.spec.name);
     let (mut poller, mut last) = (Poller::new(spec), initial_status(spec));
     let (mut resolve_at, mut former_agent) = (Instant::now(), None);
+    let mut guard = engine.pod().map(|pod| Guard::new(pod.clone(), spec));
     while links.direct.has(&engine) || links.router.read(|fleet, _| fleet.is_finishing(name)) {
-        if Instant::now() >= resolve_at && links.direct.has(&engine) {
+        if guard.is_none() && Instant::now() >= resolve_at && links.direct.has(&engine) {
             links.direct.resolve(&links, &engine).await;
             resolve_at = Instant::now() + RESOLVE_INTERVAL;
         }
         if let Some(agent) = wait_while_agent_watches(&links, &engine).await {
             (poller, former_agent) = (Poller::new(spec), Some(agent));
+            if let Some(guard) = &mut guard {
+                guard.take_over(&links, spec);
+            }
             continue;
         }
         // The drain of a host outlasts its agent, which is stopped next. An engine is no member, so it has no generation.
@@ -220,7 +314,10 @@ async fn watch_one(links: Arc<Links>, engine: Arc<DirectEngine>) {
             former_agent.iter().chain([name]).any(|host| book.drains(now, host, 0))
         };
         let started = Instant::now();
-        let mut status = poller.poll(spec, &engine.credentials, || links.clock.now()).await.status;
+        let mut status = match &mut guard {
+            Some(guard) => guard.poll(&links, &mut poller, spec, &engine.credentials).await,
+            None => poller.poll(spec, &engine.credentials, || links.clock.now()).await.status,
+        };
         status.draining = is_drained();
         if links.direct.has(&engine) {
             announce(&links, name, &last, &status);

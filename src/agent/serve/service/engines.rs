@@ -101,6 +101,11 @@ impl Service {
                 format!("the agent {agent} reports {}: drain that host with `seamctl drain {agent}`", engine.name);
             return Err(ServiceError::Conflict(message));
         }
+        if links.direct.is_discovered(&engine.name) {
+            let name = &engine.name;
+            let message = format!("{name} is a discovered pod: use `seamctl drain {name}`, or change the pod's labels");
+            return Err(ServiceError::Conflict(message));
+        }
         links.direct.remove(links, &engine.name);
         tracing::info!(engine = %engine.name, url = engine.url, "engine removed");
         links.console.memory.saw(&engine.name, Kind::Engine, format!("{}: engine removed", engine.name));
@@ -221,6 +226,7 @@ impl Agency {
             });
             fleet.mismatches().into_iter().chain(slow).chain(ejected).collect::<Vec<_>>()
         });
+        notes.extend(self.links.direct.discovery.notes());
         for engine in self.engine_views().iter().filter(|engine| engine.state == State::Up) {
             if engine.agent.is_none() && !engine.detail.is_empty() {
                 notes.push(format!("the engine {} is up, but {}", engine.name, engine.detail));

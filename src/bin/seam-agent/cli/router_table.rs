@@ -48,8 +48,6 @@ pub(super) const TOPICS: &[Topic] = &[
     // Roles follow from --prefill and --decode. Ranks and models are detected.
     Topic {
         flags: &[
-            ("pd-disaggregation", Switch),
-            ("vllm-pd-disaggregation", Switch),
             ("mini-lb", Switch),
             ("dp-aware", Switch),
             ("intra-node-data-parallel-size", One),

@@ -11,8 +11,17 @@ use crate::table::{count, or_dash, unwrapped};
 /// A longer model name is truncated in the table; `--json` has all of it.
 const MAX_MODEL_CHARS: usize = 48;
 
-/// The output of `seamctl engines`.
-pub(super) fn list(engines: &[EngineView]) -> String {
+/// The output of `seamctl engines`. `discovery_notes` say why pods are missing from it.
+pub(super) fn with_notes<'a>(engines: &[EngineView], discovery_notes: impl Iterator<Item = &'a str>) -> String {
+    let notes: String = discovery_notes.map(|note| format!("{}\n", one_line(note))).collect();
+    match (engines.is_empty(), notes.is_empty()) {
+        (_, true) => list(engines),
+        (true, false) => format!("No engines yet.\n{notes}"),
+        (false, false) => format!("{notes}\n{}", list(engines)),
+    }
+}
+
+fn list(engines: &[EngineView]) -> String {
     if engines.is_empty() {
         return "No engines. Next: seamctl engines add URL\n".to_owned();
     }

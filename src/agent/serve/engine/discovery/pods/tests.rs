@@ -1,0 +1,150 @@
+use serde_json::{Value, json};
+
+use super::*;
+
+fn config() -> DiscoveryConfig {
+    toml::from_str("port = 8000\nselector = 'app=llm'\nprefill_selector = 'app=llm,role=prefill'").unwrap()
+}
+
+fn pod(name: &str, ip: &str) -> Value {
+    json!({
+        "metadata": {"name": name, "uid": name, "resourceVersion": "1", "labels": {"app": "llm"}},
+        "status": {"phase": "Running", "podIP": ip, "conditions": [{"type": "Ready", "status": "True"}]},
+    })
+}
+
+/// Sets a field of `metadata` or `status`.
+fn with(mut pod: Value, path: &str, value: Value) -> Value {
+    let (section, field) = path.split_once('.').unwrap();
+    pod[section][field] = value;
+    pod
+}
+
+fn unready(pod: Value) -> Value {
+    with(
+        pod,
+        "status.conditions",
+        json!([{"type": "Initialized", "status": "True"}, {"type": "Ready", "status": "False"}]),
+    )
+}
+
+fn apply(pods: &mut Pods, kind: &str, pod: &Value) -> bool {
+    pods.apply(&config(), serde_json::from_value(json!({"type": kind, "object": pod})).unwrap())
+}
+
+fn pods(objects: &[Value]) -> Pods {
+    let mut pods = Pods::default();
+    objects.iter().for_each(|pod| _ = apply(&mut pods, "ADDED", pod));
+    pods
+}
+
+fn ready(pods: &Pods) -> Vec<String> {
+    let line = |it: &PodEngine| format!("{} {} {} {:?}", it.name, it.role, it.socket, it.bootstrap_port);
+    pods.ready().into_values().map(line).collect()
+}
+
+#[test]
+fn only_ready_selected_pods_with_an_address_are_engines() {
+    let pods = pods(&[
+        pod("v4", "10.0.0.1"),
+        with(pod("v6", "fd00::2"), "metadata.labels", json!({"app": "llm", "role": "prefill"})),
+        unready(pod("loading", "10.0.0.3")),
+        with(pod("stopping", "10.0.0.4"), "metadata.deletionTimestamp", "2026-01-01T00:00:00Z".into()),
+        with(pod("evicted", "10.0.0.5"), "status.phase", "Failed".into()),
+        with(pod("other", "10.0.0.6"), "metadata.labels", json!({"app": "web"})),
+        pod("unscheduled", ""),
+    ]);
+    assert_eq!(ready(&pods), ["v4 both 10.0.0.1:8000 None", "v6 prefill [fd00::2]:8000 None"]);
+    let unready = Vec::from_iter(pods.unready(&pods.ready()).iter().map(ToString::to_string));
+    assert_eq!(unready, ["10.0.0.3:8000", "10.0.0.4:8000"]);
+    assert_eq!(PodState::ALL.map(|state| pods.count(EngineRole::Both, state)), [1, 2, 1]);
+    assert_eq!(pods.notes(&config(), "ns"), [""; 0]);
+}
+
+#[test]
+fn annotations_name_the_ports() {
+    let cases: [(Value, &[&str], &str); 6] = [
+        (json!({"vllm.ai/bootstrap-port": "9"}), &["p 8000 Some(9)"], ""),
+        (json!({WORKER_PORTS: "1, 2,1", BOOTSTRAP_PORTS[0]: "9"}), &["p-1 1 Some(9)", "p-2 2 Some(9)"], ""),
+        (json!({WORKER_PORTS: "2,1", BOOTSTRAP_PORTS[0]: "8,9"}), &["p-1 1 Some(9)", "p-2 2 Some(8)"], ""),
+        (json!({WORKER_PORTS: "1", BOOTSTRAP_PORTS[0]: "8,9"}), &["p 1 None"], "pod p has 2 ports in sglang.ai"),
+        (json!({WORKER_PORTS: "1,http"}), &["p 8000 None"], "pod p has smg.ai/worker-ports: \"1,http\""),
+        (json!({BOOTSTRAP_PORTS[0]: "0"}), &["p 8000 None"], "pod p has sglang.ai/bootstrap-port: \"0\""),
+    ];
+    for (annotations, engines, note) in cases {
+        let prefill = with(pod("p", "10.0.0.1"), "metadata.labels", json!({"app": "llm", "role": "prefill"}));
+        let pods = pods(&[with(prefill, "metadata.annotations", annotations)]);
+        assert_eq!(Vec::from_iter(ready(&pods).iter().map(|it| it.replace("prefill 10.0.0.1:", ""))), engines);
+        let found = pods.notes(&config(), "ns").into_iter().find(|it| it.starts_with("pod ")).unwrap_or_default();
+        assert!(found.starts_with(note) && found.is_empty() == note.is_empty(), "{found}");
+    }
+}
+
+#[test]
+fn a_forgotten_port_is_named() {
+    let object = with(pod("a", "10.0.0.1"), "spec.containers", json!([{"ports": [{"containerPort": 30000}]}]));
+    let config = toml::from_str("selector = 'app=llm'").unwrap();
+    let pod = Pod::select(&config, &serde_json::from_value(object).unwrap()).unwrap();
+    assert_eq!(pod.engines[0].socket.port(), 80);
+    assert!(pod.problem.unwrap().contains("declares port 30000"));
+}
+
+#[test]
+fn selectors_without_engines_are_named() {
+    let expected = [
+        "no pod in the namespace ns matches --prefill-selector app=llm,role=prefill; compare with \
+         `kubectl -n ns get pods --show-labels`",
+        "no pod that matches --selector app=llm is ready; see `kubectl -n ns get pods -l app=llm`",
+    ];
+    assert_eq!(pods(&[unready(pod("a", "10.0.0.1"))]).notes(&config(), "ns"), expected);
+}
+
+#[test]
+fn every_event_advances_the_version_but_only_some_are_changes() {
+    let (mut pods, a) = (Pods::default(), pod("a", "10.0.0.1"));
+    let relabelled = with(a.clone(), "metadata.labels", json!({"app": "debug"}));
+    for (version, (kind, object, is_change, engines)) in [
+        ("ADDED", a.clone(), true, 1),
+        ("MODIFIED", with(a.clone(), "metadata.annotations", json!({"note": "x"})), false, 1),
+        ("BOOKMARK", json!({}), false, 1),
+        ("MODIFIED", relabelled.clone(), true, 0),
+        ("DELETED", relabelled, false, 0),
+        ("ADDED", a.clone(), true, 1),
+        ("DELETED", a, true, 0),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let object = with(object, "metadata.resourceVersion", version.to_string().into());
+        assert_eq!((apply(&mut pods, kind, &object), pods.ready().len()), (is_change, engines), "{version}");
+        assert_eq!(pods.resource_version(), version.to_string());
+    }
+}
+
+#[test]
+fn an_engine_is_gone_when_its_incarnation_or_its_address_is() {
+    let a = with(pod("a", "10.0.0.1"), "metadata.creationTimestamp", "2026-01-02T00:00:00Z".into());
+    let created = |name, time: &str| with(pod(name, "10.0.0.1"), "metadata.creationTimestamp", time.into());
+    for (later, is_gone) in [
+        (vec![unready(a.clone())], false),
+        (vec![a.clone(), created("older", "2026-01-01T00:00:00Z")], false),
+        (vec![a.clone(), created("0-newer", "2026-01-03T00:00:00Z")], true),
+        (vec![with(a.clone(), "metadata.uid", "recreated".into())], true),
+        (vec![with(a.clone(), "status.containerStatuses", json!([{"restartCount": 1}]))], true),
+        (vec![], true),
+    ] {
+        let (mut served, before, after) = (Served::default(), pods(std::slice::from_ref(&a)), pods(&later));
+        assert_eq!(served.update(&before, &before.ready()), []);
+        assert_eq!(served.update(&after, &after.ready()).len(), usize::from(is_gone), "{later:?}");
+        assert_eq!(served.update(&after, &after.ready()), []);
+        assert_eq!(served.into_sockets().len(), later.len().min(1));
+    }
+}
+
+#[test]
+fn pods_beyond_the_limit_are_counted() {
+    let mut pods = pods(&Vec::from_iter((0..MAX_PODS + 2).map(|number| pod(&number.to_string(), ""))));
+    assert_eq!((pods.by_name.len(), pods.take_overflow()), (MAX_PODS, 2));
+    assert!(apply(&mut pods, "MODIFIED", &pod("0", "10.0.0.1")));
+    assert_eq!((pods.ready().len(), pods.take_overflow()), (1, 0));
+}
