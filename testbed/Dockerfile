@@ -1,6 +1,7 @@
 # Seam's image where public images can be pulled and Rust is not installed.
 # `testbed/packages/image` says what is in it, and makes the same without a registry.
 FROM rust:1.95-bookworm AS build
+RUN apt-get update && apt-get install --yes --no-install-recommends python3
 WORKDIR /src
 COPY . .
 # The commit that the programs name; without it they name a hash of their sources.

@@ -6,6 +6,13 @@ top=$(cd "$packages/../.." && pwd)
 out=$top/target/packages
 PROGRAMS=(seam-agent seamctl)
 
+# Cargo's options for the programs' features. Prebuilt programs may have any, unless SEAM_FEATURES names them.
+if [ -n "${SEAM_BIN:-}" ] && [ -z "${SEAM_FEATURES:-}" ]; then
+    FEATURES=(--all-features)
+else
+    FEATURES=(--features "${SEAM_FEATURES:-default}")
+fi
+
 # A package must not depend on who makes it.
 umask 022
 export LC_ALL=C.UTF-8
@@ -32,7 +39,7 @@ take_programs() {
     need strip binutils
     if [ -z "$from" ]; then
         command -v cargo >/dev/null || fail "cargo is not installed, and SEAM_BIN names no folder with the programs"
-        (cd "$top" && cargo build --locked --profile "$profile" --bins --target-dir target)
+        (cd "$top" && cargo build --locked --profile "$profile" "${FEATURES[@]}" --bins --target-dir target)
         from=$top/target/${profile/#dev/debug}
     fi
     mkdir -p "$into"
@@ -42,6 +49,13 @@ take_programs() {
     done
     version=$(version_of "$into/seamctl")
     [ "$(version_of "$into/seam-agent")" = "$version" ] || fail "the programs in $from are of two versions"
+}
+
+# Writes the licence texts of what the programs link statically into a folder.
+take_licences() {
+    need python3 python3
+    command -v cargo >/dev/null || fail "cargo is not installed; it is needed to find the licences of the crates"
+    python3 -B "$packages/licences.py" "$1" "${FEATURES[@]}" || fail "cannot collect the licence texts"
 }
 
 # 0.2.0 of "seamctl 0.2.0+bf8f689b4abb".

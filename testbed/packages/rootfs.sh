@@ -15,7 +15,7 @@ seam_rootfs() {
     with_shell "$root"
     printf '%s\n' root:x:0:0::/:/bin/sh "seam:x:$IMAGE_USER:$IMAGE_USER::/var/lib/seam:/bin/sh" >"$root/etc/passwd"
     printf '%s\n' root:x:0: "seam:x:$IMAGE_USER:" >"$root/etc/group"
-    install -D -m 644 "$top/LICENSE" "$root/usr/share/doc/seam/LICENSE"
+    with_licences "$root"
     archive "$root" "$1" etc/seam var/lib/seam
 }
 
@@ -50,7 +50,6 @@ with_authorities() {
     unpack ca-certificates
     mkdir -p "$root/etc/ssl/certs"
     awk 1 "$work"/ca-certificates/usr/share/ca-certificates/mozilla/*.crt >"$root/etc/ssl/certs/ca-certificates.crt"
-    install -D -m 644 {"$work/ca-certificates","$root"}/usr/share/doc/ca-certificates/copyright
 }
 
 # Health checks, and the scripts that write configurations under Compose and Kubernetes, run in this image.
@@ -61,7 +60,39 @@ with_shell() {
     for program in sh base64 cat cp head ls mkdir sed tr; do
         ln -s busybox "$root/bin/$program"
     done
-    install -D -m 644 {"$work/busybox-static","$root"}/usr/share/doc/busybox-static/copyright
+}
+
+# Adds the licences of Seam, of its crates, and of the Debian packages that the image's other files come from.
+# DEBIAN-SOURCES.txt names the source of each such package, which the GPL and the LGPL ask for.
+with_licences() {
+    local root=$1 docs=$1/usr/share/doc library package licence
+    local format='${Package}: ${source:Package} ${source:Version}\n'
+    take_licences "$docs/seam"
+    install -m 644 "$top/LICENSE" "$docs/seam/LICENSE"
+    {
+        for package in ca-certificates busybox-static; do
+            install -D -m 644 {"$work/$package","$root"}"/usr/share/doc/$package/copyright"
+            dpkg-deb --show --showformat="$format" "$work/$package"_*.deb
+        done
+        while read -r library; do
+            package=$(package_of "$library") || fail "$library is from no Debian package, so its licence is unknown"
+            install -D -m 644 {,"$root"}"/usr/share/doc/${package%:*}/copyright"
+            dpkg-query --show --showformat="$format" "$package"
+        done < <(find "$root" -type f -name '*.so*' -printf '/%P\n')
+    } >"$work/sources"
+    sort -u "$work/sources" >"$docs/seam/DEBIAN-SOURCES.txt"
+    # Debian's copyright files refer to these instead of quoting them.
+    for licence in /usr/share/common-licenses/*; do
+        if grep -qwF "$licence" "$docs"/*/copyright; then install -D -m 644 "$licence" "$root$licence"; fi
+    done
+}
+
+# Prints the installed package that has a file. With a merged /usr, dpkg knows a file by only one of its two paths.
+package_of() {
+    local real
+    real=$(realpath "$1")
+    { dpkg-query --search "$real" || dpkg-query --search "${real#/usr}"; } 2>/dev/null |
+        sed -n '/^diversion /!s/: .*//p' | grep .
 }
 
 # Unpacks the newest Debian package of a name into $work/NAME; nothing is installed. Lists of packages that are
