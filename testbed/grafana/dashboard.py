@@ -60,6 +60,12 @@ ROWS = [
          {"none": NO_GATEWAY}),
         ("timeseries", "Engines that are up, and not dead, asleep or stuck", [("max by (node, kind) (seam_engine_up)", "{{node}} {{kind}}")],
          {"max": 1, "none": "no agent reads an engine"}),
+        ("timeseries", "Discovered pods", [("max by (role, state) (seam_discovery_pods)", "{{role}} {{state}}")],
+         {"none": "no discovery"}),
+        ("timeseries", "Gateways whose watch of pods works", [("min by (node) (seam_discovery_up)", "{{node}}")],
+         {"max": 1, "none": "no discovery"}),
+        ("timeseries", "Failed requests to the Kubernetes API server",
+         [(news("reason", "seam_discovery_errors_total"), "{{reason}}")], {"none": "0"}),
     ]),
     ("Which path is bad, and whose fault is it?", [
         ("heatline", "Severity of every path", [("seam:path_severity:max", "{{node}} to {{peer}} {{rail}}")], {}),
