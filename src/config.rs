@@ -12,6 +12,7 @@ mod gateway;
 pub mod plan;
 mod policy_file;
 mod reader;
+mod secret;
 mod sections;
 pub(crate) mod source;
 mod suggest;
@@ -122,17 +123,17 @@ impl Config {
     /// across keys are checked once every key can be read.
     pub fn from_toml(text: &str, origin: &str) -> Result<Self, ConfigError> {
         let document = reader::read::<Self>(text, origin)?;
-        let (config, problems) = Self::settle(&document);
+        let (config, problems) = Self::settle(&document, false);
         if problems.is_empty() { Ok(config) } else { Err(document.refuse(problems)) }
     }
 
     /// Fills in the defaults that depend on other keys, and checks the result.
-    fn settle(document: &reader::Document<'_, Self>) -> (Self, Vec<Problem>) {
+    fn settle(document: &reader::Document<'_, Self>, has_secret: bool) -> (Self, Vec<Problem>) {
         let mut config = document.value.clone();
         config.policy.settle(document.names(policy_file::PRS_LIMIT));
         let missing = config.settle_engine(|key| document.names(key));
         // What is missing would be out of its range, too.
-        let problems = if missing.is_empty() { check::check(&config) } else { missing };
+        let problems = if missing.is_empty() { check::check(&config, has_secret) } else { missing };
         (config, problems)
     }
 
@@ -150,7 +151,7 @@ impl Config {
     /// # Errors
     /// Every problem found.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        let problems = check::check(self);
+        let problems = check::check(self, false);
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { origin: "configuration".to_owned(), problems }) }
     }
 

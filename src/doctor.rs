@@ -1,7 +1,7 @@
 //! What this host can do, and what a configuration asks of it that it cannot: one finding a line, each
 //! with its remedy. Nothing is changed, and nothing stays open.
 
-mod configured;
+pub(crate) mod configured;
 pub(crate) mod engine;
 mod host;
 

@@ -63,6 +63,8 @@ pub mod unstable {
     #[cfg(feature = "agent")]
     pub use crate::agent::launch::{first_statuses, reload, shutdown_timeout, start};
     #[cfg(feature = "agent")]
+    pub use crate::agent::reload::files::FileWatcher;
+    #[cfg(feature = "agent")]
     pub use crate::agent::service::engines::NewEngine;
     #[cfg(feature = "agent")]
     pub use crate::config::agent::AgentConfig;
@@ -70,9 +72,13 @@ pub mod unstable {
     pub use crate::config::source::ConfigSource;
     pub use crate::console::unknown::{AssumedGbps, known_kv_bytes};
     #[cfg(feature = "agent")]
+    pub use crate::doctor::configured::examine_secret;
+    #[cfg(feature = "agent")]
     pub use crate::doctor::engine::examine_all as examine_engines;
     #[cfg(feature = "agent")]
     pub use crate::engines::mock;
+    #[cfg(feature = "agent")]
+    pub use crate::net::secret::{InvalidSecret, Secrets};
     #[cfg(feature = "agent")]
     pub use crate::replay::costs::{gateway_costs, retry_item};
 

@@ -9,12 +9,15 @@ mod endpoint;
 pub(crate) mod frame;
 mod host_port;
 mod reset;
+pub(crate) mod secret;
 mod tls;
 
 pub use endpoint::{Connection, Endpoint, EndpointCounters, EndpointOptions, NetError, RenewError, Traffic};
 pub(crate) use host_port::reaches;
 pub use host_port::{Advertised, DEFAULT_MESH_PORT, HostPort, InvalidHostPort};
 pub use reset::ResetSecret;
+pub(crate) use secret::Secrets;
+pub(crate) use tls::MAX_RENEWAL_INTERVAL;
 pub use tls::{NodeIdentity, TlsError};
 
 pub(crate) use quinn::{ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};

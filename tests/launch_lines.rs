@@ -2,12 +2,18 @@
 #![cfg(feature = "agent")]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
+#[path = "launch_lines/certificates.rs"]
+mod certificates;
 #[path = "gateway/client.rs"]
 #[allow(dead_code, reason = "each test file uses its own part")]
 mod client;
 #[path = "agents/common.rs"]
 #[allow(dead_code, reason = "each test file uses its own part")]
 mod common;
+#[path = "agents/ports.rs"]
+mod ports;
+#[path = "launch_lines/secret.rs"]
+mod secret;
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -15,7 +21,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use seam::unstable::mock::{Engine, Faults, Kind, Leg, Options, Role, expected_text};
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use client::{get, post};
@@ -32,12 +38,17 @@ struct Gateway {
 
 impl Gateway {
     fn spawn(line: &str) -> Self {
+        Self::spawn_with(line, &[])
+    }
+
+    fn spawn_with(line: &str, env: &[(&str, &str)]) -> Self {
         let dir = TempDir::new().unwrap();
         let home = dir.path().join("home");
         fs::create_dir(&home).unwrap();
         fs::set_permissions(&home, Permissions::from_mode(0o555)).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_seam-agent"));
         command.args(line.split_whitespace()).current_dir(&home).env_clear().env("HOME", &home).env("TMPDIR", &home);
+        command.envs(env.iter().copied());
         let output = |name| File::create(dir.path().join(name)).unwrap();
         let child = command.stdin(Stdio::null()).stdout(output("stdout")).stderr(output("stderr")).spawn().unwrap();
         Self { child, dir }
@@ -49,7 +60,7 @@ impl Gateway {
         until("the banner is printed", async || {
             assert_eq!(gateway.child.try_wait().unwrap(), None, "{}", gateway.log());
             let banner = gateway.banner();
-            let Some((_, engines)) = banner.split_once("\nEngines") else { return false };
+            let Some((_, engines)) = banner.split_once("\nEngines") else { return banner.starts_with("Agent") };
             let count = engines.split_whitespace().nth(2).and_then(|count| count.parse().ok()).unwrap_or(0);
             engines.matches('\n').count() > count
         })

@@ -1,16 +1,20 @@
 //! A configuration file that is read anew while the agent runs: what of it holds from then on, what
 //! only the next start takes, and how every actor is told.
 
+pub(crate) mod files;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{Agent, engine, gateway, identity, settings};
+use super::mesh::MeshHandle;
+use super::start::load_identity;
+use super::{Agent, engine, gateway, settings};
 use crate::agent::serve::api::{Access, ApiError};
 use crate::config::{AgentConfig, ConfigError, ConfigSource, GatewayConfig, TransferConfig};
 use crate::console::{Kind, names};
-use crate::net::{RenewError, TlsError};
+use crate::net::{NodeIdentity, RenewError, TlsError};
 use crate::{health, ledger, policy};
 
 /// What came of reading the file anew. Keys are written as in the file, `section.key`.
@@ -78,9 +82,8 @@ impl Agent {
 
     async fn take(&self, source: ConfigSource) -> Result<Reloaded, ReloadError> {
         let old = self.config.borrow().clone();
-        let was = old.clone();
-        // A disk that hangs must not stop the runtime, which may have one thread.
-        let read = tokio::task::spawn_blocking(move || {
+        let (was, presented) = (old.clone(), self.identity());
+        let read = read_files(move || {
             let new = source.load()?;
             let config = running(&was, &new);
             config.validate()?;
@@ -88,20 +91,14 @@ impl Agent {
             let clients = gateway::ClientAccess::load(&config)?;
             let engines = (engine::credentials::load_all(&config.hosted_engines())?, engine::direct::load(&config)?);
             // A throw-away identity is made at the start and kept.
-            let identity = (!config.tls.dev).then(|| identity(&config)).transpose()?;
+            let identity = (!config.tls.dev).then(|| load_identity(&config, presented.as_ref())).transpose()?;
             Ok::<_, ReloadError>((new, config, access, clients, engines, identity))
         });
-        let read = read.await.unwrap_or_else(|ended| std::panic::resume_unwind(ended.into_panic()));
-        let (new, config, access, clients, (hosted_credentials, direct), identity) = read?;
+        let (new, config, access, clients, (hosted_credentials, direct), identity) = read.await?;
         // An order that is carried out meanwhile would tell the policy the old configuration.
         let _paused = self.links.console.orders.paused().await;
         if let Some(identity) = identity {
-            if let Some(mesh) = self.links.mesh.get() {
-                mesh.set_identity(&identity)?;
-            }
-            if let Some(rails) = self.links.rails.get() {
-                rails.set_identity(&identity)?;
-            }
+            self.set_identity(&identity)?;
         }
         self.api.set_access(access);
         if let Some(gateway) = self.links.gateway.get() {
@@ -127,6 +124,33 @@ impl Agent {
         self.reloads.fetch_add(1, Ordering::Relaxed);
         Ok(reloaded)
     }
+
+    fn identity(&self) -> Option<NodeIdentity> {
+        self.links.mesh.get().map(MeshHandle::identity)
+    }
+
+    fn set_identity(&self, identity: &NodeIdentity) -> Result<(), RenewError> {
+        let before = self.identity();
+        if let Some(mesh) = self.links.mesh.get() {
+            mesh.set_identity(identity)?;
+        }
+        if let Some(rails) = self.links.rails.get() {
+            rails.set_identity(identity)?;
+        }
+        match before.as_ref().and_then(NodeIdentity::secrets).zip(identity.secrets()) {
+            Some((old, new)) if !old.overlaps(new) => tracing::warn!(
+                "the cluster secret was replaced in one step: {new}; agents that still have the old one are cut off"
+            ),
+            Some((old, new)) if old != new => tracing::info!("the cluster secret changed: {new}"),
+            Some(_) | None => {}
+        }
+        Ok(())
+    }
+}
+
+/// A disk that hangs must not stop the runtime, which may have one thread.
+async fn read_files<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(read).await.unwrap_or_else(|ended| std::panic::resume_unwind(ended.into_panic()))
 }
 
 /// What holds in an agent that was started with `old` once it has read `new`.
@@ -152,7 +176,7 @@ fn running(old: &AgentConfig, new: &AgentConfig) -> AgentConfig {
     if let (Some(gateway), Some(new)) = (&mut config.gateway, &new.gateway) {
         *gateway = GatewayConfig { bind: gateway.bind, drain: gateway.drain, ..new.clone() };
     }
-    if !old.tls.dev && !new.tls.dev {
+    if old.tls.cert.is_some() && new.tls.cert.is_some() {
         config.tls = new.tls.clone();
     }
     if let (Some(decode), Some(new)) = (&mut config.decode, &new.decode) {

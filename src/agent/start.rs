@@ -59,16 +59,27 @@ pub(super) async fn serve_api(
 }
 
 pub(super) fn identity(config: &AgentConfig) -> Result<NodeIdentity, TlsError> {
+    let identity = load_identity(config, None)?;
+    if let Some(secrets) = identity.secrets() {
+        tracing::info!("loaded the cluster secret: {secrets}");
+    }
+    if config.fallbacks.no_data_dir {
+        return Ok(identity);
+    }
+    Ok(identity.with_reset_secret(ResetSecret::load_or_create(&config.node.data_dir)?))
+}
+
+/// Reads the credentials that `config` names. A certificate from a secret keeps the key of `previous`.
+pub(super) fn load_identity(config: &AgentConfig, previous: Option<&NodeIdentity>) -> Result<NodeIdentity, TlsError> {
     let (cluster, node) = (config.node.cluster.as_str(), &config.node.name);
-    let identity = match config.credentials() {
+    if let Some(secrets) = config.secrets()? {
+        return NodeIdentity::from_secrets(cluster, node, &secrets, previous);
+    }
+    match config.credentials() {
         Credentials::Files { ca, cert, key } => NodeIdentity::load(cluster, node, &ca, &cert, &key),
         Credentials::Dev { .. } if config.fallbacks.private_ca => NodeIdentity::private(cluster, node),
         Credentials::Dev { dir } => NodeIdentity::dev(cluster, node, &dir),
-    };
-    if config.fallbacks.no_data_dir {
-        return identity;
     }
-    Ok(identity?.with_reset_secret(ResetSecret::load_or_create(&config.node.data_dir)?))
 }
 
 pub(super) async fn start_mesh(

@@ -7,13 +7,15 @@ use serde::Deserialize;
 
 use super::engines::derived_name;
 use super::gateway::{GatewayOptions, Span};
+use super::secret::{SECRET_VARIABLE, TlsOptions};
 use super::source::Fallbacks;
 use super::{Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, check, reader};
 use crate::model::{RailName, Role};
+use crate::net::Secrets;
 use crate::routing::Rules;
 
 /// The keys that [`Config`] does not have.
-pub(super) const ADDED_KEYS: [&str; 15] = [
+pub(super) const ADDED_KEYS: [&str; 17] = [
     "engines",
     "gateway.policy",
     "gateway.prefill_policy",
@@ -29,6 +31,8 @@ pub(super) const ADDED_KEYS: [&str; 15] = [
     "gateway.idle_timeout",
     "gateway.tls",
     "gateway.discovery",
+    "tls.secret_file",
+    "tls.renew_every",
 ];
 
 /// [`ADDED_KEYS`], and whether `decode.max_sessions` is set. All other keys are skipped.
@@ -38,6 +42,7 @@ struct Added {
     engines: Vec<EngineEntry>,
     gateway: GatewayOptions,
     decode: SessionLimit,
+    tls: TlsOptions,
 }
 
 #[derive(Default, Deserialize)]
@@ -52,6 +57,9 @@ pub struct AgentConfig {
     pub(crate) base: Config,
     pub(crate) engines: Vec<EngineEntry>,
     pub(crate) gateway_options: GatewayOptions,
+    pub(crate) tls_options: TlsOptions,
+    /// From the environment, unless `[tls]` names other credentials.
+    pub(super) env_secrets: Option<Secrets>,
     /// `decode.max_sessions`, if the text sets it.
     pub(crate) max_sessions: Option<u32>,
     /// Whether `gateway.local_below_tokens` is set. If it is not, cost decides whether a request is split.
@@ -62,7 +70,7 @@ pub struct AgentConfig {
     pub(crate) rails_with_bandwidth: Vec<RailName>,
     /// `base.engine` only stands for the first of `engines` that this agent hosts.
     pub(crate) has_implied_engine: bool,
-    /// Entries of `engines` that were left out, and why.
+    /// What was left out or ignored, and why.
     pub warnings: Vec<String>,
     /// Where it came from, for a reload.
     pub(crate) source: ConfigSource,
@@ -88,6 +96,8 @@ impl From<Config> for AgentConfig {
             base,
             engines: Vec::new(),
             gateway_options: GatewayOptions::default(),
+            tls_options: TlsOptions::default(),
+            env_secrets: None,
             has_implied_engine: false,
             warnings: Vec::new(),
             source: ConfigSource::default(),
@@ -104,12 +114,14 @@ fn rails_with_bandwidth(text: &str) -> Vec<RailName> {
 }
 
 impl AgentConfig {
-    /// Reads a file.
+    /// Reads a file, and the secret in the environment.
     ///
     /// # Errors
     /// The file cannot be read, or as [`from_toml`](Self::from_toml).
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        ConfigSource::file(path).load()
+        let mut source = ConfigSource::file(path);
+        source.read_env()?;
+        source.load()
     }
 
     /// Parses `text`; `origin` names it in errors.
@@ -117,9 +129,13 @@ impl AgentConfig {
     /// # Errors
     /// Every problem found.
     pub fn from_toml(text: &str, origin: &str) -> Result<Self, ConfigError> {
+        Self::parse(text, origin, None)
+    }
+
+    pub(super) fn parse(text: &str, origin: &str, env_secrets: Option<&Secrets>) -> Result<Self, ConfigError> {
         let added = reader::read::<Added>(text, origin);
         let skipped = ADDED_KEYS.into_iter().chain(is_gateway_with_session_limit(text).then_some("decode"));
-        let (Added { engines, gateway, decode }, mut document) =
+        let (Added { engines, gateway, decode, tls }, mut document) =
             match (added, reader::read_without(text, origin, skipped)) {
                 (Ok(added), Ok(base)) => (added.value, base),
                 (added, base) => return Err(ConfigError::merge(origin, base.err().into_iter().chain(added.err()))),
@@ -128,10 +144,17 @@ impl AgentConfig {
         let first_hosted = engines.iter().find(|entry| base.has_role(entry.mesh_role()));
         let has_implied_engine = base.engine.is_none() && first_hosted.is_some();
         base.engine = base.engine.take().or_else(|| first_hosted.map(EngineEntry::to_section));
-        let (base, mut problems) = Config::settle(&document);
+        let ignores_env = base.tls.names_certificates() || tls.secret_file.is_some();
+        let warning = || format!("ignoring {SECRET_VARIABLE}: the configuration names other credentials in [tls]");
+        let warnings = Vec::from_iter(env_secrets.filter(|_| ignores_env).map(|_| warning()));
+        let env_secrets = env_secrets.filter(|_| !ignores_env).cloned();
+        let (base, mut problems) = Config::settle(&document, tls.secret_file.is_some() || env_secrets.is_some());
         let mut config = Self {
             engines,
             gateway_options: gateway,
+            tls_options: tls,
+            env_secrets,
+            warnings,
             max_sessions: decode.max_sessions,
             has_split_threshold: document.names("gateway.local_below_tokens"),
             has_pool: document.names("decode.pool"),
@@ -176,8 +199,10 @@ impl AgentConfig {
     pub fn to_toml(&self) -> String {
         let text = self.base.to_toml();
         let has_own_limit = self.base.decode.is_none() && self.max_sessions.is_some();
-        let has_added_keys =
-            !self.engines.is_empty() || self.gateway_options != GatewayOptions::default() || has_own_limit;
+        let has_added_keys = !self.engines.is_empty()
+            || self.gateway_options != GatewayOptions::default()
+            || self.tls_options != TlsOptions::default()
+            || has_own_limit;
         let has_unset_keys = self.rules().splits_by_cost || (self.base.decode.is_some() && !self.has_pool);
         if !has_added_keys && !has_unset_keys {
             return text;
@@ -195,6 +220,9 @@ impl AgentConfig {
                 if !self.has_split_threshold {
                     gateway.remove("local_below_tokens");
                 }
+            }
+            if let Some(toml::Value::Table(tls)) = table.get_mut("tls") {
+                tls.extend(toml::Table::try_from(&self.tls_options).ok()?);
             }
             if let Some(toml::Value::Table(decode)) = table.get_mut("decode").filter(|_| !self.has_pool) {
                 decode.remove("pool");
@@ -285,6 +313,9 @@ impl AgentConfig {
             self.engines = kept.chain(new.engines.iter().filter(|entry| !self.hosts(entry))).cloned().collect();
         }
         self.gateway_options.clone_from(&new.gateway_options);
+        if self.uses_secret() && new.uses_secret() {
+            (self.tls_options, self.env_secrets) = (new.tls_options.clone(), new.env_secrets.clone());
+        }
         // A gateway whose section was removed keeps its settings until the next start.
         if new.gateway.is_some() {
             self.has_split_threshold = new.has_split_threshold;
@@ -297,8 +328,8 @@ impl AgentConfig {
 
     /// Checks a configuration that a reload has put together.
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
-        self.base.validate()?;
-        let problems = check::check_added(self);
+        let mut problems = check::check(&self.base, self.uses_secret());
+        problems.extend(check::check_added(self));
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { origin: "configuration".to_owned(), problems }) }
     }
 }

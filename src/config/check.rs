@@ -8,11 +8,12 @@ use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
+use super::gateway::Span;
 use super::{AgentConfig, Config, EngineEntry, EngineKind, PolicyConfig, Problem, RailConfig, format_size};
 use crate::health::Thresholds;
 use crate::health::score::ThresholdField;
 use crate::model::{BackendKind, Mover, NodeName, PAGE_BYTES, Profile, Role};
-use crate::net::HostPort;
+use crate::net::{HostPort, MAX_RENEWAL_INTERVAL, Secrets};
 use crate::transport::mock::{Faults, InvalidFaults};
 
 const MAX_SEEDS: usize = 64;
@@ -29,12 +30,12 @@ const FILE_BYTES: (u64, u64) = (64 << 10, 4 << 30);
 /// still write: it waits 3 s for what it gave up, and its library gives up the peer up to 5 s after that.
 const LEAST_OPEN_FENCE: Duration = Duration::from_secs(10);
 
-/// Everything that is wrong with `config`.
-pub(super) fn check(config: &Config) -> Vec<Problem> {
+/// Everything that is wrong with `config`, which does not know itself whether the agent has a cluster secret.
+pub(super) fn check(config: &Config, has_secret: bool) -> Vec<Problem> {
     let mut checks = Checks::default();
     node(&mut checks, config);
     mesh(&mut checks, config);
-    tls(&mut checks, config);
+    tls(&mut checks, config, has_secret);
     api(&mut checks, config);
     serving::engine(&mut checks, config);
     serving::gateway(&mut checks, config);
@@ -54,6 +55,7 @@ pub(super) fn check(config: &Config) -> Vec<Problem> {
 pub(super) fn check_added(config: &AgentConfig) -> Vec<Problem> {
     let mut checks = Checks::default();
     serving::added(&mut checks, config);
+    secret(&mut checks, config);
     checks.0
 }
 
@@ -144,11 +146,15 @@ fn mesh(checks: &mut Checks, config: &Config) {
     }
 }
 
-fn tls(checks: &mut Checks, config: &Config) {
+fn tls(checks: &mut Checks, config: &Config, has_secret: bool) {
     let tls = &config.tls;
     let files = [("tls.ca", &tls.ca), ("tls.cert", &tls.cert), ("tls.key", &tls.key)];
     let given = files.iter().filter(|(_, path)| path.is_some()).count();
-    if tls.dev {
+    if has_secret {
+        checks.require(!tls.names_certificates(), "tls.secret_file", || {
+            "found beside tls.dev, tls.ca, tls.cert or tls.key; allowed only one kind of credentials".to_owned()
+        });
+    } else if tls.dev {
         checks.require(given == 0, "tls.dev", || {
             "found true beside tls.ca, tls.cert or tls.key; allowed either dev = true or the three files".to_owned()
         });
@@ -159,7 +165,9 @@ fn tls(checks: &mut Checks, config: &Config) {
                 .to_owned()
         });
     } else if given == 0 {
-        checks.refuse("tls", "found neither dev = true nor the files ca, cert and key; make them with `seamctl certs`");
+        let detail = "found neither dev = true nor the files ca, cert and key, nor a secret; make one with `seamctl secret`, \
+                      and give it by secret_file or SEAM_SECRET";
+        checks.refuse("tls", detail);
     } else {
         for (key, _) in files.iter().filter(|(_, path)| path.is_none()) {
             checks.refuse(*key, "the key is missing: ca, cert and key belong together");
@@ -168,6 +176,24 @@ fn tls(checks: &mut Checks, config: &Config) {
     checks.require(tls.dev || tls.dev_dir.is_none(), "tls.dev_dir", || {
         "found without dev = true; it has no meaning then".to_owned()
     });
+}
+
+fn secret(checks: &mut Checks, config: &AgentConfig) {
+    if let Some(path) = &config.tls_options.secret_file {
+        let text = path.to_string_lossy();
+        checks.require(!text.is_empty(), "tls.secret_file", || "found \"\", allowed the path of a file".to_owned());
+        // A path is logged and printed.
+        let is_secret = text.split_whitespace().any(|word| word.parse::<Secrets>().is_ok());
+        checks.require(!is_secret, "tls.secret_file", || {
+            "found a secret, allowed the path of a file; SEAM_SECRET takes the secret itself".to_owned()
+        });
+    }
+    if let Some(Span(interval)) = config.tls_options.renew_every {
+        checks.lasts("tls.renew_every", interval, SECOND, MAX_RENEWAL_INTERVAL);
+        checks.require(config.uses_secret(), "tls.renew_every", || {
+            "found without a secret; only certificates from a secret are renewed by the agent".to_owned()
+        });
+    }
 }
 
 fn api(checks: &mut Checks, config: &Config) {

@@ -1,39 +1,35 @@
 //! Where a configuration comes from: a file, the command line, or both.
 
+mod defaults;
+
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
+use super::secret::SECRET_VARIABLE;
 use super::{AgentConfig, ConfigError, EngineEntry, EngineUrl, GatewayConfig, Problem, check, read_file};
-use crate::model::NodeName;
+use crate::net::Secrets;
 use crate::routing::EngineRole;
+pub(crate) use defaults::Fallbacks;
 
 const COMMAND_LINE: &str = "command line";
 
 /// A file, and the flags that override it.
 #[derive(Clone, Debug, Default)]
 pub struct ConfigSource {
-    /// Without one, the agent is a gateway that needs no certificate and writes nothing.
+    /// Without one, the agent needs no certificate and writes nothing.
     pub file: Option<PathBuf>,
     /// The gateway's IP address.
     pub host: Option<IpAddr>,
     /// The gateway's port.
     pub port: Option<u16>,
     engines: Vec<Table>,
+    /// Engines that the agent reports to the mesh. Unlike `engines`, they do not make it a gateway.
+    hosted: Vec<Table>,
+    env_secrets: Option<Secrets>,
     /// Dotted keys with their values, in order.
     settings: Vec<(String, Value)>,
-}
-
-/// What an agent without a file does in place of keys that are not set.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Fallbacks {
-    /// It stores nothing.
-    pub(crate) no_data_dir: bool,
-    /// Its certificate is from a CA that exists only in its memory, so nobody can join its mesh.
-    pub(crate) private_ca: bool,
-    /// Its API takes any free port if the default one is in use.
-    pub(crate) any_api_port: bool,
 }
 
 impl ConfigSource {
@@ -48,6 +44,22 @@ impl ConfigSource {
         let mut entry = engine_table(url, role, bootstrap_port);
         entry.extend(name.map(|name| ("name".to_owned(), name.into())));
         self.engines.push(entry);
+    }
+
+    /// Adds an entry to `[[engines]]` for an engine beside this agent. `node.roles` must cover its role.
+    pub fn add_hosted_engine(&mut self, url: &EngineUrl, role: EngineRole, bootstrap_port: Option<u16>) {
+        self.hosted.push(engine_table(url, role, bootstrap_port));
+    }
+
+    /// Takes the cluster secret from `SEAM_SECRET`, unless that is unset or empty.
+    ///
+    /// # Errors
+    /// It holds something else.
+    pub fn read_env(&mut self) -> Result<(), ConfigError> {
+        let text = std::env::var_os(SECRET_VARIABLE).filter(|text| !text.is_empty());
+        let secrets = text.map(|text| text.to_string_lossy().parse::<Secrets>()).transpose();
+        self.env_secrets = secrets.map_err(|error| ConfigError::of(SECRET_VARIABLE, "", error.to_string()))?;
+        Ok(())
     }
 
     /// Overrides a key, given as `KEY=VALUE`. The value is TOML, or else text.
@@ -67,7 +79,7 @@ impl ConfigSource {
     /// Whether it names any engine outside its file.
     #[must_use]
     pub fn has_engines(&self) -> bool {
-        !self.engines.is_empty()
+        !self.engines.is_empty() || !self.hosted.is_empty()
     }
 
     /// Reads the file, applies the overrides, and checks the result.
@@ -83,14 +95,20 @@ impl ConfigSource {
             self.host.is_some() || self.port.is_some() || self.has_engines() || !self.settings.is_empty();
         let Some(mut table) = text.parse::<Table>().ok().filter(|_| has_overrides || self.file.is_none()) else {
             // Errors keep their line numbers.
-            return Ok(AgentConfig { source: self.clone(), ..AgentConfig::from_toml(&text, &origin)? });
+            return Ok(AgentConfig {
+                source: self.clone(),
+                ..AgentConfig::parse(&text, &origin, self.env_secrets.as_ref())?
+            });
         };
         let origin = if self.file.is_some() { format!("{origin} and the {COMMAND_LINE}") } else { origin };
         let refuse = |key: &str, detail| ConfigError::of(&origin, key, detail);
         self.apply(&mut table).map_err(|(key, detail)| refuse(&key, detail))?;
-        let fallbacks = if self.file.is_none() { fill_in_gateway(&mut table) } else { Fallbacks::default() };
+        let fallbacks = match self.file {
+            Some(_) => Fallbacks::default(),
+            None => self.fill_in(&mut table, &defaults::ThisHost).map_err(|detail| refuse("", detail))?,
+        };
         let merged = toml::to_string(&table).map_err(|error| refuse("", error.to_string()))?;
-        match AgentConfig::from_toml(&merged, &origin) {
+        match AgentConfig::parse(&merged, &origin, self.env_secrets.as_ref()) {
             Ok(config) => Ok(AgentConfig { source: self.clone(), fallbacks, ..config }),
             Err(error) => Err(self.in_terms_of_flags(error)),
         }
@@ -114,7 +132,9 @@ impl ConfigSource {
             let listed = table.entry("engines").or_insert_with(|| Value::Array(Vec::new()));
             let listed = listed.as_array_mut().ok_or_else(|| ("engines".to_owned(), "allowed an array".to_owned()))?;
             let with_defaults = |own: &Table| Value::Table(defaults.clone().into_iter().chain(own.clone()).collect());
-            listed.extend(self.engines.iter().map(with_defaults));
+            listed.extend(self.engines.iter().chain(&self.hosted).map(with_defaults));
+        }
+        if !self.engines.is_empty() {
             table.entry("gateway").or_insert_with(|| Table::new().into());
         }
         if get(table, "gateway.discovery").is_some() {
@@ -209,29 +229,4 @@ fn get<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {
 fn gateway_bind(table: &Table) -> SocketAddr {
     let bind = get(table, "gateway.bind").and_then(Value::as_str).and_then(|bind| bind.parse().ok());
     bind.unwrap_or(GatewayConfig::default().bind)
-}
-
-/// Adds what a gateway without a file needs.
-fn fill_in_gateway(table: &mut Table) -> Fallbacks {
-    let lacks = |key| get(table, key).is_none();
-    let fallbacks =
-        Fallbacks { no_data_dir: lacks("node.data_dir"), private_ca: lacks("tls"), any_api_port: lacks("api.bind") };
-    let bind = gateway_bind(table);
-    let name = NodeName::sanitized(&format!("{}-{}", crate::setup::found::host_name(), bind.port()));
-    let mut defaults: Vec<(&str, Value)> = vec![
-        ("node.name", name.as_str().into()),
-        ("node.roles", vec!["router"].into()),
-        ("mesh.bind", "127.0.0.1:0".into()),
-        ("gateway.bind", bind.to_string().into()),
-    ];
-    defaults.extend(fallbacks.private_ca.then(|| ("tls.dev", true.into())));
-    // No load balancer has to notice that a gateway on loopback stops.
-    defaults.extend(bind.ip().is_loopback().then(|| ("gateway.notice", "0s".into())));
-    for (key, value) in defaults {
-        if get(table, key).is_none() {
-            // A section of the wrong type is reported when the whole configuration is checked.
-            let _ = set(table, key, value);
-        }
-    }
-    fallbacks
 }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::agent::addresses::choose;
 use crate::agent::api::Access;
 use crate::agent::folder::HeldFile;
 use crate::agent::gateway::Keys;
-use crate::config::{ApiConfig, Config, Credentials, GatewayConfig};
+use crate::config::{AgentConfig, ApiConfig, Config, Credentials, GatewayConfig};
 use crate::net::{Advertised, NodeIdentity, TlsError};
 
 /// Certificates that are over within this time are said beforehand.
@@ -28,7 +29,7 @@ pub(super) fn examine(config: &Config) -> Vec<Finding> {
     if let Some(arena) = &config.arena {
         findings.push(memory(&arena.path, arena.size, config.node.name.as_str()));
     }
-    findings.push(certificate(config));
+    findings.extend(config.tls.names_certificates().then(|| certificate(config)));
     findings.extend(access(&config.api));
     findings.push(port("mesh port", "mesh.bind", config.mesh.bind, udp));
     findings.extend(name("mesh address", "mesh.advertise", config.mesh.advertise.as_ref(), config.mesh.bind));
@@ -111,6 +112,27 @@ fn memory(path: &Path, size: u64, node: &str) -> Finding {
     }
 }
 
+/// The cluster secret, if the agent uses one.
+#[must_use]
+pub fn examine_secret(config: &AgentConfig) -> Option<Finding> {
+    const WHAT: &str = "secret";
+    let secrets = match config.secrets() {
+        Ok(secrets) => secrets?,
+        Err(error) => {
+            let remedy = "put the cluster's secret into tls.secret_file, and make it readable for the agent's user";
+            return Some(Finding::fail(WHAT, error.to_string(), remedy));
+        }
+    };
+    let Some(path) = &config.tls_options.secret_file else {
+        return Some(Finding::ok(WHAT, format!("SEAM_SECRET: {secrets}")));
+    };
+    let found = format!("{}: {secrets}", path.display());
+    Some(match fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
+        true => Finding::warn(WHAT, found + "; every user can read it", format!("chmod o-r {}", path.display())),
+        false => Finding::ok(WHAT, found),
+    })
+}
+
 fn certificate(config: &Config) -> Finding {
     const WHAT: &str = "certificate";
     let (ca, cert, key) = match config.credentials() {
@@ -130,7 +152,7 @@ fn certificate(config: &Config) -> Finding {
             Some(detail) => Finding::warn(
                 WHAT,
                 format!("{}: in a week it is {detail}", cert.display()),
-                "seamctl certs issue, put the new files in place and send the agent SIGHUP",
+                "seamctl certs issue, and put the new files in place; the agent reloads them",
             ),
         },
         Err(error @ TlsError::OutOfDate { .. }) => {
@@ -262,6 +284,25 @@ mod tests {
         fs::write(&path, "0123456789abcdef").unwrap();
         assert_eq!(access(&with).unwrap().verdict, Verdict::Ok);
         assert!(access(&ApiConfig::default()).is_none());
+    }
+
+    #[test]
+    fn a_secret_takes_the_place_of_the_certificate() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = format!(
+            "node = {{name = 'g', roles = ['router'], data_dir = '{0}.d'}}\nmesh.bind = '127.0.0.1:0'\n\
+             api.bind = '127.0.0.1:0'\ntls.secret_file = '{0}'",
+            file.path().display()
+        );
+        let config = AgentConfig::from_toml(&text, "g").unwrap();
+        assert!(examine(&config).iter().all(|finding| finding.what != "certificate"));
+        let verdict = || examine_secret(&config).unwrap().verdict;
+        fs::write(&file, "a passphrase").unwrap();
+        assert_eq!(verdict(), Verdict::Fail);
+        fs::write(&file, crate::net::Secrets::generate().unwrap()).unwrap();
+        assert_eq!(verdict(), Verdict::Ok);
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
+        assert_eq!(verdict(), Verdict::Warn);
     }
 
     #[test]

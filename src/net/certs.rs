@@ -26,6 +26,9 @@ const BACKDATED: Duration = DAY;
 const CA_VALID: Duration = Duration::from_secs(3_650 * 24 * 3600);
 const NODE_VALID: Duration = Duration::from_secs(365 * 24 * 3600);
 const MAX_SANS: usize = 64;
+/// An Ed25519 private key in PKCS#8, up to its seed (RFC 8410).
+const ED25519_PKCS8_PREFIX: [u8; 16] =
+    [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
 /// The CA certificate's file name in a CA directory.
 pub const CA_CERT: &str = "ca.pem";
@@ -181,6 +184,16 @@ impl Ca {
         Ok(Self { cluster: cluster.to_owned(), cert: cert.der().clone(), issuer: Issuer::new(ca_params(cluster), key) })
     }
 
+    /// The CA with this common name whose Ed25519 key has this seed.
+    pub(super) fn from_seed(cluster: &str, name: &str, seed: &[u8; 32]) -> Result<Self, CertsError> {
+        check_cluster(cluster)?;
+        let key = KeyPair::try_from([ED25519_PKCS8_PREFIX.as_slice(), seed.as_slice()].concat())?;
+        let mut params = ca_params(cluster);
+        params.distinguished_name.push(DnType::CommonName, name);
+        let cert = params.self_signed(&key)?.der().clone();
+        Ok(Self { cluster: cluster.to_owned(), cert, issuer: Issuer::new(params, key) })
+    }
+
     pub(crate) fn load(dir: &Path) -> Result<Self, CertsError> {
         let (cert, cluster) = read_ca(&dir.join(CA_CERT))?;
         let path = dir.join(CA_KEY);
@@ -200,14 +213,24 @@ impl Ca {
 
     pub(crate) fn mint(&self, node: &NodeName, sans: &[String]) -> Result<Minted, CertsError> {
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
-        let mut params = base_params(NODE_VALID);
+        Ok(Minted { cert: self.sign(node, sans, &key, NODE_VALID)?, key })
+    }
+
+    pub(super) fn sign(
+        &self,
+        node: &NodeName,
+        sans: &[String],
+        key: &KeyPair,
+        valid: Duration,
+    ) -> Result<rcgen::Certificate, CertsError> {
+        let mut params = base_params(valid);
         params.distinguished_name.push(DnType::CommonName, node.as_str());
         params.subject_alt_names.push(SanType::URI(node_uri(&self.cluster, node).try_into()?));
         params.subject_alt_names.extend(host_names(sans)?);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        Ok(Minted { cert: params.signed_by(&key, &self.issuer)?, key })
+        Ok(params.signed_by(key, &self.issuer)?)
     }
 }
 

@@ -1,5 +1,7 @@
 //! QUIC endpoints whose every connection is between two verified nodes of the cluster.
 
+mod recheck;
+mod refusals;
 mod single;
 mod tuning;
 
@@ -12,13 +14,16 @@ use std::time::Duration;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, ConnectionError, EndpointConfig, ServerConfig, TransportErrorCode, VarInt};
 use rustls::pki_types::CertificateDer;
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::NodeIdentity;
 use super::host_port::reaches;
-use super::tls::Expected;
+use super::tls::{Expected, refusal_in};
 use crate::model::NodeName;
+use recheck::OpenConnections;
+use refusals::RefusalLog;
 pub use tuning::{EndpointOptions, Traffic};
 
 /// Connections of one endpoint, both directions together.
@@ -32,6 +37,8 @@ const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 /// The server's first byte to a verified client: until it comes, the client does not know whether
 /// its own certificate was accepted.
 const GREETING: [u8; 1] = [1];
+/// Peers are verified by the URI in their certificates, not by this.
+const SERVER_NAME: &str = "seam.invalid";
 
 const CODE_CLOSING: VarInt = VarInt::from_u32(0);
 const CODE_FULL: VarInt = VarInt::from_u32(1);
@@ -111,7 +118,7 @@ pub struct EndpointCounters {
 #[derive(Clone, Debug)]
 pub struct Connection {
     peer: NodeName,
-    quinn: quinn::Connection,
+    quinn: Arc<quinn::Connection>,
 }
 
 impl Connection {
@@ -165,6 +172,7 @@ pub struct Endpoint {
 
 struct Inner {
     quinn: quinn::Endpoint,
+    runtime: Handle,
     local: SocketAddr,
     credentials: Credentials,
     traffic: Traffic,
@@ -173,9 +181,12 @@ struct Inner {
     accepted: Mutex<mpsc::Receiver<Connection>>,
 }
 
-/// What new connections are made with.
+/// What new connections are made with, and the connections that were.
 #[derive(Clone)]
-struct Credentials(Arc<RwLock<Arc<Presented>>>);
+struct Credentials {
+    presented: Arc<RwLock<Arc<Presented>>>,
+    open: Arc<OpenConnections>,
+}
 
 struct Presented {
     identity: NodeIdentity,
@@ -186,11 +197,23 @@ struct Presented {
 impl Credentials {
     fn get(&self) -> Arc<Presented> {
         // Nothing panics while it holds the lock, and the value is replaced as a whole.
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.presented.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn set(&self, presented: Presented) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(presented);
+        *self.presented.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(presented);
+    }
+
+    /// Names and registers a connection whose handshake under `identity`, and so the verifier, has succeeded.
+    fn admit(&self, identity: &NodeIdentity, quinn: quinn::Connection) -> Result<Connection, String> {
+        let cert = certificate_of(&quinn).ok_or_else(|| "no certificate".to_owned());
+        let name = cert.and_then(|cert| identity.member_name(&cert));
+        let peer = name.inspect_err(|detail| quinn.close(CODE_IDENTITY, detail.as_bytes()))?;
+        let connection = Connection { peer, quinn: Arc::new(quinn) };
+        // In this order, either this check or the recheck sees a secret that is dropped during the handshake.
+        self.open.insert(&connection);
+        recheck::refuse_if_dropped(&connection, identity, &self.get().identity)?;
+        Ok(connection)
     }
 }
 
@@ -199,6 +222,7 @@ struct Counters {
     accepted: AtomicU64,
     refused: AtomicU64,
     failed: AtomicU64,
+    refusal_log: RefusalLog,
 }
 
 impl Drop for Inner {
@@ -231,7 +255,7 @@ impl Endpoint {
         server.migration(false).max_incoming(MAX_HANDSHAKES);
         let servers = tuning::ServerConfigs::new(&server, traffic, options);
         let presented = Presented { identity: identity.clone(), server: server.clone(), servers };
-        let credentials = Credentials(Arc::new(RwLock::new(Arc::new(presented))));
+        let credentials = Credentials { presented: Arc::new(RwLock::new(Arc::new(presented))), open: Arc::default() };
 
         let bind = |source| NetError::Bind { addr, source };
         let socket = traffic.socket(addr).map_err(bind)?;
@@ -254,7 +278,8 @@ impl Endpoint {
         let (sender, receiver) = mpsc::channel(MAX_UNACCEPTED);
         tokio::spawn(accept_loop(quinn.clone(), credentials.clone(), Arc::clone(&counters), sender));
         let accepted = Mutex::new(receiver);
-        let inner = Inner { quinn, local, credentials, traffic, options, counters, accepted };
+        let inner =
+            Inner { quinn, runtime: Handle::current(), local, credentials, traffic, options, counters, accepted };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -272,7 +297,15 @@ impl Endpoint {
         server.crypto = server_crypto(identity, *traffic)?;
         let servers = tuning::ServerConfigs::new(&server, *traffic, *options);
         credentials.set(Presented { identity: identity.clone(), server, servers });
+        if !identity.accepts_all_cas_of(&current.identity) {
+            self.inner.runtime.spawn(self.clone().recheck_connections());
+        }
         Ok(())
+    }
+
+    /// What it presents now.
+    pub(crate) fn identity(&self) -> NodeIdentity {
+        self.inner.credentials.get().identity.clone()
     }
 
     /// Connects to `addr` and waits until both sides have accepted each other. With `expected`,
@@ -291,13 +324,12 @@ impl Endpoint {
             return Err(NetError::Unreachable { addr, detail });
         }
         let identity = &self.inner.credentials.get().identity;
-        let config = self.client_config(identity, addr, expected)?;
+        let config = self.client_config(identity, addr, expected, self.inner.traffic.alpn())?;
         let dial = async {
-            let connecting =
-                self.inner.quinn.connect_with(config, addr, "seam.invalid").map_err(|error| match error {
-                    quinn::ConnectError::EndpointStopping => NetError::Closed,
-                    other => NetError::Unreachable { addr, detail: other.to_string() },
-                })?;
+            let connecting = self.inner.quinn.connect_with(config, addr, SERVER_NAME).map_err(|error| match error {
+                quinn::ConnectError::EndpointStopping => NetError::Closed,
+                other => NetError::Unreachable { addr, detail: other.to_string() },
+            })?;
             let quinn = connecting.await.map_err(|error| connect_error(addr, error))?;
             let mut greeting = [0; GREETING.len()];
             let mut stream = quinn.accept_uni().await.map_err(|error| connect_error(addr, error))?;
@@ -305,11 +337,16 @@ impl Endpoint {
                 quinn::ReadExactError::ReadError(quinn::ReadError::ConnectionLost(error)) => connect_error(addr, error),
                 other => NetError::Unreachable { addr, detail: other.to_string() },
             })?;
-            verified(identity, quinn).map_err(|detail| NetError::Identity { addr, detail })
+            self.inner.credentials.admit(identity, quinn).map_err(|detail| NetError::Identity { addr, detail })
         };
-        timeout(HANDSHAKE_LIMIT, dial).await.unwrap_or_else(|_| {
+        let result = timeout(HANDSHAKE_LIMIT, dial).await.unwrap_or_else(|_| {
             Err(NetError::Unreachable { addr, detail: format!("no answer within {} s", HANDSHAKE_LIMIT.as_secs()) })
-        })
+        });
+        // The caller reports on a seed, whose name is not known.
+        if let (Err(NetError::Identity { detail, .. }), Some(_)) = (&result, expected) {
+            self.inner.counters.refusal_log.report(addr, detail);
+        }
+        result
     }
 
     /// The next verified incoming connection; `None` once the endpoint is closed.
@@ -352,10 +389,11 @@ impl Endpoint {
         identity: &NodeIdentity,
         addr: SocketAddr,
         expected: Option<&NodeName>,
+        alpn: &[u8],
     ) -> Result<ClientConfig, NetError> {
         let expected = expected.map_or(Expected::AnyMember, |node| Expected::Node(node.clone()));
         let Inner { traffic, options, .. } = &*self.inner;
-        let tls = identity.client_config(traffic.alpn(), expected).map_err(|error| NetError::Tls(error.to_string()))?;
+        let tls = identity.client_config(alpn, expected).map_err(|error| NetError::Tls(error.to_string()))?;
         let crypto = QuicClientConfig::try_from(tls).map_err(|error| NetError::Tls(error.to_string()))?;
         let mut config = ClientConfig::new(Arc::new(crypto));
         config.transport_config(Arc::new(traffic.transport(addr.ip(), *options)));
@@ -364,7 +402,8 @@ impl Endpoint {
 }
 
 fn server_crypto(identity: &NodeIdentity, traffic: Traffic) -> Result<Arc<QuicServerConfig>, NetError> {
-    let tls = identity.server_config(traffic.alpn()).map_err(|error| NetError::Tls(error.to_string()))?;
+    let tls =
+        identity.server_config(&[traffic.alpn(), recheck::ALPN]).map_err(|error| NetError::Tls(error.to_string()))?;
     QuicServerConfig::try_from(tls).map(Arc::new).map_err(|error| NetError::Tls(error.to_string()))
 }
 
@@ -378,7 +417,7 @@ fn same_node(current: &NodeIdentity, new: &NodeIdentity) -> Result<(), RenewErro
     };
     same("node.cluster", new.cluster(), current.cluster())?;
     same("node.name", new.node().as_str(), current.node().as_str())?;
-    if new.has_ca_of(current) {
+    if new.accepts_all_cas_of(current) || new.secrets().is_some() && current.secrets().is_some() {
         return Ok(());
     }
     let (found, expected) = ("another CA, by its name or its key".to_owned(), "the one it was started with".to_owned());
@@ -411,12 +450,13 @@ async fn accept_loop(
             let _ = incoming.retry();
             continue;
         }
-        let presented = credentials.get();
-        let (counters, accepted) = (Arc::clone(&counters), accepted.clone());
+        let (credentials, counters, accepted) = (credentials.clone(), Arc::clone(&counters), accepted.clone());
         tokio::spawn(async move {
             let _slot = slot;
-            match timeout(HANDSHAKE_LIMIT, greet(incoming, &presented)).await {
-                Ok(Ok(connection)) => match accepted.try_reserve() {
+            let peer = incoming.remote_address();
+            match timeout(HANDSHAKE_LIMIT, greet(incoming, &credentials)).await {
+                Ok(Ok(None)) => {}
+                Ok(Ok(Some(connection))) => match accepted.try_reserve() {
                     Ok(place) => {
                         counters.accepted.fetch_add(1, Ordering::Relaxed);
                         place.send(connection);
@@ -428,7 +468,10 @@ async fn accept_loop(
                 },
                 Ok(Err(detail)) => {
                     counters.failed.fetch_add(1, Ordering::Relaxed);
-                    tracing::debug!(%detail, "incoming connection failed");
+                    match refusal_in(&detail) {
+                        Some(reason) => counters.refusal_log.report(peer, &reason),
+                        None => tracing::debug!(%detail, "incoming connection failed"),
+                    }
                 }
                 Err(_) => _ = counters.failed.fetch_add(1, Ordering::Relaxed),
             }
@@ -436,29 +479,21 @@ async fn accept_loop(
     }
 }
 
-async fn greet(incoming: quinn::Incoming, presented: &Presented) -> Result<Connection, String> {
+/// `None` if the peer only wanted to see this node's current certificate.
+async fn greet(incoming: quinn::Incoming, credentials: &Credentials) -> Result<Option<Connection>, String> {
+    let presented = credentials.get();
     let server = presented.servers.for_peer(incoming.remote_address().ip());
     let quinn =
         incoming.accept_with(server).map_err(|error| error.to_string())?.await.map_err(|error| error.to_string())?;
-    let connection = verified(&presented.identity, quinn)?;
+    if recheck::is_recheck(&quinn) {
+        return Ok(None);
+    }
+    let connection = credentials.admit(&presented.identity, quinn)?;
     let mut stream = connection.quinn.open_uni().await.map_err(|error| error.to_string())?;
     stream.write_all(&GREETING).await.map_err(|error| error.to_string())?;
     // Nothing was reset, so there is nothing to fail.
     let _ = stream.finish();
-    Ok(connection)
-}
-
-/// Names a connection whose handshake, and so the verifier, has succeeded.
-fn verified(identity: &NodeIdentity, quinn: quinn::Connection) -> Result<Connection, String> {
-    let name =
-        certificate_of(&quinn).ok_or_else(|| "no certificate".to_owned()).and_then(|cert| identity.member_name(&cert));
-    match name {
-        Ok(peer) => Ok(Connection { peer, quinn }),
-        Err(detail) => {
-            quinn.close(CODE_IDENTITY, detail.as_bytes());
-            Err(detail)
-        }
-    }
+    Ok(Some(connection))
 }
 
 fn certificate_of(quinn: &quinn::Connection) -> Option<CertificateDer<'static>> {
@@ -469,10 +504,11 @@ fn certificate_of(quinn: &quinn::Connection) -> Option<CertificateDer<'static>> 
 fn connect_error(addr: SocketAddr, error: ConnectionError) -> NetError {
     match error {
         ConnectionError::TransportError(error) if is_tls(error.code) => {
-            NetError::Identity { addr, detail: error.reason }
+            NetError::Identity { addr, detail: refusal_in(&error.reason).unwrap_or(error.reason) }
         }
         ConnectionError::ConnectionClosed(close) if is_tls(close.error_code) => {
             let reason = String::from_utf8_lossy(&close.reason);
+            let reason = refusal_in(&reason).unwrap_or_else(|| reason.escape_debug().collect());
             NetError::Identity { addr, detail: format!("it did not accept this node ({reason})") }
         }
         ConnectionError::LocallyClosed => NetError::Closed,

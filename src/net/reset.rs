@@ -37,6 +37,10 @@ impl fmt::Debug for ResetSecret {
 }
 
 impl ResetSecret {
+    pub(super) fn from_bytes(bytes: [u8; BYTES]) -> Self {
+        Self(bytes)
+    }
+
     /// Reads the secret in `dir`; makes it, readable by its owner only, where there is none yet.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 //!
 //! There is no session resumption and no 0-RTT: every connection proves both identities anew.
 
+mod self_issued;
 mod verify;
 
 use std::fs;
@@ -23,8 +24,10 @@ use super::ResetSecret;
 use super::certs::{self, Ca, CertsError};
 use crate::mesh::node_uri;
 use crate::model::NodeName;
+pub(crate) use self_issued::MAX_RENEWAL_INTERVAL;
+use self_issued::SelfIssued;
 use verify::{ChainFault, MemberVerifier, Trust};
-pub(crate) use verify::{Expected, Usage};
+pub(crate) use verify::{Expected, OTHER_NODE, Usage, refusal_in};
 
 /// The DER encoding of an Ed25519 public key, up to the key itself.
 const ED25519_SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
@@ -103,6 +106,7 @@ pub struct NodeIdentity {
     key_pkcs8: Arc<[u8]>,
     trust: Arc<Trust>,
     reset: Option<ResetSecret>,
+    self_issued: Option<SelfIssued>,
 }
 
 impl std::fmt::Debug for NodeIdentity {
@@ -123,7 +127,7 @@ impl NodeIdentity {
         let [ca_der] = ca_ders.as_slice() else {
             return Err(content(ca, format!("expected one CA certificate, found {}", ca_ders.len())));
         };
-        let trust = Trust::new(cluster, ca_der.clone()).map_err(|error| content(ca, error))?;
+        let trust = Trust::new(cluster, vec![ca_der.clone()]).map_err(|error| content(ca, error))?;
         if let Some(fault) = trust.ca_out_of_date(UnixTime::now()) {
             return Err(TlsError::OutOfDate { path: ca.to_owned(), detail: fault });
         }
@@ -137,6 +141,7 @@ impl NodeIdentity {
             key_pkcs8: key_der.secret_pkcs8_der().into(),
             trust: Arc::new(trust),
             reset: None,
+            self_issued: None,
         };
         identity.check(ca, cert, key)?;
         Ok(identity)
@@ -166,13 +171,14 @@ impl NodeIdentity {
     fn minted_by(ca: &Ca, node: &NodeName, ca_dir: &Path) -> Result<Self, TlsError> {
         let minted = ca.mint(node, &["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()])?;
         let ca_path = ca_dir.join(certs::CA_CERT);
-        let trust = Trust::new(&ca.cluster, ca.cert.clone()).map_err(|error| content(&ca_path, error))?;
+        let trust = Trust::new(&ca.cluster, vec![ca.cert.clone()]).map_err(|error| content(&ca_path, error))?;
         let identity = Self {
             node: node.clone(),
             chain: vec![minted.cert.der().clone()],
             key_pkcs8: minted.key.serialized_der().into(),
             trust: Arc::new(trust),
             reset: None,
+            self_issued: None,
         };
         identity.check(&ca_path, ca_dir, ca_dir)?;
         Ok(identity)
@@ -208,26 +214,33 @@ impl NodeIdentity {
         self.chain.first().map_or(&[], |cert| cert)
     }
 
-    /// The CA's certificate.
+    /// The certificate of the CA that issued the node's.
     #[must_use]
     pub fn ca_der(&self) -> &[u8] {
-        self.trust.ca()
+        self.trust.cas().next().unwrap_or_default()
     }
 
     /// The certificates of all CAs that it accepts, one after the other.
     pub(crate) fn accepted_cas(&self) -> Vec<u8> {
-        self.ca_der().to_vec()
+        self.trust.cas().flatten().copied().collect()
     }
 
     /// Its certificate as [`PublishNode`](crate::mesh::Input::PublishNode) takes it.
     pub(crate) fn certificate_for_mesh(&self) -> Vec<u8> {
-        self.certificate_der().to_vec()
+        // Only secrets change while a node runs.
+        let cas = if self.self_issued.is_some() { self.accepted_cas() } else { Vec::new() };
+        [self.certificate_der(), &cas].concat()
     }
 
-    /// Whether what the one's CA has signed is good for the other: a CA is its name and its key, and its certificate
-    /// may be renewed.
-    pub(super) fn has_ca_of(&self, other: &Self) -> bool {
-        self.trust.is_same(&other.trust)
+    /// Whether it accepts every certificate that `other` does. A CA is its name and its key, and its certificate may be
+    /// renewed.
+    pub(super) fn accepts_all_cas_of(&self, other: &Self) -> bool {
+        self.trust.includes(&other.trust)
+    }
+
+    /// Whether one of its CAs issued `cert`, and that is valid now.
+    pub(super) fn accepts(&self, cert: &CertificateDer<'_>) -> bool {
+        self.trust.check_chain(cert, &[], Usage::Client, UnixTime::now()).is_ok()
     }
 
     /// The node's Ed25519 private key, PKCS#8: what signs its records.
@@ -248,13 +261,13 @@ impl NodeIdentity {
         }
     }
 
-    pub(crate) fn server_config(&self, alpn: &[u8]) -> Result<ServerConfig, rustls::Error> {
+    pub(crate) fn server_config(&self, alpns: &[&[u8]]) -> Result<ServerConfig, rustls::Error> {
         let verifier = Arc::new(MemberVerifier::new(Arc::clone(&self.trust), Expected::AnyMember));
         let mut config = ServerConfig::builder_with_provider(crypto_provider())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(verifier)
             .with_single_cert(self.chain.clone(), self.key())?;
-        config.alpn_protocols = vec![alpn.to_vec()];
+        config.alpn_protocols = alpns.iter().map(|alpn| alpn.to_vec()).collect();
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         config.max_early_data_size = 0;

@@ -9,7 +9,7 @@ use seam::policy::record::DecisionRecord;
 
 fn program(path: &str) -> Command {
     let mut command = Command::new(path);
-    for name in ["SEAM_AGENT", "SEAM_TOKEN_FILE", "SEAM_CA", "RUST_LOG", "COLUMNS", "NOTIFY_SOCKET"] {
+    for name in ["SEAM_AGENT", "SEAM_TOKEN_FILE", "SEAM_CA", "SEAM_SECRET", "RUST_LOG", "COLUMNS", "NOTIFY_SOCKET"] {
         command.env_remove(name);
     }
     command
@@ -79,6 +79,7 @@ fn every_command_explains_itself() {
         &["mode"],
         &["take-out"],
         &["put-back"],
+        &["secret"],
         &["certs"],
         &["certs", "init"],
         &["certs", "issue"],

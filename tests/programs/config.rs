@@ -371,6 +371,8 @@ fn schema() -> BTreeMap<&'static str, Vec<String>> {
         "api",
         "engine",
         "gateway",
+        "gateway.tls",
+        "gateway.discovery",
         "decode",
         "probe",
         "policy",
@@ -485,6 +487,8 @@ fn the_documentation_has_one_row_for_every_key_and_no_other() {
                 "rails.ucx",
                 "rails.verbs",
                 "api.tls",
+                "gateway.tls",
+                "gateway.discovery",
                 "policy.thresholds",
                 "policy.workloads",
             ]

@@ -307,6 +307,11 @@ impl MeshHandle {
         Ok(())
     }
 
+    /// What this node presents now.
+    pub(crate) fn identity(&self) -> NodeIdentity {
+        self.inner.endpoint.identity()
+    }
+
     /// What this node says of itself beyond all that, from now on.
     pub fn publish_host(&self, record: HostRecord) {
         self.publish(Input::PublishHost(record));

@@ -2,6 +2,7 @@
 
 mod discovery;
 mod engines;
+mod mesh;
 mod router_flags;
 mod router_table;
 
@@ -10,12 +11,14 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use clap::error::ErrorKind;
-use clap::{CommandFactory, FromArgMatches, Parser};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
 use seam::unstable::ConfigSource;
 use seam::unstable::routing::EngineRole;
 
 use crate::log;
 use discovery::DiscoveryFlags;
+use mesh::MeshFlags;
 use router_flags::RouterFlags;
 
 const EXAMPLES: &str = "  \
@@ -25,6 +28,10 @@ const EXAMPLES: &str = "  \
 const ROUTER_POINTER: &str = "A command line of vllm-router or sglang-router works too, with --policy, --kv-connector, \
     --prometheus-port and the rest. Flags that have no effect are logged, and those that are unsafe to ignore are \
     errors. See docs/command-line.md.";
+
+/// The ids of the flags that would make an agent a gateway too.
+const GATEWAY_FLAGS: [&str; 8] =
+    ["worker_urls", "prefill", "decode", "host", "port", "allow_worker_changes", "service_discovery", "tls_cert_path"];
 
 #[derive(Parser)]
 #[command(name = "seam-agent", version = seam::BUILD, max_term_width = 100)]
@@ -67,6 +74,8 @@ struct Cli {
     #[command(flatten)]
     router: RouterFlags,
     #[command(flatten)]
+    mesh: MeshFlags,
+    #[command(flatten)]
     discovery: DiscoveryFlags,
 }
 
@@ -89,6 +98,14 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Launch, 
     router_flags::reject_unsupported(&args).map_err(usage_error)?;
     let matches = Cli::command().args(router_flags::table_args()).try_get_matches_from(args)?;
     let cli = Cli::from_arg_matches(&matches)?;
+
+    if let Some(flag) = GATEWAY_FLAGS.iter().find(|id| cli.mesh.is_agent() && is_given(&matches, id)) {
+        return Err(usage_error(format!(
+            "--{} is for a gateway, and --role starts the agent beside an engine; run them as two processes. \
+             An agent's mesh port is set by --set mesh.bind=0.0.0.0:PORT",
+            flag.replace('_', "-")
+        )));
+    }
 
     let listed = engines::parse(&[
         engines::Flag::new("--worker-urls", EngineRole::Both, &cli.worker_urls, matches.indices_of("worker_urls")),
@@ -114,7 +131,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Launch, 
     warnings.extend(cli.discovery.warning());
     warnings.extend(router_flags::table_warnings(&matches));
     Ok(Launch {
-        source: cli.source(&listed.engines)?,
+        source: cli.source(&matches, &listed.engines)?,
         check: cli.check,
         log_level: cli.log_level,
         log_format: cli.log_format,
@@ -126,15 +143,21 @@ impl Cli {
     fn starts_without_engines(&self) -> bool {
         let has_address = self.host.is_some() || self.port.is_some();
         let discovers = !self.discovery.settings().is_ok_and(|settings| settings.is_empty());
-        self.config.is_some() || has_address || discovers || self.allow_worker_changes || !self.set.is_empty()
+        self.config.is_some()
+            || has_address
+            || discovers
+            || self.mesh.is_given()
+            || self.allow_worker_changes
+            || !self.set.is_empty()
     }
 
-    fn source(&self, engines: &[engines::Engine]) -> Result<ConfigSource, clap::Error> {
+    fn source(&self, matches: &ArgMatches, engines: &[engines::Engine]) -> Result<ConfigSource, clap::Error> {
         let mut source = ConfigSource::default();
         (source.file, source.host, source.port) = (self.config.clone(), self.host, self.port);
         for engine in engines {
             source.add_engine(&engine.url, engine.role, None, engine.bootstrap_port);
         }
+        self.mesh.apply(matches, &mut source).map_err(usage_error)?;
         let mut settings = self.router.settings(self.host);
         settings.extend(self.discovery.settings().map_err(usage_error)?);
         settings.extend(self.allow_worker_changes.then(|| "gateway.allow_worker_changes=true".to_owned()));
@@ -146,11 +169,16 @@ impl Cli {
     }
 }
 
+fn is_given(matches: &ArgMatches, id: &str) -> bool {
+    matches.value_source(id) == Some(ValueSource::CommandLine)
+}
+
 fn about() -> String {
     format!(
         "An OpenAI-compatible gateway for vLLM and SGLang engines.\n\n{EXAMPLES}\n\n\
-         It needs no file and nothing on the GPU hosts. With --config it also runs as an agent of a mesh, which \
-         measures the KV-cache transfer paths between hosts."
+         It needs no file and nothing on the GPU hosts. With --role or --config it also runs as an agent of a mesh, which \
+         measures the KV-cache transfer paths between hosts:\n\n  \
+         seam-agent --role decode --engine http://127.0.0.1:8000 --seed GATEWAY --secret-file FILE"
     )
 }
 
@@ -161,7 +189,9 @@ fn normalize(arg: OsString) -> Vec<OsString> {
     let name = name.replace('_', "-");
     match value {
         None => vec![name.into()],
-        Some(value) if matches!(&*name, "--worker-urls" | "--prefill" | "--decode") => vec![name.into(), value.into()],
+        Some(value) if matches!(&*name, "--worker-urls" | "--prefill" | "--decode" | "--engine") => {
+            vec![name.into(), value.into()]
+        }
         Some(value) => vec![format!("{name}={value}").into()],
     }
 }

@@ -7,16 +7,18 @@ mod foreign;
 mod log;
 mod notify;
 
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::num::NonZero;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
 use anyhow::Context;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use seam::agent::Agent;
+use seam::agent::mesh::MeshStartError;
+use seam::agent::{Agent, StartError};
 use seam::causes::with_causes;
-use seam::unstable::{self, AgentConfig};
+use seam::net::NetError;
+use seam::unstable::{self, AgentConfig, FileWatcher};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -28,10 +30,10 @@ use notify::ServiceManager;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let launch = cli::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    let mut launch = cli::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
     #[cfg(any(feature = "nixl", feature = "ucx"))]
     foreign::keep_hangup();
-    let config = match launch.source.load() {
+    let config = match launch.source.read_env().and_then(|()| launch.source.load()) {
         Ok(config) => config,
         Err(error) => {
             log::say(&error.to_string());
@@ -72,8 +74,9 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
         let mut hangup = signal(SignalKind::hangup()).context("cannot catch SIGHUP")?;
         let manager = ServiceManager::from_env();
         let name = config.node.name.clone();
+        let files = FileWatcher::new(&config);
         let agent = tokio::select! {
-            agent = unstable::start(config) => agent.context("the agent cannot start")?,
+            agent = unstable::start(config) => agent.map_err(with_advice).context("the agent cannot start")?,
             () = stop.asked() => return Ok(()),
         };
         tracing::info!(node = %name, api = %agent.api_addr(), "the agent runs");
@@ -81,7 +84,7 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
         tokio::select! {
             () = stop.asked() => {}
             () = print_banner(banner, &agent) => {}
-            () = reload_on_hangup(&mut hangup, &agent, &manager) => {}
+            () = reload(&mut hangup, files, &agent, &manager) => {}
             () = beat(&agent, &manager) => {}
             () = log::count_lost(agent.metrics()) => {}
         }
@@ -140,15 +143,33 @@ async fn print_banner(banner: &Banner, agent: &Agent) {
     std::future::pending().await
 }
 
-/// Reloads the configuration at every SIGHUP; never returns.
-async fn reload_on_hangup(hangup: &mut Signal, agent: &Agent, manager: &ServiceManager) {
-    while hangup.recv().await.is_some() {
-        manager.reloading();
-        // The agent logs and counts the result.
-        let _ = unstable::reload(agent).await;
-        manager.ready();
+/// Reloads the configuration at every SIGHUP, and certificates when they change; never returns.
+async fn reload(hangup: &mut Signal, mut files: FileWatcher, agent: &Agent, manager: &ServiceManager) {
+    loop {
+        tokio::select! {
+            Some(()) = hangup.recv() => {
+                manager.reloading();
+                // The agent logs and counts the result.
+                let _ = unstable::reload(agent).await;
+                manager.ready();
+            }
+            () = tokio::time::sleep(FileWatcher::INTERVAL) => files.poll(agent).await,
+        }
     }
-    std::future::pending().await
+}
+
+/// Adds the remedy to the errors that a second process on one host meets.
+fn with_advice(error: StartError) -> anyhow::Error {
+    let advice = match &error {
+        StartError::Mesh(MeshStartError::Net(NetError::Bind { source, .. }))
+            if source.kind() == ErrorKind::AddrInUse =>
+        {
+            "each agent and gateway on a host needs its own port: --set mesh.bind=0.0.0.0:PORT"
+        }
+        StartError::Mesh(MeshStartError::NameTaken { .. }) => "each needs its own name: --set node.name=NAME",
+        _ => return error.into(),
+    };
+    anyhow::anyhow!("{error}; {advice}")
 }
 
 /// Tells the service manager that the agent lives, for as long as every core takes its turns;

@@ -1,12 +1,24 @@
-//! `seamctl certs`: who may join a mesh.
+//! `seamctl secret` and `seamctl certs`: who may join a mesh.
 
 use std::path::PathBuf;
 
 use clap::Subcommand;
 use seam::model::{InvalidName, NodeName};
 use seam::net::certs::{CertsError, init_ca, issue};
+use seam::unstable::Secrets;
 
 use crate::exit::{Failure, print};
+
+pub(crate) const SECRET_EXAMPLES: &str = "Examples:\n  \
+    (umask 077; seamctl secret > seam.secret)\n  \
+    seam-agent --host 0.0.0.0 --secret-file seam.secret\n  \
+    seam-agent --role decode --engine http://127.0.0.1:8000 --seed GATEWAY --secret-file seam.secret\n\n\
+    Whoever holds the secret can join under any name. See docs/security.md.";
+
+pub(crate) fn print_secret() -> Result<(), Failure> {
+    let secret = Secrets::generate().map_err(|error| Failure::failed(anyhow::anyhow!("random numbers: {error}")))?;
+    print(&format!("{secret}\n"))
+}
 
 /// Certificates.
 #[derive(Subcommand)]

@@ -109,6 +109,9 @@ enum Command {
     PutBack(orders::PutBack),
     /// What this host can do, and what a configuration asks of it that it cannot.
     Doctor(doctor::Doctor),
+    /// Print a new cluster secret, with which agents and gateways join one mesh.
+    #[command(after_help = certs::SECRET_EXAMPLES)]
+    Secret,
     /// A certificate authority and the certificates of agents.
     #[command(subcommand)]
     Certs(certs::Certs),
@@ -160,6 +163,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::TakeOut(path) => on_runtime(path.run()),
         Command::PutBack(path) => on_runtime(path.run()),
         Command::Doctor(doctor) => on_runtime(doctor.run()),
+        Command::Secret => certs::print_secret(),
         Command::Certs(certs) => certs.run(),
         Command::Completions { shell } => {
             let mut script = Vec::new();

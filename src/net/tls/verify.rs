@@ -10,6 +10,11 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, OtherEr
 use webpki::{EndEntityCert, KeyUsage};
 
 use crate::model::NodeName;
+use crate::net::secret::id_in;
+
+/// How a refusal starts if a member answered, but not the expected one.
+pub(crate) const OTHER_NODE: &str = "this is ";
+const MAX_REFUSAL_CHARS: usize = 256;
 
 /// Which node must answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,39 +39,42 @@ pub(crate) enum ChainFault {
     Other(webpki::Error),
 }
 
-/// The cluster's CA and name.
+/// The cluster's name and CAs.
 #[derive(Debug)]
 pub(crate) struct Trust {
     cluster: String,
-    ca: CertificateDer<'static>,
-    anchor: TrustAnchor<'static>,
+    /// The one that issued this node's certificate comes first.
+    cas: Vec<CertificateDer<'static>>,
+    anchors: Vec<TrustAnchor<'static>>,
 }
 
 impl Trust {
-    pub(crate) fn new(cluster: &str, ca: CertificateDer<'static>) -> Result<Self, String> {
-        let anchor = webpki::anchor_from_trusted_cert(&ca)
-            .map_err(|error| format!("not a usable CA certificate ({error})"))?
-            .to_owned();
-        Ok(Self { cluster: cluster.to_owned(), ca, anchor })
+    pub(crate) fn new(cluster: &str, cas: Vec<CertificateDer<'static>>) -> Result<Self, String> {
+        let anchors = cas.iter().map(|ca| webpki::anchor_from_trusted_cert(ca).map(|anchor| anchor.to_owned()));
+        let anchors =
+            anchors.collect::<Result<_, _>>().map_err(|error| format!("not a usable CA certificate ({error})"))?;
+        Ok(Self { cluster: cluster.to_owned(), cas, anchors })
     }
 
     pub(crate) fn cluster(&self) -> &str {
         &self.cluster
     }
 
-    pub(crate) fn ca(&self) -> &[u8] {
-        &self.ca
+    pub(crate) fn cas(&self) -> impl Iterator<Item = &[u8]> {
+        self.cas.iter().map(|ca| &**ca)
     }
 
-    /// Whether both trust the same CA, by its name and its key.
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
-        let by = |trust: &Self| (trust.anchor.subject.clone(), trust.anchor.subject_public_key_info.clone());
-        by(self) == by(other)
+    /// Whether it has every CA of `other`, by name and key.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        other.anchors.iter().all(|theirs| {
+            let mut mine = self.anchors.iter();
+            mine.any(|it| it.subject == theirs.subject && it.subject_public_key_info == theirs.subject_public_key_info)
+        })
     }
 
-    /// Whether the CA's own time is over; path validation does not look at an anchor's dates.
+    /// Whether the issuing CA has expired; path validation does not look at an anchor's dates.
     pub(crate) fn ca_out_of_date(&self, now: UnixTime) -> Option<String> {
-        match self.check_chain(&self.ca, &[], Usage::Server, now) {
+        match self.check_chain(self.cas.first()?, &[], Usage::Server, now) {
             Err(ChainFault::OutOfDate(detail)) => Some(detail),
             _ => None,
         }
@@ -86,16 +94,7 @@ impl Trust {
         EndEntityCert::try_from(leaf)
             .and_then(|cert| {
                 let algorithms = provider::default_provider().signature_verification_algorithms.all;
-                cert.verify_for_usage(
-                    algorithms,
-                    std::slice::from_ref(&self.anchor),
-                    intermediates,
-                    now,
-                    usage,
-                    None,
-                    None,
-                )
-                .map(drop)
+                cert.verify_for_usage(algorithms, &self.anchors, intermediates, now, usage, None, None).map(drop)
             })
             .map_err(|error| match error {
                 webpki::Error::CertExpired { time, not_after } => ChainFault::OutOfDate(format!(
@@ -137,22 +136,62 @@ impl Trust {
             ChainFault::OutOfDate(detail) => refused(detail),
             // CAs of one cluster's name have one name, and differ by their keys.
             ChainFault::Other(webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey) => {
-                refused("signed by another CA".to_owned())
+                refused(self.explain_unknown_issuer(leaf))
             }
             ChainFault::Other(error) => refused(format!("{error:?}")),
         })?;
         let found = self.member_name(leaf).map_err(refused)?;
         match expected {
-            Expected::Node(node) if *node != found => Err(refused(format!("this is {found}, expected {node}"))),
+            Expected::Node(node) if *node != found => Err(refused(format!("{OTHER_NODE}{found}, expected {node}"))),
             Expected::Node(_) | Expected::AnyMember => Ok(()),
+        }
+    }
+
+    /// The text is sent to the peer too, so it must read correctly on both sides.
+    fn explain_unknown_issuer(&self, leaf: &CertificateDer<'_>) -> String {
+        const OTHER_CA: &str = "signed by another CA";
+        let Ok(cert) = EndEntityCert::try_from(leaf) else { return OTHER_CA.to_owned() };
+        let cluster = cert.valid_uri_names().find_map(|uri| uri.strip_prefix("spiffe://seam/")?.split('/').next());
+        if let Some(theirs) = cluster.filter(|cluster| *cluster != self.cluster && NodeName::new(cluster).is_ok()) {
+            let ours = &self.cluster;
+            return format!(
+                "wrong cluster name: the certificate is for {theirs}, but its receiver has node.cluster {ours}"
+            );
+        }
+        let ours: Vec<_> = self.anchors.iter().filter_map(|anchor| id_in(&anchor.subject)).collect();
+        match (id_in(cert.issuer()), ours.join(" and ").as_str()) {
+            (None, "") => OTHER_CA.to_owned(),
+            (None, ours) => {
+                format!("{OTHER_CA}: the certificate is not from a secret, but its receiver accepts only {ours}")
+            }
+            (Some(theirs), "") => {
+                format!("{OTHER_CA}: the certificate is from secret {theirs}, but its receiver has none")
+            }
+            (Some(theirs), ours) => {
+                format!("wrong secret: the certificate is from secret {theirs}, but its receiver accepts only {ours}")
+            }
         }
     }
 }
 
 /// A refusal in words, which the connection error then carries.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[error("{0}")]
 struct Refusal(String);
+
+/// rustls prints it with `Debug`.
+impl std::fmt::Debug for Refusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// The [`Refusal`] in the text of a connection error, which is all that quinn keeps of it. It can come from an
+/// unauthenticated peer, so it is made safe to log.
+pub(crate) fn refusal_in(error: &str) -> Option<String> {
+    let text = error.split_once("OtherError(")?.1.strip_suffix("))")?;
+    Some(text.chars().take(MAX_REFUSAL_CHARS).map(|c| if c.is_ascii_graphic() { c } else { ' ' }).collect())
+}
 
 fn refused(detail: String) -> rustls::Error {
     CertificateError::Other(OtherError(Arc::new(Refusal(detail)))).into()

@@ -1,6 +1,6 @@
 //! Finding the others: what a starting node asks of its seeds, and how it keeps in touch with them.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use ractor::ActorRef;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::MeshStartError;
 use super::actor::Message;
@@ -27,8 +27,15 @@ const START_PATIENCE: Duration = Duration::from_secs(1);
 const HOLDER_PATIENCE: Duration = Duration::from_millis(400);
 /// Between two attempts at a seed that does not answer.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// The backoff stays at or below `.0` for the first `.1` without a seed. A headless Service gets its addresses only as
+/// its pods start.
+const EAGER_RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 /// Between two looks at a seed that does.
 const LOOK: Duration = Duration::from_secs(10);
+/// Between two checks that its connection is still open.
+const CHECK: Duration = Duration::from_secs(1);
+/// What Debian's /etc/hosts gives the host's own name.
+const DEBIAN_HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1));
 /// Addresses of one seed that are tried.
 const MAX_ADDRS: usize = 8;
 /// One that does not answer keeps the next one waiting for so long.
@@ -140,6 +147,7 @@ pub(super) async fn follow(seed: HostPort, world: impl Seek) {
     let mut known: Option<(NodeName, SocketAddr)> = None;
     // Said once until the seed has answered again: it is tried for ever.
     let mut warned = None;
+    let mut last_contact = Instant::now();
     loop {
         known = match known.filter(|(name, _)| world.connected(name)) {
             Some((name, addr)) => lower(&seed, &world, addr).await.or(Some((name, addr))),
@@ -147,14 +155,22 @@ pub(super) async fn follow(seed: HostPort, world: impl Seek) {
         };
         let Some((node, addr)) = known.clone() else {
             tokio::time::sleep(retry).await;
-            retry = (retry * 2).min(RETRY.1);
+            retry = (retry * 2).min(if last_contact.elapsed() < EAGER_RETRY.1 { EAGER_RETRY.0 } else { RETRY.1 });
             continue;
         };
         retry = RETRY.0;
-        if !world.seen(node, addr).await {
+        if !world.seen(node.clone(), addr).await {
             return;
         }
-        tokio::time::sleep(LOOK).await;
+        // A seed that was replaced may know nobody, so it has to be found soon.
+        let next_look = Instant::now() + LOOK;
+        loop {
+            sleep(CHECK).await;
+            if Instant::now() >= next_look || !world.connected(&node) {
+                break;
+            }
+        }
+        last_contact = Instant::now();
     }
 }
 
@@ -173,7 +189,7 @@ async fn lower(seed: &HostPort, world: &impl Seek, known: SocketAddr) -> Option<
 async fn find(seed: &HostPort, world: &impl Seek, warned: &mut Option<&'static str>) -> Option<(NodeName, SocketAddr)> {
     let addrs = world.resolve(seed).await;
     if addrs.is_empty() && warned.replace("no address") != Some("no address") {
-        tracing::warn!(%seed, "seed has no address to which there is a way from mesh.bind; it is looked up again until it has");
+        tracing::warn!(%seed, "seed does not resolve to an address that mesh.bind can reach; retrying");
     }
     let unanswered = Mutex::new(None);
     let connect = |addr| {
@@ -199,7 +215,7 @@ async fn find(seed: &HostPort, world: &impl Seek, warned: &mut Option<&'static s
             _ => "seed does not answer",
         };
         if warned.replace(what) != Some(what) {
-            tracing::warn!(%seed, %error, "{what}; it is tried again until that changes");
+            tracing::warn!(%seed, %error, "{what}; retrying");
         }
     }
     found
@@ -274,7 +290,16 @@ async fn resolve(seed: &HostPort, own: Own) -> Vec<SocketAddr> {
         tracing::debug!(%seed, %error, "seed not found");
         Vec::new()
     });
+    let found = found.into_iter().map(|ip| unalias(&seed.host, ip, own.bound.ip())).collect();
     to_try(found, own.bound.ip()).into_iter().map(|ip| SocketAddr::new(ip, seed.port)).collect()
+}
+
+/// Many systems resolve their own name to a loopback address, at which an agent that is bound to one address does not
+/// listen. Such a name stands for the bound address.
+fn unalias(host: &str, found: IpAddr, bound: IpAddr) -> IpAddr {
+    let is_name = host != "localhost" && host.parse::<IpAddr>().is_err();
+    let is_alias = found == DEBIAN_HOST || found.is_loopback() && !bound.is_loopback();
+    if is_name && is_alias && !bound.is_unspecified() { bound } else { found }
 }
 
 /// Of a seed's addresses those to which there is a way from here, of both families by turns: one of them may be broken

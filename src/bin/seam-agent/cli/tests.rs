@@ -218,8 +218,54 @@ fn every_flag_in_the_table_is_handled_as_its_topic_says() {
 #[test]
 fn all_unsupported_flags_are_reported_at_once_without_their_values() {
     for key in ["--api-key=hunter2", "--api_key hunter2", "--api-key --hunter2", "--api-key a hunter2"] {
-        let message = error(&format!("--port 1 {key} --tls-cert-path c --tls-key-path k"));
+        let message = error(&format!("--port 1 {key} --chat-template t"));
         assert_eq!(message.lines().count(), 2, "{message}");
         assert!(message.contains("engine.token_file") && !message.contains("hunter2"), "{message}");
+    }
+}
+
+const ON_LOOPBACK: &str = "--secret-file /s --set mesh.bind=127.0.0.1:7981";
+
+#[test]
+fn an_agent_beside_an_engine_is_one_line() {
+    for (role, engine, node_role, expected) in [
+        ("prefill", "127.0.0.1:8000 8998", "prefill", "prefill http://127.0.0.1:8000 http://127.0.0.1:8998"),
+        ("decode", "http://127.0.0.1:8000/v1", "decode", "decode http://127.0.0.1:8000"),
+        ("both", "http://127.0.0.1:8000", "decode", "both http://127.0.0.1:8000"),
+    ] {
+        let launch = launch(&format!("--role {role} --engine={engine} --seed a,b:1 c --seed d {ON_LOOPBACK}"));
+        let config = config(&launch);
+        assert_eq!(engines(&launch), [expected]);
+        assert_eq!(config["node"]["roles"], vec![node_role].into());
+        assert_eq!(config["mesh"]["seeds"], vec!["a", "b:1", "c", "d"].into());
+        assert_eq!(config["tls"]["secret_file"], "/s".into());
+        assert!(!config.contains_key("gateway"));
+    }
+}
+
+#[test]
+fn incomplete_mesh_flags_name_what_is_missing() {
+    for (line, cause) in [
+        ("--role decode", "--role needs --engine URL"),
+        ("--engine a:1", "--engine needs --role"),
+        ("--role decode --engine gpu-0", "--engine: found"),
+        ("--role gateway --engine a:1", "prefill, decode, both"),
+        ("--role decode --engine a:1 --port 1", "--port is for a gateway"),
+        ("--role decode --engine a:1 --worker-urls b:1", "--worker-urls is for a gateway"),
+        ("--seed ,", "--seed: found an empty value"),
+    ] {
+        assert!(error(line).contains(cause), "{}", error(line));
+    }
+    let secret = seam::unstable::Secrets::generate().unwrap();
+    for (line, cause) in [
+        ("--role decode --engine a:1".to_owned(), "--secret-file FILE or set SEAM_SECRET"),
+        ("--seed a".to_owned(), "--secret-file FILE or set SEAM_SECRET"),
+        (format!("{ON_LOOPBACK} --seed http://a"), "mesh.seeds[0]: found"),
+        (format!("{ON_LOOPBACK} --set tls.dev=true"), "only one kind of credentials"),
+        (format!("{ON_LOOPBACK} --set tls.renew_every=13h"), "allowed 1s to 12h"),
+        (format!("{ON_LOOPBACK} --secret-file {secret}"), "found a secret, allowed the path of a file"),
+    ] {
+        let message = launch(&line).source.load().unwrap_err().to_string();
+        assert!(message.contains(cause) && !message.contains(&secret), "{message}");
     }
 }

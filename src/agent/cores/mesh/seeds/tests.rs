@@ -90,15 +90,15 @@ async fn a_seed_whose_name_leads_nowhere_and_then_elsewhere_is_looked_up_until_i
 
     let lookups = zone.lookups.lock().unwrap().clone();
     let in_vain = lookups.iter().filter(|at| **at < 60 * SECOND).count();
-    assert!((12..=20).contains(&in_vain), "{in_vain} look-ups in the minute without an address");
-    assert!(lookups.windows(2).take(in_vain).all(|pair| pair[1] - pair[0] <= RETRY.1));
+    assert!((120..=125).contains(&in_vain), "{in_vain} look-ups in the minute without an address");
+    assert!(lookups.windows(2).take(in_vain).all(|pair| pair[1] - pair[0] <= EAGER_RETRY.0));
     let seen = zone.seen.lock().unwrap().clone();
     let (at, node, addr) = seen.first().unwrap();
-    assert!(*at >= 60 * SECOND && *at <= 60 * SECOND + RETRY.1, "{at:?}");
+    assert!(*at >= 60 * SECOND && *at <= 60 * SECOND + EAGER_RETRY.0, "{at:?}");
     assert_eq!((node.as_str(), *addr), ("s", first));
     // It went away while its name still led there; then the name led elsewhere.
     let (at, node, addr) = seen.iter().find(|(_, _, addr)| *addr != first).unwrap();
-    assert!(*at >= 120 * SECOND && *at <= 120 * SECOND + LOOK + 2 * RETRY.1, "{at:?}");
+    assert!(*at >= 120 * SECOND && *at <= 120 * SECOND + CHECK + RETRY.1, "{at:?}");
     assert_eq!((node.as_str(), *addr), ("s2", second));
 }
 
@@ -137,5 +137,30 @@ async fn a_seed_that_was_silent_and_then_shows_another_authority_is_warned_of_ag
     for expected in ["does not answer", "certificate"] {
         assert_eq!(find(&"seed.example".parse().unwrap(), &zone, &mut warned).await, None);
         assert!(warned.unwrap().ends_with(expected), "{warned:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lookups_of_a_name_that_never_resolves_slow_down() {
+    let (entries, listeners, lookups, seen) = Default::default();
+    let zone = Zone { started: Instant::now(), entries, listeners, lookups, seen };
+    let following = tokio::spawn(follow("seed.example".parse().unwrap(), zone.clone()));
+    sleep(180 * SECOND).await;
+    following.abort();
+    assert_eq!(zone.lookups.lock().unwrap().iter().filter(|at| **at > 120 * SECOND).count(), 12);
+}
+
+#[test]
+fn a_host_that_resolves_its_own_name_to_loopback_knows_itself() {
+    for (host, found, bound, expected) in [
+        ("gpu-0", "127.0.1.1", "10.0.0.5", "10.0.0.5"),
+        ("gpu-0", "127.0.0.1", "10.0.0.5", "10.0.0.5"),
+        ("gpu-0", "127.0.1.1", "127.0.0.1", "127.0.0.1"),
+        ("gpu-0", "127.0.1.1", "0.0.0.0", "127.0.1.1"),
+        ("gpu-1", "10.0.0.6", "10.0.0.5", "10.0.0.6"),
+        ("localhost", "127.0.0.1", "10.0.0.5", "127.0.0.1"),
+        ("127.0.1.1", "127.0.1.1", "127.0.0.1", "127.0.1.1"),
+    ] {
+        assert_eq!(unalias(host, found.parse().unwrap(), bound.parse().unwrap()).to_string(), expected);
     }
 }

@@ -1,0 +1,180 @@
+//! Keeps a running agent's certificates current: reloads their files when they change, and renews the one that it issued
+//! to itself.
+//!
+//! It polls contents, because Kubernetes replaces files by swapping a symlink above them, and network file systems send
+//! no notifications. It goes by the configuration in effect, and never reads the configuration file.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{ReloadError, read_files};
+use crate::agent::Agent;
+use crate::agent::gateway::ClientAccess;
+use crate::agent::serve::api::Access;
+use crate::agent::start::load_identity;
+use crate::config::AgentConfig;
+use crate::console::Kind;
+
+/// Changes beyond this many bytes of a file go unnoticed.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// Files that are loaded together. A broken one does not hold up the other group.
+#[derive(Clone, Copy, Debug)]
+enum Group {
+    Mesh,
+    Listeners,
+}
+
+impl Group {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Mesh => "the mesh's credentials",
+            Self::Listeners => "the listeners' certificates",
+        }
+    }
+
+    fn paths(self, config: &AgentConfig) -> Vec<PathBuf> {
+        let (tls, listeners) = (&config.tls, [&config.api.tls, &config.gateway_options.tls]);
+        match self {
+            Self::Mesh => {
+                [&config.tls_options.secret_file, &tls.ca, &tls.cert, &tls.key].into_iter().flatten().cloned().collect()
+            }
+            Self::Listeners => listeners.into_iter().flatten().flat_map(|it| [&it.cert, &it.key]).cloned().collect(),
+        }
+    }
+
+    async fn reload(self, agent: &Agent, config: Arc<AgentConfig>) -> Result<(), ReloadError> {
+        match self {
+            Self::Mesh => {
+                let presented = agent.identity();
+                agent.set_identity(&read_files(move || load_identity(&config, presented.as_ref())).await?)?;
+            }
+            Self::Listeners => {
+                let (api, clients) = read_files(move || (Access::load(&config.api), ClientAccess::load(&config))).await;
+                let (api, clients) = (api?, clients?);
+                agent.api.set_access(api);
+                if let Some(gateway) = agent.links.gateway.get() {
+                    gateway.set_access(clients);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The digests of one group's contents.
+#[derive(Debug)]
+struct Versions {
+    loaded: blake3::Hash,
+    last_seen: blake3::Hash,
+    /// The one whose failure was logged.
+    failed: Option<blake3::Hash>,
+}
+
+impl Versions {
+    fn new(digest: blake3::Hash) -> Self {
+        Self { loaded: digest, last_seen: digest, failed: None }
+    }
+
+    /// Whether to load the files. Two polls must agree, because a half-written file can be valid too.
+    fn observe(&mut self, digest: blake3::Hash) -> bool {
+        let is_stable = std::mem::replace(&mut self.last_seen, digest) == digest;
+        self.failed.take_if(|failed| *failed != digest);
+        is_stable && digest != self.loaded
+    }
+}
+
+/// Polls the files with an agent's secret and certificates.
+#[derive(Debug)]
+pub struct FileWatcher {
+    groups: [(Group, Versions); 2],
+    renewal_failed: bool,
+}
+
+impl FileWatcher {
+    /// The time between two calls of [`poll`](Self::poll).
+    pub const INTERVAL: Duration = Duration::from_secs(1);
+
+    /// Call it before the agent starts, so that no change after the agent has read a file is missed.
+    #[must_use]
+    pub fn new(config: &AgentConfig) -> Self {
+        let groups = [Group::Mesh, Group::Listeners].map(|group| (group, Versions::new(digest(&group.paths(config)))));
+        Self { groups, renewal_failed: false }
+    }
+
+    /// Reloads what has changed and renews what is due. It must not run during another reload of the agent.
+    pub async fn poll(&mut self, agent: &Agent) {
+        let config = agent.config.borrow().clone();
+        for (group, versions) in &mut self.groups {
+            let paths = group.paths(&config);
+            if paths.is_empty() {
+                continue;
+            }
+            let digest = read_files(move || digest(&paths)).await;
+            if !versions.observe(digest) {
+                continue;
+            }
+            let (node, what) = (&agent.node, group.name());
+            match group.reload(agent, config.clone()).await {
+                Ok(()) => {
+                    versions.loaded = digest;
+                    tracing::info!("reloaded {what} after a change on disk");
+                    agent.links.metrics.reloaded("ok");
+                    agent.links.console.memory.note(node, Kind::Reload, format!("{node} reloaded {what}"));
+                }
+                // It is retried all the same: a certificate can become valid, and a token file be repaired.
+                Err(_) if versions.failed == Some(digest) => {}
+                Err(error) => {
+                    versions.failed = Some(digest);
+                    tracing::error!(%error, "failed to reload {what}; keeping the previous ones and retrying");
+                    agent.links.metrics.reloaded("refused");
+                    agent.links.console.memory.note(node, Kind::Reload, format!("{node} failed to reload {what}"));
+                }
+            }
+        }
+        self.renew(agent, config.tls_options.renewal_interval());
+    }
+
+    /// Uses the secrets in memory, so that a broken file cannot make the certificate expire.
+    fn renew(&mut self, agent: &Agent, interval: Duration) {
+        let Some(renewed) = agent.identity().and_then(|identity| identity.renew_if_due(interval)) else { return };
+        let result = renewed.map_err(ReloadError::from).and_then(|identity| Ok(agent.set_identity(&identity)?));
+        match &result {
+            Ok(()) => tracing::info!("renewed the mesh certificate"),
+            Err(_) if self.renewal_failed => {}
+            Err(error) => tracing::error!(%error, "failed to renew the mesh certificate; retrying"),
+        }
+        self.renewal_failed = result.is_err();
+    }
+}
+
+fn digest(paths: &[PathBuf]) -> blake3::Hash {
+    let mut all = blake3::Hasher::new();
+    for path in paths {
+        let mut bytes = Vec::new();
+        // Reading a pipe, such as `<(command)`, would consume it. An unreadable file counts as empty: loading reports why.
+        if path.is_file() {
+            let _ = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
+        }
+        all.update(blake3::hash(&bytes).as_bytes());
+    }
+    all.finalize()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_loaded_once_two_polls_agree_and_until_that_succeeds() {
+        let [old, partial, new] = ["old", "partial", "new"].map(|text| blake3::hash(text.as_bytes()));
+        let mut versions = Versions::new(old);
+        let loads = [old, partial, new, new, new].map(|digest| versions.observe(digest));
+        assert_eq!(loads, [false, false, false, true, true]);
+        versions.loaded = new;
+        assert!(!versions.observe(new));
+    }
+}

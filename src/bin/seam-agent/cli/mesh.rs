@@ -1,0 +1,76 @@
+//! The flags that join a mesh, as a gateway or as the agent beside an engine.
+
+use clap::{ArgMatches, Args, ValueEnum};
+use seam::unstable::ConfigSource;
+use seam::unstable::routing::EngineRole;
+use toml::Value;
+
+use super::engines;
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Role {
+    Prefill,
+    Decode,
+    Both,
+}
+
+#[derive(Args)]
+#[command(next_help_heading = "Mesh")]
+pub(super) struct MeshFlags {
+    /// Run as the agent beside an engine of this role, not as a gateway.
+    #[arg(long, value_enum, ignore_case = true, overrides_with = "role")]
+    role: Option<Role>,
+    /// The engine beside this agent, and optionally its bootstrap port; repeatable.
+    #[arg(long, value_names = ["URL", "BOOTSTRAP_PORT"], num_args = 1..)]
+    engine: Vec<String>,
+    /// Members to join through, such as a gateway's host or a headless Service; repeatable.
+    #[arg(long, value_name = "HOST[:PORT]", num_args = 1..)]
+    seed: Vec<String>,
+    /// A file with the cluster's secret, from `seamctl secret` [default: the secret in SEAM_SECRET].
+    #[arg(long, value_name = "FILE", overrides_with = "secret_file")]
+    secret_file: Option<String>,
+}
+
+impl MeshFlags {
+    pub(super) fn is_agent(&self) -> bool {
+        self.role.is_some()
+    }
+
+    pub(super) fn is_given(&self) -> bool {
+        self.is_agent() || !self.engine.is_empty() || !self.seed.is_empty() || self.secret_file.is_some()
+    }
+
+    pub(super) fn apply(&self, matches: &ArgMatches, source: &mut ConfigSource) -> Result<(), String> {
+        self.add_engines(matches, source)?;
+        let seeds = self.seed.iter().flat_map(|value| value.split(|c: char| c == ',' || c.is_whitespace()));
+        let seeds: Vec<_> = seeds.filter(|seed| !seed.is_empty()).collect();
+        match (self.seed.is_empty(), seeds.is_empty()) {
+            (true, _) => {}
+            (false, true) => return Err("--seed: found an empty value, allowed HOST or HOST:PORT".to_owned()),
+            (false, false) => source.set(&format!("mesh.seeds={}", Value::from(seeds)))?,
+        }
+        self.secret_file.as_deref().map_or(Ok(()), |path| source.set(&format!("tls.secret_file={}", Value::from(path))))
+    }
+
+    fn add_engines(&self, matches: &ArgMatches, source: &mut ConfigSource) -> Result<(), String> {
+        let (role, node_role) = match self.role {
+            None if self.engine.is_empty() => return Ok(()),
+            None => return Err("--engine needs --role prefill, decode or both".to_owned()),
+            Some(Role::Prefill) => (EngineRole::Prefill, "prefill"),
+            Some(Role::Decode) => (EngineRole::Decode, "decode"),
+            Some(Role::Both) => (EngineRole::Both, "decode"),
+        };
+        let listed =
+            engines::parse(&[engines::Flag::new("--engine", role, &self.engine, matches.indices_of("engine"))]);
+        if !listed.problems.is_empty() {
+            return Err(listed.problems.join("\n"));
+        }
+        if listed.engines.is_empty() {
+            return Err("--role needs --engine URL, such as --engine http://127.0.0.1:8000".to_owned());
+        }
+        for engine in &listed.engines {
+            source.add_hosted_engine(&engine.url, role, engine.bootstrap_port);
+        }
+        source.set(&format!("node.roles=[\"{node_role}\"]"))
+    }
+}
