@@ -1,4 +1,4 @@
-//! What a gateway prints to standard output after it starts: its addresses, and one line for each engine.
+//! What is printed to standard output after the start: the addresses, and for a gateway one line for each engine.
 
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -17,15 +17,18 @@ const FIRST_POLL_TIMEOUT: Duration = Duration::from_secs(6);
 const MAX_MODELS: usize = 3;
 
 pub(crate) struct Banner {
-    /// Flags made this a gateway, so it prints a banner even without engines.
+    /// Flags made this a gateway or an agent, so it prints a banner even without engines.
     is_from_flags: bool,
     api_has_tls: bool,
     gateway_has_tls: bool,
+    uses_secret: bool,
 }
 
 /// Where the agent listens.
 struct Addresses {
-    gateway: SocketAddr,
+    gateway: Option<SocketAddr>,
+    /// Only if others can join by a secret.
+    mesh: Option<SocketAddr>,
     api: SocketAddr,
     metrics: Option<SocketAddr>,
 }
@@ -33,47 +36,56 @@ struct Addresses {
 impl Banner {
     pub(crate) fn new(source: &ConfigSource, config: &AgentConfig) -> Self {
         let is_from_flags = source.file.is_none() || source.host.is_some() || source.port.is_some();
-        Self { is_from_flags, api_has_tls: config.api.tls.is_some(), gateway_has_tls: config.gateway_has_tls() }
+        Self {
+            is_from_flags,
+            api_has_tls: config.api.tls.is_some(),
+            gateway_has_tls: config.gateway_has_tls(),
+            uses_secret: config.uses_secret(),
+        }
     }
 
     /// Waits for each engine's first poll, then prints. A file whose engines all have agents prints nothing.
     pub(crate) async fn print(&self, agent: &Agent) {
-        let Some(gateway) = agent.gateway_addr() else { return };
         let engines = unstable::first_statuses(agent, FIRST_POLL_TIMEOUT).await;
         if !self.is_from_flags && engines.iter().all(|engine| engine.agent.is_some()) {
             return;
         }
-        let addresses = Addresses { gateway, api: agent.api_addr(), metrics: agent.metrics_addr() };
+        let (gateway, mesh) = (agent.gateway_addr(), agent.mesh_addr().filter(|_| self.uses_secret));
+        let addresses = Addresses { gateway, mesh, api: agent.api_addr(), metrics: agent.metrics_addr() };
         let status = agent.service().status().await.ok();
-        let text = self.render(&addresses, &engines, &Vec::from_iter(status.iter().flat_map(Status::discovery_notes)));
+        let discovery_notes = Vec::from_iter(status.iter().flat_map(Status::discovery_notes));
+        let text = self.render(agent.node().as_str(), &addresses, &engines, &discovery_notes);
         // On its own thread, so that a full pipe blocks neither requests nor the exit. A closed one is no failure.
         let write = move || _ = std::io::stdout().write_all(text.as_bytes());
         if let Err(error) = std::thread::Builder::new().name("banner".to_owned()).spawn(write) {
-            tracing::warn!(%error, %gateway, "failed to print the banner");
+            tracing::warn!(%error, "failed to print the banner");
         }
     }
 
-    fn render(&self, addresses: &Addresses, engines: &[EngineView], discovery_notes: &[&str]) -> String {
-        let Addresses { gateway, api, metrics } = *addresses;
+    fn render(&self, name: &str, addresses: &Addresses, engines: &[EngineView], discovery_notes: &[&str]) -> String {
+        let Addresses { gateway, mesh, api, metrics } = *addresses;
         let url = |has_tls, address| format!("{}://{}", if has_tls { "https" } else { "http" }, reachable(address));
         let api_url = url(self.api_has_tls, api);
         let is_default_api = !self.api_has_tls && reachable(api) == ApiConfig::default().bind;
         let agent_flag = if is_default_api { String::new() } else { format!(" --agent {api_url}") };
-        let scope = if gateway.ip().is_unspecified() { " (listening on all interfaces)" } else { "" };
+        let base_url = gateway.map(|gateway| {
+            let scope = if gateway.ip().is_unspecified() { " (listening on all interfaces)" } else { "" };
+            format!("Base URL  {}/v1{scope}", url(self.gateway_has_tls, gateway))
+        });
 
-        let mut lines = vec![
-            format!("Base URL  {}/v1{scope}", url(self.gateway_has_tls, gateway)),
-            format!("Console   {api_url}/"),
-        ];
+        let mut lines = vec![base_url.unwrap_or_else(|| format!("Agent     {name}")), format!("Console   {api_url}/")];
+        lines.extend(mesh.map(|mesh| format!("Mesh      {mesh}")));
         lines.extend(metrics.map(|metrics| format!("Metrics   http://{}/metrics", reachable(metrics))));
         lines.extend((!is_default_api).then(|| format!("Status    seamctl status{agent_flag}")));
         let up = engines.iter().filter(|engine| engine.state == State::Up).count();
-        lines.push(match engines.len() {
+        let summary = match engines.len() {
             0 if !discovery_notes.is_empty() => "Engines   none yet".to_owned(),
+            0 if mesh.is_some() => "Engines   none yet; they appear as their agents join".to_owned(),
             0 => format!("Engines   none; add one with: seamctl engines add URL --role both{agent_flag}"),
             all if up == all => format!("Engines   {up} of {all} up"),
             all => format!("Engines   {up} of {all} up; the others get requests once they are up"),
-        });
+        };
+        lines.extend(gateway.map(|_| summary));
         lines.extend(engine_lines(engines));
         lines.extend(discovery_notes.iter().map(|note| format!("  {note}")));
         lines.join("\n") + "\n"
@@ -137,8 +149,14 @@ mod tests {
     }
 
     fn render(gateway: &str, api: &str, engines: &[EngineView]) -> String {
-        let addresses = Addresses { gateway: gateway.parse().unwrap(), api: api.parse().unwrap(), metrics: None };
-        Banner { is_from_flags: true, api_has_tls: false, gateway_has_tls: false }.render(&addresses, engines, &[])
+        let addresses =
+            Addresses { gateway: gateway.parse().ok(), mesh: None, api: api.parse().unwrap(), metrics: None };
+        Banner { is_from_flags: true, api_has_tls: false, gateway_has_tls: false, uses_secret: false }.render(
+            "g",
+            &addresses,
+            engines,
+            &[],
+        )
     }
 
     #[test]
