@@ -65,6 +65,9 @@ struct Cli {
     /// Validate the configuration, print the effective one, and exit.
     #[arg(long)]
     check: bool,
+    /// Reload the agent that systemd runs as this process, and fail if it rejects its files. For `ExecReload=`.
+    #[arg(long, value_name = "PID", exclusive = true, hide = true)]
+    reload: Option<u32>,
     /// What is logged to standard error [default: RUST_LOG, or info].
     #[arg(long, value_name = "LEVEL", value_enum, ignore_case = true, overrides_with = "log_level")]
     log_level: Option<log::Level>,
@@ -85,6 +88,8 @@ pub(crate) struct Launch {
     pub(crate) source: ConfigSource,
     /// Print the configuration instead of running it.
     pub(crate) check: bool,
+    /// Reload the agent with this PID instead of running one.
+    pub(crate) reload: Option<u32>,
     pub(crate) log_level: Option<log::Level>,
     pub(crate) log_format: log::Format,
     /// The parts of the command line that have no effect, one line each.
@@ -115,7 +120,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Launch, 
     if listed.engines.is_empty() && !listed.problems.is_empty() {
         return Err(usage_error(listed.problems.join("\n")));
     }
-    if listed.engines.is_empty() && !cli.starts_without_engines() {
+    if listed.engines.is_empty() && !cli.starts_without_engines() && cli.reload.is_none() {
         return Err(usage_error(format!(
             "no engines and no configuration file\n\nStart a gateway in front of your engines:\n{EXAMPLES}\n\n\
              Or use --config FILE, or --port PORT for a gateway without engines. See --help."
@@ -133,6 +138,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Launch, 
     Ok(Launch {
         source: cli.source(&matches, &listed.engines)?,
         check: cli.check,
+        reload: cli.reload,
         log_level: cli.log_level,
         log_format: cli.log_format,
         warnings,

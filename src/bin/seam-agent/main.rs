@@ -6,6 +6,7 @@ mod cli;
 mod foreign;
 mod log;
 mod notify;
+mod reload;
 
 use std::io::{ErrorKind, Write};
 use std::num::NonZero;
@@ -31,6 +32,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let mut launch = cli::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    if let Some(pid) = launch.reload {
+        return reload::run(pid);
+    }
     #[cfg(any(feature = "nixl", feature = "ucx"))]
     foreign::keep_hangup();
     let config = match launch.source.read_env().and_then(|()| launch.source.load()) {
@@ -80,11 +84,12 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
             () = stop.asked() => return Ok(()),
         };
         tracing::info!(node = %name, api = %agent.api_addr(), "the agent runs");
+        let requests = reload::Listener::from_env();
         manager.ready();
         tokio::select! {
             () = stop.asked() => {}
             () = print_banner(banner, &agent) => {}
-            () = reload(&mut hangup, files, &agent, &manager) => {}
+            () = reload(&mut hangup, requests, files, &agent, &manager) => {}
             () = beat(&agent, &manager) => {}
             () = log::count_lost(agent.metrics()) => {}
         }
@@ -143,8 +148,14 @@ async fn print_banner(banner: &Banner, agent: &Agent) {
     std::future::pending().await
 }
 
-/// Reloads the configuration at every SIGHUP, and certificates when they change; never returns.
-async fn reload(hangup: &mut Signal, mut files: FileWatcher, agent: &Agent, manager: &ServiceManager) {
+/// Reloads the configuration at every SIGHUP or request, and certificates when they change; never returns.
+async fn reload(
+    hangup: &mut Signal,
+    requests: reload::Listener,
+    mut files: FileWatcher,
+    agent: &Agent,
+    manager: &ServiceManager,
+) {
     loop {
         tokio::select! {
             Some(()) = hangup.recv() => {
@@ -153,6 +164,7 @@ async fn reload(hangup: &mut Signal, mut files: FileWatcher, agent: &Agent, mana
                 let _ = unstable::reload(agent).await;
                 manager.ready();
             }
+            request = requests.accept() => request.respond(unstable::reload(agent).await.map(drop)).await,
             () = tokio::time::sleep(FileWatcher::INTERVAL) => files.poll(agent).await,
         }
     }
