@@ -118,8 +118,9 @@ async fn agents_join_by_flags_and_serve_a_split_request() {
     let mut d0 = Gateway::spawn_with(&format!("{line} --set api.bind=127.0.0.1:0"), &[("SEAM_SECRET", &secret)]);
     gateway.process.wait_until_up(2).await;
     assert_eq!(gateway.process.complete().await, format!("{}>{}", prefill.name(), decode.name()));
-    let has_path = async || p0.api("/v1/paths").await.iter().any(|path| path.to_string().contains("/mesh/quic"));
-    until("the prefill host has a path to the decode host", has_path).await;
+    let has_path =
+        async || p0.api("/v1/paths").await.iter().any(|path| path["health"]["sample_count"].as_u64() > Some(0));
+    until("the prefill host probes its path to the decode host", has_path).await;
 
     d0.stop().await;
     assert_eq!(fs::read_dir(d0.dir.path().join("home")).unwrap().count(), 0);
