@@ -20,10 +20,11 @@ impl Setup {
             false => "It is for the configuration beside it.",
         };
         let line = |line: &str| match line.split_once('=') {
-            Some((key @ ("ExecStart" | "ExecStartPre"), command)) => {
+            Some(("ExecStart", command)) => {
                 let options = command.split_once(CONFIG).map_or("", |(_, options)| options);
-                format!("{key}={program} --config {config}{options}\n")
+                format!("ExecStart={program} --config {config}{options}\n")
             }
+            Some(("ExecReload", command)) => format!("ExecReload={}\n", command.replacen(PROGRAM, &program, 1)),
             Some(("ReadWritePaths", _)) if !data_dir.starts_with(STATE) => format!("{line} {}\n", word(data_dir)),
             _ if line.contains(PROGRAM) => format!("# Written by `seamctl init`. {place}\n"),
             _ => format!("{line}\n"),
@@ -67,8 +68,8 @@ mod tests {
         let unit = setup.unit(Path::new("/opt/bin/seam-agent"), Path::new("/srv/my data"));
         let run = r#"/opt/bin/seam-agent --config "/srv/a \"b\"\n100%% $$x/agent.toml""#;
         let expected = [
-            format!("ExecStartPre={run} --check"),
             format!("ExecStart={run} --log-format json"),
+            "ExecReload=/opt/bin/seam-agent --reload $MAINPID".to_owned(),
             "ReadWritePaths=/dev/shm \"/srv/my data\"".to_owned(),
         ];
         assert_eq!(changed(&unit), expected);
