@@ -66,6 +66,7 @@ with_shell() {
 # DEBIAN-SOURCES.txt names the source of each such package, which the GPL and the LGPL ask for.
 with_licences() {
     local root=$1 docs=$1/usr/share/doc library package licence
+    # shellcheck disable=SC2016
     local format='${Package}: ${source:Package} ${source:Version}\n'
     take_licences "$docs/seam"
     install -m 644 "$top/LICENSE" "$docs/seam/LICENSE"

@@ -9,6 +9,8 @@ check "it is for many Linux systems" ls /wheel/*-manylinux*.whl
 check "seam-agent is on the PATH" seam-agent --version
 check "and so is seamctl" seamctl --version
 check "the client is typed" ls /tmp/venv/lib/python3*/site-packages/seam/py.typed
+check "it has the licences of what the programs link" has_licences /tmp/venv/lib/python3*/site-packages/seam_*.dist-info/licenses
+check "and bundles no shared library, which would need its own" prints '' find /tmp/venv -path '*seam*' -name '*.so*'
 python -B -W error -m unittest discover --start-directory /tests
 check "it is removed" pip uninstall --yes seam-orchestrator
 check "nothing is left" prints '' find /tmp/venv -name 'seam*'
