@@ -12,8 +12,14 @@ use tempfile::TempDir;
 
 /// Its exit status, and all that it has said.
 fn seamctl(dir: &TempDir, words: &str) -> (i32, String) {
+    seamctl_with(dir, words, &[])
+}
+
+fn seamctl_with(dir: &TempDir, words: &str, env: &[(&str, &str)]) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
     command.args(words.split(' ')).current_dir(dir).env("HOME", dir.path()).stdin(Stdio::null());
+    // The tests themselves may run in a pod.
+    command.env_remove("KUBERNETES_SERVICE_HOST").envs(env.iter().copied());
     let done = command.output().unwrap();
     (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
 }
@@ -94,6 +100,22 @@ fn a_host_without_certificates_is_told_how_to_get_them() {
     let said = done(&dir, "init --role gateway --name front --address 192.0.2.2 --seed 192.0.2.1");
     assert!(said.contains("  seamctl init --hosts front\n"), "at an authority of any cluster: {said}");
     assert_eq!(config(&dir, ".").tls.cert, Some(dir.path().join("front.pem")));
+}
+
+#[test]
+fn the_next_steps_in_a_pod_need_no_host_tools() {
+    let dir = TempDir::new().unwrap();
+    let in_pod = |words| {
+        let (status, output) = seamctl_with(&dir, words, &[("KUBERNETES_SERVICE_HOST", "127.0.0.1")]);
+        assert_eq!(status, 0, "{output}");
+        let next = output.split_once("Next:").unwrap().1.to_owned();
+        assert!(["scp", "sudo", "useradd", "systemctl"].iter().all(|tool| !next.contains(tool)), "{next}");
+        next
+    };
+    let next = in_pod("init --hosts a");
+    assert!(next.contains("(ca.pem, a.pem and a-key.pem for a)"), "{next}");
+    let next = in_pod("init --role gateway --address 192.0.2.2 --certs certs --out a");
+    assert_eq!(next, "\n  seam-agent --config a/agent.toml\n  seamctl status --all\n");
 }
 
 #[tokio::test]

@@ -82,7 +82,7 @@ impl Init {
             let made = hosts::issue_all(&self.out, self.cluster.as_deref(), &self.hosts)?;
             print(&made.text)?;
             if !configures {
-                return print(&made.next());
+                return print(&made.next(is_in_pod()));
             }
             self.certs = Some(made.dir);
         } else if self.role.is_empty() && std::io::stdin().is_terminal() {
@@ -91,6 +91,11 @@ impl Init {
         let settled = self.settle().await?;
         print(&write::write(&settled, &self.out, self.force)?)
     }
+}
+
+/// Whether this runs in a Kubernetes pod, where there is no systemd, `useradd` or `scp` to recommend.
+fn is_in_pod() -> bool {
+    std::env::var_os("KUBERNETES_SERVICE_HOST").is_some_and(|host| !host.is_empty())
 }
 
 fn role(text: &str) -> Result<Role, String> {

@@ -76,9 +76,15 @@ pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> 
 }
 
 impl Made {
-    pub(super) fn next(&self) -> String {
+    pub(super) fn next(&self, is_in_pod: bool) -> String {
         let Self { new, seed, .. } = self;
         let [cert, key] = file_names(new);
+        if is_in_pod {
+            return format!(
+                "Next: mount each agent's three files in its pod ({CA_CERT}, {cert} and {key} for {new}), and \
+                 configure it there:\n  seamctl init --role ROLE --seed {seed} --certs DIR --out /etc/seam\n"
+            );
+        }
         let files = [CA_CERT, &cert, &key].map(|file| word(&self.dir.join(file))).join(" ");
         format!(
             "Next: copy each host its three files, and configure it there:\n  scp {files} {new}:\n  \

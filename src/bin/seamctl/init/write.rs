@@ -15,6 +15,7 @@ use seam::net::certs::{CA_CERT, file_names};
 use seam::setup::{CONFIG_FILE, UNIT_FILE, is_hidden};
 
 use super::hosts::USUAL_CLUSTER;
+use super::is_in_pod;
 use super::settle::{Settled, is_of_system};
 use crate::exit::Failure;
 use crate::output::Output;
@@ -141,6 +142,8 @@ fn next(
         steps.push(format!(
             "# Bring {CA_CERT}, {cert} and {key} here, and repeat this command with --force --certs DIR."
         ));
+    } else if is_in_pod() {
+        steps.push(format!("seam-agent --config {file}"));
     } else if is_of_system(&setup.dir) {
         let is_packaged = PACKAGED_UNITS.iter().any(|units| Path::new(units).join(UNIT_FILE).exists());
         steps.extend(hidden.map(|agent| format!("sudo install {} {LOCAL_BIN}", word(&agent))));
