@@ -88,9 +88,11 @@ impl Peers {
         }
     }
 
-    /// A member is gone; it is not called any more.
+    /// A member is gone; it is not called any more. Those that went before it are dropped, unless they are connected.
     pub(super) fn down(&self, name: &NodeName) {
-        if let Some(peer) = self.lock().get_mut(name) {
+        let mut table = self.lock();
+        table.retain(|_, peer| peer.up || peer.open().is_some() || matches!(*peer.connection.borrow(), Dial::Under));
+        if let Some(peer) = table.get_mut(name) {
             peer.up = false;
             peer.backlog.clear();
         }
