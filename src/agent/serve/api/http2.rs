@@ -1,14 +1,20 @@
 //! HTTP/2 connections, which ingresses and service meshes open to the gateway.
 
+use std::cell::Cell;
 use std::convert::Infallible;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::response::Response;
+use bytes::Bytes;
+use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use hyper::Request;
-use hyper::body::Incoming;
+use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::header::{HOST, HeaderValue};
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
@@ -18,13 +24,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::Shared;
-use super::listen::{Admission, HEAD_BYTES};
+use super::listen::{Admission, DEAD_PEER, HEAD_BYTES};
 
 /// Requests at once on one connection. A proxy opens another connection for more.
 const MAX_STREAMS: u32 = 1_024;
 /// What is buffered for a client that reads slowly, for each response.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
-/// How long a connection without requests may take to close after GOAWAY.
+/// How long an idle connection may take to close after GOAWAY.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A socket, with or without TLS. Boxed like [`Handler`], so that HTTP/2 is compiled only once.
@@ -66,11 +72,70 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Streams
         self.is_recently_used.store(true, Ordering::Relaxed);
         // Dropping a stream resets it.
         let Some(permit) = self.admission.admit() else { return };
-        let stream = self.is_closed.clone().run_until_cancelled_owned(stream);
+        let stream = self.is_closed.clone().run_until_cancelled_owned(until_stalled(stream));
         self.tasks.spawn(async move {
             stream.await;
             drop(permit);
         });
+    }
+}
+
+tokio::task_local! {
+    /// Set while a stream's response waits for its client. Each check of [`until_stalled`] that finds it set adds one.
+    static STALLED_CHECKS: Cell<Option<u32>>;
+}
+
+/// Ends a stream whose client has stopped reading. TCP does not notice that, because HTTP/2 has its own flow control.
+async fn until_stalled(stream: impl Future<Output = ()>) {
+    const CHECKS: u32 = 4;
+    let stalled = async {
+        while STALLED_CHECKS.with(Cell::get).is_none_or(|checks| checks <= CHECKS) {
+            tokio::time::sleep(DEAD_PEER / CHECKS).await;
+            STALLED_CHECKS.with(|checks| checks.set(checks.get().map(|count| count + 1)));
+        }
+    };
+    let race = async {
+        tokio::select! {
+            () = stream => {}
+            () = stalled => {}
+        }
+    };
+    STALLED_CHECKS.scope(Cell::new(None), race).await;
+}
+
+/// A response body that records whom its stream waits for: hyper asks for more only when the client has taken the rest.
+struct Watched(Body);
+
+impl Watched {
+    fn new(body: Body) -> Self {
+        Self::set_waiting_for_client(true);
+        Self(body)
+    }
+
+    fn set_waiting_for_client(is_waiting: bool) {
+        let _ = STALLED_CHECKS.try_with(|checks| checks.set(is_waiting.then_some(0)));
+    }
+}
+
+impl hyper::body::Body for Watched {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let polled = Pin::new(&mut self.0).poll_frame(context);
+        Self::set_waiting_for_client(polled.is_ready());
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.size_hint()
     }
 }
 
@@ -90,7 +155,7 @@ pub(super) async fn serve(
         is_closed: CancellationToken::new(),
     };
     let _ends_streams = streams.is_closed.clone().drop_guard();
-    let service = service_fn(move |request| handler(with_host(request)));
+    let service = service_fn(move |request| handler(with_host(request)).map_ok(|response| response.map(Watched::new)));
     let connection = Builder::new(streams.clone())
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_STREAMS)
@@ -107,13 +172,15 @@ pub(super) async fn serve(
         () = shared.closing.cancelled() => {}
     }
     connection.as_mut().graceful_shutdown();
+    // A stream's task ends before its last bytes are sent.
+    let linger = if streams.tasks.is_empty() { GOAWAY_TIMEOUT } else { DEAD_PEER };
     let drained = async {
         shared.closing.cancelled().await;
         tokio::time::sleep(shared.limits.grace).await;
     };
     tokio::select! {
         _ = connection => {}
-        () = streams.idle_for(GOAWAY_TIMEOUT) => {}
+        () = streams.idle_for(linger) => {}
         () = drained => {}
     }
 }
@@ -124,4 +191,43 @@ fn with_host(mut request: Request<Incoming>) -> Request<Incoming> {
         request.headers_mut().entry(HOST).or_insert(host);
     }
     request
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt as _;
+    use tokio::time::{Instant, sleep, timeout};
+
+    use super::*;
+
+    /// A response whose engine takes ten minutes for each of three chunks.
+    fn slow_body() -> Watched {
+        let chunks = futures_util::stream::unfold(0, async |sent| {
+            sleep(DEAD_PEER * 10).await;
+            (sent < 3).then_some((Ok::<_, Infallible>("data"), sent + 1))
+        });
+        Watched::new(Body::from_stream(chunks))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_ends_when_its_client_stalls_and_not_when_its_engine_does() {
+        let mut chunks = 0;
+        until_stalled(async {
+            let mut body = slow_body();
+            while body.frame().await.is_some() {
+                chunks += 1;
+                sleep(DEAD_PEER - Duration::from_secs(1)).await;
+            }
+        })
+        .await;
+        assert_eq!(chunks, 3);
+
+        let began = Instant::now();
+        let unread = async {
+            let _body = slow_body();
+            std::future::pending().await
+        };
+        timeout(DEAD_PEER * 2, until_stalled(unread)).await.unwrap();
+        assert!(began.elapsed() >= DEAD_PEER);
+    }
 }

@@ -37,7 +37,7 @@ const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\
     content-length: 37\r\n\r\nthis port uses TLS: call it by https\n";
 
 /// Bytes that were sent and not acknowledged for so long mean that nobody is there.
-const DEAD_PEER: Duration = Duration::from_secs(60);
+pub(super) const DEAD_PEER: Duration = Duration::from_secs(60);
 
 /// What answers the requests of connections.
 pub(crate) trait Answers:
@@ -127,10 +127,11 @@ impl<S: Answers> Connections<S> {
 
     async fn serve_tls(self, tls: TlsAcceptor, stream: TcpStream, permit: OwnedSemaphorePermit) {
         let handshake = timeout(self.shared.limits.body_timeout, tls.accept(Caller(stream)));
-        let stream: TlsStream<_> = match handshake.await {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake failed"),
-            Err(_) => return tracing::debug!("TLS handshake timed out"),
+        let stream: TlsStream<_> = match self.shared.closing.run_until_cancelled(handshake).await {
+            Some(Ok(Ok(stream))) => stream,
+            Some(Ok(Err(error))) => return tracing::debug!(%error, "TLS handshake failed"),
+            Some(Err(_)) => return tracing::debug!("TLS handshake timed out"),
+            None => return,
         };
         match stream.get_ref().1.alpn_protocol() {
             Some(b"h2") => self.serve_http2(Box::new(stream)).await,
