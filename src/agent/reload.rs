@@ -290,6 +290,13 @@ mod tests {
     }
 
     #[test]
+    fn a_gateway_whose_section_was_removed_keeps_its_certificate() {
+        let [old, new] = ["[gateway.tls]\ncert = '/c'\nkey = '/k'", ""]
+            .map(|section| AgentConfig::from_toml(&format!("{OLD}{section}"), "d0").unwrap());
+        assert!(running(&old, &new).gateway_has_tls());
+    }
+
+    #[test]
     fn a_split_threshold_can_be_set_and_unset() {
         let [unset, set] = ["", "local_below_tokens = 256"]
             .map(|key| AgentConfig::from_toml(&format!("{OLD}[gateway]\n{key}"), "d0").unwrap());

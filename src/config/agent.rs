@@ -312,12 +312,12 @@ impl AgentConfig {
             let kept = self.engines.iter().filter(|entry| self.hosts(entry));
             self.engines = kept.chain(new.engines.iter().filter(|entry| !self.hosts(entry))).cloned().collect();
         }
-        self.gateway_options.clone_from(&new.gateway_options);
         if self.uses_secret() && new.uses_secret() {
             (self.tls_options, self.env_secrets) = (new.tls_options.clone(), new.env_secrets.clone());
         }
         // A gateway whose section was removed keeps its settings until the next start.
         if new.gateway.is_some() {
+            self.gateway_options.clone_from(&new.gateway_options);
             self.has_split_threshold = new.has_split_threshold;
         }
         if self.has_role(Role::Decode) == new.has_role(Role::Decode) {

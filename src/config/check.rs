@@ -13,7 +13,7 @@ use super::{AgentConfig, Config, EngineEntry, EngineKind, PolicyConfig, Problem,
 use crate::health::Thresholds;
 use crate::health::score::ThresholdField;
 use crate::model::{BackendKind, Mover, NodeName, PAGE_BYTES, Profile, Role};
-use crate::net::{HostPort, MAX_RENEWAL_INTERVAL, Secrets};
+use crate::net::{HostPort, MAX_RENEWAL_INTERVAL};
 use crate::transport::mock::{Faults, InvalidFaults};
 
 const MAX_SEEDS: usize = 64;
@@ -183,7 +183,8 @@ fn secret(checks: &mut Checks, config: &AgentConfig) {
         let text = path.to_string_lossy();
         checks.require(!text.is_empty(), "tls.secret_file", || "found \"\", allowed the path of a file".to_owned());
         // A path is logged and printed.
-        let is_secret = text.split_whitespace().any(|word| word.parse::<Secrets>().is_ok());
+        let is_secret =
+            text.split("seam1_").skip(1).any(|rest| rest.bytes().take_while(u8::is_ascii_hexdigit).count() >= 16);
         checks.require(!is_secret, "tls.secret_file", || {
             "found a secret, allowed the path of a file; SEAM_SECRET takes the secret itself".to_owned()
         });

@@ -10,6 +10,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::task::{JoinHandle, spawn_blocking};
+
 use super::{ReloadError, read_files};
 use crate::agent::Agent;
 use crate::agent::gateway::ClientAccess;
@@ -91,6 +93,8 @@ impl Versions {
 #[derive(Debug)]
 pub struct FileWatcher {
     groups: [(Group, Versions); 2],
+    /// Each group's read, while it is in flight. A file system that hangs must not hold up renewal, or take more threads.
+    reads: [Option<JoinHandle<blake3::Hash>>; 2],
     renewal_failed: bool,
 }
 
@@ -102,18 +106,21 @@ impl FileWatcher {
     #[must_use]
     pub fn new(config: &AgentConfig) -> Self {
         let groups = [Group::Mesh, Group::Listeners].map(|group| (group, Versions::new(digest(&group.paths(config)))));
-        Self { groups, renewal_failed: false }
+        Self { groups, reads: [None, None], renewal_failed: false }
     }
 
     /// Reloads what has changed and renews what is due. It must not run during another reload of the agent.
     pub async fn poll(&mut self, agent: &Agent) {
         let config = agent.config.borrow().clone();
-        for (group, versions) in &mut self.groups {
+        for ((group, versions), read) in self.groups.iter_mut().zip(&mut self.reads) {
             let paths = group.paths(&config);
             if paths.is_empty() {
                 continue;
             }
-            let digest = read_files(move || digest(&paths)).await;
+            let pending = read.get_or_insert_with(|| spawn_blocking(move || digest(&paths)));
+            let Ok(digest) = tokio::time::timeout(Self::INTERVAL, pending).await else { continue };
+            *read = None;
+            let Ok(digest) = digest else { continue };
             if !versions.observe(digest) {
                 continue;
             }

@@ -72,7 +72,7 @@ fn main() -> ExitCode {
 
 fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
     let runtime = runtime(config.arena.is_some()).context("cannot start threads")?;
-    runtime.block_on(async {
+    let result = runtime.block_on(async {
         // All are caught before the agent starts, so that a signal during the start is not lost.
         let mut stop = Stop::listen()?;
         let mut hangup = signal(SignalKind::hangup()).context("cannot catch SIGHUP")?;
@@ -99,7 +99,10 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
             () = agent.shutdown() => Ok(()),
             () = stop.asked() => Err(anyhow::anyhow!("ended by a second signal before the shutdown was complete")),
         }
-    })
+    });
+    // Dropping it would wait for a read from a file system that hangs.
+    runtime.shutdown_timeout(std::time::Duration::from_secs(5));
+    result
 }
 
 /// A thread for each processor but the mesh's, unless `TOKIO_WORKER_THREADS` says how many. One alone hands nothing

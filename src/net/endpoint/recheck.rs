@@ -5,10 +5,13 @@
 //! accepted certificate for the same key, its connection stays.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use quinn::ConnectionError::ConnectionClosed;
+use quinn::TransportErrorCode;
 use quinn::crypto::rustls::HandshakeData;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{CODE_IDENTITY, Connection, Endpoint, HANDSHAKE_LIMIT, SERVER_NAME, certificate_of};
 use crate::model::NodeName;
@@ -17,6 +20,7 @@ use crate::net::NodeIdentity;
 /// Marks a connection that exists only for its handshake, so that the peer does not start to use it.
 pub(super) const ALPN: &[u8] = b"seam-recheck/1";
 const MAX_CONCURRENT: usize = 128;
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const DROPPED: &str = "its certificate is from a secret that is no longer accepted";
 
 /// An endpoint's connections, which this does not keep open.
@@ -86,7 +90,15 @@ impl Endpoint {
     async fn current_key(&self, connection: &Connection, identity: &NodeIdentity) -> Option<Vec<u8>> {
         let addr = connection.remote();
         let config = self.client_config(identity, addr, Some(&connection.peer), ALPN).ok()?;
-        let quinn = self.inner.quinn.connect_with(config, addr, SERVER_NAME).ok()?.await.ok()?;
+        let quinn = loop {
+            match self.inner.quinn.connect_with(config.clone(), addr, SERVER_NAME).ok()?.await {
+                // All members recheck at about the same time, which can fill a peer's limit on handshakes.
+                Err(ConnectionClosed(close)) if close.error_code == TransportErrorCode::CONNECTION_REFUSED => {
+                    sleep(RETRY_INTERVAL).await;
+                }
+                result => break result.ok()?,
+            }
+        };
         let key = public_key(&quinn);
         // If this side closed first, the peer would count a failed handshake.
         tokio::spawn(timeout(HANDSHAKE_LIMIT, async move { quinn.closed().await }));

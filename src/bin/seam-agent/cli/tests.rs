@@ -264,6 +264,7 @@ fn incomplete_mesh_flags_name_what_is_missing() {
         (format!("{ON_LOOPBACK} --set tls.dev=true"), "only one kind of credentials"),
         (format!("{ON_LOOPBACK} --set tls.renew_every=13h"), "allowed 1s to 12h"),
         (format!("{ON_LOOPBACK} --secret-file {secret}"), "found a secret, allowed the path of a file"),
+        (format!("{ON_LOOPBACK} --secret-file KEY={secret},x"), "found a secret, allowed the path of a file"),
     ] {
         let message = launch(&line).source.load().unwrap_err().to_string();
         assert!(message.contains(cause) && !message.contains(&secret), "{message}");
