@@ -249,6 +249,12 @@ pub const DEFINITIONS: &[Definition] = &[
         "From the arrival of a request for a known model to the first byte of a successful response.",
     ),
     gauge("seam_gateway_model_waiting", None, &["model"], "Requests for each model that wait in the gateway's queue."),
+    gauge(
+        "seam_gateway_demand",
+        None,
+        &["model", "role"],
+        "Demand for each model and role (prefill, decode or both), queue included, in engines: 1 is one engine fully used.",
+    ),
 ];
 
 const fn counter(
