@@ -15,7 +15,7 @@ use crate::model::{Action, NodeName, Role};
 const MAX_SHOWN: usize = 1_000;
 /// Those that the line on what has changed names.
 const NEWEST: usize = 4;
-/// For so long a member that has gone is shown, in milliseconds: most were meant to go.
+/// How long a member that died is shown, in milliseconds.
 const GONE_FOR_MS: u64 = 600_000;
 
 /// What came of asking a member.

@@ -1,5 +1,6 @@
 //! The turn of the mesh core: what is due, then the input, then what follows from both.
 
+mod departures;
 mod doubt;
 mod own;
 mod sync;
@@ -21,6 +22,7 @@ use super::{Input, MAX_AHEAD_MS, MAX_MEMBERS, MAX_PACKET, Member, MemberState, M
 use crate::codec::{self, CodecError, PacketReader};
 use crate::core::{Core, Mono, Now};
 use crate::model::{Generation, HostRecord, NodeName, NodeRecord, PathsRecord};
+use departures::{Cause, Departures};
 use doubt::{Doubts, Verdict};
 use own::Own;
 use sync::Syncs;
@@ -36,6 +38,7 @@ pub struct MeshCore {
     own: Own,
     syncs: Syncs,
     doubts: Doubts,
+    departures: Departures,
     /// When anything last arrived from anyone.
     heard: Option<Mono>,
     /// Who was known when this node went deaf, while it is.
@@ -81,6 +84,7 @@ impl MeshCore {
             own: Own::default(),
             syncs: Syncs::default(),
             doubts: Doubts::default(),
+            departures: Departures::default(),
             heard: None,
             before_deaf: None,
             left: false,
@@ -145,6 +149,7 @@ impl MeshCore {
 
     fn fire(&mut self, now: Now, out: &mut Vec<Output>) {
         self.listen(now);
+        self.expire_departures(now);
         let mut effects = Effects::default();
         while self.membership.fire(now.mono, &mut effects) {
             self.follow(now, &mut effects, out);
@@ -204,6 +209,7 @@ impl MeshCore {
             return refuse(out, Refusal::UnprovenDown, from);
         }
         let mut effects = Effects::default();
+        let farewells = departures::farewells(&packet.members, Some(&packet.header.src));
         let before = packet.members.len();
         let mut doubted = false;
         let mut members = Vec::with_capacity(before);
@@ -223,6 +229,7 @@ impl MeshCore {
             self.membership.packet(now.mono, packet.membership, &mut effects);
         }
         self.follow(now, &mut effects, out);
+        self.record_farewells(now, farewells);
         for bytes in packet.records {
             let envelope = codec::decode::<Envelope>(bytes).map_err(|error| refusal_of(&error));
             let aged = envelope.map(|envelope| Aged { age_ms: 0, envelope });
@@ -389,11 +396,13 @@ impl MeshCore {
     fn up(&mut self, now: Now, member: Member, out: &mut Vec<Output>) {
         self.syncs.soon(now, &self.beat);
         out.push(Output::Member { member: member.clone(), state: MemberState::Alive });
+        self.departures.remove(&member.name);
         self.live.insert(member.name.clone(), member);
     }
 
     fn down(&mut self, now: Now, member: &Member, out: &mut Vec<Output>) {
         self.syncs.a_few(now, &self.beat);
+        self.departures.record(now, member, Cause::Died);
         self.doubts.forget(&member.name);
         self.syncs.forget(&member.name);
         if let Some(member) = self.live.remove(&member.name) {
@@ -450,7 +459,7 @@ impl MeshCore {
 
     fn leave(&mut self, now: Now, out: &mut Vec<Output>) {
         // Others believe it at once only of this node itself.
-        let farewell = |member: &Member| Some((member.clone(), self.membership.farewell(member).ok()?));
+        let farewell = |member: &Member| Some((member.clone(), self.membership.farewell(member, 0).ok()?));
         let farewells: Vec<_> = self.live.values().filter_map(farewell).collect();
         let mut effects = Effects::default();
         self.membership.leave(now.mono, &mut effects);

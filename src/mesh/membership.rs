@@ -8,7 +8,7 @@ use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
 use super::Member;
-use super::size::Beat;
+use super::size::{Beat, TOMBSTONE_MS};
 use super::wire::{Envelope, RecordKind};
 use crate::codec::{self, CodecError, PacketCodec};
 use crate::core::Mono;
@@ -91,6 +91,28 @@ impl Membership {
         true
     }
 
+    /// Makes the timer due that forgets a member that is down.
+    pub(crate) fn forget(&mut self, now: Mono, name: &NodeName) {
+        if let Some(key) = self.forgetting.get_mut(name)
+            && let Some(timer) = self.timers.remove(key)
+        {
+            key.0 = now;
+            self.timers.insert(*key, timer);
+        }
+    }
+
+    /// The same for all but the newest `keep`, as far as they have been down for `min_age_ms`. Returns their names.
+    pub(crate) fn forget_oldest(&mut self, now: Mono, keep: usize, min_age_ms: u64) -> Vec<NodeName> {
+        let Some(excess) = self.forgetting.len().checked_sub(keep) else { return Vec::new() };
+        let mut by_age: Vec<_> = self.forgetting.iter().map(|(name, key)| (*key, name)).collect();
+        by_age.sort_unstable();
+        let latest = now.plus_ms(TOMBSTONE_MS.saturating_sub(min_age_ms));
+        let oldest = by_age.into_iter().take(excess).take_while(|((due, _), _)| *due <= latest);
+        let names: Vec<_> = oldest.map(|(_, name)| name.clone()).collect();
+        names.iter().for_each(|name| self.forget(now, name));
+        names
+    }
+
     /// Takes the membership part of a packet.
     pub(crate) fn packet(&mut self, now: Mono, packet: &[u8], effects: &mut Effects) {
         self.run(now, effects, |foca, effects| foca.handle_data(packet, effects));
@@ -118,9 +140,9 @@ impl Membership {
     }
 
     /// The packet by which a member that leaves tells another so itself.
-    pub(crate) fn farewell(&self, to: &Member) -> Result<Vec<u8>, CodecError> {
+    pub(crate) fn farewell(&self, to: &Member, incarnation: Incarnation) -> Result<Vec<u8>, CodecError> {
         let me = self.identity().clone();
-        let claims = [foca::Member::down(me.clone())];
+        let claims = [foca::Member::new(me.clone(), incarnation, foca::State::Down)];
         let header = foca::Header { src: me, src_incarnation: 0, dst: to.clone(), message: foca::Message::Gossip };
         Self::repack(&header, &claims)
     }

@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 /// round trip on, over any network.
 pub const MAX_PACKET: usize = 1150;
 
+/// How long a member that is down is remembered at most, in milliseconds.
+pub(crate) const TOMBSTONE_MS: u64 = 24 * 3_600_000;
+
 /// The network that the mesh spans.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -89,7 +92,7 @@ impl Beat {
             // A rumour that each passes on to four misses two hosts in a hundred, who wait for an exchange.
             max_transmissions: NonZeroU8::MIN.saturating_add(4),
             suspect_to_down_after: Duration::from_millis(self.suspicion),
-            remove_down_after: Some(Duration::from_secs(24 * 3600)),
+            remove_down_after: Some(Duration::from_millis(TOMBSTONE_MS)),
             max_packet_size: count(MAX_PACKET),
             notify_down_members: true,
             periodic_announce: None,

@@ -177,7 +177,8 @@ async fn three_nodes_join_see_each_others_records_and_notice_who_leaves() {
     c.mesh.leave().await;
     let gone = MeshEvent::Gone { node: name("c"), generation: c.mesh.generation() };
     until("a and b notice", || a.events().contains(&gone) && b.events().contains(&gone)).await;
-    until("it is counted", || a.mesh.stats().members(MemberState::Down) == 1).await;
+    let counts = || MemberState::ALL.map(|state| a.mesh.stats().members(state));
+    until("it is counted neither as alive nor as down", || counts() == [2, 0, 0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,6 +7,8 @@ mod conformance;
 #[cfg(feature = "agent")]
 mod decision_schema;
 #[cfg(feature = "agent")]
+mod departures;
+#[cfg(feature = "agent")]
 mod evidence;
 #[cfg(feature = "agent")]
 mod experiments;

@@ -3,7 +3,7 @@
 mod clocks;
 mod faults;
 mod hostile;
-mod net;
+pub(crate) mod net;
 mod releases;
 
 use net::{Net, SECOND, WALL0, load, name, paths};

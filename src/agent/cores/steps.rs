@@ -12,6 +12,7 @@ use crate::console::Kind;
 use crate::host::directory::Directory;
 use crate::host::{Step, Told};
 use crate::mesh::MeshEvent;
+use crate::model::NodeName;
 
 /// Mesh events that may wait.
 pub(crate) const MAX_EVENTS: usize = 65_536;
@@ -49,10 +50,12 @@ impl Links {
                 }
                 Step::Used(path) => self.path_used(&path),
                 Step::Member { node, generation, alive } => {
-                    let state = if alive { "alive" } else { "down" };
-                    self.store.tell(&Event::Member { ts: wall_ms(), node: &node, generation, state });
+                    let (state, left) = if alive { ("alive", false) } else { ("down", self.has_left(&node)) };
+                    self.store.tell(&Event::Member { ts: wall_ms(), node: &node, generation, state, left });
                     if !alive {
-                        self.console.memory.saw(&node, Kind::Gone, format!("{node} went"));
+                        let how = if left { "left" } else { "went" };
+                        self.console.memory.saw(&node, Kind::Gone, format!("{node} {how}"));
+                        self.closed_ports.forget(&node);
                     }
                     if let Some(rails) = self.rails.get() {
                         rails.forget(&node);
@@ -60,6 +63,11 @@ impl Links {
                 }
             }
         }
+    }
+
+    /// Whether a member has lately left the mesh cleanly.
+    pub(crate) fn has_left(&self, node: &NodeName) -> bool {
+        self.mesh.get().is_some_and(|mesh| mesh.has_left(node))
     }
 
     fn tell(&self, told: Told) {

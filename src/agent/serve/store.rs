@@ -78,8 +78,11 @@ pub(crate) enum Event<'a> {
         node: &'a NodeName,
         /// Which life of it.
         generation: Generation,
-        /// `alive` or `down`.
+        /// `alive`, or `down` for any end of its membership.
         state: &'static str,
+        /// It left cleanly.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        left: bool,
     },
     /// An operator's word on a path or a host, or the end of one.
     Override {

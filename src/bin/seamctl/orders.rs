@@ -213,7 +213,11 @@ fn busy(status: &Status) -> Option<String> {
 
 async fn left_on(client: &Client, node: &NodeName) -> Result<Option<String>, Failure> {
     let mesh: Overview = answered(client.get("/v1/mesh")).await?;
-    match mesh.host(node).map(|host| (host.condition, &*host.words)).unwrap_or((Condition::Down, "down")) {
+    match mesh
+        .host(node)
+        .map(|host| (host.condition, &*host.words))
+        .unwrap_or((Condition::Down, "it is no longer a member"))
+    {
         (Condition::Empty, _) => Ok(None),
         (Condition::Draining | Condition::Unanswered, words) => Ok(Some(words.to_owned())),
         (_, words) => Err(Failure::failed(anyhow::anyhow!("{node} is drained no more: {words}"))),

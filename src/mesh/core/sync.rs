@@ -19,7 +19,7 @@ use super::super::size::Beat;
 use super::super::summary::{BUCKETS, BucketSet, Entry, Summary};
 use super::super::wire::{Aged, Form, MAX_SYNC, SyncAsk, SyncPush, SyncReply};
 use super::super::{MAX_MEMBERS, MAX_ORIGINS, Member, Output, Refusal};
-use super::{MeshCore, refusal_of, refuse};
+use super::{MeshCore, departures, refusal_of, refuse};
 use crate::core::{Mono, Now};
 use crate::model::NodeName;
 
@@ -290,6 +290,8 @@ impl MeshCore {
         let known: BTreeMap<_, _> =
             self.membership.known().map(|member| (member.id().name.clone(), member.clone())).collect();
         let mut room = MAX_MEMBERS.saturating_sub(known.len());
+        let mut farewells = departures::farewells(&members, None);
+        farewells.retain(|(member, _)| known.contains_key(&member.name));
         let mut news = Vec::new();
         let mut about_me = Vec::new();
         for member in members.into_iter().take(MAX_MEMBERS) {
@@ -322,6 +324,7 @@ impl MeshCore {
         let mut effects = Effects::default();
         self.membership.learn(now.mono, news, spread, &mut effects);
         self.follow(now, &mut effects, out);
+        self.record_farewells(now, farewells);
     }
 
     fn take_records(&mut self, now: Now, from: &NodeName, records: Vec<Aged>, out: &mut Vec<Output>) {

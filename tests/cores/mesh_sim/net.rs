@@ -24,7 +24,7 @@ const LOOK_MS: u64 = 20;
 /// The authority of a cluster.
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    der: Vec<u8>,
+    pub(crate) der: Vec<u8>,
 }
 
 impl Authority {

@@ -1,9 +1,9 @@
 //! The gossip actor: it owns the mesh core, and is the only one that steps it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
@@ -19,7 +19,7 @@ use crate::agent::clock::Clock;
 use crate::agent::cores::journal::{TapeOf, Turn};
 use crate::codec::Blob;
 use crate::core::{Core, Mono};
-use crate::mesh::{Input, MemberState, MeshCore, Output, RecordSigner};
+use crate::mesh::{Input, MemberState, MeshCore, MeshEvent, Output, RecordSigner};
 use crate::model::{Generation, NodeName, NodeRecord};
 
 /// What the gossip actor is told.
@@ -50,6 +50,14 @@ pub(super) struct Shared {
     pub(super) left: AtomicBool,
     /// Why the mesh ended unasked, where that is known.
     pub(super) fault: OnceLock<String>,
+    /// The other members that have lately left cleanly. Each is here before its `Gone` event is sent.
+    departed: Mutex<BTreeSet<NodeName>>,
+}
+
+impl Shared {
+    pub(super) fn has_left(&self, node: &NodeName) -> bool {
+        self.departed.lock().unwrap_or_else(PoisonError::into_inner).contains(node)
+    }
 }
 
 /// What the gossip actor is made of.
@@ -136,8 +144,17 @@ impl Actor for Gossip {
                     state.publish_node(record);
                 }
             }
-            Message::View(view, _permit) => views::answer(&state.parts.core, state.parts.clock.now(), view),
+            Message::View(view, _permit) => {
+                // The members are counted once a second, which also passes on a farewell that arrived late.
+                if matches!(view, View::Counts(_)) {
+                    state.share_departures();
+                }
+                views::answer(&state.parts.core, state.parts.clock.now(), view);
+            }
             Message::Leave(done) => {
+                for packet in state.parts.core.farewell_packets() {
+                    state.carry_out(packet, &mut Answers::default());
+                }
                 state.turn(Input::Leave, Answers::default());
                 state.parts.shared.left.store(true, Ordering::Relaxed);
                 // Whoever waited may be gone.
@@ -165,6 +182,9 @@ impl State {
             let turn = Turn::begin(&mut self.parts.tape, &self.parts.core, now, &input);
             self.parts.core.step(now, input, &mut outputs);
             turn.end(&outputs);
+            if outputs.iter().any(|it| matches!(it, Output::Member { .. } | Output::Event(MeshEvent::Gone { .. }))) {
+                self.share_departures();
+            }
             for output in outputs {
                 inputs.extend(self.carry_out(output, &mut answers));
             }
@@ -174,6 +194,11 @@ impl State {
         }
         let next = self.parts.core.deadline();
         self.deadline.send_if_modified(|deadline| std::mem::replace(deadline, next) != next);
+    }
+
+    fn share_departures(&self) {
+        let departed = self.parts.core.members_that_left().cloned().collect();
+        *self.parts.shared.departed.lock().unwrap_or_else(PoisonError::into_inner) = departed;
     }
 
     /// Does what the core wants; a signature is the core's next input.
@@ -198,7 +223,8 @@ impl State {
                     MemberState::Alive | MemberState::Suspect => parts.peers.up(&member.name, member.addr),
                     MemberState::Down => parts.peers.down(&member.name),
                 }
-                tracing::info!(node = %member.name, generation = member.generation, state = state.as_str(), "member");
+                let state = if parts.shared.has_left(&member.name) { "left" } else { state.as_str() };
+                tracing::info!(node = %member.name, generation = member.generation, state, "member");
             }
             Output::Renewed(identity) => {
                 tracing::warn!(generation = identity.generation, renewals = identity.renewals, "rejoined the mesh");

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
+use super::MeshHandle;
 use crate::api::MemberLine;
 use crate::codec;
 use crate::core::Now;
@@ -15,7 +16,7 @@ use crate::model::{Generation, HostRecord, LoadRecord, NodeName, NodeRecord, Pat
 /// A question to the gossip actor.
 #[derive(Debug)]
 pub(super) enum View {
-    /// Everyone.
+    /// Those that take part, and those that died lately.
     Members(oneshot::Sender<Vec<MemberLine>>),
     /// Every record that holds.
     Records(oneshot::Sender<Vec<Value>>),
@@ -27,6 +28,13 @@ pub(super) enum View {
     Life(NodeName, oneshot::Sender<Option<(Generation, SocketAddr)>>),
 }
 
+impl MeshHandle {
+    /// Whether another member has lately left cleanly, as opposed to dying. It does not wait for the gossip actor.
+    pub(crate) fn has_left(&self, node: &NodeName) -> bool {
+        self.inner.shared.has_left(node)
+    }
+}
+
 pub(super) fn answer(core: &MeshCore, now: Now, view: View) {
     // Whoever asked may be gone.
     match view {
@@ -36,7 +44,7 @@ pub(super) fn answer(core: &MeshCore, now: Now, view: View) {
             let age = |record: RecordView<'_>| (record.envelope.kind.as_str(), record.age_ms);
             _ = reply.send(core.records(now).map(age).collect());
         }
-        View::Counts(reply) => _ = reply.send(counts(core)),
+        View::Counts(reply) => _ = reply.send(counts(core, now)),
         View::Life(name, reply) => {
             let all = core.members().map(|(member, _)| member).chain([core.identity()]);
             let life = all.filter(|member| member.name == name).map(|member| (member.generation, member.addr)).next();
@@ -78,7 +86,7 @@ fn members(core: &MeshCore, now: Now) -> Vec<MemberLine> {
     };
     let me = (core.identity(), MemberState::Alive);
     let own_earlier_lives = |(member, _): &(&Member, MemberState)| member.name != core.identity().name;
-    let mut lines: Vec<_> = core.members().filter(own_earlier_lives).chain([me]).map(line).collect();
+    let mut lines: Vec<_> = core.listed_members(now).filter(own_earlier_lives).chain([me]).map(line).collect();
     lines.sort_by(|a, b| a.node.cmp(&b.node));
     lines
 }
@@ -87,9 +95,9 @@ fn host(envelope: &Envelope) -> Option<HostRecord> {
     (envelope.kind == RecordKind::Host).then(|| Form::decode(&envelope.body.0).ok())?
 }
 
-fn counts(core: &MeshCore) -> [u64; 3] {
+fn counts(core: &MeshCore, now: Now) -> [u64; 3] {
     let mut counts = [1, 0, 0];
-    for (member, state) in core.members() {
+    for (member, state) in core.listed_members(now) {
         if let Some(count) = counts.get_mut(state as usize).filter(|_| member.name != core.identity().name) {
             *count += 1;
         }

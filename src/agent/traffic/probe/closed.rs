@@ -46,6 +46,11 @@ impl ClosedPorts {
         Some(round_trip)
     }
 
+    /// The host is gone. One that leaves closes its rails before the mesh.
+    pub(crate) fn forget(&self, node: &NodeName) {
+        self.lock().remove(node);
+    }
+
     /// Hosts whose port was closed lately, and where.
     pub(crate) fn lately(&self) -> Vec<(NodeName, String)> {
         let hosts = self.lock();

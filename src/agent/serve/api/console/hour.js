@@ -21,7 +21,7 @@ function showHour({ history, now_ms }) {
     const forgotten = ({ ts, path }) => lives.findLast((one) => one.ts > ts && path[0].includes(`>${one.node}/`))?.ts ?? end;
     const marks = (events) => events.map((one, newer) => {
       if (one.path) return span(one.ts, Math.min(events[newer - 1]?.ts ?? end, forgotten(one)), one.path[2], one.text);
-      const className = { start: "well", gone: "critical", engine: one.text.endsWith(" up") ? "well" : "critical" }[one.kind];
+      const className = { start: "well", gone: one.text.endsWith(" left") ? "" : "critical", engine: one.text.endsWith(" up") ? "well" : "critical" }[one.kind];
       return span(one.ts, one.ts, className ?? "", one.text);
     });
     const lane = ([name, events]) => {
