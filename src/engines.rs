@@ -13,6 +13,7 @@ pub(crate) mod connector;
 pub(crate) mod errors;
 mod feature;
 mod histogram;
+mod incarnation;
 mod metrics;
 #[cfg(feature = "agent")]
 pub mod mock;
@@ -28,6 +29,7 @@ pub use connector::Connector;
 pub(crate) use feature::MAX_TRANSFERRED_LOGPROBS;
 pub use feature::{Feature, Features};
 pub use histogram::Histogram;
+pub use incarnation::Incarnation;
 pub use metrics::EngineMetrics;
 pub use pairing::{Facts, Pairing};
 pub use rates::TOKEN_TIME_HOLDS_MS;

@@ -10,10 +10,11 @@ mod definitions;
 mod family;
 mod gateway;
 mod gauges;
+mod models;
 mod totals;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use metrics::{Counter, Histogram, Key, Label, Metadata, Recorder};
@@ -23,6 +24,7 @@ use crate::health::Discard;
 use crate::model::{BackendKind, LeaseRefusal, Outcome, PathId, PathState, PoolName, RailName, Reason, WorkloadName};
 use family::{Durations, Family, Grid};
 use gauges::Gauges;
+use models::Models;
 use totals::Totals;
 
 pub use definitions::{DEFINITIONS, Definition, Kind};
@@ -45,7 +47,7 @@ pub struct Metrics {
     totals: Totals,
     workloads: RwLock<BTreeMap<WorkloadName, Arc<WorkloadMetrics>>>,
     other: Arc<WorkloadMetrics>,
-    models: Mutex<BTreeMap<String, gateway::ModelRequests>>,
+    models: Models,
     transitions: Grid<PathState, PathState>,
     decision_seconds: Histogram,
     route_seconds: Histogram,
@@ -106,7 +108,7 @@ impl Metrics {
             totals: Totals::default(),
             workloads: RwLock::default(),
             other: WorkloadMetrics::new(&registry, "other"),
-            models: Mutex::default(),
+            models: Models::default(),
             transitions: Grid::new(&registry, "seam_state_transitions_total", "from", "to"),
             decision_seconds: histogram("seam_decision_seconds"),
             route_seconds: histogram("seam_route_seconds"),
@@ -269,6 +271,14 @@ impl Metrics {
         }
     }
 
+    /// Replaces every series of a gauge at once, so that no scrape finds it missing.
+    pub(crate) fn replace(&self, name: &'static str, series: impl IntoIterator<Item = (Vec<String>, f64)>) {
+        let omitted = self.gauges.replace(name, series.into_iter().collect());
+        if omitted > 0 {
+            self.dropped_many("metrics", omitted as u64);
+        }
+    }
+
     /// Removes every series of a gauge, before those that still exist are set.
     pub fn clear(&self, name: &'static str) {
         self.gauges.clear(name);
@@ -284,6 +294,7 @@ impl Metrics {
     #[must_use]
     pub fn render(&self) -> String {
         let mut text = self.registry.handle.render();
+        self.models.render(&mut text);
         text.push_str(&self.gauges.render());
         text
     }

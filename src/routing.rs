@@ -40,7 +40,7 @@ pub use explain::explain;
 pub(crate) use explain::summarize;
 pub(crate) use fleet::Exclusions;
 pub use fleet::{
-    Contact, EndpointId, EngineId, EngineRole, EngineView, Fleet, PeerUpdate, RankView, StatusUpdate, Target,
+    Contact, EndpointId, EngineId, EngineRole, EngineView, Fleet, PeerUpdate, Proof, RankView, StatusUpdate, Target,
 };
 pub use merge::{MergeError, ResponseMerger};
 pub(crate) use outline::Outline;

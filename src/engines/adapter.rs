@@ -79,6 +79,10 @@ pub(crate) struct Adapter {
     pub(crate) load_routes: &'static [&'static str],
     /// Returns the metrics of each rank by ascending global rank; none if they could not be read.
     pub(crate) read_load: fn(&Responses, &mut Settings) -> RankMetrics,
+    /// A metric whose values are fixed when the process starts, and differ between starts.
+    pub(crate) start_metric: &'static str,
+    /// The counter of prompt tokens, which stands in where that metric is missing.
+    pub(crate) token_counter: &'static str,
     /// The routes that `read_settings` reads. They change only when the engine restarts.
     pub(crate) settings_routes: &'static [&'static str],
     pub(crate) read_settings: fn(&Responses, &mut Settings) -> Result<(), Health>,
@@ -161,7 +165,7 @@ impl Responses {
     }
 
     /// The body as text; empty if the request failed.
-    fn text(&self, route: &str) -> Cow<'_, str> {
+    pub(crate) fn text(&self, route: &str) -> Cow<'_, str> {
         let body = self.body(route).unwrap_or_default();
         // The strict check is several times faster than the lossy conversion.
         std::str::from_utf8(body).map_or_else(|_| String::from_utf8_lossy(body), Cow::Borrowed)

@@ -23,6 +23,15 @@ pub(super) fn select<'a>(
     })
 }
 
+/// The values of all series of one metric. This is faster than [`select`], because it skips from match to match.
+pub(super) fn values<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = f64> {
+    memchr::memmem::find_iter(text.as_bytes(), name).filter_map(move |start| {
+        let (before, rest) = text.split_at_checked(start)?;
+        let line = rest.lines().next().filter(|_| before.is_empty() || before.ends_with('\n'))?;
+        Series::parse(line).filter(|series| series.name == name).map(|series| series.value)
+    })
+}
+
 impl<'a> Series<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let (name, labels, rest) = match line.split_once('{') {

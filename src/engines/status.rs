@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{EngineKind, Features, Pairing, Version};
+use super::{EngineKind, Features, Incarnation, Pairing, Version};
 use crate::api::EngineLine;
 use crate::model::Role;
 
@@ -28,6 +28,9 @@ pub struct EngineStatus {
     pub version: String,
     /// Its base URL for gateways, without a trailing slash.
     pub url: String,
+    /// Tells its process from a later one at that URL. Unknown without metrics, and from agents of 0.2.
+    #[serde(skip_serializing_if = "Incarnation::is_unknown")]
+    pub incarnation: Incarnation,
     /// The legs that it serves. An engine for aggregated requests has the role decode.
     pub roles: Vec<Role>,
     /// `Up` if at least one rank is.

@@ -40,7 +40,8 @@ const TALKING: &[f64] = &[5e-5, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 1e-2, 2.
 const MOVING: &[f64] = &[1e-3, 2.5e-3, 5e-3, 1e-2, 2.5e-2, 5e-2, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0];
 
 /// Answers of engines: milliseconds to minutes.
-const ANSWERING: &[f64] = &[0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 60.0, 120.0, 300.0];
+pub(super) const ANSWERING: &[f64] =
+    &[0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 60.0, 120.0, 300.0];
 
 const PATH: &[&str] = &["peer", "pool", "rail", "backend"];
 
@@ -240,7 +241,7 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_gateway_model_requests_total",
         None,
         &["model", "code"],
-        "Requests for each known model, by status. A name that no engine has and nobody configured gets no series.",
+        "Requests for each known model, by status. A request without `model`, or with a name that no engine has and nobody configured, is only in `seam_gateway_requests_total`.",
     ),
     histogram(
         "seam_gateway_model_first_token_seconds",

@@ -27,33 +27,7 @@ impl Requests {
     }
 }
 
-/// The models with series of their own at most.
-const MAX_MODELS: usize = 1_000;
-
-/// The series of one model.
-pub(super) struct ModelRequests {
-    answered: BTreeMap<u16, Counter>,
-    first_token: Histogram,
-}
-
 impl Metrics {
-    /// The gateway began to answer a request for a known model; `first_token` after its arrival, if with a success.
-    pub(crate) fn gateway_model_answered(&self, model: &str, code: u16, first_token: Option<Duration>) {
-        let label = || Label::new("model", model.to_owned());
-        let mut models = self.models.lock().unwrap_or_else(PoisonError::into_inner);
-        if !models.contains_key(model) && models.len() < MAX_MODELS {
-            let first_token = self.registry.histogram("seam_gateway_model_first_token_seconds", vec![label()]);
-            models.insert(model.to_owned(), ModelRequests { answered: BTreeMap::new(), first_token });
-        }
-        let Some(series) = models.get_mut(model) else { return self.dropped("metrics") };
-        let labels = || vec![label(), Label::new("code", code.to_string())];
-        let counter = || self.registry.counter("seam_gateway_model_requests_total", labels());
-        series.answered.entry(code).or_insert_with(counter).increment(1);
-        if let Some(elapsed) = first_token {
-            series.first_token.record(elapsed.as_secs_f64());
-        }
-    }
-
     /// A request to the Kubernetes API server failed.
     pub(crate) fn discovery_failed(&self, reason: &'static str) {
         self.registry.counter("seam_discovery_errors_total", vec![Label::new("reason", reason)]).increment(1);

@@ -83,6 +83,17 @@ impl Gauges {
         true
     }
 
+    /// Returns the number of series for which there was no room.
+    pub(super) fn replace(&self, name: &'static str, mut family: BTreeMap<Vec<String>, f64>) -> usize {
+        let mut values = self.values();
+        let others = values.series - values.others.get(name).map_or(0, BTreeMap::len);
+        let omitted = (others + family.len()).saturating_sub(MAX_SERIES);
+        (0..omitted).for_each(|_| _ = family.pop_last());
+        values.series = others + family.len();
+        values.others.insert(name, family);
+        omitted
+    }
+
     pub(super) fn clear(&self, name: &'static str) {
         let mut values = self.values();
         let removed = values.others.remove(name).map_or(0, |family| family.len());

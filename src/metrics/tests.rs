@@ -128,3 +128,31 @@ fn the_documentation_lists_every_metric_with_its_labels() {
         .collect();
     assert_eq!(rows, expected, "the rows that should be there:\n{}\n", expected.join("\n"));
 }
+
+#[test]
+fn the_series_of_models_that_came_and_went_are_dropped() {
+    let metrics = Metrics::new("reference", 2);
+    metrics.gateway_model_answered("a \"b\"", 200, Some(Duration::from_millis(50)));
+    metrics.gateway_model_answered("a \"b\"", 200, Some(Duration::from_secs(400)));
+    for rollout in 0..2_000 {
+        let model = format!("model-{rollout}");
+        metrics.gateway_model_answered(&model, 503, None);
+        metrics.replace("seam_gateway_demand", [(vec![model, "both".to_owned()], 1.0)]);
+        metrics.expire_models(Duration::from_secs(100), |model| model.starts_with("a "));
+    }
+    let text = metrics.render();
+    for line in [
+        "# TYPE seam_gateway_model_first_token_seconds histogram",
+        r#"seam_gateway_model_requests_total{model="a \"b\"",code="200"} 2"#,
+        r#"seam_gateway_model_first_token_seconds_bucket{model="a \"b\"",le="0.025"} 0"#,
+        r#"seam_gateway_model_first_token_seconds_bucket{model="a \"b\"",le="0.05"} 1"#,
+        r#"seam_gateway_model_first_token_seconds_bucket{model="a \"b\"",le="300"} 1"#,
+        r#"seam_gateway_model_first_token_seconds_bucket{model="a \"b\"",le="+Inf"} 2"#,
+        r#"seam_gateway_model_first_token_seconds_sum{model="a \"b\""} 400.05"#,
+        r#"seam_gateway_model_requests_total{model="model-1998",code="503"} 1"#,
+        r#"seam_gateway_demand{model="model-1999",role="both"} 1"#,
+    ] {
+        assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
+    }
+    assert!(!text.contains("model-1997") && !text.contains("seam_queue_dropped_total{"), "{text}");
+}

@@ -12,6 +12,7 @@ mod engine;
 mod exclusions;
 mod losses;
 mod membership;
+mod orphans;
 mod outcomes;
 mod pace;
 mod pairs;
@@ -21,8 +22,10 @@ mod pods;
 mod poison;
 mod prompts;
 mod queue;
+mod readiness;
 mod reservations;
 mod retry_budget;
+mod scaling;
 mod search;
 mod silence;
 mod slowness;
@@ -38,7 +41,7 @@ use super::Demand;
 use crate::core::Mono;
 use crate::engines::{Load, Model, State};
 use crate::health::Thresholds;
-use crate::model::{NodeName, Role};
+use crate::model::NodeName;
 use affinity::Affinity;
 use breaker::Breakers;
 use catalog::Catalog;
@@ -48,6 +51,7 @@ use engine::Engine;
 pub use engine::{Contact, EndpointId, EngineId, Target};
 pub(crate) use exclusions::Exclusions;
 pub use membership::StatusUpdate;
+pub use orphans::Proof;
 pub(super) use outcomes::Charge;
 pub use peers::PeerUpdate;
 use peers::RecentPrompts;
@@ -56,6 +60,7 @@ use queue::Queues;
 pub(super) use queue::{Ticket, Waiter};
 pub(super) use reservations::Choice;
 use retry_budget::RetryBudget;
+use scaling::DemandMeter;
 use slowness::Slowness;
 pub use view::{EngineRole, EngineView, RankView};
 
@@ -100,6 +105,7 @@ pub struct Fleet {
     faulty_requests_until: Mono,
     pub(super) suspect_retry_budget: RetryBudget,
     pub(super) queues: Queues,
+    demand: DemandMeter,
     /// Counts choices. It orders endpoints by their last use, and drives the policy `random` with `seed`.
     choices: u64,
     seed: u64,
@@ -156,7 +162,7 @@ impl Fleet {
     /// Every model of every engine, once each and with its longest context. Base models come before adapters, because clients take the first.
     pub(crate) fn models(&self) -> Vec<Model> {
         let (mut models, mut positions) = (Vec::<Model>::new(), BTreeMap::new());
-        let engines = self.engines.iter().filter(|engine| engine.is_watched() || engine.is_available());
+        let engines = self.engines.iter().filter(|it| it.is_watched() || it.is_available() || it.is_awaited(self.now));
         for model in engines.flat_map(|engine| &engine.status.models) {
             let at = *positions.entry(&model.id).or_insert(models.len());
             match models.get_mut(at) {
@@ -166,15 +172,6 @@ impl Fleet {
         }
         models.sort_by_key(|model| model.parent.is_some());
         models
-    }
-
-    /// Whether some request could be routed now.
-    pub(crate) fn can_serve(&self) -> bool {
-        let serving = || self.engines.iter().filter(|engine| engine.is_available() && !engine.status.models.is_empty());
-        let has_partner =
-            |prefill: &Engine| serving().any(|decode| decode.has_role(Role::Decode) && prefill.is_compatible(decode));
-        serving().any(|engine| engine.status.serves_aggregated())
-            || serving().any(|engine| engine.has_role(Role::Prefill) && has_partner(engine))
     }
 
     /// An engine that is up, preferably a watched one, for requests that any engine can answer.
@@ -216,10 +213,12 @@ impl Fleet {
             State::Up if engine.status.models.is_empty() => Some(format!("{} lists no models", engine.contact.name)),
             State::Up if engine.status.draining => Some(format!("{} is draining", engine.contact.name)),
             State::Up => None,
+            _ if engine.orphan().is_some() => Some(format!("{} has lost its agent", engine.contact.name)),
             state => Some(format!("{} is {}", engine.contact.name, state.as_str())),
         };
         let unreported = self.unreported_hosts.iter().map(|host| format!("{host} is unknown"));
-        self.engines.iter().filter_map(problem).chain(unreported).take(5).collect::<Vec<_>>().join(", ")
+        let listed = self.engines.iter().filter(|engine| engine.is_listed());
+        listed.filter_map(problem).chain(unreported).take(5).collect::<Vec<_>>().join(", ")
     }
 
     /// Whether some engines may just not have reported yet.
@@ -232,6 +231,13 @@ impl Fleet {
     /// Whether an engine, up or not, has the request's model and route.
     pub(super) fn knows(&self, demand: &Demand) -> bool {
         self.engines.iter().any(|engine| engine.serves(demand))
+    }
+
+    /// The models and adapters that are configured, or that an engine lists.
+    pub(crate) fn served_models(&self) -> BTreeSet<String> {
+        let listed = self.engines.iter().filter(|engine| engine.is_listed()).flat_map(|engine| &engine.status.models);
+        let names: BTreeSet<&String> = listed.map(|model| &model.id).chain(&self.catalog.configured).collect();
+        names.into_iter().cloned().collect()
     }
 
     pub(super) fn has_model(&self, model: &str) -> bool {

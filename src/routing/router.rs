@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Cause, Class, Demand, EndpointId, Fleet, PeerUpdate, RequestState, Rules, StatusUpdate, Step, StepResult, Trace,
-    Usage,
+    Cause, Class, Demand, EndpointId, EngineId, Fleet, PeerUpdate, Proof, RequestState, Rules, StatusUpdate, Step,
+    StepResult, Trace, Usage,
 };
 use crate::core::{Core, Mono, Now};
 use crate::engines::EngineStatus;
@@ -20,7 +20,7 @@ const UPKEEP_MS: u64 = 250;
 /// What the gateway reports to its router. No input holds text of a prompt, and credentials are not serialized.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Input {
-    /// Only time has passed.
+    /// Only time has passed. Send it a few times a second: the demand is sampled on it.
     Tick,
     /// The configuration, at the start and after a reload. Requests in flight keep the rules that they began with.
     Configure(Rules, Box<Thresholds>),
@@ -30,8 +30,12 @@ pub enum Input {
     EngineRemoved(NodeName),
     /// The status of such an engine while it finishes its requests.
     StatusOfRemoved(NodeName, Box<EngineStatus>),
-    /// An agent has left the mesh, or no longer reports.
+    /// An agent is down, or no longer reports.
     AgentGone(NodeName),
+    /// An agent has left the mesh cleanly.
+    AgentLeft(NodeName),
+    /// The gateway has checked an engine whose agent is gone.
+    Proof(EngineId, Proof),
     /// The mesh members with the role decode.
     DecodeHosts(BTreeSet<NodeName>),
     /// The engine addresses of the discovered pods that are not ready, or are terminating.
@@ -140,6 +144,11 @@ impl Router {
         &self.rules
     }
 
+    /// Whether some request would be routed, now or after waiting for capacity.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.fleet.can_serve(self.rules.local)
+    }
+
     /// The least time between two looks of a waiting request for capacity, in milliseconds.
     pub(crate) fn pause_ms(&self, request: u64) -> u64 {
         self.requests.get(&request).map_or(0, |state| state.pause_ms(&self.fleet))
@@ -170,7 +179,7 @@ impl Core for Router {
             self.next_upkeep = now.plus_ms(UPKEEP_MS);
         }
         match input {
-            Input::Tick => {}
+            Input::Tick => fleet.sample_demand(now),
             Input::Configure(rules, thresholds) => {
                 self.rules = rules;
                 fleet.set_thresholds(*thresholds);
@@ -179,6 +188,8 @@ impl Core for Router {
             Input::EngineRemoved(name) => fleet.remove_direct(&name),
             Input::StatusOfRemoved(name, status) => fleet.update_removed(now, &name, *status),
             Input::AgentGone(host) => fleet.mark_agent_gone(now, &host),
+            Input::AgentLeft(host) => fleet.mark_agent_left(now, &host),
+            Input::Proof(engine, proof) => fleet.record_proof(now, engine, proof),
             Input::DecodeHosts(hosts) => fleet.set_decode_hosts(hosts),
             Input::UnreadyPods(sockets) => fleet.set_unready_pods(sockets),
             Input::PodGone(socket) => fleet.retire_pod(socket),
@@ -192,6 +203,9 @@ impl Core for Router {
             Input::Begin { request, name, demand, class, deadline } => {
                 let mut state = Box::new(RequestState::new(demand, self.rules, name, class, deadline));
                 let step = state.begin(now, fleet);
+                if matches!(step, Step::Reject(_)) {
+                    fleet.record_rejection(now, state.model());
+                }
                 out.push(Output::Step { request, attempt: state.attempt_name().to_owned(), step });
                 self.requests.insert(request, state);
             }

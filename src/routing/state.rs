@@ -302,6 +302,10 @@ impl RequestState {
         }
     }
 
+    pub(super) fn model(&self) -> Option<&str> {
+        self.demand.model.as_deref()
+    }
+
     /// What engines and agents call the current attempt.
     pub(crate) fn attempt_name(&self) -> &str {
         self.attempts.last().map_or("", |attempt| &attempt.name)

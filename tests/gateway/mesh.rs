@@ -1,5 +1,7 @@
 //! A mesh of agents with mock engines, and what is asked of its gateway.
 
+mod departures;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;

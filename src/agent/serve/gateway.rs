@@ -23,6 +23,7 @@ mod kv;
 mod leases;
 mod log;
 mod members;
+mod orphans;
 mod peers;
 mod proxy;
 mod relay;

@@ -112,12 +112,9 @@ async fn paths_and_pools(links: &Links, node: &NodeName, refused_paths: &mut u64
         let paths = lines.iter().filter(|line| line.state == state).count();
         links.metrics.set("seam_paths", &[state.as_str()], paths as f64);
     }
-    if let Some(gfs) = weighted_mean(&lines, &held) {
-        links.metrics.set("seam_node_gfs", &["source"], gfs);
-    }
-    if let Some(gfs) = median(observers) {
-        links.metrics.set("seam_node_gfs", &["destination"], gfs);
-    }
+    let scores = [("source", weighted_mean(&lines, &held)), ("destination", median(observers))];
+    let scores = scores.into_iter().filter_map(|(perspective, gfs)| Some((vec![perspective.to_owned()], gfs?)));
+    links.metrics.replace("seam_node_gfs", scores);
     excluded(links, &lines, share, beyond);
     headroom(links, &loads);
 }

@@ -66,6 +66,7 @@ impl Fleet {
     pub fn gone(&mut self, now: Mono, node: &NodeName) {
         self.real.mark_agent_gone(now, node);
         self.real.expire(now);
+        self.real.trust_orphan(node);
         self.departed.insert(node.clone());
         self.cards.retain(|node, _| !self.departed.contains(node) || self.real.id_of(node).is_some());
         self.departed.retain(|node| self.cards.contains_key(node));
@@ -141,7 +142,7 @@ impl Fleet {
 
     #[must_use]
     pub fn can_serve(&self) -> bool {
-        self.real.can_serve()
+        self.real.can_serve(true)
     }
 
     #[must_use]

@@ -29,6 +29,9 @@ pub(super) const ADAPTER: Adapter = Adapter {
     is_health_route_optional: true,
     load_routes: &["/ready", "/v1/loads", "/metrics"],
     read_load,
+    // It has no process metrics, but reports how long each phase of its start took, to a fraction of a microsecond.
+    start_metric: "sglang:startup_time_seconds",
+    token_counter: "sglang:prompt_tokens_total",
     // It waits for the running forward pass, which may take many seconds.
     settings_routes: &["/server_info"],
     read_settings,

@@ -38,6 +38,9 @@ pub(super) const ADAPTER: Adapter = Adapter {
     is_health_route_optional: false,
     load_routes: &["/health", "/metrics"],
     read_load,
+    // Missing with several API servers, which is the default with data parallelism.
+    start_metric: "process_start_time_seconds",
+    token_counter: "vllm:prompt_tokens_total",
     settings_routes: &["/version"],
     read_settings,
     normalize_model: |_| {},

@@ -113,16 +113,18 @@ pub(super) fn text(connection: &Connection) -> String {
     let (options, process) = (&connection.shared.options, &connection.process);
     let labelled = snapshots(connection).into_iter().map(|rank| (labels(options, rank.global), rank));
     let ranks: Vec<_> = labelled.collect();
-    let started = process.started.as_secs_f64();
-    let text = format!("# TYPE process_start_time_seconds gauge\nprocess_start_time_seconds {started:?}\n");
     let page = |text, prefix| Page { text, prefix, ranks: &ranks };
     match options.kind {
         Kind::Vllm => {
+            // With data parallelism vLLM runs several API servers, whose shared registry knows no start times.
+            let started = (options.ranks == 1).then(|| process.started.as_secs_f64());
+            let line = |at| format!("# TYPE process_start_time_seconds gauge\nprocess_start_time_seconds {at:?}\n");
             let constant =
                 process.constant_metrics.get_or_init(|| vllm_constant(page(String::new(), "vllm"), options, started));
-            vllm(page(text, "vllm"), options) + constant
+            vllm(page(started.map(line).unwrap_or_default(), "vllm"), options) + constant
         }
-        Kind::Sglang => sglang(page(text, "sglang"), options),
+        // The mock starts at once, so the fraction of its start time stands in for a measured duration.
+        Kind::Sglang => sglang(page(String::new(), "sglang"), options, process.started.as_secs_f64().fract()),
     }
 }
 
@@ -166,7 +168,7 @@ fn vllm(mut page: Page<'_>, options: &Options) -> String {
     page.text
 }
 
-fn vllm_constant(mut page: Page<'_>, options: &Options, started: f64) -> String {
+fn vllm_constant(mut page: Page<'_>, options: &Options, started: Option<f64>) -> String {
     page.family("cache_config_info", "gauge");
     let (size, blocks) = (options.block_tokens, options.blocks());
     let (caching, tokens) = (if options.prefix_cache { "True" } else { "False" }, size * blocks);
@@ -184,13 +186,20 @@ fn vllm_constant(mut page: Page<'_>, options: &Options, started: f64) -> String 
     for name in IDLE_HISTOGRAMS.split(' ') {
         page.histogram(name, |_| Histogram::new(REQUEST_SECONDS));
     }
-    for name in IDLE_COUNTERS.split(' ').chain(IDLE_HISTOGRAMS.split(' ')) {
-        page.gauge(&format!("{name}_created"), &|_| started);
+    if let Some(started) = started {
+        for name in IDLE_COUNTERS.split(' ').chain(IDLE_HISTOGRAMS.split(' ')) {
+            page.gauge(&format!("{name}_created"), &|_| started);
+        }
     }
     page.text
 }
 
-fn sglang(mut page: Page<'_>, options: &Options) -> String {
+fn sglang(mut page: Page<'_>, options: &Options, startup_seconds: f64) -> String {
+    page.family("startup_time_seconds", "gauge");
+    for phase in ["load_weight", "kv_cache_allocation", "scheduler_e2e", "tokenizer_e2e"] {
+        let labels = format!(r#"model_name="{}",phase="{phase}""#, options.model());
+        page.line("startup_time_seconds", &labels, "", startup_seconds);
+    }
     page.gauge("num_running_reqs", &|rank| rank.running as f64);
     page.gauge("num_queue_reqs", &|rank| rank.waiting as f64);
     page.gauge("num_used_tokens", &|rank| rank.used_tokens as f64);

@@ -127,8 +127,7 @@ impl Fleet {
     /// if the best decode endpoint is one that the gateway watches.
     pub(in crate::routing) fn defers_to_agent(&self, now: Mono, search: &DecodeSearch<'_>) -> bool {
         let agent = self.engine(search.prefill).and_then(|engine| engine.agent.as_ref());
-        let is_responsive =
-            agent.is_some_and(|it| it.gone_since.is_none() && it.silent_until.is_none_or(|at| at <= now));
+        let is_responsive = agent.is_some_and(|it| it.orphan.is_none() && it.silent_until.is_none_or(|at| at <= now));
         let is_direct = |pick: Pick<'_>| pick.engine.agent.is_none();
         is_responsive && (self.by_direct_name.is_empty() || !self.choose_decode(now, search).is_some_and(is_direct))
     }

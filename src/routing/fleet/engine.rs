@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::Endpoint;
+use super::orphans::Orphan;
+use super::{Endpoint, EngineRole};
 use crate::core::Mono;
 use crate::engines::connector::Rank;
 use crate::engines::{Credentials, EngineKind, EngineStatus, Features, Pairing, Priority, State};
@@ -85,8 +86,8 @@ pub(super) struct AgentWatch {
     pub(super) host: NodeName,
     /// What it calls the engine.
     pub(super) name: NodeName,
-    /// When the agent went away. The engine's status is then only its last report.
-    pub(super) gone_since: Option<Mono>,
+    /// Set once the agent is gone. The engine's status is then only its last report.
+    pub(super) orphan: Option<Box<Orphan>>,
     /// It is not asked for placements until then, because one timed out.
     pub(super) silent_until: Option<Mono>,
 }
@@ -121,7 +122,7 @@ pub(super) struct Engine {
 impl Engine {
     /// The host of its agent, unless that is gone.
     pub(super) fn live_agent(&self) -> Option<&NodeName> {
-        self.agent.as_ref().filter(|agent| agent.gone_since.is_none()).map(|agent| &agent.host)
+        self.agent.as_ref().filter(|agent| agent.orphan.is_none()).map(|agent| &agent.host)
     }
 
     /// Whether its status is kept current.
@@ -141,6 +142,20 @@ impl Engine {
     /// Whether it accepts new requests.
     pub(super) fn is_available(&self) -> bool {
         self.is_up() && !self.status.draining
+    }
+
+    /// Whether it is down only because its status has been late, and not for long.
+    pub(super) fn is_only_late(&self, now: Mono) -> bool {
+        let is_recent = |since: Mono| now.ms_since(since) < self.status.patience_ms();
+        self.status.is_late && self.down_since.is_some_and(is_recent) && !self.status.draining && self.is_watched()
+    }
+
+    pub(super) fn role(&self) -> EngineRole {
+        match (self.has_role(Role::Prefill), self.has_role(Role::Decode)) {
+            (true, false) => EngineRole::Prefill,
+            (false, true) if !self.status.aggregated_only => EngineRole::Decode,
+            _ => EngineRole::Both,
+        }
     }
 
     pub(super) fn has_role(&self, role: Role) -> bool {
@@ -258,7 +273,7 @@ impl Engine {
     }
 
     /// A request that names no model gets each engine's own, and KV of one model is garbage to another.
-    fn shares_default_model(&self, other: &Self) -> bool {
+    pub(super) fn shares_default_model(&self, other: &Self) -> bool {
         let mut base_models = self.status.models.iter().filter(|model| model.parent.is_none()).peekable();
         base_models.peek().is_none() || base_models.any(|model| other.has_model(Some(&model.id)))
     }

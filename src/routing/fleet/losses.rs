@@ -70,15 +70,8 @@ impl Fleet {
         engine.status.is_late || engine.endpoints.get(usize::from(target.endpoint.rank)).is_some_and(has_stopped)
     }
 
-    /// Whether an engine for the request is down only because its status has been late, and not for long.
+    /// Whether an engine for the request may serve again at any moment: its status or its proof is late.
     pub(in crate::routing) fn has_late_engine(&self, now: Mono, demand: &Demand) -> bool {
-        self.engines.iter().any(|engine| {
-            let is_recent = engine.down_since.is_some_and(|at| now.ms_since(at) < engine.status.patience_ms());
-            engine.status.is_late
-                && is_recent
-                && !engine.status.draining
-                && engine.is_watched()
-                && engine.serves(demand)
-        })
+        self.engines.iter().any(|it| (it.is_only_late(now) || it.is_awaited(now)) && it.serves(demand))
     }
 }

@@ -16,10 +16,6 @@ use crate::engines::{Credentials, EngineKind, EngineStatus, Features, MAX_RANKS,
 use crate::model::{NodeName, Role};
 use crate::routing::Address;
 
-/// The most engines that are kept after their agents have gone.
-const MAX_ORPHANS: usize = 1_024;
-/// How long the models of a dead engine without an agent stay known, in milliseconds. Its host may be rebooting.
-const ORPHAN_EXPIRY_MS: u64 = 600_000;
 /// How long an engine holds the slot of a cancelled request at most, in milliseconds.
 const CANCELLED_SLOT_MS: u64 = 30_000;
 /// By then a prefill engine has noticed a closed connection, and a poll shows it, in milliseconds.
@@ -55,12 +51,14 @@ impl Fleet {
         (engine.address, engine.choices_at_status) = (address, self.choices);
         // A watcher that has just started knows less than the router does.
         if status.state != State::Unknown || engine.status.state == State::Unknown {
-            if engine.status.state != State::Up && status.state == State::Up {
-                // Unless it was only late, it is a new process or has lost its state.
-                if !engine.status.is_late {
-                    engine.endpoints.iter_mut().for_each(Endpoint::reset);
-                    engine.learned_until = None;
-                }
+            let has_recovered = engine.status.state != State::Up && status.state == State::Up;
+            // Unless it was only late, it is a new process or has lost its state.
+            let has_lost_state = has_recovered && engine.status.state.is_down() && !engine.status.is_late;
+            if has_lost_state || engine.status.incarnation.is_replaced_by(status.incarnation) {
+                engine.endpoints.iter_mut().for_each(Endpoint::reset);
+                engine.learned_until = None;
+            }
+            if has_recovered {
                 self.breakers.forget(engine.id);
             }
             if status.is_crashed() && !engine.status.is_crashed() {
@@ -86,7 +84,7 @@ impl Fleet {
         let Some(host) = update.agent.as_ref().filter(|host| **host != update.name) else { return };
         let agent_of = |name| self.engine(*self.by_agent_name.get(name)?)?.agent.as_ref();
         let qualified = NodeName::sanitized(&format!("{host}-{}", update.name));
-        let is_taken = agent_of(&update.name).is_some_and(|agent| agent.host != *host && agent.gone_since.is_none());
+        let is_taken = agent_of(&update.name).is_some_and(|agent| agent.host != *host && agent.orphan.is_none());
         if is_taken || agent_of(&qualified).is_some_and(|agent| agent.host == *host) {
             update.name = qualified;
         }
@@ -107,6 +105,10 @@ impl Fleet {
     /// Finds or adds the engine that an agent reports. Returns `None` if the report is to be ignored.
     fn admit_agent(&mut self, host: NodeName, update: &StatusUpdate) -> Option<EngineId> {
         let known = self.by_agent_name.get(&update.name).and_then(|id| self.engine(*id));
+        // An agent that has not polled yet cannot vouch for the engine that its predecessor reported.
+        if update.status.state == State::Unknown && known.is_some_and(|engine| engine.orphan().is_some()) {
+            return None;
+        }
         let may_match = known.is_none_or(|engine| engine.direct_name.is_none() && engine.address != update.address);
         let known = known.map(|engine| engine.id);
         let is_match = |engine: &&Engine| {
@@ -128,7 +130,7 @@ impl Fleet {
         self.unreported_hosts.remove(&host);
         self.by_agent_name.insert(update.name.clone(), id);
         let name = update.name.clone();
-        self.engine_mut(id)?.agent = Some(AgentWatch { host, name, gone_since: None, silent_until: None });
+        self.engine_mut(id)?.agent = Some(AgentWatch { host, name, orphan: None, silent_until: None });
         Some(id)
     }
 
@@ -155,6 +157,9 @@ impl Fleet {
             return None;
         }
         if let Some(gone) = engine.agent.take() {
+            // Only the address is known to be the same, so the orphan's status and key must not carry over.
+            engine.status = EngineStatus::default();
+            engine.endpoints.iter_mut().for_each(Endpoint::reset);
             self.by_agent_name.remove(&gone.name);
         }
         Some(id)
@@ -182,7 +187,7 @@ impl Fleet {
         id
     }
 
-    fn drop_engines(&mut self, is_dropped: impl Fn(&Engine) -> bool) {
+    pub(super) fn drop_engines(&mut self, is_dropped: impl Fn(&Engine) -> bool) {
         let dropped: Vec<Engine> = self.engines.extract_if(.., |it| is_dropped(it)).collect();
         for Engine { id, status, .. } in dropped {
             for model in status.models.into_iter().filter(|model| model.parent.is_none()) {
@@ -194,24 +199,6 @@ impl Fleet {
             self.slowness.forget(id);
             self.find_unreported_hosts();
         }
-    }
-
-    /// The gateway takes over the configured engines of this agent. Its others may still be alive, so they are used
-    /// after all watched ones until they fail a request.
-    pub(crate) fn mark_agent_gone(&mut self, now: Mono, host: &NodeName) {
-        let orphans = self.engines.iter().filter(|engine| !engine.is_watched()).count();
-        for engine in self.engines.iter_mut().filter(|engine| engine.live_agent() == Some(host)) {
-            let is_kept = engine.direct_name.is_none() && orphans < MAX_ORPHANS && !engine.status.models.is_empty();
-            if let Some(agent) = engine.agent.as_mut().filter(|_| is_kept) {
-                agent.gone_since = Some(now);
-            } else if let Some(agent) = engine.agent.take() {
-                self.by_agent_name.remove(&agent.name);
-                engine.is_blamed = false;
-            }
-            engine.refresh_contact(engine.contact.credentials.clone());
-        }
-        self.find_unreported_hosts();
-        self.drop_engines(|engine| engine.is_removed() && engine.is_idle());
     }
 
     /// Unless an agent reports the engine, it gets no new requests, and is dropped when those in flight are done.
@@ -227,7 +214,7 @@ impl Fleet {
         self.find_unreported_hosts();
     }
 
-    fn find_unreported_hosts(&mut self) {
+    pub(super) fn find_unreported_hosts(&mut self) {
         let reported: BTreeSet<_> =
             self.engines.iter().filter_map(|engine| Some(&engine.agent.as_ref()?.host)).collect();
         self.unreported_hosts = self.decode_hosts.iter().filter(|host| !reported.contains(host)).cloned().collect();
@@ -242,11 +229,7 @@ impl Fleet {
     /// Drops what has expired.
     pub(crate) fn expire(&mut self, now: Mono) {
         self.now = now;
-        self.drop_engines(|engine| {
-            let gone_since = engine.agent.as_ref().and_then(|agent| agent.gone_since);
-            let has_expired = gone_since.is_some_and(|since| now.ms_since(since) >= ORPHAN_EXPIRY_MS);
-            (engine.is_removed() || has_expired && !engine.is_available()) && engine.is_idle()
-        });
+        self.expire_orphans(now);
         self.free_cancelled_slots(|at, _| now.ms_since(at) >= CANCELLED_SLOT_MS);
         self.refresh_slowness(now);
         self.refresh_paces(now);
@@ -334,7 +317,7 @@ impl Engine {
         }
     }
 
-    fn refresh_contact(&mut self, credentials: Credentials) {
+    pub(super) fn refresh_contact(&mut self, credentials: Credentials) {
         let name = self.agent.as_ref().map(|agent| &agent.name).or(self.direct_name.as_ref());
         let name = name.unwrap_or(&self.contact.name).clone();
         self.contact = contact(name, self.live_agent().cloned(), &self.status, credentials);

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::breaker::{Key, MAX_ERRORS};
 use super::{Engine, EngineId, Fleet, Target};
 use crate::core::Mono;
-use crate::engines::{Features, State};
+use crate::engines::Features;
 use crate::routing::{Cause, Demand};
 
 /// The first backoff of an overloaded endpoint, in milliseconds.
@@ -68,7 +68,7 @@ impl Fleet {
     /// request's.
     pub(in crate::routing) fn confirm(&mut self, charges: &[Charge], engine: EngineId, was_doubted: bool) {
         charges.iter().for_each(|Charge(key, _)| self.breakers.confirm(self.now, *key));
-        self.give_up_if_orphaned(engine);
+        self.abandon_if_orphan(engine);
         if was_doubted {
             self.faulty_requests_until = Mono(0);
         }
@@ -121,14 +121,7 @@ impl Fleet {
     /// Opens the breaker of an engine that could not be reached.
     pub(in crate::routing) fn eject_engine(&mut self, now: Mono, target: &Target) {
         self.breakers.open(now, Key::Engine(target.endpoint.engine));
-        self.give_up_if_orphaned(target.endpoint.engine);
-    }
-
-    /// Nobody polls an engine whose agent is gone, so its first failure is final.
-    fn give_up_if_orphaned(&mut self, engine: EngineId) {
-        if let Some(engine) = self.engine_mut(engine).filter(|engine| !engine.is_watched()) {
-            engine.status.state = State::Dead;
-        }
+        self.abandon_if_orphan(target.endpoint.engine);
     }
 
     /// An agent has no lease left for its engine, so other engines are tried first for a moment.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::endpoint::Work;
+use super::scaling::Backlogs;
 use super::{Endpoint, EndpointId, Fleet, Target};
 use crate::model::{NodeName, Role};
 use crate::routing::Blocks;
@@ -27,6 +28,9 @@ pub struct PeerUpdate {
     /// The same by rank, for engines with several.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     rank_work: BTreeMap<NodeName, Vec<Work>>,
+    /// What waits in the gateway itself.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    backlogs: Backlogs,
 }
 
 /// This gateway's newest prompts.
@@ -59,7 +63,8 @@ impl Fleet {
         let known = cursor.replace(total).unwrap_or(total);
         let new = prompts.iter().skip(known.saturating_sub(*dropped));
         let (sent, sent_ranks) = new.map(|(engine, rank, blocks)| ((engine.clone(), blocks.clone()), *rank)).unzip();
-        let mut update = PeerUpdate { sent, sent_ranks, ..PeerUpdate::default() };
+        let mut update =
+            PeerUpdate { sent, sent_ranks, backlogs: self.demand.backlogs.clone(), ..PeerUpdate::default() };
         for engine in &self.engines {
             let ranks = engine.endpoints.iter().map(Endpoint::own_work);
             let total = ranks.clone().fold(Work::default(), |total, work| total.plus(&work));
@@ -75,6 +80,7 @@ impl Fleet {
 
     pub(crate) fn apply_peer_update(&mut self, gateway: &NodeName, update: &PeerUpdate) {
         let now = self.now;
+        self.demand.set_peer_backlogs(gateway, &update.backlogs);
         for (at, (name, blocks)) in update.sent.iter().enumerate() {
             let Some(engine) = self.id_of(name).and_then(|id| self.engine_mut(id)) else { continue };
             // A peer that names no rank has left the choice to the engine.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::EngineId;
+use super::scaling::Backlog;
 use crate::core::Mono;
 use crate::routing::{Demand, Route};
 
@@ -217,10 +218,13 @@ impl Queues {
         self.is_behind(ticket, MAX_POLLING + 1)
     }
 
-    /// The waiting requests of each kind that has a model.
-    pub(super) fn by_model(&self) -> impl Iterator<Item = (&str, usize)> {
-        let kinds = self.by_urgency.values().flat_map(|queue| &queue.waiting);
-        kinds.filter_map(|(kind, clients)| Some((kind.model.as_deref()?, clients.values().map(BTreeMap::len).sum())))
+    /// The waiting requests of each kind, with its model.
+    pub(super) fn backlogs(&self) -> impl Iterator<Item = (Option<&str>, Backlog)> {
+        self.by_urgency.values().flat_map(|queue| &queue.waiting).map(|(kind, clients)| {
+            let waiters = || clients.values().flat_map(BTreeMap::values);
+            let (requests, tokens) = (waiters().count() as u64, waiters().map(|waiter| waiter.tokens).sum());
+            (kind.model.as_deref(), Backlog { requests, tokens })
+        })
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -8,7 +8,7 @@ use super::breaker::Key;
 use super::{Engine, Fleet};
 use crate::core::Mono;
 use crate::engines::State;
-use crate::model::{NodeName, Role, coded};
+use crate::model::{NodeName, coded};
 
 coded!(
     /// The legs that an engine serves.
@@ -33,7 +33,7 @@ pub struct EngineView {
     pub role: EngineRole,
     /// Such as `vllm`; empty until it is detected.
     pub kind: String,
-    /// `unknown` while nobody watches it.
+    /// `unknown` while its agent is gone and it has not proved to be the same process.
     pub state: State,
     /// Since when, in milliseconds since the Unix epoch.
     pub since_ms: u64,
@@ -101,14 +101,16 @@ impl RankView {
 impl Fleet {
     /// All engines, in the order in which they became known.
     pub(crate) fn views(&self, now: Mono) -> Vec<EngineView> {
-        self.engines.iter().filter(|engine| !engine.is_removed()).map(|engine| self.view(now, engine)).collect()
+        self.engines.iter().filter(|engine| engine.is_listed()).map(|engine| self.view(now, engine)).collect()
     }
 
     /// The requests that wait for capacity, for each model that engines list.
-    pub(crate) fn waiting_by_model(&self) -> BTreeMap<String, usize> {
-        let listed = self.engines.iter().filter_map(Engine::base_model).map(|model| (model.to_owned(), 0));
-        let mut counts = BTreeMap::from_iter(listed);
-        self.queues.by_model().for_each(|(model, count)| *counts.entry(model.to_owned()).or_default() += count);
+    pub(crate) fn waiting_by_model(&self) -> BTreeMap<String, u64> {
+        let listed = self.engines.iter().filter(|engine| engine.is_listed()).filter_map(Engine::base_model);
+        let mut counts = BTreeMap::from_iter(listed.map(|model| (model.to_owned(), 0)));
+        for (model, backlog) in self.queues.backlogs().filter_map(|(model, backlog)| Some((model?, backlog))) {
+            *counts.entry(model.to_owned()).or_default() += backlog.requests;
+        }
         counts
     }
 
@@ -125,10 +127,8 @@ impl Fleet {
 
     fn view(&self, now: Mono, engine: &Engine) -> EngineView {
         let status = &engine.status;
-        let (state, detail) = match engine.is_watched() {
-            true => (status.state, status.detail.clone()),
-            false => (State::Unknown, format!("its agent is gone; it was last {}", status.state.as_str())),
-        };
+        let state = if engine.is_watched() || engine.is_up() { status.state } else { State::Unknown };
+        let detail = engine.orphan_detail().unwrap_or_else(|| status.detail.clone());
         let ranks = engine.ranks().map(|(id, rank)| RankView {
             rank: rank.global_rank.unwrap_or(0),
             state: if state == State::Up { rank.state } else { state },
@@ -145,11 +145,7 @@ impl Fleet {
         EngineView {
             name: engine.contact.name.clone(),
             url: status.url.clone(),
-            role: match (engine.has_role(Role::Prefill), engine.has_role(Role::Decode)) {
-                (true, false) => EngineRole::Prefill,
-                (false, true) if !status.aggregated_only => EngineRole::Decode,
-                _ => EngineRole::Both,
-            },
+            role: engine.role(),
             kind: status.kind.clone(),
             state,
             since_ms: status.since_ms,

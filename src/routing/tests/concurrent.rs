@@ -82,6 +82,7 @@ fn a_request_counts_once_from_its_placement_query_on() {
 #[test]
 fn without_an_agent_the_router_enforces_the_session_limit() {
     let (mut gateway, first) = in_flight();
+    gateway.poll("p0", one_session(prefill()));
     gateway.send(Input::AgentGone(name("p0")));
     let second = gateway.begin(&long('a'), "wait");
     gateway.end(first);

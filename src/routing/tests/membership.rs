@@ -38,11 +38,11 @@ fn a_model_is_not_unknown_while_engines_may_still_report() {
 #[test]
 fn models_are_listed_once_and_stay_while_their_engines_are_down() {
     let mut gateway = mesh();
-    assert_eq!((model_ids(&gateway).len(), gateway.fleet().can_serve()), (1, true));
+    assert_eq!((model_ids(&gateway).len(), gateway.router.is_ready()), (1, true));
     for (engine, _) in two_pairs() {
         gateway.change(engine, |status| status.state = State::Dead);
     }
-    assert_eq!((model_ids(&gateway).len(), gateway.fleet().can_serve()), (1, false));
+    assert_eq!((model_ids(&gateway).len(), gateway.router.is_ready()), (1, false));
 }
 
 #[test]
@@ -75,19 +75,6 @@ fn the_models_of_a_host_that_is_gone_stay_known_for_three_days() {
     assert_eq!(gateway.at(599_750).route(&rare), "503 no_engine");
     assert_eq!(gateway.at(600_000).route(&rare), "503 model_unavailable");
     assert_eq!(gateway.after(72 * 3_600_000).route(&rare), "404 model_not_found");
-}
-
-#[test]
-fn an_engine_whose_agent_is_gone_is_the_last_resort_until_it_fails() {
-    let mut gateway = Gateway::with_agents([("d0", decode()), ("d1", decode())]);
-    gateway.send(Input::AgentGone(name("d0")));
-    assert_eq!([(); 4].map(|()| gateway.start(&short())), ["aggregated d1"; 4]);
-    let request = gateway.begin(&short(), "aggregated d0");
-    assert_eq!(gateway.target(request).engine.agent, None);
-    gateway.next(request, failed(Cause::Connect));
-    assert_eq!(gateway.at(60_000).route(&short()), "wait");
-    gateway.report("d0", decode());
-    assert_eq!(gateway.route(&short()), "aggregated d0");
 }
 
 #[test]
@@ -253,7 +240,7 @@ fn a_choice_names_the_endpoints_that_it_avoided() {
 fn a_gateway_whose_engines_all_drain_is_not_ready() {
     let mut gateway = Gateway::direct([("a", worker())]);
     gateway.change("a", |status| status.draining = true);
-    assert!(!gateway.fleet().can_serve());
+    assert!(!gateway.router.is_ready());
     let request = gateway.begin(&short(), "503 no_engine");
     assert!(gateway.message(request).contains("a is draining"));
 }

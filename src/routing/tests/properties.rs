@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use super::orphans::PROCESS;
 use super::*;
 use crate::health::Handover;
 
@@ -100,6 +101,7 @@ impl Simulation {
             (rank.load.running, rank.load.is_read) = (self.pick(&[0, 0, 1, 4]), true);
             rank.load.token_time_ms = self.pick(&[None, Some(10.0), Some(11.3), Some(70.0)]);
         }
+        status.incarnation = PROCESS;
         match self.below(2) {
             0 => status_input(Some(engine), engine, engine, status),
             _ => status_input(None, &format!("{engine}-direct"), engine, status),
@@ -126,6 +128,12 @@ impl Simulation {
                 let (local, wait_ms) = (self.below(4) > 0, self.pick(&[0, 2_000, 30_000]));
                 let rules = Rules { local, wait_ms, policy, prefill_policy, decode_policy, ..Rules::default() };
                 Input::Configure(rules, Box::default())
+            }
+            8 => Input::AgentLeft(name(engine)),
+            9 => {
+                let shown = Proof::Shown { incarnation: PROCESS, models: vec!["m".to_owned()] };
+                let proof = self.pick(&[shown.clone(), shown, Proof::Missing, Proof::Refuted(String::new())]);
+                Input::Proof(self.gateway.fleet().provable_orphans().next().unwrap_or_default(), proof)
             }
             _ => self.status(engine),
         }

@@ -70,15 +70,6 @@ fn an_agent_takes_over_only_after_its_first_poll() {
 }
 
 #[test]
-fn a_restarted_agent_does_not_erase_what_is_known() {
-    let mut gateway = Gateway::with_agents([("d0", decode()), ("d1", decode())]);
-    assert_eq!(gateway.route(&long('a')), "aggregated d0");
-    gateway.send(Input::AgentGone(name("d0")));
-    gateway.report("d0", EngineStatus::default());
-    assert_eq!(gateway.route(&long('a')), "aggregated d0");
-}
-
-#[test]
 fn an_engine_stays_until_both_its_watchers_are_gone() {
     let mut gateway = Gateway::direct([("w0", worker())]);
     agent_reports(&mut gateway, worker());

@@ -69,8 +69,12 @@ impl StatusClient<'_> {
 }
 
 impl StatusError {
+    pub(crate) fn is_not_found(&self) -> bool {
+        matches!(self, Self::Status(_, StatusCode::NOT_FOUND))
+    }
+
     /// What this failure says about the engine. `note` is appended to the message.
-    pub(super) fn health(&self, note: &str) -> Health {
+    pub(crate) fn health(&self, note: &str) -> Health {
         let message = format!("{self}{note}");
         if matches!(self, Self::NoResponse(_, NoAnswer::Late(_))) {
             Health::Late(message)

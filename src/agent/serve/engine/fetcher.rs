@@ -10,7 +10,7 @@ use super::detect::{detect, list_models};
 use crate::agent::serve::http::{self, Engines};
 use crate::config::EngineSpec;
 use crate::engines::adapter::{Mode, Settings};
-use crate::engines::{Credentials, EngineKind, Health, Poll};
+use crate::engines::{Credentials, EngineKind, Health, Incarnation, Poll};
 use crate::model::Role;
 use crate::routing::EngineRole;
 
@@ -24,6 +24,8 @@ pub(super) struct Fetcher {
     /// The kind, once it is known.
     pub(super) kind: Option<EngineKind>,
     pub(super) settings: Settings,
+    /// From the last metrics that could be fetched.
+    pub(super) incarnation: Incarnation,
     /// What the bootstrap server lists.
     pub(super) listed_ranks: Vec<(u32, String)>,
     /// Why the last fetch could not list the models.
@@ -98,6 +100,9 @@ impl Fetcher {
         if effort.reads_settings && health == Health::Well {
             let results = client.get_all(adapter.settings_routes).await;
             (adapter.read_settings)(&client.responses(adapter.settings_routes, results), &mut self.settings)?;
+        }
+        if responses.body("/metrics").is_ok() {
+            self.incarnation = Incarnation::read(kind, &responses.text("/metrics"));
         }
         let mut ranks = (adapter.read_load)(&responses, &mut self.settings);
         let connector = spec.entry.connector_for(Some(kind));

@@ -166,6 +166,7 @@ impl Poller {
         facts.retain(|_, value| !value.is_empty());
         let connector = entry.connector_for(*kind);
         status.kind = kind.map_or("", EngineKind::as_str).to_owned();
+        status.incarnation = self.fetcher.incarnation;
         status.version = settings.facts.get("version").cloned().unwrap_or_default();
         status.pairing = Pairing {
             connector,

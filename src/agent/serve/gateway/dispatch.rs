@@ -18,7 +18,7 @@ use serde::Serialize;
 use super::error::{self, GatewayError, json};
 use super::{FromEngine, Gateway, accounting, headers, intake, keys, workers};
 use crate::engines::Model;
-use crate::routing::Route;
+use crate::routing::{Route, Router};
 
 /// How long one of the gateway's own responses waits for an engine's CORS headers.
 const CORS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -157,7 +157,7 @@ fn readiness(gateway: &Gateway) -> Response {
         let message = "this gateway is draining; send requests to another one";
         return GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message).into_response();
     }
-    if gateway.links.router.read(|fleet, _| fleet.can_serve()) {
+    if gateway.links.router.read_router(Router::is_ready) {
         return ok();
     }
     let message = "no engine, or pair of engines, is up; `seamctl engines` shows why";

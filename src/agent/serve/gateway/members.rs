@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::peers;
+use super::{orphans, peers};
 use crate::agent::links::Links;
 use crate::agent::serve::engine::{EngineReport, RESOLVE_INTERVAL, resolve};
 use crate::agent::serve::questions::Question;
@@ -42,6 +42,7 @@ pub(crate) async fn follow(links: Arc<Links>, node: NodeName) {
         });
     }
     let (mut decode_hosts, mut blamed) = (BTreeSet::new(), Vec::new());
+    let mut checks = orphans::Checks::default();
     let mut rounds = interval(RECONCILE_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for round in (1..=ROUNDS_PER_BLAME).cycle() {
@@ -51,9 +52,17 @@ pub(crate) async fn follow(links: Arc<Links>, node: NodeName) {
         engine_hosts.keep_only(&hosts);
         // This also catches a last report that arrived while its task was being aborted.
         let is_gone = |host: &&NodeName| **host != node && !engine_hosts.0.contains_key(*host);
-        for host in links.router.read(|fleet, _| BTreeSet::from_iter(fleet.agent_hosts().filter(is_gone).cloned())) {
-            links.router.report(Input::AgentGone(host));
+        let gone = links.router.read(|fleet, _| BTreeSet::from_iter(fleet.agent_hosts().filter(is_gone).cloned()));
+        // That a member has left may become known after it has been declared down.
+        let lost = links.router.read(|fleet, _| BTreeSet::from_iter(fleet.lost_hosts().cloned()));
+        for host in gone.union(&lost) {
+            if links.has_left(host) {
+                links.router.report(Input::AgentLeft(host.clone()));
+            } else if gone.contains(host) {
+                links.router.report(Input::AgentGone(host.clone()));
+            }
         }
+        checks.start_missing(&links);
         let decoding = BTreeSet::from_iter(links.hosts(|record| record.has_role(Role::Decode)).into_keys());
         if decoding != decode_hosts {
             links.router.step(Input::DecodeHosts(decoding.clone()));

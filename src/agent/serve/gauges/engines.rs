@@ -33,10 +33,7 @@ pub(super) fn update(links: &Links, previous: &mut Previous) {
         let ranks = engines.iter().flat_map(|engine| &engine.ranks).filter(|rank| rank.condition() == condition);
         links.metrics.set("seam_gateway_endpoints", &[condition], ranks.count() as f64);
     }
-    links.metrics.clear("seam_gateway_model_waiting");
-    for (model, count) in links.router.read(|fleet, _| fleet.waiting_by_model()) {
-        links.metrics.set("seam_gateway_model_waiting", &[&model], count as f64);
-    }
+    update_models(links);
     let forgotten =
         links.router.read(|fleet, _| [fleet.forgotten_sessions(), fleet.forgotten_crashes(), fleet.forgotten_models()]);
     let queues = ["gateway_sessions", "gateway_fingerprints", "gateway_models"];
@@ -48,6 +45,17 @@ pub(super) fn update(links: &Links, previous: &mut Previous) {
         }
     }
     log_changes(&engines, &mut previous.avoided);
+}
+
+fn update_models(links: &Links) {
+    let (waiting, demand, served) = links.router.read(|fleet, _| {
+        let demand = fleet.demand().map(|(model, role, engines)| (vec![model.to_owned(), role.to_string()], engines));
+        (fleet.waiting_by_model(), Vec::from_iter(demand), fleet.served_models())
+    });
+    let waiting = waiting.into_iter().map(|(model, count)| (vec![model], count as f64));
+    links.metrics.replace("seam_gateway_model_waiting", waiting);
+    links.metrics.replace("seam_gateway_demand", demand);
+    links.metrics.expire_models(super::INTERVAL, |model| served.contains(model));
 }
 
 /// For the engines that this agent polls, for the mesh or for its own gateway.
