@@ -83,7 +83,7 @@ async fn any_member_says_what_is_wrong_what_changed_and_why_a_request_went_where
 
     g0.order(json!({"action": "take_out", "path": "p0>d1", "ttl": "1h", "reason": "r"})).await;
     p0.ends().await;
-    g0.sees("that p0 went", |mesh| mesh.history.iter().any(|one| one.text == "p0 went")).await;
+    g0.sees("that p0 left", |mesh| mesh.history.iter().any(|one| one.text == "p0 left")).await;
     let mesh: Overview = g0.documented("/v1/mesh", "Overview").await;
     assert_eq!(mesh.traffic.requests, 1);
     for (kind, text) in
