@@ -49,6 +49,8 @@ ROWS = [
          {"unit": "s", "none": NO_GATEWAY}),
         ("timeseries", "Queued requests by model", [("sum by (model) (seam_gateway_model_waiting)", "{{model}}")],
          {"none": NO_GATEWAY}),
+        ("timeseries", "Demand, in engines", [("max by (model, role) (seam_gateway_demand)", "{{model}} {{role}}")],
+         {"none": NO_GATEWAY}),
         ("timeseries", "Requests under way", [("sum by (state) (seam_gateway_requests)", "{{state}}")], {"none": NO_GATEWAY}),
         ("timeseries", "Tries that failed before an answer began",
          [(news("reason", "seam_gateway_retries_total"), "{{reason}}")], {"none": "0"}),
