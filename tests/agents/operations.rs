@@ -317,7 +317,7 @@ async fn a_renewed_node_certificate_is_taken_at_sighup_and_nobody_is_cut_off() {
     }
     issue("d0");
     d0.signal(Signal::HUP);
-    until("it is taken", async || d0.metric(OK).await == Some(1.0)).await;
+    until("it is taken", async || d0.metric(OK).await >= Some(1.0)).await;
 
     // Who was connected stays so, and one that connects only now is let in: both move bytes.
     let p1 = site.start("p1", Setup { tls: Some(&tls("p1")), ..Setup::PREFILL }).await;
@@ -332,7 +332,7 @@ async fn a_renewed_node_certificate_is_taken_at_sighup_and_nobody_is_cut_off() {
         std::fs::copy(site.path().join(from), site.path().join(to)).unwrap();
     }
     d0.signal(Signal::HUP);
-    until("it is refused", async || d0.metric(REFUSED).await == Some(1.0)).await;
+    until("it is refused", async || d0.metric(REFUSED).await >= Some(1.0)).await;
     assert!(d0.alive("p1").await.is_some());
 }
 

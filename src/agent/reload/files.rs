@@ -2,7 +2,7 @@
 //! to itself.
 //!
 //! It polls contents, because Kubernetes replaces files by swapping a symlink above them, and network file systems send
-//! no notifications. It goes by the configuration in effect, and never reads the configuration file.
+//! no notifications. A poll goes by the configuration in effect, and never reads the configuration file.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::{ReloadError, read_files};
-use crate::agent::Agent;
+use super::{ReloadError, Reloaded, read_files};
 use crate::agent::gateway::ClientAccess;
 use crate::agent::serve::api::Access;
 use crate::agent::start::load_identity;
+use crate::agent::{Agent, launch};
 use crate::config::AgentConfig;
 use crate::console::Kind;
 
@@ -109,7 +109,7 @@ impl FileWatcher {
         Self { groups, reads: [None, None], renewal_failed: false }
     }
 
-    /// Reloads what has changed and renews what is due. It must not run during another reload of the agent.
+    /// Reloads what has changed and renews what is due.
     pub async fn poll(&mut self, agent: &Agent) {
         let config = agent.config.borrow().clone();
         for ((group, versions), read) in self.groups.iter_mut().zip(&mut self.reads) {
@@ -143,6 +143,18 @@ impl FileWatcher {
             }
         }
         self.renew(agent, config.tls_options.renewal_interval());
+    }
+
+    /// Reloads the configuration too, as on SIGHUP. The next poll does not load the same files again.
+    ///
+    /// # Errors
+    /// [`ReloadError`]; nothing has changed.
+    pub async fn reload_all(&mut self, agent: &Agent) -> Result<Reloaded, ReloadError> {
+        let config = agent.config.borrow().clone();
+        let before = read_files(move || Self::new(&config)).await;
+        let reloaded = launch::reload(agent).await?;
+        self.groups = before.groups;
+        Ok(reloaded)
     }
 
     /// Uses the secrets in memory, so that a broken file cannot make the certificate expire.

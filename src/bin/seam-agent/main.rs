@@ -164,10 +164,10 @@ async fn reload(
             Some(()) = hangup.recv() => {
                 manager.reloading();
                 // The agent logs and counts the result.
-                let _ = unstable::reload(agent).await;
+                let _ = files.reload_all(agent).await;
                 manager.ready();
             }
-            request = requests.accept() => request.respond(unstable::reload(agent).await.map(drop)).await,
+            request = requests.accept() => request.respond(files.reload_all(agent).await.map(drop)).await,
             () = tokio::time::sleep(FileWatcher::INTERVAL) => files.poll(agent).await,
         }
     }
