@@ -181,11 +181,11 @@ async fn a_passphrase_is_refused_with_the_reason() {
 
 #[tokio::test]
 async fn running_agents_rotate_the_secret_without_a_failed_request() {
-    let (old, new, workers) = (new_secret(), new_secret(), [worker(), worker()]);
+    let (old, new, workers) = (new_secret(), new_secret(), [worker(), worker(), worker()]);
     let gateway = Member::gateway("g", &old, "").await;
     let agent = Member::agent("d0", &old, ("both", &workers[0]), &gateway.seed()).await;
-    gateway.process.wait_until_up(1).await;
-    let left_behind = Member::gateway("old", &old, &gateway.seed()).await;
+    let left_behind = Member::agent("old", &old, ("both", &workers[2]), &gateway.seed()).await;
+    gateway.process.wait_until_up(2).await;
     converge(&[&gateway, &agent, &left_behind]).await;
 
     for secrets in [format!("{old} {new}"), format!("{new} {old}"), new.clone()] {
@@ -204,6 +204,11 @@ async fn running_agents_rotate_the_secret_without_a_failed_request() {
         }
     })
     .await;
+
+    // On a busy machine it can be abandoned for another reason first.
+    let is_final = |detail: &str| detail.starts_with("its agent is gone, and") && !detail.contains("nothing proves");
+    let is_abandoned = |engine: &Value| engine["name"] == "old" && is_final(engine["detail"].as_str().unwrap());
+    until("its engine is out too", async || gateway.api("/v1/engines").await.iter().any(is_abandoned)).await;
 
     let newcomer = Member::agent("d1", &new, ("both", &workers[1]), &agent.seed()).await;
     converge(&[&gateway, &agent, &newcomer]).await;
@@ -245,4 +250,15 @@ async fn certificates_are_renewed_even_while_the_secret_file_is_broken() {
         let mut refusals = metrics.text().lines().filter(|line| line.contains("reason=\"bad_"));
         assert!(refusals.all(|line| line.ends_with(" 0")), "{}", metrics.text());
     }
+}
+
+#[tokio::test]
+async fn the_engine_of_a_killed_agent_with_an_accepted_secret_still_serves() {
+    let (secret, worker) = (new_secret(), worker());
+    let gateway = Member::gateway("g", &secret, "").await;
+    let agent = Member::agent("d0", &secret, ("both", &worker), &gateway.seed()).await;
+    gateway.process.wait_until_up(1).await;
+    agent.process.signal(Signal::KILL);
+    until("the engine is proven", async || gateway.process.log().contains("the same process still answers")).await;
+    assert_eq!(gateway.process.complete().await, worker.name());
 }

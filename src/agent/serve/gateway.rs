@@ -13,6 +13,7 @@ mod body;
 mod call;
 mod choices;
 mod dispatch;
+mod dropped_secrets;
 mod error;
 mod handles;
 mod headers;

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use rcgen::{KeyPair, PKCS_ED25519};
+use rustls::pki_types::CertificateDer;
 
 use super::verify::Trust;
 use super::{NodeIdentity, TlsError, content};
 use crate::model::NodeName;
 use crate::net::Secrets;
 use crate::net::certs::CertsError;
+use crate::net::secret::id_in;
 
 /// With renewal after [`MAX_RENEWAL_INTERVAL`], a peer whose clock is a day ahead still has half a day of margin.
 const VALID: Duration = Duration::from_secs(48 * 3600);
@@ -58,6 +60,15 @@ impl NodeIdentity {
     /// `None` unless it was issued from secrets.
     pub(crate) fn secrets(&self) -> Option<&Secrets> {
         self.self_issued.as_ref().map(|issued| &issued.secrets)
+    }
+
+    /// Whether a certificate that was verified earlier is from a secret that it still accepts.
+    pub(crate) fn accepts_secret_of(&self, certificate: &[u8]) -> bool {
+        let certificate = CertificateDer::from(certificate);
+        let (Some(secrets), Ok(parsed)) = (self.secrets(), webpki::EndEntityCert::try_from(&certificate)) else {
+            return false;
+        };
+        id_in(parsed.issuer()).is_some_and(|id| secrets.iter().any(|secret| secret.id() == id))
     }
 
     /// A new certificate, if this one is self-issued and at least `interval` old. It goes by the wall clock, as peers do, so

@@ -98,6 +98,11 @@ impl Fleet {
         self.engines.iter().filter(|engine| engine.is_provable()).map(|engine| engine.id)
     }
 
+    /// The same, each with the host of its last agent.
+    pub(crate) fn provable_orphans_with_hosts(&self) -> impl Iterator<Item = (EngineId, &NodeName)> {
+        self.engines.iter().filter(|it| it.is_provable()).filter_map(|it| Some((it.id, &it.agent.as_ref()?.host)))
+    }
+
     /// Where to check an orphan, and what has to be found there. `None` once there is no point in checking.
     pub(crate) fn expected_process(&self, id: EngineId) -> Option<(Arc<Contact>, Incarnation)> {
         let engine = self.engine(id).filter(|engine| engine.is_provable())?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
+use super::dropped_secrets::LastRecords;
 use super::{orphans, peers};
 use crate::agent::links::Links;
 use crate::agent::serve::engine::{EngineReport, RESOLVE_INTERVAL, resolve};
@@ -42,7 +43,7 @@ pub(crate) async fn follow(links: Arc<Links>, node: NodeName) {
         });
     }
     let (mut decode_hosts, mut blamed) = (BTreeSet::new(), Vec::new());
-    let mut checks = orphans::Checks::default();
+    let (mut checks, mut last_records) = (orphans::Checks::default(), LastRecords::default());
     let mut rounds = interval(RECONCILE_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for round in (1..=ROUNDS_PER_BLAME).cycle() {
@@ -62,6 +63,7 @@ pub(crate) async fn follow(links: Arc<Links>, node: NodeName) {
                 links.router.report(Input::AgentGone(host.clone()));
             }
         }
+        last_records.abandon_untrusted_orphans(&links);
         checks.start_missing(&links);
         let decoding = BTreeSet::from_iter(links.hosts(|record| record.has_role(Role::Decode)).into_keys());
         if decoding != decode_hosts {
