@@ -55,7 +55,7 @@ pub(super) struct DemandMeter {
     /// This gateway's, at the last sample.
     pub(super) backlogs: Backlogs,
     peer_backlogs: BTreeMap<NodeName, Backlogs>,
-    /// The ranks that have waiting requests: the size of the batch, and since when it has been that.
+    /// The size at which each rank's batch has stayed while requests waited, and since when.
     plateaus: BTreeMap<EndpointId, (u32, Mono)>,
 }
 
@@ -100,6 +100,10 @@ impl Fleet {
 
     /// Call it a few times a second, at times that do not depend on requests.
     pub(in crate::routing) fn sample_demand(&mut self, now: Mono) {
+        // Upkeep may have run a quarter of a second ago, which is many times as long as a short prompt takes.
+        for Endpoint { prompts, pace, .. } in self.engines.iter_mut().flat_map(|engine| &mut engine.endpoints) {
+            prompts.expire(now, pace.own_us);
+        }
         self.demand.rejected.retain(|_, at| now.ms_since(*at) < REJECTED_MS);
         self.demand.backlogs = self.own_backlogs();
         self.demand.plateaus = self.find_plateaus(now);
@@ -139,14 +143,21 @@ impl Fleet {
     }
 
     fn find_plateaus(&self, now: Mono) -> BTreeMap<EndpointId, (u32, Mono)> {
-        let ranks = self.engines.iter().flat_map(Engine::ranks);
-        let queueing = ranks.filter(|(_, rank)| rank.load.waiting > 0 && rank.load.running >= MIN_PLATEAU);
         let plateau = |(id, rank): (EndpointId, &Endpoint)| {
-            // A report may fall between the end of one request and the start of the next.
-            let lasts = |(size, _): &(u32, Mono)| size.abs_diff(rank.load.running) <= (size / 32).max(1);
-            (id, self.demand.plateaus.get(&id).copied().filter(lasts).unwrap_or((rank.load.running, now)))
+            let (running, is_queueing) = (rank.load.running, rank.load.waiting > 0 && rank.load.running >= MIN_PLATEAU);
+            let lasts = |&(size, since): &(u32, Mono)| {
+                // A report may fall between the end of one request and the start of the next.
+                let slack = (size / 32).max(1);
+                // A limit outlives the queue that showed it, or an autoscaler would undo each step up.
+                match now.ms_since(since) >= PLATEAU_MS {
+                    true => running <= size + slack,
+                    false => is_queueing && size.abs_diff(running) <= slack,
+                }
+            };
+            let known = self.demand.plateaus.get(&id).copied().filter(lasts);
+            Some((id, known.or(is_queueing.then_some((running, now)))?))
         };
-        queueing.map(plateau).collect()
+        self.engines.iter().flat_map(Engine::ranks).filter_map(plateau).collect()
     }
 }
 

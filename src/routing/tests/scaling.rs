@@ -51,6 +51,15 @@ fn the_same_load_gives_the_same_demand_on_any_number_of_engines_and_ranks() {
 }
 
 #[test]
+fn a_limit_that_a_queue_has_shown_holds_until_a_larger_batch_runs() {
+    let mut gateway = Gateway::direct([("a", loaded(worker(), (32, 16), 0))]);
+    gateway.run(3_000).change("a", |status| (status.load.running, status.load.waiting) = (16, 0));
+    assert_eq!(gateway.settled(), ["m both 0.5"]);
+    gateway.change("a", |status| status.load.running = 40);
+    assert_eq!(gateway.settled(), ["m both 0.4"]);
+}
+
+#[test]
 fn a_batch_that_still_changes_its_size_is_not_at_its_limit() {
     let mut gateway = Gateway::direct([("a", loaded(worker(), (0, 0), 0))]);
     for running in [25, 35].repeat(45) {
