@@ -34,7 +34,7 @@ impl Group {
     fn name(self) -> &'static str {
         match self {
             Self::Mesh => "the mesh's credentials",
-            Self::Listeners => "the listeners' certificates",
+            Self::Listeners => "the listeners' certificates and client keys",
         }
     }
 
@@ -44,7 +44,10 @@ impl Group {
             Self::Mesh => {
                 [&config.tls_options.secret_file, &tls.ca, &tls.cert, &tls.key].into_iter().flatten().cloned().collect()
             }
-            Self::Listeners => listeners.into_iter().flatten().flat_map(|it| [&it.cert, &it.key]).cloned().collect(),
+            Self::Listeners => {
+                let keys = config.gateway.iter().flat_map(|gateway| &gateway.token_file);
+                listeners.into_iter().flatten().flat_map(|it| [&it.cert, &it.key]).chain(keys).cloned().collect()
+            }
         }
     }
 

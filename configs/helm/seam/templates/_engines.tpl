@@ -45,6 +45,7 @@ for a while. That also covers the time that gateways need to notice, and KV cach
 {{- if eq .Values.engines.kind "mock" }}{{ $fetch = printf "busybox wget -q -O - %s" $url }}{{ end -}}
 busy='^(vllm:num_requests_(running|waiting)|sglang:num_(running|queue)_reqs)[{].*[}] [1-9]'
 idle=0
+unset http_proxy HTTP_PROXY
 while [ $idle -lt {{ int .Values.engines.idleSeconds }} ]; do
   sleep 1
   if {{ $fetch }} | grep -Eq "$busy"; then idle=0; else idle=$((idle + 1)); fi
@@ -65,7 +66,9 @@ done
     {{- if $.Values.gateway.engineKey.secretName }}
     - --set=engine.token_file=/etc/seam/engine-key/value
     {{- end }}
-    {{- include "seam.commonArgs" (list $ $.Values.agents.config) | nindent 4 }}
+    {{- /* An agent's report replaces the gateway's own, and with it the gateway's session limit. */}}
+    {{- $limit := ternary (dict) (pick $.Values.gateway.config "decode") (eq (last .) "prefill") }}
+    {{- include "seam.commonArgs" (list $ (merge (deepCopy $.Values.agents.config) $limit)) | nindent 4 }}
   env:
     - {name: TOKIO_WORKER_THREADS, value: "2"}
   ports:

@@ -1,7 +1,7 @@
-{{/* Leaves room for the longest suffix within 63 characters. */}}
+{{/* Kubernetes keeps 58 characters of a pod name's prefix, and the autoscalers' query matches "NAME-gateway-". */}}
 {{- define "seam.fullname" -}}
 {{- $name := ternary .Release.Name (printf "%s-seam" .Release.Name) (contains "seam" .Release.Name) -}}
-{{- .Values.fullnameOverride | default $name | trunc 53 | trimSuffix "-" -}}
+{{- .Values.fullnameOverride | default $name | trunc 49 | trimSuffix "-" -}}
 {{- end -}}
 
 {{/* The labels that select one component. Takes (list $ COMPONENT). */}}
