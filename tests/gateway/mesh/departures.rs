@@ -77,11 +77,13 @@ async fn whoever_inherits_an_address_gets_neither_prompt_nor_key() {
 async fn hosts_that_left_are_in_no_list_and_no_series() {
     let mut mesh = Mesh::new();
     let (gateway, p0) = (mesh.gateway().await, mesh.host("p0", "prefill").await);
+    gateway.knows(1).await;
     for number in 0..3 {
         let pod = format!("pod-{number}");
         let host = mesh.host(&pod, "decode").await;
         until("it has a path and serves", async || {
-            assert_eq!(gateway.ask(PLAIN, &plain(number)).await.status, 200);
+            let reply = gateway.ask(PLAIN, &plain(number)).await;
+            assert_eq!(reply.status, 200, "{}", reply.text());
             host.engine().requests(PLAIN) > 0 && p0.client.text("/metrics").await.unwrap().contains(&pod)
         })
         .await;
