@@ -210,13 +210,11 @@ impl Watcher<'_> {
             Some((engine.clone(), spec, credentials.clone()))
         });
         links.direct.discover(links, engines.collect(), &gone);
-        links.metrics.clear("seam_discovery_pods");
-        for (_, role, _) in config.selectors() {
-            for state in PodState::ALL {
-                let count = pods.count(role, state) as f64;
-                links.metrics.set("seam_discovery_pods", &[role.as_str(), state.as_str()], count);
-            }
-        }
+        let series = config.selectors().flat_map(|(_, role, _)| PodState::ALL.map(|state| (role, state)));
+        let counts = series.map(|(role, state)| {
+            (vec![role.as_str().to_owned(), state.as_str().to_owned()], pods.count(role, state) as f64)
+        });
+        links.metrics.replace("seam_discovery_pods", counts);
         self.publish_notes();
     }
 

@@ -12,6 +12,7 @@ const NODE_GRACE_MS: u64 = 60_000;
 /// What a process has shown of itself. Either part may be unknown.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Process {
+    /// The digest of [`Incarnation::start`](crate::engines::Incarnation::start).
     started: Option<u64>,
     /// Without adapters, which come and go.
     models: BTreeSet<String>,
@@ -20,7 +21,8 @@ pub(super) struct Process {
 impl Process {
     pub(super) fn of(status: &EngineStatus) -> Self {
         let base_models = status.models.iter().filter(|model| model.parent.is_none());
-        Self { started: None, models: base_models.map(|model| model.id.clone()).collect() }
+        let started = Some(status.incarnation.start).filter(|start| *start != 0);
+        Self { started, models: base_models.map(|model| model.id.clone()).collect() }
     }
 
     fn contradicts(&self, other: &Self) -> bool {
