@@ -12,7 +12,7 @@ fullnameOverride: ""
 # Listen on :: and not on 0.0.0.0, for clusters whose pods have IPv6 addresses first.
 ipv6: false
 
-# Which pods are engines. A selector is KEY=VALUE, or several separated by commas.
+# Which pods are engines. A selector is KEY=VALUE, or several separated by commas or spaces.
 discovery:
   # With false, gateways get no access to the API server, and know only the engines that agents report.
   enabled: true

@@ -40,6 +40,7 @@ spec:
           args:
             - "--host={{ include "seam.anyAddress" . }}"
             - --port=7985
+            - --set=node.name="$(POD_NAME)"
             {{- if .Values.discovery.enabled }}
             - --service-discovery
             - {{ printf "--service-discovery-namespace=%s" (.Values.discovery.namespace | default .Release.Namespace) | quote }}
@@ -62,6 +63,8 @@ spec:
             {{- end }}
             {{- include "seam.commonArgs" (list . $gateway.config) | nindent 12 }}
           env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {name: TOKIO_WORKER_THREADS, value: "{{ int $gateway.threads }}"}
             {{- with $gateway.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
