@@ -49,6 +49,23 @@ def wait_for(what: str, condition: Callable[[], T | None]) -> T:
         time.sleep(1)
 
 
+@dataclass(frozen=True, order=True)
+class Instant:
+    """A time, and how long the machine had been short of CPU until then. Both are in seconds."""
+
+    time: float
+    stalled: float
+
+    @staticmethod
+    def now() -> "Instant":
+        try:
+            # "some avg10=… total=MICROSECONDS": the time during which a task waited for a CPU.
+            stalled = int(Path("/proc/pressure/cpu").read_text().splitlines()[0].rpartition("=")[2]) / 1e6
+        except OSError:
+            stalled = 0.0
+        return Instant(time.monotonic(), stalled)
+
+
 @dataclass(frozen=True)
 class Pod:
     name: str
@@ -143,7 +160,7 @@ class ReadyTimes:
     """Watches a namespace, and records when each pod became ready. Pods' own timestamps have only seconds."""
 
     def __init__(self, namespace: Namespace) -> None:
-        self.times: dict[str, float] = {}
+        self.times: dict[str, Instant] = {}
         path = f"/api/v1/namespaces/{namespace.name}/pods?watch=true"
         self._watch = subprocess.Popen(["kubectl", "get", "--raw", path], stdout=subprocess.PIPE)
         self._reader = threading.Thread(target=self._read)
@@ -154,7 +171,7 @@ class ReadyTimes:
         with self._watch.stdout as events:
             for line in events:
                 if line.endswith(b"\n") and (pod := Pod.parse(json.loads(line)["object"])).ready:
-                    self.times.setdefault(pod.name, time.monotonic())
+                    self.times.setdefault(pod.name, Instant.now())
 
     def close(self) -> None:
         self._watch.terminate()

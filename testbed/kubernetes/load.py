@@ -8,10 +8,11 @@ import uuid
 from dataclasses import dataclass
 from typing import Any
 
-from cluster import TIMEOUT, wait_for
+from cluster import TIMEOUT, ClusterTest, Instant, Namespace, ReadyTimes, wait_for
 
 PORT = 7985
 CLIENTS = 8
+TRAFFIC_WITHIN = 3.0
 
 
 class RequestError(OSError):
@@ -20,7 +21,7 @@ class RequestError(OSError):
 
 @dataclass(frozen=True)
 class Response:
-    sent: float
+    sent: Instant
     # The pod that served it, or the prefill and the decode pod.
     engines: list[str]
 
@@ -47,7 +48,7 @@ def complete(
 ) -> Response:
     """Streams one completion. Its prompt is in no cache, and long enough to be split."""
     body = {"prompt": uuid.uuid4().hex + " word" * 400, "max_tokens": tokens, "stream": True}
-    sent = time.monotonic()
+    sent = Instant.now()
     headers = {"content-type": "application/json", **(headers or {})}
     try:
         connection.request("POST", "/v1/completions", json.dumps(body), headers)
@@ -94,15 +95,33 @@ class Load:
                 self._stop.wait(0.5)
         connection.close()
 
-    def first_sent_to(self, pod: str) -> float:
+    def first_sent_to(self, pod: str) -> Instant:
         """Waits until a pod has served a request, and returns when the first one was sent."""
         return min(wait_for(f"traffic at {pod}", lambda: [r.sent for r in self.responses if pod in r.engines]))
 
     def await_fresh_responses(self) -> None:
-        now = time.monotonic()
+        now = Instant.now()
         wait_for("responses", lambda: sum(response.sent > now for response in self.responses) >= 2 * CLIENTS)
 
     def stop(self) -> None:
         self._stop.set()
         for thread in self._threads:
             thread.join()
+
+
+def scale_up(test: ClusterTest, namespace: Namespace, deployment: str, replicas: int, load: Load) -> list[float]:
+    """Returns each new pod's time from being ready to its first request, less the machine's CPU stalls."""
+    before = {pod.name for pod in namespace.pods()}
+    ready = ReadyTimes(namespace)
+    try:
+        namespace.kubectl("scale", f"deployment/{deployment}", f"--replicas={replicas}")
+        added = {pod.name for pod in namespace.settle()} - before
+        wait_for("the watch", lambda: added <= ready.times.keys())
+    finally:
+        ready.close()
+    spans = [(ready.times[pod], load.first_sent_to(pod)) for pod in added]
+    # A delay is negative if the pod's agent reported the engine before the kubelet did.
+    delays = sorted((first.time - since.time, max(first.stalled - since.stalled, 0)) for since, first in spans)
+    shown = ", ".join(f"{delay:.1f} s ({stalled:.1f} s short of CPU)" for delay, stalled in delays)
+    test.note(f"from ready to the first request: {shown}")
+    return [delay - stalled for delay, stalled in delays]

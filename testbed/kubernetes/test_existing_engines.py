@@ -6,7 +6,15 @@ import ssl
 import textwrap
 
 from cluster import HERE, IMAGE, ClusterTest, CommandError, Namespace, wait_for
-from load import PORT, Load, RequestError, complete, complete_once
+from load import (
+    PORT,
+    TRAFFIC_WITHIN,
+    Load,
+    RequestError,
+    complete,
+    complete_once,
+    scale_up,
+)
 from strangers import assert_stranger_gets_no_request
 
 SERVICE = "seam-gateway.existing.svc"
@@ -36,6 +44,9 @@ class ExistingEnginesTest(ClusterTest):
 
         load = Load(SERVICE)
         self.addCleanup(load.stop)
+        self.assertLess(max(scale_up(self, existing, "vllm", 4, load)), TRAFFIC_WITHIN)
+        existing.kubectl("scale", "deployment/vllm", "--replicas=2")
+        self.assert_all_serve(load, "scaled the engines from 2 to 4 to 2")
         existing.kubectl("patch", "deployment/vllm", f"--patch={documented_sidecar()}")
         gateway = next(pod.name for pod in existing.settle() if "gateway" in pod.name)
         engines = {pod.name for pod in existing.pods("app=vllm")}
@@ -46,9 +57,7 @@ class ExistingEnginesTest(ClusterTest):
         load.stop()
         self.assertEqual(load.failures, [])
 
-        existing.upgrade("gateway.replicas=1", "gateway.noticeSeconds=0")
-        existing.settle()
-        assert_stranger_gets_no_request(self, existing, "vllm")
+        assert_stranger_gets_no_request(self, existing, ["vllm"])
         existing.kubectl("scale", "deployment/vllm", "--replicas=1")
         self.assert_https_and_client_keys()
 
