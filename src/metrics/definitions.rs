@@ -241,7 +241,7 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_gateway_model_requests_total",
         None,
         &["model", "code"],
-        "Requests for each known model, by status. A request without `model`, or with a name that no engine has and nobody configured, is only in `seam_gateway_requests_total`.",
+        "Requests for each known model, by status. A name that no engine has and nobody configured gets no series.",
     ),
     histogram(
         "seam_gateway_model_first_token_seconds",
