@@ -31,7 +31,7 @@ class FleetTest(ClusterTest):
         self.addCleanup(self.load.stop)
         delays = scale_up(self, self.fleet, "seam-decode", 6, self.load)
         self.assertEqual(len(delays), 4)
-        # Agents choose by the health of paths, and may rightly pass over one that a busy node makes jittery.
+        # An agent wants three samples of a new path first, and discards those that it takes while it is short of CPU.
         self.assertLess(statistics.median(delays), TRAFFIC_WITHIN)
         self.checkpoint("scaled decode from 2 to 6")
         self.scale_down()
