@@ -141,7 +141,7 @@ async fn an_agent_without_descriptors_goes_on_and_serves_once_there_are_some() {
     rustix::process::prlimit(pid, Resource::Nofile, few).unwrap();
     assert!(d0.status().await.ready);
     let streams = idle(&d0, 100).await;
-    until("it is noticed", async || d0.log().contains("the API cannot accept a connection")).await;
+    until("it is noticed", async || d0.log().contains("failed to accept a connection")).await;
     assert!(d0.metric(REFUSED).await.is_some_and(|refused| refused >= 1.0), "over the connection of before");
     drop(streams);
     until("it serves again", async || {
