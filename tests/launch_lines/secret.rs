@@ -98,10 +98,12 @@ async fn converge(members: &[&Member]) {
 /// Runs `work` while requests go through `gateway`, none of which may fail.
 async fn under_load(gateway: &Member, work: impl Future<Output = ()>) {
     let is_done = Cell::new(false);
-    let load = until("the work is done", async || {
+    let load = async {
+        while !is_done.get() {
+            gateway.process.complete().await;
+        }
         gateway.process.complete().await;
-        is_done.get()
-    });
+    };
     tokio::join!(load, async {
         work.await;
         is_done.set(true);
