@@ -1,10 +1,9 @@
-//! A recorded history, decided again: by Seam, and by the policies that it is compared with.
+//! Offline replay: decides recorded requests again, with Seam's rules and with baseline policies.
 //!
-//! [`replay`] reads a CSV request trace: one row a candidate of a request, adjacent rows of one
-//! request id one request. It streams: it holds one request at a time, and what it remembers beyond
-//! that is bounded. A candidate's state comes straight from its row ([`state_of`]), so the result
-//! depends on the trace and the settings alone. `docs/replay.md` describes the format and what is
-//! counted.
+//! [`replay`] reads a CSV request trace. Each row is one candidate, and adjacent rows with the same request id form one
+//! request. The trace is streamed one request at a time, and all other state is bounded. A candidate's state follows
+//! from its row alone ([`state_of`]), so the result depends only on the trace and the settings. `docs/replay.md`
+//! describes the format and the metrics.
 //!
 //! ```
 //! use seam::model::Profile;
@@ -52,24 +51,25 @@ use outcomes::{Losses, Ms, Outcomes, UnderWay};
 use requests::{Request, Requests};
 use summary::{Facts, Tally, Totals};
 
-/// How a history is decided again.
+/// Settings for replaying a CSV trace.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
-    /// By whose rules Seam decides, and which pools are admissible.
+    /// The profile that Seam decides by, which also defines the admissible pools.
     pub profile: Profile,
-    /// Their numbers.
+    /// The profile's thresholds.
     pub thresholds: Thresholds,
-    /// The policies compared, in this order, each once. If there are none: all of them, without those
-    /// that need prefix blocks where the history has none.
+    /// The policies to compare, in order; duplicates are ignored. Empty means all, except those that need prefix blocks
+    /// if the trace has none.
     pub policies: Vec<Policy>,
-    /// Which pools the policies beside Seam choose from.
+    /// The pools that baseline policies may choose from.
     pub rivals_see: Choosable,
-    /// What the policies that draw draw from, and what of their choices fails.
+    /// Seeds the random policies, the simulated failures and tie-breaks.
     pub seed: u64,
 }
 
 impl Settings {
-    /// All policies under `profile`'s own thresholds, in the published replay's view.
+    /// All policies with `profile`'s default thresholds. Baselines see only admissible pools, as in the published
+    /// replay.
     #[must_use]
     pub fn of(profile: Profile) -> Self {
         let (policies, rivals_see) = (Vec::new(), Choosable::AdmissibleOnly);
@@ -77,57 +77,57 @@ impl Settings {
     }
 }
 
-/// Hears of each request as soon as it is decided.
+/// Receives each request as soon as it is decided.
 pub trait Sink {
-    /// One request and where each policy placed it.
+    /// Receives one request and each policy's choice for it.
     ///
     /// # Errors
-    /// Those of whatever it writes to; they end the replay.
+    /// Any write error. An error ends the replay.
     fn placed(&mut self, placed: &Placed<'_>) -> std::io::Result<()>;
 }
 
-/// Listens to nothing.
+/// Discards everything.
 impl Sink for () {
     fn placed(&mut self, _: &Placed<'_>) -> std::io::Result<()> {
         Ok(())
     }
 }
 
-/// One request and where each policy placed it.
+/// One request and each policy's choice for it.
 #[derive(Clone, Copy, Debug)]
 pub struct Placed<'a> {
-    /// The request.
+    /// The request's id.
     pub request_id: &'a str,
-    /// Its class.
+    /// The request's class.
     pub workload: &'a WorkloadName,
-    /// Rows that it had: its candidates.
+    /// The number of rows, one per candidate.
     pub rows: usize,
-    /// How Seam's own decision ended, whether Seam is among the policies or not.
+    /// The outcome of Seam's decision, even if Seam is not among `policies`.
     pub outcome: Outcome,
-    /// The policies.
+    /// The policies being compared.
     pub policies: &'a [Policy],
-    /// The pool that each of them chose, if any.
+    /// The pool that each policy chose, if any, in the order of `policies`.
     pub chosen: &'a [Option<&'a str>],
 }
 
-/// Why a replay ended early.
+/// An error that ends a replay early.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
-    /// A trace cannot be read on.
+    /// The trace is unreadable or malformed.
     #[error(transparent)]
     Trace(#[from] TraceError),
     /// A threshold is out of range.
     #[error("thresholds.{0}")]
     Threshold(#[from] ThresholdError),
-    /// A name of Seam's own is not allowed.
+    /// A built-in name is invalid.
     #[error(transparent)]
     Name(#[from] InvalidName),
-    /// What listened could not write.
+    /// The sink failed to write.
     #[error("{0}")]
     Sink(std::io::Error),
 }
 
-/// Decides one trace again. `name` stands for it in errors.
+/// Replays one trace. `name` identifies it in errors.
 ///
 /// # Errors
 /// Names the file, line and column at fault, what was found and what is allowed.
@@ -142,12 +142,11 @@ pub fn replay(
     Ok(replay.finish())
 }
 
-/// One history, in one file or in several that follow one another.
+/// A replay of one trace, which may be split across consecutive files.
 pub struct Replay {
     settings: Settings,
     players: Vec<Player>,
-    /// The players' policies; of those that were not named it is known from the first file on which
-    /// they are.
+    /// Each player's policy. Filled in from the first file, whose columns determine the default set.
     policies: Vec<Policy>,
     pools: Pools,
     ids: RequestIds,
@@ -157,7 +156,7 @@ pub struct Replay {
     totals: Totals,
 }
 
-/// A policy and what came of it.
+/// One policy under comparison, with its results.
 struct Player {
     /// None for Seam itself.
     rival: Option<Box<dyn Rival + Send>>,
@@ -171,7 +170,7 @@ impl Player {
     }
 }
 
-/// Time as the rivals are told: from the first request on, and never backwards.
+/// The time that baselines see: milliseconds since the first request, never decreasing.
 #[derive(Default)]
 struct Clock {
     first_ms: Option<f64>,
@@ -187,7 +186,7 @@ impl Clock {
 }
 
 impl Replay {
-    /// A replay that has read nothing yet.
+    /// Creates a replay with no input yet.
     ///
     /// # Errors
     /// Names the threshold that is out of range.
@@ -206,8 +205,8 @@ impl Replay {
         })
     }
 
-    /// Decides the requests of one more file, which come after those of the files before it: request
-    /// ids are unique and the policies' memory goes on. After an error the replay is of no more use.
+    /// Replays the next file of the trace. Request ids must be unique across files, and policies keep their state.
+    /// After an error the replay must be discarded.
     ///
     /// # Errors
     /// Names the file, line and column at fault, what was found and what is allowed.
@@ -229,7 +228,7 @@ impl Replay {
             }
             let terms = Terms {
                 max_excluded_fraction: MAX_EXCLUDED_FRACTION,
-                // Any 64 bits of the hash break ties alike.
+                // Any 64 bits of the hash serve equally well for tie-breaks.
                 tie: request.hash as u64 ^ self.settings.seed,
                 ..Terms::new(self.settings.profile, &self.settings.thresholds, &request.workload)
             };
@@ -249,7 +248,7 @@ impl Replay {
         Ok(())
     }
 
-    /// What came of all that was fed.
+    /// Returns the summary of all files.
     #[must_use]
     pub fn finish(self) -> Summary {
         let totals = self.totals;
@@ -275,7 +274,7 @@ impl Replay {
         }
     }
 
-    /// Makes the players when the first file is known, and holds the others to what they need.
+    /// Creates the players on the first file, and checks that every file has the columns they need.
     fn seat(&mut self, requests: &Requests) -> Result<(), ReplayError> {
         let has_blocks = requests.have_prefix_blocks();
         if self.players.is_empty() {
@@ -298,7 +297,7 @@ impl Replay {
         }
     }
 
-    /// Lets every player choose, counts what it chose and names it.
+    /// Runs every policy on one request, counts the choices and returns the chosen pools' names.
     fn play<'a>(
         &mut self,
         request: &Request,
@@ -344,7 +343,7 @@ impl Replay {
         names
     }
 
-    /// What the rivals may choose from: candidates by index, and what is seen of each.
+    /// The candidates that baselines may choose from: their indexes, and the baselines' view of each.
     fn view<'a>(&self, candidates: &'a [Candidate], decision: &Decision) -> (Vec<usize>, Vec<Sight<'a>>) {
         let judged = candidates.iter().zip(&decision.assessments).enumerate();
         let view = self.settings.rivals_see;
@@ -352,7 +351,7 @@ impl Replay {
         seen.map(|(index, (candidate, _))| (index, Sight::of(candidate))).unzip()
     }
 
-    /// Tells the rivals what came of the choices that have ended by now.
+    /// Reports to the baselines the results of choices that have finished by `at_ms`.
     fn tell_outcomes(&mut self, at_ms: f64) {
         while let Some(ended) = self.outcomes.next_ended(at_ms) {
             let rival = self.players.get_mut(ended.player).and_then(|player| player.rival.as_mut());

@@ -1,8 +1,8 @@
-//! The policies that Seam is compared with: each a small pure module that says where it comes from.
+//! Baseline policies ("rivals") that Seam is compared with. Each is a small pure module that cites its source.
 //!
-//! A rival sees what its real counterpart would see, as a slice of [`Sight`], and names one of it.
-//! What came of its choices it is told with [`Rival::finished`]; time and randomness come from
-//! outside, so equal calls give equal choices.
+//! A baseline sees what its real counterpart would see, as a slice of [`Sight`], and picks one element. Results are
+//! reported to it through [`Rival::finished`]. The caller supplies time and the seed, so equal calls give equal
+//! choices.
 
 mod kv_load;
 mod p2c;
@@ -22,7 +22,7 @@ use crate::model::{PathState, coded};
 use crate::policy::decide::{Candidate, Load, Verdict};
 
 coded!(
-    /// A policy by its name.
+    /// A routing policy: Seam or a baseline.
     Policy {
         /// Seam itself.
         Seam = "seam",
@@ -32,47 +32,47 @@ coded!(
         BinaryHealthOnly = "binary_health_only",
         /// The most free sessions.
         CapacityOnly = "capacity_only",
-        /// One after another.
+        /// Round robin.
         RoundRobin = "round_robin",
-        /// Two drawn at random, the smaller peak-EWMA of latency times requests in flight.
+        /// Power of two choices, on peak-EWMA latency times requests in flight.
         P2cEwma = "p2c_ewma",
-        /// The same on slowdown, with a lease and its quote.
+        /// Power of two choices on slowdown, with a lease and its quote.
         P2cSlowdownLease = "p2c_slowdown_lease",
         /// Hot and cold by requests in flight, then the lowest latency.
         Prequal = "prequal",
-        /// A rail with too many errors pauses.
+        /// Round robin with a circuit breaker that pauses a rail after errors.
         RailMonitor = "rail_monitor",
         /// Uncached prefix blocks plus decode blocks.
         KvLoad = "kv_load",
     }
 );
 
-/// What asks.
+/// The request that a baseline routes.
 #[derive(Clone, Copy, Debug)]
 pub struct Ask<'a> {
-    /// When, in milliseconds since the start of the history; never decreases from call to call.
+    /// The arrival time, in milliseconds since the start of the history; never decreases between calls.
     pub at_ms: f64,
     /// The ids of the prompt's prefix blocks, in order, where the history has them.
     pub prefix_blocks: Option<&'a [u64]>,
 }
 
-/// What a rival sees of one pool.
+/// A baseline's view of one pool.
 #[derive(Clone, Copy, Debug)]
 pub struct Sight<'a> {
-    /// Its name, by which a rival remembers it.
+    /// The pool's name, which keys a baseline's state.
     pub name: &'a str,
     /// The state that Seam's health model gives its path.
     pub state: PathState,
     /// Gray Failure Score in [0, 1].
     pub gfs: f64,
-    /// The p99 latency of its path in milliseconds; of one row where a history has one row.
+    /// The p99 latency of its path in milliseconds. In a CSV replay, the row's latency.
     pub latency_ms: f64,
-    /// Its sessions.
+    /// The pool's session counts.
     pub load: Load,
 }
 
 impl<'a> Sight<'a> {
-    /// What is seen of `candidate`, under its pool's name.
+    /// The view of `candidate`, named after its pool.
     #[must_use]
     pub fn of(candidate: &'a Candidate) -> Self {
         Self {
@@ -85,33 +85,32 @@ impl<'a> Sight<'a> {
     }
 }
 
-/// What came of a request that a rival placed.
+/// The result of a request that a baseline placed.
 #[derive(Clone, Copy, Debug)]
 pub struct Finished<'a> {
-    /// When, in milliseconds since the start of the history.
+    /// The finish time, in milliseconds since the start of the history.
     pub at_ms: f64,
-    /// Where it was placed.
+    /// The chosen pool's name.
     pub name: &'a str,
-    /// How long it took, in milliseconds.
+    /// The request's duration, in milliseconds.
     pub elapsed_ms: f64,
-    /// How long it would have taken on an idle, sound path, in milliseconds, above 0.
+    /// The duration on an idle, healthy path, in milliseconds; above 0.
     pub ideal_ms: f64,
     /// Whether it succeeded.
     pub ok: bool,
 }
 
-/// A policy that Seam is compared with.
+/// A baseline policy that Seam is compared with.
 pub trait Rival {
-    /// Names one of `pools`, whose names differ, by its index; none only if there are none. What it
-    /// names counts as placed: a rival that learns from its placements learns it here.
+    /// Returns the index of the chosen pool; `None` only if `pools` is empty. Pool names must be unique. The choice
+    /// counts as a placement, and may update the baseline's state.
     fn choose(&mut self, ask: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize>;
 
-    /// Learns what came of an earlier choice. Most rivals have no memory.
+    /// Reports the result of an earlier choice. The default ignores it.
     fn finished(&mut self, _outcome: &Finished<'_>) {}
 }
 
-/// Which pools a naive policy may choose from: the published evidence has both. Their names are those
-/// of `--rivals-see`.
+/// The pools that a baseline may choose from, as set by `--rivals-see`. The published results use both views.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Choosable {
     /// Every pool that is neither quarantined nor full: the experiments' view.
@@ -123,7 +122,7 @@ pub enum Choosable {
 }
 
 impl Choosable {
-    /// Whether a rival may choose `candidate`, of which Seam says `verdict`.
+    /// Whether a baseline may choose `candidate`, given Seam's `verdict` on it.
     #[must_use]
     pub fn includes(self, candidate: &Candidate, verdict: &Verdict) -> bool {
         match self {
@@ -134,7 +133,7 @@ impl Choosable {
 }
 
 impl Policy {
-    /// The rival of this name, with `seed` for those that draw; none for Seam itself.
+    /// Creates this baseline, with `seed` if it is random; `None` for Seam itself.
     #[must_use]
     pub fn rival(self, seed: u64) -> Option<Box<dyn Rival + Send>> {
         match self {
@@ -157,7 +156,7 @@ impl Policy {
         matches!(self, Self::P2cEwma | Self::P2cSlowdownLease | Self::Prequal)
     }
 
-    /// Whether it cannot do its work on a history whose requests carry no prefix blocks.
+    /// Whether the policy requires requests with prefix blocks.
     #[must_use]
     pub fn needs_prefix_blocks(self) -> bool {
         matches!(self, Self::KvLoad)
@@ -172,13 +171,13 @@ impl FromStr for Policy {
     }
 }
 
-/// A policy that does not exist.
+/// An unknown policy name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("policy {found:?}: unknown, allowed: {allowed}{hint}")]
 pub struct UnknownPolicy {
-    /// What was asked for, cut to 80 characters.
+    /// The name given, truncated to 80 characters.
     pub found: String,
-    /// The policy whose name is nearest, if one is near.
+    /// The policy with the closest name, if any is close.
     pub nearest: Option<Policy>,
     hint: String,
     allowed: String,

@@ -1,4 +1,5 @@
-//! What-if: one line of JSON that describes pools and their samples in, one decision record out.
+//! Offline what-if decisions: takes one JSON line that describes pools and their samples, and returns a decision
+//! record.
 //!
 //! ```
 //! use seam::model::Profile;
@@ -24,42 +25,42 @@ use crate::model::{Capacity, DecisionId, Evidence, NodeName, Profile, RiskGroup,
 use crate::policy::decide::{Candidate, MAX_EXCLUDED_FRACTION, Target, Terms, decide};
 use crate::policy::record::{Context, DecisionRecord};
 
-/// Bytes of a line at most.
+/// The most bytes in a line.
 pub const MAX_LINE_BYTES: usize = 16 * 1024 * 1024;
-/// Pools of a line at most.
+/// The most pools in a line.
 pub const MAX_POOLS: usize = 4096;
-/// Samples of a line at most, all pools together.
+/// The most samples in a line, over all pools.
 pub const MAX_SAMPLES: usize = 100_000;
 
-/// Why a line was not decided.
+/// An error in a what-if line.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum WhatIfError {
     /// The line is longer than [`MAX_LINE_BYTES`].
     #[error("line: found {found} bytes, allowed at most {MAX_LINE_BYTES}")]
     TooLong {
-        /// Its length.
+        /// The line's length in bytes.
         found: usize,
     },
-    /// The line is no JSON.
+    /// The line is not valid JSON.
     #[error("line: not JSON: {0}")]
     NotJson(String),
-    /// A field is wrong.
+    /// A field is invalid.
     #[error("{field}: found {found}, allowed {allowed}")]
     Field {
-        /// The field, from the line's start: `pools[1].samples[3][0]`.
+        /// The field's path, such as `pools[1].samples[3][0]`.
         field: String,
-        /// What was found, cut to a printable length.
+        /// The value found, truncated for printing.
         found: String,
-        /// What is allowed instead.
+        /// The allowed values.
         allowed: String,
     },
 }
 
 /// Decides one line. `number` names the record: `what-if.0.NUMBER`.
 ///
-/// `thresholds` (any subset) and `workload` (a class name or its fields) say what is asked,
-/// `pools` what is known: each pool's samples are fed in order, then one route is decided. What a
-/// line cannot know (time, node, request, lease) is null in the record.
+/// `thresholds` (any subset) and `workload` (a class name or its fields) describe the request, and `pools` the
+/// candidates. Each pool's samples are fed in order, then one route is decided. Fields that a line cannot supply (time,
+/// node, request, lease) are null in the record.
 ///
 /// # Errors
 /// Names the field at fault, what was found and what is allowed.
@@ -78,20 +79,20 @@ pub fn decide_line(line: &str, profile: Profile, number: u64) -> Result<Decision
     Ok(DecisionRecord::new(context, &candidates, &decision))
 }
 
-/// What a line asks.
+/// A parsed line.
 struct Question {
     thresholds: Thresholds,
     workload: Workload,
     pools: Vec<Pool>,
 }
 
-/// What a line knows of one pool.
+/// One pool of a parsed line.
 struct Pool {
     target: Target,
     risk_group: Option<RiskGroup>,
     capacity: Capacity,
     samples: Vec<Point>,
-    /// The age of each sample, none of them larger than the one before it, in whole milliseconds.
+    /// The age of each sample in whole milliseconds, oldest first.
     ages_ms: Option<Vec<u64>>,
 }
 

@@ -1,4 +1,4 @@
-//! Every choice as a line of CSV.
+//! Writes `choices.csv`: every policy's choice for each replayed request.
 
 use std::io::Write;
 
@@ -12,15 +12,15 @@ pub struct ChoicesCsv<W: Write> {
 }
 
 impl<W: Write> ChoicesCsv<W> {
-    /// Nothing is written before the first request.
+    /// Creates the writer. The header is written with the first request.
     pub fn new(out: W) -> Self {
         Self { out: csv::Writer::from_writer(out), begun: false }
     }
 
-    /// Hands back what was written to, complete.
+    /// Flushes and returns the underlying writer.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Any write error.
     pub fn finish(self) -> std::io::Result<W> {
         self.out.into_inner().map_err(|error| error.into_error())
     }

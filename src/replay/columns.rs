@@ -1,4 +1,4 @@
-//! The columns of a trace, found by name.
+//! Parses a CSV trace's header, and looks up columns by name.
 
 use std::borrow::Cow;
 
@@ -27,7 +27,7 @@ pub(super) enum Column {
     AlternateCount,
 }
 
-/// Their names, in the order of [`Column`].
+/// Column names, in the order of [`Column`].
 pub(super) const NAMES: [&str; 16] = [
     "timestamp",
     "request_id",
@@ -47,7 +47,7 @@ pub(super) const NAMES: [&str; 16] = [
     "alternate_count",
 ];
 
-/// A column that a trace may have.
+/// The one optional column.
 pub(super) const PREFIX_BLOCKS: &str = "prefix_blocks";
 
 impl Column {
@@ -58,11 +58,11 @@ impl Column {
     }
 }
 
-/// Where each column stands.
+/// The position of each column in a line.
 pub(super) struct Columns {
     places: [usize; NAMES.len()],
     prefix_blocks: Option<usize>,
-    /// How many fields the header has, and so each line.
+    /// The number of fields in the header, which every line must match.
     width: usize,
 }
 
@@ -76,7 +76,7 @@ impl Columns {
             let allowed = format!("a CSV request trace, whose header has the columns {}", NAMES.join(", "));
             lines.malformed("the first line", found, &allowed)
         };
-        // A header may begin like JSON too, if that is the name of a further column.
+        // A valid header can start like JSON, if an extra column has such a name.
         let json = fields.begins_json();
         fields.split(lines).map_err(|error| if json { no_trace(lines, "JSON") } else { error })?;
         let header: Vec<&str> = (0..fields.len()).map(|index| fields.get(index)).collect();
@@ -125,18 +125,18 @@ impl Columns {
         self.places.get(column as usize).map_or("", |place| fields.get(*place))
     }
 
-    /// The text in a column as a number is read.
+    /// The text in a column, with a decimal comma normalised for parsing.
     pub(super) fn decimal<'a>(&self, fields: &'a Fields, column: Column) -> Cow<'a, str> {
         self.places.get(column as usize).map_or("".into(), |place| fields.decimal(*place))
     }
 
-    /// The prefix blocks as they stand in the line; empty without the column.
+    /// The raw text of the prefix blocks; empty if the column is absent.
     pub(super) fn prefix_blocks<'a>(&self, fields: &'a Fields) -> &'a str {
         self.prefix_blocks.map_or("", |place| fields.get(place))
     }
 }
 
-/// Where a column stands, if it is there. One of its very name comes before others that are alike.
+/// A column's position, if present. An exact match takes precedence over a loose one.
 fn place(lines: &Lines, header: &[&str], name: &str) -> Result<Option<usize>, TraceError> {
     let places = |is_it: fn(&str, &str) -> bool| {
         let mut places = header.iter().enumerate().filter(move |(_, field)| is_it(field, name)).map(|(at, _)| at);
@@ -152,17 +152,17 @@ fn place(lines: &Lines, header: &[&str], name: &str) -> Result<Option<usize>, Tr
     }
 }
 
-/// Whether a line without any column's name is a row of a trace.
+/// Whether a line that names no column looks like a data row.
 fn is_row(line: &[&str]) -> bool {
     line.len() >= NAMES.len() && line.iter().any(|field| parse_ms(field).is_ok())
 }
 
-/// A guess at a file that is no such trace.
+/// Guesses what the file is, for the error message.
 fn what_it_is(header: &[&str]) -> String {
     let has = |name: &str| header.contains(&name);
     let start: String = header.join(",").chars().take(40).collect();
     if has("ContextTokens") || has("input_tokens") || has("Request tokens") {
-        "a trace of request lengths, which says nothing of pools".to_owned()
+        "a trace of request lengths, without pool metrics".to_owned()
     } else if start.chars().any(|letter| letter.is_control() && letter != '\t') {
         "binary data".to_owned()
     } else {

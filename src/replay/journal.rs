@@ -1,15 +1,15 @@
-//! A history of journals: the segments of one life of a node or of many, read in order, and verified by
-//! playing every core's tape again.
+//! Reads the journals of one or more agent incarnations (`Life`) in order, and verifies them by replaying each core's
+//! recorded inputs.
 //!
 //! ```text
-//! files and folders ─▶ History ─▶ Life, by node and generation ─▶ Items: entries, and what is missing
+//! files, directories ─▶ History ─▶ Life, by node and generation ─▶ Items: entries, and what is missing
 //!                                                                     │
-//!                        Merged: all lives on one axis of time ◀──────┤
-//!                        Overview: what is there, counted      ◀──────┤
-//!                        Verifier: every turn played again     ◀──────┘
+//!                        Merged: all incarnations, by time     ◀──────┤
+//!                        Overview: counts and notes            ◀──────┤
+//!                        Verifier: every step replayed         ◀──────┘
 //! ```
 //!
-//! Memory is bounded by one entry a life that is being read, and by the states of its cores.
+//! Memory use is bounded by one entry, plus the state of the cores, for each incarnation being read.
 
 mod axis;
 mod departure;

@@ -1,4 +1,4 @@
-//! From one row to a candidate: a row stands for a whole window, so there is no history to a state.
+//! Converts a trace row to a candidate. A row stands for a whole window of samples, so there is no hysteresis.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::health::window::WindowStats;
 use crate::model::{PathHealth, PathState};
 use crate::policy::decide::Candidate;
 
-/// The state that the metrics of one row lead to.
+/// The path state for one row's metrics.
 ///
 /// ```text
 /// QUARANTINE_CANDIDATE  drop rate ≥ drop_quarantine, or latency ≥ latency_quarantine_ms
@@ -37,8 +37,7 @@ pub fn state_of(thresholds: &Thresholds, latency_ms: f64, jitter_ms: f64, drop_r
     }
 }
 
-/// What a row says of its pool, as a decision reads it: proven and fresh, for it is all that the
-/// history knows.
+/// Builds the candidate for a row. It counts as proven and fresh, because the row is all that the trace knows.
 pub(super) fn candidate(thresholds: &Thresholds, row: &Row, pool: &Pool) -> Candidate {
     let Row { latency_ms, jitter_ms, drop_rate, .. } = *row;
     let sample_count = thresholds.min_samples.max(1);
@@ -61,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_limit_belongs_to_the_state_that_it_begins() {
+    fn a_value_at_a_threshold_gets_the_worse_state() {
         let thresholds = Thresholds::default();
         let state = |latency_ms, jitter_ms, drop_rate| state_of(&thresholds, latency_ms, jitter_ms, drop_rate);
         let table = [

@@ -1,4 +1,4 @@
-//! What a replay remembers of the rows that it has read, within bounds.
+//! The bounded state that a replay keeps across requests: pools and request ids.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -6,32 +6,32 @@ use std::sync::Arc;
 use crate::model::{InvalidName, PoolName};
 use crate::policy::decide::Target;
 
-/// Pools of one replay at most.
+/// The most pools in one replay.
 pub const MAX_POOLS: usize = 65_536;
 
-/// A request id is known again while at most this many others came after its request.
+/// A repeated request id is always detected within this many later requests.
 pub const REMEMBERED_REQUESTS: usize = 1_750_000;
 
-/// The smallest latency that a pool is credited with, in milliseconds: slowdown divides by it.
+/// The floor for a pool's ideal latency, in milliseconds, because slowdown divides by it.
 const MIN_IDEAL_MS: f64 = 0.001;
 
 /// One pool.
 pub(super) struct Pool {
     pub(super) target: Arc<Target>,
-    /// The smallest latency that it has shown, in milliseconds.
+    /// The lowest latency seen so far, in milliseconds.
     pub(super) ideal_ms: f64,
-    /// The request that it was last a candidate of.
+    /// The number of the last request that had this pool as a candidate.
     last_request: u64,
 }
 
-/// The pools, each with a place of its own.
+/// The pools seen so far, each with a stable index.
 #[derive(Default)]
 pub(super) struct Pools {
     places: HashMap<Box<str>, usize>,
     pools: Vec<Pool>,
 }
 
-/// Why a row's pool cannot be taken.
+/// The reason why a row's pool is rejected.
 pub(super) enum Refused {
     Name(InvalidName),
     TooMany,
@@ -39,7 +39,7 @@ pub(super) enum Refused {
 }
 
 impl Pools {
-    /// The place of the pool `name`, a candidate of request number `request` with this latency.
+    /// Registers pool `name` as a candidate of request number `request`, and returns its index.
     pub(super) fn candidate(&mut self, name: &str, request: u64, latency_ms: f64) -> Result<usize, Refused> {
         let place = match self.places.get(name) {
             Some(place) => *place,
@@ -74,12 +74,12 @@ impl Pools {
     }
 }
 
-/// The ids of requests, as the first 128 bits of their BLAKE3 hashes: among so few, two that are equal
-/// by chance are out of reach. Two sets take turns, so that the newest are always known.
+/// Recent request ids, stored as the first 128 bits of their BLAKE3 hashes; collisions are negligible at this count.
+/// Two sets rotate, so that the newest ids are always kept.
 pub(super) struct RequestIds {
     newest: HashSet<u128>,
     older: HashSet<u128>,
-    /// How many each set holds at most.
+    /// The capacity of each set.
     limit: usize,
     last: Option<u128>,
 }
@@ -89,7 +89,7 @@ impl RequestIds {
         Self { newest: HashSet::new(), older: HashSet::new(), limit, last: None }
     }
 
-    /// Remembers an id by its hash, and says whether it is a new one.
+    /// Inserts an id's hash, and returns whether it is new.
     pub(super) fn insert(&mut self, hash: u128) -> bool {
         if self.older.contains(&hash) || self.newest.contains(&hash) {
             return false;
@@ -102,13 +102,13 @@ impl RequestIds {
         self.newest.insert(hash)
     }
 
-    /// The newest of all.
+    /// The hash inserted last.
     pub(super) fn last(&self) -> Option<u128> {
         self.last
     }
 }
 
-/// What an id is remembered by.
+/// The first 128 bits of an id's BLAKE3 hash.
 pub(super) fn hash_of(request_id: &str) -> u128 {
     let mut first = [0; 16];
     first.iter_mut().zip(blake3::hash(request_id.as_bytes()).as_bytes()).for_each(|(to, from)| *to = *from);
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_known_again_for_as_long_as_promised_and_not_forever() {
+    fn ids_are_remembered_up_to_the_limit_and_then_forgotten() {
         let mut ids = RequestIds::new(100);
         assert!((0..100).all(|id| ids.insert(id)));
         assert!(!ids.insert(0));
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_keeps_its_place_and_is_one_candidate_of_a_request() {
+    fn a_pool_keeps_its_index_and_appears_once_per_request() {
         let mut pools = Pools::default();
         assert_eq!(pools.candidate("a", 1, 3.0).ok(), Some(0));
         assert_eq!(pools.candidate("b", 1, 0.0).ok(), Some(1));
@@ -151,7 +151,7 @@ mod tests {
             assert_eq!(pools.candidate(&format!("p{pool}"), 1, 1.0).ok(), Some(pool));
         }
         assert!(matches!(pools.candidate("one-more", 1, 1.0), Err(Refused::TooMany)));
-        // Of a name that is none that is said first.
+        // An invalid name is reported before the limit.
         assert!(matches!(pools.candidate("\u{1b}[31m", 1, 1.0), Err(Refused::Name(_))));
         assert_eq!(pools.candidate("p7", 2, 1.0).ok(), Some(7));
     }

@@ -1,4 +1,4 @@
-//! What came of the rivals' choices, told to them once it would have been known.
+//! Simulates the results of baselines' choices, and delays each until its request would have finished.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -6,11 +6,10 @@ use std::collections::BinaryHeap;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-/// Choices under way at most, all policies together. Beyond it the one that would end first is told
-/// at once.
+/// The most choices in flight, over all policies. Beyond this, the one that would finish first is reported at once.
 const MAX_UNDER_WAY: usize = 65_536;
 
-/// A number of milliseconds of at least 0: the bits of such numbers are in the numbers' order.
+/// Non-negative milliseconds, stored as float bits, which sort in numeric order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Ms(u64);
 
@@ -24,23 +23,22 @@ impl Ms {
     }
 }
 
-/// One choice whose outcome is not known yet. Those that end first come first, then those that were
-/// made first.
+/// A choice in flight. Ordered by finish time, then by sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct UnderWay {
     pub(super) ends: Ms,
-    /// Counts the choices.
+    /// The choice's sequence number.
     pub(super) number: u64,
-    /// Which of the players chose.
+    /// The index of the player that chose.
     pub(super) player: usize,
-    /// The chosen pool's place.
+    /// The chosen pool's index.
     pub(super) pool: usize,
     pub(super) elapsed: Ms,
     pub(super) ideal: Ms,
     pub(super) ok: bool,
 }
 
-/// The choices under way.
+/// The choices in flight.
 #[derive(Default)]
 pub(super) struct Outcomes {
     under_way: BinaryHeap<Reverse<UnderWay>>,
@@ -51,7 +49,7 @@ impl Outcomes {
         self.under_way.push(Reverse(choice));
     }
 
-    /// The next choice that has ended by `now_ms`, or that has to be taken as ended.
+    /// Pops the next choice that has finished by `now_ms`, or that is finished early to stay within the limit.
     pub(super) fn next_ended(&mut self, now_ms: f64) -> Option<UnderWay> {
         let Reverse(first) = self.under_way.peek()?;
         if first.ends > Ms::new(now_ms) && self.under_way.len() <= MAX_UNDER_WAY {
@@ -62,12 +60,12 @@ impl Outcomes {
     }
 }
 
-/// Which of one policy's choices fail: each with the share of attempts that its row loses. Every
-/// policy has draws of its own, so what comes of its choices does not depend on who else is compared.
+/// Draws which of one policy's choices fail, each with its row's drop rate. Every policy has its own generator, so its
+/// results do not depend on which others are compared.
 pub(super) struct Losses(ChaCha8Rng);
 
 impl Losses {
-    /// The stream that losses are drawn from; what a policy draws itself comes from stream 0.
+    /// The ChaCha stream for losses. Policies use stream 0.
     const STREAM: u64 = 1;
 
     pub(super) fn new(seed: u64) -> Self {
@@ -76,8 +74,7 @@ impl Losses {
         Self(rng)
     }
 
-    /// Whether the next choice fails, on a row with this drop rate in [0, 1]. Where nothing is lost
-    /// nothing is drawn.
+    /// Whether the next choice fails, given a drop rate in [0, 1]. A rate of 0 consumes no random number.
     pub(super) fn lost(&mut self, drop_rate: f64) -> bool {
         drop_rate > 0.0 && self.0.random::<f64>() < drop_rate
     }
@@ -88,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_many_fail_as_are_lost_and_where_nothing_is_lost_nothing_is_drawn() {
+    fn failures_match_the_drop_rate_and_a_zero_rate_draws_nothing() {
         let run = |seed: u64, between: f64| {
             let mut losses = Losses::new(seed);
             let mut lost = || (!losses.lost(between)).then(|| losses.lost(0.04));
@@ -110,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn choices_end_in_the_order_of_their_ends_and_none_before_its_time() {
+    fn choices_finish_in_time_order_and_never_early() {
         let mut outcomes = Outcomes::default();
         for (number, ends_ms) in [(0, 1e9), (1, 5.0), (2, 0.25), (3, 5.0)] {
             outcomes.add(choice(number, ends_ms));
@@ -122,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn beyond_the_bound_what_would_end_first_ends_now() {
+    fn beyond_the_limit_the_earliest_choice_finishes_at_once() {
         let mut outcomes = Outcomes::default();
         for number in 0..=MAX_UNDER_WAY as u64 + 1 {
             outcomes.add(choice(number, 1e6 - number as f64));

@@ -1,4 +1,4 @@
-//! The requests of a trace: adjacent rows of one request id, one row a candidate.
+//! Parses and validates a CSV trace's requests. Adjacent rows with the same request id are one request's candidates.
 
 use std::io::Read;
 
@@ -10,7 +10,7 @@ use crate::model::{Capacity, InvalidName, Mode, OnNoAdmissible, RequestId, Workl
 use crate::trace::fields::{Fields, flag, number, share, shown};
 use crate::trace::{Lines, TraceError, open_lines};
 
-/// Candidates of one request at most.
+/// The most candidates in one request.
 pub const MAX_CANDIDATES: usize = 4_096;
 
 /// The largest latency or jitter of a row: a day, in milliseconds.
@@ -20,26 +20,26 @@ const SHARE: &str = "a finite number, 0 to 1";
 const FLAG: &str = "true or false";
 const SESSIONS: &str = "a whole number of sessions, 1 to 4294967295";
 
-/// One request. Its memory is used again for the next.
+/// One request. Its buffers are reused for the next.
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) id: String,
-    /// What the id is remembered by.
+    /// The id's hash, for detecting duplicates.
     pub(super) hash: u128,
-    /// When it came, in milliseconds from whatever its trace counts from.
+    /// The arrival time, in milliseconds since the trace's epoch.
     pub(super) came_ms: f64,
     pub(super) workload: Workload,
     /// The ids of its prompt's prefix blocks; empty where the trace has none.
     pub(super) prefix_blocks: Vec<u64>,
     pub(super) rows: Vec<Row>,
-    /// Each row counts as many alternates as there are other rows.
+    /// Whether every row's `alternate_count` equals the number of other rows.
     pub(super) alternates_listed: bool,
 }
 
-/// One candidate of a request: what one row says of a pool.
+/// One row: a candidate pool's metrics for a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Row {
-    /// The pool's place among [`Pools`].
+    /// The pool's index in [`Pools`].
     pub(super) pool: usize,
     pub(super) latency_ms: f64,
     pub(super) jitter_ms: f64,
@@ -48,23 +48,22 @@ pub(super) struct Row {
     alternates: u32,
 }
 
-/// A trace, one request after another.
+/// A streaming reader of a trace's requests.
 pub(super) struct Requests {
     lines: Lines,
     columns: Columns,
     /// The line read last.
     fields: Fields,
-    /// That line belongs to the next request.
+    /// Whether that line starts the next request.
     pending: bool,
-    /// What the first row of the request has in the columns in which its rows agree: as text, since
-    /// equal text needs no second reading.
+    /// The first row's text in the `SHARED` columns. Later rows with equal text need no parsing.
     shared: [String; SHARED.len()],
     timestamp: String,
     prefix_blocks: String,
     any: bool,
 }
 
-/// The columns of the workload, in which the rows of one request must agree.
+/// The columns that describe the class. All rows of a request must agree in them.
 const SHARED: [Column; 6] = [
     Column::WorkloadType,
     Column::Criticality,
@@ -75,7 +74,7 @@ const SHARED: [Column; 6] = [
 ];
 
 impl Request {
-    /// One without any rows.
+    /// Creates a request with no rows.
     pub(super) fn empty() -> Result<Self, InvalidName> {
         let workload = Workload {
             name: WorkloadName::new("none")?,
@@ -102,7 +101,7 @@ impl Request {
 }
 
 impl Requests {
-    /// Opens a trace; `name` stands for it in errors.
+    /// Opens a trace. `name` identifies it in errors.
     pub(super) fn open(name: &str, input: impl Read + Send + 'static) -> Result<Self, TraceError> {
         let mut lines = open_lines(name, input)?;
         let mut fields = Fields::default();
@@ -128,8 +127,8 @@ impl Requests {
         self.lines.malformed(field, found, allowed)
     }
 
-    /// Puts the next request, the `number`th from 1 of the whole replay, in place of `request`, and
-    /// says whether there was one.
+    /// Reads the next request into `request`, and returns whether there was one. `number` counts from 1 over the whole
+    /// replay.
     pub(super) fn next_request(
         &mut self,
         number: u64,
@@ -175,7 +174,7 @@ impl Requests {
         self.columns.text(&self.fields, column)
     }
 
-    /// Takes over what the first row says of its request.
+    /// Starts `request` from its first row.
     fn begin(&mut self, request: &mut Request, ids: &mut RequestIds) -> Result<(), TraceError> {
         let id = self.text(Column::RequestId);
         if let Err(error) = RequestId::new(id) {
@@ -204,7 +203,7 @@ impl Requests {
         Ok(())
     }
 
-    /// Checks that a further row says the same of its request as the first.
+    /// Checks that a later row describes the request as its first row did.
     fn agrees_with(&self, request: &Request) -> Result<(), TraceError> {
         let first_row = |column: &str, text: &str, found: &str| {
             let allowed = format!("{} as in the first row of {}", shown(text), request.id);
@@ -220,7 +219,7 @@ impl Requests {
                 }
             }
         }
-        // The first row says when a request came; the others may have been taken a little later.
+        // The first row gives the arrival time. Later rows may have been sampled slightly later.
         if self.text(Column::Timestamp) != self.timestamp {
             self.read_timestamp()?;
         }
@@ -235,7 +234,7 @@ impl Requests {
         Ok(())
     }
 
-    /// Reads one column of the workload.
+    /// Parses one of the `SHARED` columns into `workload`.
     fn read_into(&self, column: Column, workload: &mut Workload) -> Result<(), TraceError> {
         match column {
             Column::WorkloadType => {
@@ -274,13 +273,13 @@ impl Requests {
     fn read_prefix_blocks(&self, blocks: &mut Vec<u64>) -> Result<(), TraceError> {
         blocks.clear();
         for text in self.columns.prefix_blocks(&self.fields).split_ascii_whitespace() {
-            let wrong = || self.malformed(PREFIX_BLOCKS, &shown(text), "whole numbers with blanks between them");
+            let wrong = || self.malformed(PREFIX_BLOCKS, &shown(text), "whole numbers separated by spaces");
             blocks.push(whole_number(text).ok_or_else(wrong)?);
         }
         Ok(())
     }
 
-    /// Reads what a row says of its pool.
+    /// Parses the current row's pool and metrics.
     fn row(&self, number: u64, pools: &mut Pools) -> Result<Row, TraceError> {
         let ms = |text: &str| self::number(text).filter(|ms| *ms <= MAX_MS);
         let latency_ms = self.read(Column::LatencyMs, ms, MS)?;

@@ -1,19 +1,18 @@
-//! A recorded history, decided again under other rules and by other policies.
+//! Decides the requests in a journal again, under changed rules and with baseline policies.
 //!
 //! ```text
-//! entries of one life ──▶ world as recorded ─┐ each question:   ┌▶ tally a row: states, observed latencies
-//!                    └──▶ world, changed ────┤ a dry run each ──┤
-//!                         rivals ────────────┘                  └▶ changes, each with its rule
+//! one incarnation's entries ──▶ World, as recorded ─┐ a dry run for ┌▶ tallies: states, observed latencies
+//!                          └──▶ World, changed ─────┼─ each request ┤
+//!                               baselines ──────────┘               └▶ changes, each with its rule
 //! ```
 //!
-//! The history stays as it was: samples, members and headroom are those that were recorded, whatever
-//! is chosen here. From the first choice on that differs, the history itself would have differed
-//! too; what follows is an estimate, and counted as one. A choice here is a first choice, before any
-//! host was asked: what hosts would have answered to other questions nobody knows. It is therefore
-//! compared with what the recorded rules choose in the same way, not with what came of their leases.
+//! Samples, membership and headroom stay as recorded, whatever is chosen here. After the first choice that differs, the
+//! real history would have differed too, so later choices are counted as estimates. Each choice is a first choice, made
+//! before any lease request, because the hosts' responses to other lease requests are unknown. It is therefore compared
+//! with the recorded rules' first choice, not with the final recorded decision.
 //!
-//! The questions are the recorded ones, or those of a trace: then nothing was decided, and the load
-//! is that of the requests that there were.
+//! The requests are either the recorded ones or those of a trace. A trace's requests have no recorded decisions, and
+//! see the load of the recorded traffic.
 
 mod book;
 mod import;
@@ -46,55 +45,55 @@ use import::{Arrivals, Stream};
 use tally::Tallies;
 use world::World;
 
-/// Changes that are listed at most; more are counted.
+/// The most changes listed; the rest are counted.
 pub const MAX_CHANGES: usize = 10_000;
-/// Paths whose best latency is remembered at most, for the rivals that compare with it.
+/// The most paths whose best latency is kept, for baselines that compute slowdown.
 const MAX_IDEALS: usize = 65_536;
-/// The smallest latency that a path is credited with, in milliseconds: slowdown divides by it.
+/// The floor for a path's ideal latency, in milliseconds, because slowdown divides by it.
 const MIN_IDEAL_MS: f64 = 0.001;
 
-/// How a history is tried again.
+/// Settings for deciding a journal's requests again.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
-    /// What is changed of Seam's own rules.
+    /// The changes to Seam's rules.
     pub rules: Rules,
-    /// The policies to compare, each once; Seam itself always is.
+    /// The policies to compare; duplicates are ignored. Seam is always included.
     pub policies: Vec<Policy>,
-    /// Which paths the policies beside Seam choose from, by the recorded rules.
+    /// The paths that baseline policies may choose from, judged by the recorded rules.
     pub rivals_see: Choosable,
-    /// What the policies that draw draw from.
+    /// Seeds the random policies.
     pub seed: u64,
-    /// The request whose decisions are kept whole.
+    /// The request whose full decisions are kept, for `--explain`.
     pub explain: Option<RequestId>,
-    /// The requests to ask; the recorded ones if none.
+    /// A trace to take the requests from; `None` uses the recorded requests.
     pub import: Option<Import>,
 }
 
-/// Why a history is not tried again.
+/// An error that prevents a retrial from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum RetrialError {
     /// A threshold is out of range.
     #[error("thresholds.{0}")]
     Threshold(#[from] ThresholdError),
     /// A policy cannot work on a journal.
-    #[error("policy {0}: it needs prefix blocks, and a journal has none")]
+    #[error("policy {0} needs prefix blocks, which journals do not record")]
     PrefixBlocks(Policy),
-    /// The trace whose requests are to be asked cannot be read.
+    /// The imported trace cannot be read.
     #[error(transparent)]
     Trace(#[from] TraceError),
 }
 
-/// Who chooses.
+/// The source of a choice: one row of the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Chooser {
-    /// What was decided then, leases and quotes included.
+    /// The recorded decision, after leases and quotes.
     Recorded,
-    /// Seam's first choice under the rules that held then.
+    /// Seam's first choice under the recorded rules.
     Seam,
     /// Seam's first choice under the changed rules.
     Changed,
-    /// Another policy.
+    /// A baseline policy.
     #[serde(untagged)]
     Rival(Policy),
 }
@@ -110,24 +109,22 @@ impl std::fmt::Display for Chooser {
     }
 }
 
-/// What came of it all.
+/// The result of a retrial.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Requests tried.
+    /// Requests decided again.
     pub requests: u64,
-    /// The thresholds that the changed rules change, each as it was recorded and as it is tried.
+    /// The thresholds that differ under the changed rules, with both values.
     pub thresholds_changed: Vec<ThresholdChange>,
-    /// How far the trace came whose requests they are; none if they are the recorded ones.
+    /// Counts for the imported trace; `None` if the recorded requests were used.
     pub imported: Option<Imported>,
-    /// Requests of which too little was known: their node's tapes begin later, or are interrupted.
+    /// Requests skipped because their node's state was unknown: its journal starts later, or has a gap.
     pub not_tried: u64,
-    /// Requests of which no decision is recorded: asked again after one that was tried, or at the end of
-    /// the journal.
+    /// Requests without a recorded decision: repeats of an earlier request, or those at the end of the journal.
     pub not_decided: u64,
-    /// Of those tried, requests whose recorded decision chose what the recorded rules choose first.
+    /// Requests whose recorded decision equals the recorded rules' first choice.
     pub as_first_chosen: u64,
-    /// Requests that were tried after a choice of the changed rules had differed in the same life: the
-    /// history would have been another one.
+    /// Requests that followed a changed choice in the same incarnation. The real history would have differed by then.
     pub estimates: u64,
     /// When the first choice of the changed rules differed, in milliseconds since the Unix epoch.
     pub first_change: Option<u64>,
@@ -135,38 +132,38 @@ pub struct Report {
     pub choosers: Vec<Row>,
     /// By class and chooser.
     pub classes: Vec<ClassRow>,
-    /// The requests for which the changed rules choose otherwise, at most [`MAX_CHANGES`].
+    /// The requests for which the changed rules choose differently, at most [`MAX_CHANGES`].
     pub changes: Vec<Change>,
-    /// Changes beyond that.
+    /// The number of changes beyond that limit.
     pub changes_left_out: u64,
-    /// Choices that are in no class's row, for there are too many classes.
+    /// Choices omitted from `classes` because there are too many classes.
     pub classes_left_out: u64,
 }
 
-/// A history being tried again, life by life.
+/// A retrial: decides a history's requests again, one incarnation at a time.
 pub struct Retrial {
     settings: Settings,
     rivals: Vec<(Policy, Box<dyn Rival + Send>)>,
     recorded: World,
     changed: Option<World>,
     book: Book,
-    /// The smallest p99 that each path has shown, in milliseconds.
+    /// The lowest p99 latency seen on each path, in milliseconds.
     ideals: BTreeMap<String, f64>,
     began: Option<Now>,
     tallies: Tallies,
     explained: Vec<Explained>,
     not_tried: u64,
-    /// The trace, opened: for the first life that is asked.
+    /// The trace as opened at the start, for the first incarnation that uses it.
     opened: Option<Arrivals>,
-    /// What this life is still to be asked, once it knows enough.
+    /// The trace's remaining requests for this incarnation; `None` until it can route.
     stream: Option<Stream>,
     imported: Option<Imported>,
-    /// Why the trace cannot be read on.
+    /// The error that stopped reading the trace.
     broken: Option<TraceError>,
 }
 
 impl Retrial {
-    /// Nothing is tried yet.
+    /// Creates a retrial with no input yet.
     ///
     /// # Errors
     /// A threshold is out of range, a policy cannot work on a journal, or the trace cannot be read, its
@@ -199,7 +196,7 @@ impl Retrial {
         Ok(retrial)
     }
 
-    /// What follows is another node's life, or a later one of the same node.
+    /// Starts the next incarnation, of the same node or another.
     pub fn next_life(&mut self) {
         self.end_life();
         let mut rivals = Vec::new();
@@ -218,12 +215,12 @@ impl Retrial {
         self.tallies.next_life();
     }
 
-    /// Something is missing before what follows: every core goes on from its next snapshot.
+    /// Records that entries are missing here. Every core resumes from its next snapshot.
     pub fn interrupted(&mut self) {
         Part::ALL.iter().for_each(|part| self.interrupt(*part));
     }
 
-    /// Takes the life's next entry.
+    /// Processes the incarnation's next entry.
     pub fn entry(&mut self, entry: Entry) {
         self.entry_with_costs(entry, &Costs::default());
     }
@@ -247,17 +244,17 @@ impl Retrial {
         }
     }
 
-    /// Whether the trace cannot be read on: [`finish`](Self::finish) says why, and what else the journals
-    /// hold does not matter.
+    /// Whether reading the trace failed. If so, the remaining entries can be skipped, and [`finish`](Self::finish)
+    /// returns the error.
     #[must_use]
     pub fn is_broken(&self) -> bool {
         self.broken.is_some()
     }
 
-    /// What came of it, and the wanted request's decisions.
+    /// Returns the report, and the decisions of the request to explain.
     ///
     /// # Errors
-    /// The trace whose requests were asked cannot be read.
+    /// The imported trace cannot be read.
     pub fn finish(mut self) -> Result<(Report, Vec<Explained>), TraceError> {
         self.end_life();
         match self.broken {
@@ -328,7 +325,7 @@ impl Retrial {
         self.close_until(Some(now));
     }
 
-    /// Asks what has come by `now` of the trace's requests.
+    /// Decides the trace's requests that have arrived by `now`.
     fn ask_what_has_come(&mut self, now: Now) -> Result<(), TraceError> {
         if let (None, None, Some(import)) = (&self.broken, &self.stream, &self.settings.import)
             && self.recorded.routes(now)
@@ -337,7 +334,7 @@ impl Retrial {
             self.stream = Some(Stream::begin(now, arrivals));
             self.imported.iter_mut().for_each(|imported| imported.lives += 1);
         }
-        // It is put back unless it is broken.
+        // The stream is put back unless reading fails.
         let Some(mut stream) = self.stream.take() else { return Ok(()) };
         while let Some((at, question)) = stream.next(now)? {
             self.book.reach(at);
@@ -384,7 +381,7 @@ impl Retrial {
         self.book.add(Tried { at: now, request_id: request_id.clone(), seam, changed, choices });
     }
 
-    /// The question itself is at fault: a recorded one was refused then, too.
+    /// Counts an invalid request. A recorded one was also refused at the time.
     fn refused(&mut self, problem: &policy::RouteProblem) {
         let Some(imported) = &mut self.imported else {
             self.not_tried += 1;
@@ -394,7 +391,7 @@ impl Retrial {
         imported.first_refusal.get_or_insert_with(|| words(problem));
     }
 
-    /// What the rivals choose of the candidates of `seam`.
+    /// Each baseline's choice among the candidates of `seam`.
     fn rivals_choose(&mut self, now: Now, seam: &DecisionRecord) -> Vec<(Chooser, Option<PathId>)> {
         let up = |candidate: &CandidateRecord| candidate.path_state.carries() && !candidate.capacity.hard_saturated;
         let seen: Vec<(&PathId, String, &CandidateRecord)> = seam
@@ -436,7 +433,7 @@ impl Retrial {
         self.rivals.iter_mut().map(choose).collect()
     }
 
-    /// A probe said how a path is: everyone who would have used it since its last probe learns that.
+    /// Applies a probe's result to every choice of that path since its previous probe.
     fn observe(&mut self, path: &PathId, observed: Observed) {
         let at_ms = at_ms(self.began, self.book.now());
         let told = self.book.observe(path, observed);
@@ -458,12 +455,12 @@ impl Retrial {
         }
     }
 
-    /// Counts what nothing more is learned of; everything at the end.
+    /// Counts the requests whose wait is over at `now`; all of them if `now` is `None`.
     fn close_until(&mut self, now: Option<Now>) {
         while let Some(closed) = self.book.close(now) {
             if self.settings.explain.as_ref() == Some(&closed.tried.request_id) {
                 self.explained.push(closed.explained());
-                // The newest are the ones that are asked for.
+                // Keep the newest, which are the likeliest to be wanted.
                 if self.explained.len() > MAX_EXPLAINED {
                     self.explained.remove(0);
                 }
@@ -473,7 +470,7 @@ impl Retrial {
     }
 }
 
-/// Decisions of one request id that are kept at most: an id may come again in a later life.
+/// The most decisions kept for one request id, which may recur in a later incarnation.
 const MAX_EXPLAINED: usize = 64;
 
 fn words(problem: &policy::RouteProblem) -> String {

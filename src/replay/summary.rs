@@ -1,4 +1,4 @@
-//! What a replay counts of each policy, and the table of it.
+//! The metrics of a CSV replay, per policy and in total.
 
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
@@ -19,22 +19,22 @@ pub(super) fn is_strict(workload: &Workload) -> bool {
     STRICT_CLASSES.contains(&workload.name.as_str())
 }
 
-/// Whether a class that is not strict bears a degraded path.
+/// Whether a class is not strict and tolerates a degraded path.
 pub(super) fn is_tolerant(workload: &Workload) -> bool {
     let tolerant = workload.name.as_str() == TOLERANT_CLASS || workload.effective_criticality() <= TOLERANT_UP_TO;
     tolerant && !is_strict(workload)
 }
 
-/// What came of one policy's choices.
+/// One policy's results.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Metrics {
-    /// Requests in all.
+    /// All requests.
     pub requests: u64,
     /// Strict requests that were placed.
     pub strict_choice_count: u64,
-    /// Of all strict requests those placed on a HEALTHY pool, in percent, to one decimal.
+    /// The percentage of all strict requests that were placed on a HEALTHY pool, to one decimal.
     pub strict_healthy_pct: Option<f64>,
-    /// Of all tolerant requests those placed on a DEGRADED_USABLE pool, in percent, to one decimal.
+    /// The percentage of all tolerant requests that were placed on a DEGRADED_USABLE pool, to one decimal.
     pub tolerant_degraded_pct: Option<f64>,
     /// Tolerant requests placed on a pool that is not HEALTHY while an admissible HEALTHY one was
     /// soft saturated.
@@ -45,23 +45,23 @@ pub struct Metrics {
     pub no_pool_count: u64,
 }
 
-/// What came of a whole replay.
+/// The results of a whole replay.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Summary {
-    /// By whose rules Seam decided, and which pools were admissible.
+    /// The profile that Seam decided by, which also defined the admissible pools.
     pub profile: Profile,
-    /// Which pools the other policies chose from.
+    /// The pools that baseline policies chose from.
     pub rivals_see: Choosable,
-    /// What the policies that draw drew from.
+    /// The seed of the random policies.
     pub seed: u64,
-    /// By policy, in the order in which they were asked for.
+    /// Each policy's results, in the requested order.
     #[serde(serialize_with = "as_map")]
     pub policy_metrics: Vec<(Policy, Metrics)>,
-    /// Requests in all.
+    /// All requests.
     pub replay_requests: u64,
-    /// Rows in all: candidates of requests.
+    /// All rows, one per candidate of a request.
     pub replay_rows: u64,
-    /// Different pools.
+    /// Distinct pools.
     pub pools: u64,
     /// Strict requests.
     pub strict_requests: u64,
@@ -73,11 +73,11 @@ pub struct Summary {
     pub strict_workloads_protected_by_seam: u64,
     /// Tolerant requests that Seam placed on a pool that is not HEALTHY while an admissible one was.
     pub headroom_preserved_by_seam: u64,
-    /// What the former cost: how much larger the latency of the chosen pool was than that of the fastest
-    /// that Seam admits, in milliseconds, on average, to two decimals.
+    /// The mean cost of protecting strict requests: the chosen pool's latency minus that of the fastest admissible
+    /// pool, in milliseconds, to two decimals.
     pub strict_protected_extra_ms: Option<f64>,
-    /// What the latter cost: the same against the fastest HEALTHY pool that Seam admits; below zero where the
-    /// degraded pool was the faster one.
+    /// The mean cost of preserving headroom: the same, against the fastest admissible HEALTHY pool. Negative if the
+    /// degraded pool was faster.
     pub headroom_preserved_extra_ms: Option<f64>,
     /// Requests that Seam did not place.
     pub no_pool_by_seam: u64,
@@ -92,11 +92,11 @@ fn as_map<S: Serializer>(metrics: &[(Policy, Metrics)], serializer: S) -> Result
 }
 
 impl Summary {
-    /// The table of the policies as CSV: one line each under the names of [`Metrics`]' fields. A share
-    /// of no requests is empty.
+    /// Writes one CSV line per policy, with the fields of [`Metrics`] as columns. A percentage of zero requests is
+    /// empty.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Any write error.
     pub fn write_csv(&self, out: impl std::io::Write) -> std::io::Result<()> {
         let mut table = csv::Writer::from_writer(out);
         table.write_record([
@@ -126,7 +126,7 @@ impl Summary {
     }
 }
 
-/// What one request and its candidates are, as far as it is counted.
+/// The properties of a request and its candidates that the metrics need.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Facts {
     pub(super) strict: bool,
@@ -135,9 +135,9 @@ pub(super) struct Facts {
     admissible_not_healthy: bool,
     admissible_healthy: bool,
     admissible_healthy_crowded: bool,
-    /// The smallest latency among those that are admissible; infinite if there is none.
+    /// The lowest latency of an admissible pool; infinite if there is none.
     fastest_ms: f64,
-    /// Among those that are HEALTHY too.
+    /// The lowest latency of an admissible HEALTHY pool; infinite if there is none.
     fastest_healthy_ms: f64,
 }
 
@@ -165,7 +165,7 @@ impl Facts {
     }
 }
 
-/// What is counted of one policy.
+/// Counters for one policy.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tally {
     placed: u64,
@@ -177,7 +177,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// One more request, placed on a pool in this state if on any.
+    /// Counts a request. `chosen` is the state of the pool it was placed on, if any.
     pub(super) fn count(&mut self, facts: &Facts, chosen: Option<PathState>) {
         let Some(state) = chosen else { return };
         let healthy = state == PathState::Healthy;
@@ -206,7 +206,7 @@ impl Tally {
     }
 }
 
-/// What is counted of all requests, and of Seam's own choices.
+/// Counters for all requests, and for Seam's own choices.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Totals {
     pub(super) requests: u64,
@@ -222,7 +222,7 @@ pub(super) struct Totals {
 }
 
 impl Totals {
-    /// One more request, and the pool that Seam chose, if any.
+    /// Counts a request and the pool that Seam chose, if any.
     pub(super) fn count(&mut self, facts: &Facts, chosen_by_seam: Option<&Candidate>) {
         self.requests += 1;
         self.strict += u64::from(facts.strict);
@@ -252,13 +252,13 @@ impl Totals {
     }
 }
 
-/// A mean, rounded to two decimals as text is; none of nothing.
+/// A mean, rounded to two decimals as when printed; `None` if `count` is 0.
 fn mean(sum: f64, count: u64) -> Option<f64> {
-    // The sum makes a positive zero of a negative one.
+    // Adding 0.0 turns -0.0 into 0.0.
     (count > 0).then(|| format!("{:.2}", sum / count as f64).parse::<f64>().ok().map(|mean| mean + 0.0)).flatten()
 }
 
-/// A share in percent, rounded to one decimal as text is; none of nothing.
+/// A percentage, rounded to one decimal as when printed; `None` if `whole` is 0.
 pub(super) fn percent(part: u64, whole: u64) -> Option<f64> {
     if whole == 0 {
         return None;
@@ -271,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_of_nothing_is_none_and_others_have_one_decimal() {
+    fn percentages_and_means_are_rounded_and_none_without_data() {
         assert_eq!(percent(0, 0), None);
         assert_eq!((mean(0.0, 0), mean(1.0, 3), mean(-0.001, 1)), (None, Some(0.33), Some(0.0)));
         assert_eq!([percent(1, 3), percent(2, 3), percent(3, 3)], [Some(33.3), Some(66.7), Some(100.0)]);

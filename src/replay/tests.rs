@@ -1,11 +1,11 @@
-//! What rivals are shown and told.
+//! Tests of the candidates and results that a replay passes to baseline policies.
 
 use std::io::Cursor;
 use std::sync::{Arc, Mutex};
 
 use super::*;
 
-/// What a rival heard, in words.
+/// A log of the calls that a baseline received.
 type Heard = Arc<Mutex<Vec<String>>>;
 
 /// Takes the first pool that it sees.
@@ -24,7 +24,7 @@ impl Rival for First {
     }
 }
 
-/// What a rival hears of rows of (seconds, request, pool, latency, drop rate, occupancy of 8).
+/// The calls that a baseline receives for rows of (seconds, request, pool, latency, drop rate, occupancy of 8).
 fn heard(rivals_see: Choosable, rows: &[(&str, &str, &str, &str, &str, &str)]) -> Vec<String> {
     let mut trace = columns::NAMES.join(",") + "\n";
     for (seconds, request, pool, latency_ms, drop_rate, occupancy) in rows {
@@ -42,12 +42,12 @@ fn heard(rivals_see: Choosable, rows: &[(&str, &str, &str, &str, &str, &str)]) -
 }
 
 #[test]
-fn a_rival_learns_of_a_choice_once_it_has_ended_and_never_hears_of_time_going_back() {
+fn results_arrive_when_choices_finish_and_time_never_goes_back() {
     let rows = [
         ("100", "r1", "a", "30", "0.004", "0"),
         ("100.010", "r2", "a", "10", "0.005", "0"),
         ("100.025", "r3", "b", "2", "0", "0"),
-        // Before the request above it: it is asked for at that one's time.
+        // Earlier than the previous request, so it arrives at that request's time.
         ("99", "r4", "b", "1", "0", "0"),
         ("100.1", "r5", "b", "4", "0", "0"),
     ];
@@ -62,7 +62,7 @@ fn a_rival_learns_of_a_choice_once_it_has_ended_and_never_hears_of_time_going_ba
         "30 a took 30 of 30 true",
         "100 asked b",
     ];
-    // The dates are seconds, whose milliseconds are not exact.
+    // Timestamps are in seconds, so their milliseconds are inexact.
     let rounded = |line: &String| {
         let (ms, rest) = line.split_once(' ').unwrap();
         format!("{:.0} {rest}", ms.parse::<f64>().unwrap())
@@ -72,7 +72,7 @@ fn a_rival_learns_of_a_choice_once_it_has_ended_and_never_hears_of_time_going_ba
 }
 
 #[test]
-fn the_ideal_is_the_smallest_latency_so_far_and_nobody_is_sent_to_a_pool_that_loses_too_much() {
+fn the_ideal_is_the_lowest_latency_so_far_and_lossy_pools_are_not_offered() {
     let rows = [
         ("0", "r1", "a", "3", "0", "0"),
         ("1", "r2", "a", "0", "0", "0"),
@@ -82,12 +82,12 @@ fn the_ideal_is_the_smallest_latency_so_far_and_nobody_is_sent_to_a_pool_that_lo
     ];
     let told: Vec<String> =
         heard(Choosable::UpAndNotFull, &rows).into_iter().filter(|line| line.contains("took")).collect();
-    // What loses 5 % is quarantined, so that nobody is sent there: of r4 nothing is told.
+    // A 5 % drop rate quarantines the pool, so r4 is not placed and has no result.
     assert_eq!(told, ["3 a took 3 of 3 true", "1000 a took 0 of 0.001 true", "2005 a took 5 of 0.001 true"]);
 }
 
 #[test]
-fn of_a_pool_that_loses_some_as_many_choices_fail_as_it_loses() {
+fn choices_fail_at_the_drop_rate_of_their_pool() {
     let ids: Vec<String> = (0..2_000).map(|request| request.to_string()).collect();
     let rows: Vec<_> = ids.iter().map(|id| (id.as_str(), id.as_str(), "a", "5", "0.04", "0")).collect();
     let told = heard(Choosable::UpAndNotFull, &rows);
@@ -97,7 +97,7 @@ fn of_a_pool_that_loses_some_as_many_choices_fail_as_it_loses() {
 }
 
 #[test]
-fn what_is_seen_is_what_is_admissible_or_what_is_up_and_not_full() {
+fn baselines_see_admissible_pools_or_those_up_and_not_full() {
     let rows = [
         ("0", "r1", "quarantined", "50", "0", "0"),
         ("0", "r1", "full", "1", "0", "8"),
@@ -106,6 +106,6 @@ fn what_is_seen_is_what_is_admissible_or_what_is_up_and_not_full() {
     ];
     assert_eq!(heard(Choosable::UpAndNotFull, &rows), ["0 asked restricted sound"]);
     assert_eq!(heard(Choosable::AdmissibleOnly, &rows), ["0 asked restricted sound"]);
-    // Above the SLA of 200 ms, and quarantined all the same: nobody is asked.
+    // Above the SLA of 200 ms and quarantined, so the baseline is not called.
     assert!(heard(Choosable::UpAndNotFull, &[("0", "r1", "a", "300", "0", "0")]).is_empty());
 }

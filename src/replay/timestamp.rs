@@ -1,20 +1,19 @@
-//! When a request came.
+//! Parses a trace's timestamps: RFC 3339 dates, or Unix time in seconds or milliseconds.
 
 use std::time::UNIX_EPOCH;
 
 use crate::trace::fields::number;
 
-/// A plain number from here on counts milliseconds, below it seconds: as seconds it would lie in the
-/// year 5138, as milliseconds in 1973.
+/// Numbers from this value up are milliseconds; smaller ones are seconds. As seconds it is in the year 5138, as
+/// milliseconds in 1973.
 const MS_FROM: f64 = 1e11;
-/// A plain number ends here: as milliseconds it would lie in the year 5138. Microseconds and
-/// nanoseconds of any recent date are larger.
+/// The exclusive upper limit: the year 5138 in milliseconds. Any recent date in microseconds or nanoseconds is larger.
 const MS_BELOW: f64 = 1e14;
 
-/// Why a text is no time.
+/// The reason why a timestamp is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoTime {
-    /// A date, of which nobody can say where on Earth its clock stood.
+    /// A date without a UTC offset.
     NoOffset,
     /// A number that is neither seconds nor milliseconds.
     TooLarge,
@@ -23,7 +22,7 @@ pub(crate) enum NoTime {
 }
 
 impl NoTime {
-    /// What a time may be, in the words that fit the fault.
+    /// The `allowed` part of the error message for this fault.
     pub(crate) fn allowed(self) -> &'static str {
         match self {
             Self::NoOffset => {
@@ -42,7 +41,7 @@ impl NoTime {
     }
 }
 
-/// Milliseconds since 1970, or since whatever the trace counts from.
+/// Parses a timestamp to milliseconds since 1970, or since the trace's own epoch.
 pub(crate) fn parse_ms(text: &str) -> Result<f64, NoTime> {
     if let Some(number) = number(text) {
         return match number {
@@ -65,7 +64,7 @@ pub(crate) fn parse_ms(text: &str) -> Result<f64, NoTime> {
 
 /// A date without its offset from UTC, and that offset in minutes, if it has one: `+02:00`, `+0200` or `+02`.
 fn offset(text: &str) -> Option<(&str, Option<f64>)> {
-    // The hyphens of the date itself come before its time.
+    // Skip the hyphens of the date itself.
     let Some(at) = text.get("2026-05-02T".len()..).and_then(|time| time.rfind(['+', '-'])) else {
         return Some((text, None));
     };
@@ -112,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_date_that_may_be_local_time_and_a_number_of_smaller_units_are_refused_as_such() {
+    fn dates_without_offset_and_oversized_numbers_get_their_own_errors() {
         for (text, expected) in [
             ("2026-05-02 12:00:00", NoTime::NoOffset),
             ("2026-05-02T12:00:00.25", NoTime::NoOffset),
@@ -127,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn other_text_is_no_time() {
+    fn other_text_is_rejected() {
         for text in [
             "",
             "soon",

@@ -1,31 +1,27 @@
-//! Where the prompt's KV blocks already are, and where decoding is light.
+//! Prefix-aware baseline: balances KV cache hits against decode load.
 //!
-//! The rule of prefix-aware routers, as NVIDIA Dynamo's KV router (2025) documents it with its
-//! weights at 1 and its temperature at 0; the lowest cost, counted in blocks, wins, the first in the
-//! order given on a tie:
+//! Follows NVIDIA Dynamo's KV router (2025) as documented, with weights of 1 and a temperature of 0. The lowest cost in
+//! blocks wins, and the first pool wins a tie:
 //!
 //! `cost = uncached blocks of the prompt + decode blocks`
 //!
-//! A prompt's blocks count as cached as far as the pool holds them from the first on without a gap: a
-//! block is of use only behind all before it. What a pool holds is learned from this rival's own
-//! placements, as if each succeeded, where Dynamo listens to the engines. Decode blocks are a pool's
-//! active sessions times a constant, where Dynamo counts those of each request. For a request without
-//! prefix blocks only decode blocks count. It reads neither latency nor health.
+//! Only an unbroken prefix of the prompt counts as cached, because a block is useless without all those before it.
+//! Cache contents are inferred from this baseline's own placements, as if each succeeded; Dynamo gets them from the
+//! engines. Decode blocks are a pool's active sessions times a constant; Dynamo counts them per request. For a request
+//! without prefix blocks, only decode blocks count. Latency and health are ignored.
 
 use super::recent::{MAX_POOLS, Recent};
 use super::{Ask, Rival, Sight};
 
-/// Blocks of one decoding session: the mean of Mooncake's conversation trace, whose prompts have
-/// 12,035 tokens in blocks of 512. With much less, all goes where the cache is; with much more, the
-/// cache does not matter.
+/// Blocks per decoding session: the mean of Mooncake's conversation trace, whose prompts have 12,035 tokens in blocks
+/// of 512. A much lower value lets the cache decide everything; a much higher one makes it irrelevant.
 const DECODE_BLOCKS_PER_SESSION: u64 = 24;
 
-/// Blocks that one pool holds at most: 2 Mi tokens in blocks of 512, which at 320 KiB a token (a
-/// dense model of 70 billion parameters) is the memory of one host with eight large accelerators.
+/// The most blocks cached per pool: 2 Mi tokens in blocks of 512. At 320 KiB per token (a dense 70B model), that is the
+/// memory of one host with eight large accelerators.
 const MAX_BLOCKS: usize = 4_096;
 
-/// Blocks of all pools together at most, about 100 MiB; beyond it the pool placed on longest ago is
-/// forgotten.
+/// The most blocks over all pools, about 100 MiB. Beyond this, the least recently chosen pool is evicted.
 const MAX_BLOCKS_IN_ALL: usize = 1 << 20;
 
 pub(super) struct KvLoad {
@@ -43,14 +39,14 @@ impl KvLoad {
         Self { caches: Recent::new(max_pools), max_blocks, max_blocks_in_all }
     }
 
-    /// How many of `blocks`, from the first on, the pool does not hold.
+    /// The number of `blocks` after the prefix that the pool has cached.
     fn uncached(&self, name: &str, blocks: &[u64]) -> u64 {
         let held = |block: &u64| self.caches.get(name).is_some_and(|cache| cache.get(block).is_some());
         blocks.iter().skip_while(|block| held(block)).count() as u64
     }
 
-    /// Notes that the pool now holds `blocks`. The first are used last, so that room is made from the
-    /// tail of a prompt, and a prompt too long for the cache leaves its head there.
+    /// Records that the pool has cached `blocks`. They are touched in reverse, so that LRU eviction takes a prompt's
+    /// tail first, and an oversized prompt leaves its head in the cache.
     fn place(&mut self, name: &str, blocks: &[u64]) {
         let cache = self.caches.used(name, || Recent::new(self.max_blocks));
         for block in blocks.iter().take(self.max_blocks).rev() {
@@ -91,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prompt_goes_where_its_blocks_are_until_decoding_there_outweighs_them() {
+    fn a_prompt_follows_its_cache_until_decode_load_outweighs_it() {
         let prompt: Vec<u64> = (0..60).collect();
         let mut rival = KvLoad::new();
         assert_eq!(choose(&mut rival, &prompt, [1, 0]), 1);
@@ -123,20 +119,20 @@ mod tests {
     }
 
     #[test]
-    fn a_full_cache_makes_room_from_the_tail_of_the_oldest_prompt() {
+    fn a_full_cache_evicts_the_tail_of_the_oldest_prompt() {
         let mut rival = KvLoad::bounded(1, 5, 5);
         rival.place("a", &[1, 2, 3, 4, 5]);
         rival.place("a", &[90, 91]);
         assert_eq!(rival.uncached("a", &[1, 2, 3, 4, 5]), 2);
         assert_eq!(rival.uncached("a", &[90, 91]), 0);
-        // One too long for it leaves its head.
+        // An oversized prompt leaves its head in the cache.
         rival.place("a", &[11, 12, 13, 14, 15, 16, 17, 18]);
         assert_eq!(rival.uncached("a", &[11, 12, 13, 14, 15, 16, 17, 18]), 3);
         assert_eq!(rival.blocks(), 5);
     }
 
     #[test]
-    fn pools_and_blocks_in_all_are_bounded() {
+    fn pools_and_total_blocks_are_bounded() {
         let mut rival = KvLoad::bounded(3, 4, 10);
         for name in ["a", "b", "c", "d"] {
             rival.place(name, &[1]);
@@ -145,7 +141,7 @@ mod tests {
         for name in ["b", "c", "d"] {
             rival.place(name, &[1, 2, 3, 4]);
         }
-        // 12 in all would be too many: b, placed on longest ago, is forgotten.
+        // 12 blocks would exceed the limit, so b, the least recently chosen, is evicted.
         assert_eq!(rival.blocks(), 8);
         assert_eq!(["b", "c", "d"].map(|name| rival.uncached(name, &[1, 2, 3, 4])), [4, 0, 0]);
         let all = KvLoad::new();

@@ -1,19 +1,18 @@
-//! The power of two choices, on a peak-EWMA of what requests took.
+//! Power of two choices (P2C) baselines, on a peak EWMA of request durations.
 //!
-//! Two pools are drawn at random and the better one taken: nearly as even as asking all, without
-//! the herd that forms when every sender goes to the one best pool (Mitzenmacher, "The Power of Two
-//! Choices in Randomized Load Balancing", 2001). How good one is says
+//! Two pools are drawn at random and the cheaper one wins. That balances nearly as well as comparing all pools, without
+//! herding every sender onto the best one (Mitzenmacher, "The Power of Two Choices in Randomized Load Balancing",
+//! 2001). A pool's cost is
 //!
 //! `cost = peak · (requests in flight + 1)`
 //!
-//! with the peak-EWMA that Finagle introduced (`PeakEwma`, about 2015) and Linkerd's proxy uses by
-//! way of tower. A request above the estimate becomes the estimate at once; one below moves it
-//! `1 − exp(−age / τ)` of the way, `age` being the time since the last one; and while no request
-//! comes the estimate sinks towards its rest with the same τ, so that a pool once shunned is tried
-//! again. As there, a failed request counts with the time that it took.
+//! where `peak` is the peak EWMA that Finagle introduced (`PeakEwma`, about 2015) and that Linkerd's proxy uses through
+//! tower. A sample above the estimate replaces it at once. A sample below moves it `1 − exp(−age / τ)` of the way,
+//! where `age` is the time since the last sample. Without samples, the estimate decays to its resting value with the
+//! same τ, so that an avoided pool is tried again. As in the originals, a failed request counts with its duration.
 //!
-//! Requests in flight are all of a pool's sessions, where the originals count their own requests
-//! only: with one sender the same, with many a better view than theirs.
+//! Requests in flight are all of a pool's sessions, whereas the originals count only their own. With one sender that is
+//! the same; with many it is more information than they have.
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -22,21 +21,19 @@ use super::recent::{MAX_POOLS, Recent};
 use super::simple::compare;
 use super::{Ask, Finished, Rival, Sight};
 
-/// τ, the time constant of the decay: Finagle's and Linkerd's default. Above 0; much shorter forgets
-/// a fault between two requests, much longer shuns a pool minutes after it is well again.
+/// τ, the decay's time constant: Finagle's and Linkerd's default. Must be above 0. Much shorter forgets a fault between
+/// two requests; much longer avoids a pool for minutes after it has recovered.
 const TAU_MS: f64 = 10_000.0;
 
-/// What a pool without a request is taken to need, at its first draw: the default round trip of the
-/// balancers in Linkerd's proxy (tower has none; its documentation shows one second). It is above what
-/// a sound path needs, so that new pools are not flooded before they are known. Beside pools of 3 ms
-/// an unseen one is drawn in vain for up to τ · ln(30 / 3), 23 s; at 1,000 ms it would be 58 s.
+/// The initial estimate for a pool without samples: the default RTT of the balancers in Linkerd's proxy (tower has
+/// none; its documentation shows one second). It exceeds a healthy path's latency, so that new pools are not flooded.
+/// Next to 3 ms pools, an unseen one loses every draw for up to τ · ln(30 / 3), or 23 s; at 1,000 ms it would be 58 s.
 const UNSEEN_MS: f64 = 30.0;
 
-/// The slowdown of an idle, sound path: where a pool without a request starts, and where an estimate
-/// sinks to.
+/// The slowdown of an idle, healthy path: both the initial and the resting estimate.
 const IDEAL_SLOWDOWN: f64 = 1.0;
 
-/// Two drawn, the smaller cost on elapsed milliseconds taken, the first drawn on a tie.
+/// P2C on elapsed milliseconds. The pool drawn first wins a tie.
 pub(super) struct P2cEwma {
     rng: ChaCha8Rng,
     elapsed_ms: Estimates,
@@ -59,14 +56,12 @@ impl Rival for P2cEwma {
     }
 }
 
-/// The same on slowdown, elapsed over ideal time, so that large requests do not make a pool look
-/// slow; and with a lease: both drawn are asked, one that is full refuses, and of those that grant
-/// the smaller cost wins, by the sessions in their quotes. If both refuse, two others are drawn, so
-/// one that can take the request is always found. If all refuse, the smallest cost of all is taken,
-/// to wait there.
+/// P2C on slowdown (elapsed over ideal time), so that large requests do not make a pool look slow, and with leases.
+/// Both drawn pools get a lease request, and a full one refuses. Among those that grant, the lower cost wins, using the
+/// session counts in their quotes. If both refuse, two others are drawn, so a pool with capacity is always found. If
+/// all refuse, the request queues at the cheapest.
 ///
-/// What a strong balancer without any notion of health could be: no system is known that has
-/// exactly this.
+/// This stands for a strong balancer with no notion of health. No known system implements exactly this.
 pub(super) struct P2cSlowdownLease {
     rng: ChaCha8Rng,
     slowdown: Estimates,
@@ -99,7 +94,7 @@ impl Rival for P2cSlowdownLease {
     }
 }
 
-/// Takes up to `count` of `from` at random, in the order drawn.
+/// Removes up to `count` random elements of `from`, and returns them in the order drawn.
 pub(super) fn draw(rng: &mut ChaCha8Rng, from: &mut Vec<usize>, count: usize) -> Vec<usize> {
     let count = count.min(from.len());
     (0..count).map(|_| from.swap_remove(rng.random_range(0..from.len() as u64) as usize)).collect()
@@ -107,9 +102,9 @@ pub(super) fn draw(rng: &mut ChaCha8Rng, from: &mut Vec<usize>, count: usize) ->
 
 /// A peak-EWMA for each pool.
 struct Estimates {
-    /// What one sinks to.
+    /// The value that an estimate decays to.
     rest: f64,
-    /// What one starts with.
+    /// The initial estimate.
     unseen: f64,
     pools: Recent<String, Peak>,
 }
@@ -121,7 +116,7 @@ struct Peak {
 }
 
 impl Peak {
-    /// How much of the distance to its rest is left at `at_ms`, in [0, 1].
+    /// The fraction of the distance to the resting value that remains at `at_ms`, in [0, 1].
     fn left(&self, at_ms: f64) -> f64 {
         libm::exp(-(at_ms - self.at_ms).max(0.0) / TAU_MS)
     }
@@ -150,7 +145,7 @@ impl Estimates {
         costs.min_by(|(_, left), (_, right)| compare(left, right)).map(|(index, _)| index)
     }
 
-    /// Learns one sample; what is not a finite number of at least 0 is none.
+    /// Adds one sample. Negative and non-finite samples are ignored.
     fn learn(&mut self, outcome: &Finished<'_>, sample: f64) {
         if !sample.is_finite() || sample < 0.0 {
             return;
@@ -183,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn an_estimate_rises_at_once_and_sinks_with_tau() {
+    fn an_estimate_rises_at_once_and_decays_with_tau() {
         let mut estimates = Estimates::new(0.0, UNSEEN_MS);
         let mut learn = |at_ms: f64, sample: f64| {
             estimates.learn(&finished("a", at_ms, sample), sample);
@@ -191,7 +186,7 @@ mod tests {
         };
         near(learn(0.0, 80.0), 80.0);
         near(learn(1.0, 900.0), 900.0);
-        // One τ later 1/e of the old and the rest of the new.
+        // After one τ, the old value has weight 1/e and the new one the rest.
         let left = 1.0 / std::f64::consts::E;
         near(learn(TAU_MS + 1.0, 90.0), 900.0 * left + 90.0 * (1.0 - left));
         let mut idle = Estimates::new(0.0, UNSEEN_MS);
@@ -200,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unseen_pool_is_shunned_beside_fast_ones_for_a_while_and_then_tried() {
+    fn an_unseen_pool_loses_to_fast_ones_until_its_estimate_decays() {
         let mut rival = P2cEwma::new(1);
         let pools = [sight("known", 1.0, 0), sight("unseen", 1.0, 0)];
         let mut unseen_at = |at_ms: f64| {
@@ -212,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slowdown_sinks_to_the_ideal() {
+    fn a_slowdown_decays_to_the_ideal() {
         let mut estimates = Estimates::new(IDEAL_SLOWDOWN, IDEAL_SLOWDOWN);
         near(estimates.of("a", 0.0), 1.0);
         estimates.learn(&finished("a", 0.0, 50.0), 5.0);
@@ -221,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_no_sample() {
+    fn invalid_samples_are_ignored() {
         let mut estimates = Estimates::new(0.0, UNSEEN_MS);
         for sample in [f64::NAN, f64::INFINITY, -1.0] {
             estimates.learn(&finished("a", 0.0, 1.0), sample);
@@ -249,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn raw_time_shuns_a_pool_for_large_requests_where_slowdown_does_not() {
+    fn raw_time_penalises_large_requests_and_slowdown_does_not() {
         let pools = [sight("a", 1.0, 0), sight("b", 1.0, 0)];
         let large = Finished { elapsed_ms: 500.0, ideal_ms: 500.0, ..finished("a", 0.0, 0.0) };
         let small = Finished { elapsed_ms: 30.0, ideal_ms: 10.0, ..finished("b", 0.0, 0.0) };
@@ -267,12 +262,12 @@ mod tests {
         let mut rival = P2cSlowdownLease::new(3);
         let pools = [full("a"), full("b"), sight("c", 1.0, 7), full("d"), full("e")];
         assert_eq!(counts(&mut rival, 0.0, &pools), [0, 0, 1_000, 0, 0]);
-        // Without a lease it is not known that they are full.
+        // Without leases, the policy cannot tell that they are full.
         assert!(counts(&mut P2cEwma::new(3), 0.0, &pools)[0] > 0);
     }
 
     #[test]
-    fn where_all_refuse_the_smallest_cost_of_all_is_taken() {
+    fn if_all_refuse_the_cheapest_pool_is_chosen() {
         let mut rival = P2cSlowdownLease::new(3);
         for (name, elapsed_ms) in [("a", 30.0), ("b", 10.0), ("c", 20.0)] {
             rival.finished(&finished(name, 0.0, elapsed_ms));
@@ -281,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_pools_are_remembered_than_the_bound() {
+    fn remembered_pools_are_bounded() {
         let mut rival = P2cEwma::new(1);
         for pool in 0..MAX_POOLS + 10 {
             rival.finished(&finished(&format!("pool-{pool}"), pool as f64, 1.0));

@@ -1,16 +1,14 @@
 //! Prequal: hot or cold by requests in flight, then the lowest latency, on reused probes.
 //!
-//! From Wydrowski et al., "Load is not what you should balance: Introducing
-//! Prequal" (NSDI 2024). A probe answers with a pool's requests in flight (RIF) and its latency. Each
-//! ask probes a few pools at random and keeps the answers in a small pool of probes. A probe is *hot*
-//! if its RIF is above the `Q_RIF` quantile of recent RIF, else *cold*. Among cold ones the lowest
-//! latency wins; if all are hot, the lowest RIF. The winner's probe then counts one request more, and
-//! of the pool of probes one leaves, by turns the oldest and the worst.
+//! From Wydrowski et al., "Load is not what you should balance: Introducing Prequal" (NSDI 2024). A probe returns a
+//! pool's requests in flight (RIF) and its latency. Each request probes a few random pools and adds the results to a
+//! small probe pool. A probe is *hot* if its RIF is above the `Q_RIF` quantile of recent RIF, else *cold*. Among cold
+//! probes the lowest latency wins; if all are hot, the lowest RIF. The winner's RIF is then incremented, and one probe
+//! is evicted: alternately the oldest and the worst.
 //!
-//! Simplified: answers are there at once, where the paper's come later and serve the asks to come;
-//! the latency is the p99 of a pool's path, where there a server reports the median at a like RIF;
-//! a newer probe replaces an older one of the same pool; and there is no budget of uses for a probe,
-//! whose own count already makes it worse with each use.
+//! Simplifications: probes return at once, whereas the paper's are asynchronous and serve later requests; latency is
+//! the p99 of a pool's path, not a server's median at a similar RIF; a newer probe replaces an older one of the same
+//! pool; and probes have no reuse budget, since each use already raises a probe's RIF.
 
 use std::collections::VecDeque;
 
@@ -24,14 +22,14 @@ use super::{Ask, Rival, Sight};
 /// The quantile of RIF above which a probe is hot, in [0, 1]: the paper's 2^(−1/4). 0 leaves nearly
 /// everything to RIF, 1 everything to latency.
 const Q_RIF: f64 = 0.84;
-/// Pools probed for each ask, the paper's baseline.
+/// Pools probed for each request, the paper's baseline.
 const PROBES_PER_ASK: usize = 3;
-/// Probes kept at most, the paper's size.
+/// The size of the probe pool, as in the paper.
 const MAX_PROBES: usize = 16;
 /// A probe older than this is dropped, the paper's limit.
 const MAX_AGE_MS: f64 = 1_000.0;
-/// Answers that make the distribution of RIF: those of the last 43 asks or so. Fewer would let the
-/// quantile jump with every answer, many more let it trail behind the load.
+/// Probe results in the RIF distribution: about the last 43 requests' worth. Fewer would make the quantile jumpy; many
+/// more would make it lag the load.
 const RIF_WINDOW: usize = 128;
 
 pub(super) struct Prequal {
@@ -39,7 +37,7 @@ pub(super) struct Prequal {
     /// The oldest first.
     probes: Vec<Probe>,
     rifs: VecDeque<u32>,
-    /// Whose turn it is to leave: the oldest probe's, else the worst's.
+    /// Whether the next eviction takes the oldest probe instead of the worst.
     oldest_leaves: bool,
 }
 
@@ -55,7 +53,7 @@ impl Prequal {
         Self { rng: ChaCha8Rng::seed_from_u64(seed), probes: Vec::new(), rifs: VecDeque::new(), oldest_leaves: false }
     }
 
-    /// Takes the answer of one pool.
+    /// Probes one pool.
     fn probe(&mut self, at_ms: f64, sight: &Sight<'_>) {
         let rif = sight.load.active_sessions;
         self.probes.retain(|probe| probe.name != sight.name);
@@ -91,7 +89,7 @@ impl Prequal {
 }
 
 impl Probe {
-    /// The smaller, the better: the cold by latency, then the hot by RIF.
+    /// Lower is better: cold probes by latency, then hot ones by RIF.
     fn rank(&self, threshold: u32) -> [f64; 3] {
         let rif = f64::from(self.rif);
         if self.rif > threshold { [1.0, rif, self.latency_ms] } else { [0.0, self.latency_ms, rif] }
@@ -106,7 +104,7 @@ impl Rival for Prequal {
             self.probe(ask.at_ms, sight);
         }
         let threshold = self.threshold();
-        // Probes of pools that cannot be chosen now wait.
+        // Probes of pools that are not on offer are kept, but not used.
         let known = self.probes.iter_mut().filter_map(|probe| {
             let index = pools.iter().position(|sight| sight.name == probe.name)?;
             Some((index, probe))
@@ -124,7 +122,7 @@ mod tests {
     use super::super::tests::{ask, sight};
     use super::*;
 
-    /// One that has already seen each of `rifs`.
+    /// A policy that has already seen each of `rifs`.
     fn after(rifs: &[u32]) -> Prequal {
         Prequal { rifs: rifs.iter().copied().collect(), ..Prequal::new(1) }
     }
@@ -157,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_counts_what_was_placed_by_it() {
+    fn a_placement_increments_the_rif_of_its_probe() {
         let mut rival = after(&[9; 100]);
         let pools = [sight("a", 5.0, 0), sight("b", 1.0, 3), sight("c", 5.0, 0)];
         assert_eq!(rival.choose(&ask(0.0), &pools), Some(1));
@@ -174,7 +172,7 @@ mod tests {
             rival.choose(&ask(at_ms), &[sight("e", 5.0, 0)]);
             rival.probes.iter().filter(|probe| probe.at_ms == 0.0).count()
         };
-        // At 1,000 ms the slowest leaves, which is e itself.
+        // At 1,000 ms the slowest probe is evicted, which is e itself.
         assert_eq!([old_after(1_000.0), old_after(1_000.1)], [4, 0]);
     }
 
@@ -186,7 +184,7 @@ mod tests {
             rival.probe(0.0, &sight("f", 1.0, 0));
             rival
         };
-        // What a probe found counts, though f is as slow as the others by now.
+        // The stored probe counts, although f has become as slow as the others.
         let mut unasked = 0;
         for seed in 0..20 {
             let mut rival = kept(seed);
@@ -201,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_and_the_oldest_probe_leave_by_turns() {
+    fn eviction_alternates_between_the_worst_and_the_oldest_probe() {
         let mut rival = Prequal::new(1);
         for (name, latency_ms, active) in [("old", 1.0, 0), ("slow", 9.0, 0), ("hot", 2.0, 5), ("new", 3.0, 0)] {
             rival.probe(0.0, &sight(name, latency_ms, active));
@@ -215,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn probes_and_answers_are_bounded() {
+    fn probes_and_the_rif_window_are_bounded() {
         let names: Vec<String> = (0..200).map(|pool| format!("pool-{pool}")).collect();
         let pools: Vec<Sight<'_>> = names.iter().map(|name| sight(name, 1.0, 0)).collect();
         let mut rival = Prequal::new(1);

@@ -1,14 +1,14 @@
-//! A rail that fails too often pauses; among the others, one after another.
+//! Round robin with a per-rail circuit breaker and exponential backoff.
 //!
-//! The rule of Mooncake's transfer engine (TENT, `RailMonitor`, 2025): 3 errors within 10 s pause a
-//! rail for 30 s, each further pause is twice as long, to 300 s at most. It is what a transport does
-//! by itself: it sees errors, and neither slowness nor load.
+//! Follows Mooncake's transfer engine (TENT, `RailMonitor`, 2025): 3 errors within 10 s pause a rail for 30 s, and each
+//! further pause doubles, up to 300 s. This is what a transport does on its own: it sees errors, but neither slowness
+//! nor load.
 //!
-//! Choices where its versions differ: a success at or after the end of a pause makes the next pause
-//! 30 s again; one before it, of a request placed earlier, changes nothing, and no more does an error
-//! during a pause. A success between errors does not take them back, so that a rail that loses every
-//! third request is noticed. After a pause the rail has its share at once, and needs 3 errors anew.
-//! If all are paused, the one whose pause ends first is taken, the first in the order given on a tie.
+//! Where Mooncake's versions differ, this one behaves as follows. A success at or after the end of a pause resets the
+//! backoff to 30 s. Successes and errors during a pause are ignored. A success between errors does not clear them, so a
+//! rail that loses every third request is noticed. After a pause the rail gets its full share at once, and the error
+//! count starts from zero. If all rails are paused, the one whose pause ends first is chosen; the first in order wins a
+//! tie.
 
 use super::recent::{MAX_POOLS, Recent};
 use super::round_robin::Rotation;
@@ -16,7 +16,7 @@ use super::{Ask, Finished, Rival, Sight};
 
 /// Errors that pause a rail.
 const ERRORS: usize = 3;
-/// Within which they must come.
+/// The window in which those errors must occur.
 const WINDOW_MS: f64 = 10_000.0;
 /// The first pause.
 const PAUSE_MS: f64 = 30_000.0;
@@ -25,12 +25,12 @@ const MAX_PAUSE_MS: f64 = 300_000.0;
 
 pub(super) struct RailMonitor {
     rotation: Rotation,
-    /// Those that have failed.
+    /// The rails that have had an error.
     rails: Recent<String, Rail>,
 }
 
 struct Rail {
-    /// When its last errors came, since its last pause: fewer than [`ERRORS`].
+    /// The times of recent errors since the last pause; fewer than [`ERRORS`].
     errors: Vec<f64>,
     paused_until_ms: f64,
     next_pause_ms: f64,
@@ -94,7 +94,7 @@ mod tests {
         }
     }
 
-    /// The pause that three errors at `at_ms` begin, if they begin one.
+    /// The length of the pause that three errors at `at_ms` start, if any.
     fn pause_from(rival: &mut RailMonitor, at_ms: f64) -> Option<f64> {
         fail(rival, "a", &[at_ms; 3]);
         Some(rival.paused_until_ms("a") - at_ms).filter(|pause_ms| *pause_ms > 0.0)
@@ -116,7 +116,7 @@ mod tests {
         let mut rival = RailMonitor::new();
         fail(&mut rival, "a", &[0.0, 5_000.0, 10_001.0]);
         assert_eq!(rival.paused_until_ms("a"), f64::NEG_INFINITY);
-        // A success between them takes none back.
+        // A success between errors does not clear them.
         rival.finished(&finished("a", 11_000.0, 1.0));
         fail(&mut rival, "a", &[12_000.0]);
         assert_eq!(rival.paused_until_ms("a"), 42_000.0);
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_success_past_the_pause_makes_the_next_one_short_again() {
+    fn only_a_success_after_the_pause_resets_the_backoff() {
         let mut rival = RailMonitor::new();
         assert_eq!(pause_from(&mut rival, 0.0), Some(30e3));
         rival.finished(&finished("a", 29_999.0, 1.0));
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_unpaused_take_turns() {
+    fn unpaused_rails_are_chosen_round_robin() {
         let mut rival = RailMonitor::new();
         fail(&mut rival, "b", &[0.0; 3]);
         let pools = ["a", "b", "c"].map(|name| sight(name, 1.0, 0));
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_rails_are_remembered_than_the_bound_and_none_that_never_failed() {
+    fn only_failed_rails_are_remembered_up_to_the_bound() {
         let mut rival = RailMonitor::new();
         rival.finished(&finished("sound", 0.0, 1.0));
         assert_eq!(rival.rails.len(), 0);

@@ -1,12 +1,12 @@
-//! A map with a bound: what was used longest ago is forgotten first.
+//! A bounded LRU map for the baselines' state.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
-/// Pools that a rival remembers at most: more than any history here has, and a few MiB at worst.
+/// The most pools that a baseline remembers: more than any bundled history has, and a few MiB at worst.
 pub(super) const MAX_POOLS: usize = 4_096;
 
-/// At most a bound of entries, at least one.
+/// An LRU map with a capacity of at least one entry.
 pub(super) struct Recent<K, V> {
     bound: usize,
     uses: u64,
@@ -23,12 +23,12 @@ impl<K: Ord, V> Recent<K, V> {
         self.entries.len()
     }
 
-    /// In the order of their keys.
+    /// The values in key order.
     pub(super) fn values(&self) -> impl Iterator<Item = &V> {
         self.entries.values().map(|(_, value)| value)
     }
 
-    /// A look, which is no use.
+    /// Looks up a value without marking it as used.
     pub(super) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
@@ -36,7 +36,7 @@ impl<K: Ord, V> Recent<K, V> {
         self.entries.get(key).map(|(_, value)| value)
     }
 
-    /// The same, to change it.
+    /// Looks up a value mutably without marking it as used.
     pub(super) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
@@ -44,7 +44,7 @@ impl<K: Ord, V> Recent<K, V> {
         self.entries.get_mut(key).map(|(_, value)| value)
     }
 
-    /// Uses an entry, which is `fresh` if there was none.
+    /// Marks an entry as used, inserting `fresh()` if it is absent.
     pub(super) fn used<Q>(&mut self, key: &Q, fresh: impl FnOnce() -> V) -> &mut V
     where
         K: Borrow<Q>,
@@ -61,7 +61,7 @@ impl<K: Ord, V> Recent<K, V> {
         value
     }
 
-    /// Forgets what was used longest ago.
+    /// Evicts the least recently used entry.
     pub(super) fn forget_oldest(&mut self) {
         if let Some((_, key)) = self.by_use.pop_first() {
             self.entries.remove(&key);
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_used_longest_ago_is_forgotten_first() {
+    fn the_least_recently_used_entry_is_evicted_first() {
         let mut recent: Recent<String, u32> = Recent::new(2);
         recent.used("a", || 1);
         recent.used("b", || 2);
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_is_no_use() {
+    fn a_lookup_does_not_count_as_use() {
         let mut recent: Recent<u64, ()> = Recent::new(2);
         recent.used(&1, || ());
         recent.used(&2, || ());

@@ -1,14 +1,12 @@
-//! One pool after another, in the order of their names.
+//! Round robin over pools in name order, ignoring health and load.
 //!
-//! The oldest of all balancing rules; it reads neither health nor load. The next is the pool whose
-//! name follows the last one chosen, and after the greatest name the smallest. A name is a place in
-//! a circle that does not move when other pools come, go, or cannot be chosen for a while, so none
-//! is passed over for it, as one would be with a counter modulo the number of pools. It has no
-//! parameters, and one name of memory.
+//! The next pool is the one whose name follows the last choice, wrapping around. A name keeps its position in the ring
+//! when other pools join, leave or are temporarily unavailable, so no pool is skipped, as it could be with a counter
+//! modulo the number of pools. There are no parameters, and the only state is one name.
 
 use super::{Ask, Rival, Sight};
 
-/// The rule by itself.
+/// Plain round robin.
 #[derive(Default)]
 pub(super) struct RoundRobin {
     rotation: Rotation,
@@ -20,14 +18,14 @@ impl Rival for RoundRobin {
     }
 }
 
-/// Where the circle stands.
+/// The current position in the ring.
 #[derive(Default)]
 pub(super) struct Rotation {
     last: Option<String>,
 }
 
 impl Rotation {
-    /// The index of the next of `pools`, which takes its turn.
+    /// Advances to the next of `pools` and returns its index.
     pub(super) fn next<'a, 'b: 'a>(&mut self, pools: impl Iterator<Item = (usize, &'a Sight<'b>)>) -> Option<usize> {
         let behind = |name: &str| self.last.as_deref().is_some_and(|last| name <= last);
         let (index, name) =
@@ -53,21 +51,21 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_round_by_name_whatever_the_order_given() {
+    fn rotation_follows_names_not_input_order() {
         let shuffled: &[&str] = &["c", "a", "b"];
         assert_eq!(turns(&[shuffled; 5]), ["a", "b", "c", "a", "b"]);
         assert_eq!(turns(&[&["c", "a"], &["a", "c"], &["c", "a"]]), ["a", "c", "a"]);
     }
 
     #[test]
-    fn a_pool_that_cannot_be_chosen_for_a_while_moves_no_other_turn() {
+    fn an_unavailable_pool_does_not_shift_the_rotation() {
         let all: &[&str] = &["a", "b", "c", "d"];
         let without_b: &[&str] = &["a", "c", "d"];
         assert_eq!(turns(&[all, without_b, all, all, all]), ["a", "c", "d", "a", "b"]);
     }
 
     #[test]
-    fn pools_that_come_and_go_find_their_place() {
+    fn pools_that_join_or_leave_keep_name_order() {
         let offers: [&[&str]; 5] = [&["a", "c"], &["a", "b", "c"], &["a", "b"], &["b", "c"], &["b", "c"]];
         assert_eq!(turns(&offers), ["a", "b", "a", "b", "c"]);
     }

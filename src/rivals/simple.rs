@@ -1,8 +1,7 @@
 //! The three naive baselines of the published prototype.
 //!
-//! Each takes the smallest vector of numbers, the first pool in the order given on a tie. They have
-//! no parameters and no memory. Which pools they may choose from is the caller's matter, see
-//! [`Choosable`](super::Choosable).
+//! Each picks the pool with the lexicographically smallest key; the first pool wins a tie. They have no parameters and
+//! no state. The caller decides which pools they may choose from; see [`Choosable`](super::Choosable).
 
 use std::cmp::Ordering;
 
@@ -18,9 +17,8 @@ impl Rival for LowestLatency {
     }
 }
 
-/// Of those in state HEALTHY the lowest p99 latency; if none is, the lowest (p99 latency,
-/// utilization) of all. Health is yes or no here: a slightly degraded pool counts as little as a
-/// quarantined one.
+/// The lowest p99 latency among HEALTHY pools; if there is none, the lowest (p99 latency, utilization) of all. Health
+/// is binary here: a slightly degraded pool is treated like a quarantined one.
 pub(super) struct BinaryHealthOnly;
 
 impl Rival for BinaryHealthOnly {
@@ -49,7 +47,7 @@ pub(super) fn least<'a, 'b: 'a, const N: usize>(
     pools.map(|(index, sight)| (index, key(sight))).min_by(|(_, l), (_, r)| compare(l, r)).map(|(index, _)| index)
 }
 
-/// Number by number. Zero is taken as positive, so that −0 ties with 0; NaN comes last.
+/// Compares lexicographically. −0 ties with 0, and NaN comes last.
 pub(super) fn compare<const N: usize>(left: &[f64; N], right: &[f64; N]) -> Ordering {
     let unequal = left.iter().zip(right).map(|(l, r)| (l + 0.0).total_cmp(&(r + 0.0)));
     unequal.into_iter().find(|order| order.is_ne()).unwrap_or(Ordering::Equal)

@@ -1,4 +1,4 @@
-//! What holds for every rival, and what the tests of each share.
+//! Tests that apply to every baseline, and shared test helpers.
 
 use proptest::prelude::*;
 
@@ -29,13 +29,13 @@ fn rivals() -> impl Iterator<Item = Policy> {
 }
 
 #[test]
-fn every_policy_but_seam_is_a_rival() {
+fn every_policy_but_seam_is_a_baseline() {
     assert!(Policy::Seam.rival(1).is_none());
     assert_eq!(rivals().filter(|policy| policy.rival(1).is_some()).count(), Policy::ALL.len() - 1);
 }
 
 #[test]
-fn every_rival_takes_the_only_pool_and_none_of_none() {
+fn every_baseline_picks_the_only_pool_and_nothing_from_an_empty_list() {
     for policy in rivals() {
         let mut rival = policy.rival(1).unwrap();
         assert_eq!(rival.choose(&ask(0.0), &[]), None, "{policy}");
@@ -44,7 +44,7 @@ fn every_rival_takes_the_only_pool_and_none_of_none() {
 }
 
 #[test]
-fn only_the_rivals_that_draw_depend_on_the_seed() {
+fn only_random_baselines_depend_on_the_seed() {
     let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
     let pools = names.map(|name| sight(name, 1.0, 0));
     let run = |policy: Policy, seed| {
@@ -70,7 +70,7 @@ fn a_policy_parses_from_its_name_alone() {
 }
 
 #[test]
-fn an_unknown_name_is_told_the_nearest_and_all_that_are_allowed() {
+fn an_unknown_name_error_lists_the_nearest_and_all_policies() {
     let error = "P2C-EWMA".parse::<Policy>().unwrap_err();
     assert_eq!(error.nearest, Some(Policy::P2cEwma));
     assert_eq!(
@@ -85,7 +85,7 @@ fn an_unknown_name_is_told_the_nearest_and_all_that_are_allowed() {
     assert!(far.to_string().ends_with("rail_monitor, kv_load"));
 }
 
-/// One thing that happens to a rival.
+/// One call to a baseline.
 #[derive(Clone, Debug)]
 enum Event {
     Ask { pools: Vec<Seen>, blocks: Option<Vec<u64>> },
@@ -101,7 +101,7 @@ struct Seen {
     max: u32,
 }
 
-/// Numbers as they should be, and as they should not.
+/// Valid and invalid numbers.
 fn number() -> impl Strategy<Value = f64> {
     prop_oneof![8 => 0.0..500.0, 1 => Just(f64::NAN), 1 => Just(f64::INFINITY), 1 => Just(-1.0), 1 => Just(0.0)]
 }
@@ -126,7 +126,7 @@ fn event() -> impl Strategy<Value = Event> {
     prop_oneof![asks, ends]
 }
 
-/// What a rival of `seed` answers to each ask, with the number of pools it was offered.
+/// A baseline's choice for each request, with the number of pools that it was offered.
 fn answers(policy: Policy, seed: u64, history: &[(f64, Event)]) -> Vec<(Option<usize>, usize)> {
     let mut rival = policy.rival(seed).unwrap();
     let mut answers = Vec::new();
@@ -160,7 +160,7 @@ fn answers(policy: Policy, seed: u64, history: &[(f64, Event)]) -> Vec<(Option<u
 
 proptest! {
     #[test]
-    fn whatever_happens_each_rival_names_a_pool_it_was_offered_and_names_it_again_on_the_same_seed(
+    fn every_baseline_picks_an_offered_pool_and_is_deterministic(
         history in prop::collection::vec((0.0..9_000.0, event()), 0..60),
         seed in any::<u64>(),
     ) {

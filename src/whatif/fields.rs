@@ -1,4 +1,4 @@
-//! The fields of one object, and complaints about them.
+//! Typed access to a JSON object's fields, with errors that name the field.
 
 use std::str::FromStr;
 
@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use super::WhatIfError;
 use crate::model::InvalidName;
 
-/// An object whose fields are all known.
+/// A JSON object that has been checked for unknown fields.
 pub(super) struct Fields<'a> {
     at: &'a str,
     map: &'a Map<String, Value>,
@@ -36,7 +36,7 @@ impl<'a> Fields<'a> {
         complaint(self.path(name), "nothing", allowed)
     }
 
-    /// What `read` makes of the field's value, if there is one.
+    /// Converts the field's value with `read`, if the field is present.
     pub(super) fn read<T>(
         &self,
         name: &str,
@@ -66,7 +66,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// The numbers that may stand somewhere: none below 0, and 0 itself only if `zero`.
+/// The allowed range of a number: up to `high`, never negative, and 0 only if `zero`.
 #[derive(Clone, Copy)]
 pub(super) struct Range {
     pub(super) zero: bool,
@@ -74,7 +74,7 @@ pub(super) struct Range {
 }
 
 impl Range {
-    /// The number that stands at the place `at`.
+    /// Reads `value` as a number in this range. `at` gives the field's path for the error.
     pub(super) fn number(self, value: &Value, at: impl FnOnce() -> String) -> Result<f64, WhatIfError> {
         let fits = |number: &f64| *number <= self.high && (*number > 0.0 || (self.zero && *number == 0.0));
         value.as_f64().filter(fits).ok_or_else(|| wrong(at(), value, self.allowed()))
@@ -99,7 +99,7 @@ pub(super) fn invalid(field: impl Into<String>, error: &InvalidName) -> WhatIfEr
     complaint(field, format!("{:?}", error.found), error.allowed)
 }
 
-/// A value as it stands in the line, unless it is large.
+/// Formats a value for an error; lists and objects only by their size.
 fn brief(value: &Value) -> String {
     match value {
         Value::Array(list) => format!("a list of {}", list.len()),
@@ -112,11 +112,11 @@ fn shown(text: &str) -> String {
     text.chars().take(80).collect()
 }
 
-/// The nearest of `known`, if one is near, and all of them.
+/// Lists the `known` names, preceded by the closest match if there is one.
 pub(super) fn one_of(found: &str, known: &[impl AsRef<str>]) -> String {
     let names: Vec<&str> = known.iter().map(AsRef::as_ref).collect();
     let all = names.join(", ");
-    // Comparing costs the product of both lengths, and nothing that long is near.
+    // Edit distance is quadratic, and a name that long matches nothing.
     let distance = |name: &str| if found.len() > 80 { usize::MAX } else { strsim::damerau_levenshtein(found, name) };
     let near = |name: &str| distance(name) <= 1 + name.len() / 4;
     let nearest = names.into_iter().filter(|name| near(name)).min_by_key(|name| distance(name));

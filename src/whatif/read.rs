@@ -1,4 +1,4 @@
-//! Reading one line, with every complaint naming its field.
+//! Parses and validates one what-if line. Every error names its field.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::health::window::Point;
 use crate::model::{Capacity, Mode, OnNoAdmissible, Profile, Workload, WorkloadName, builtin_workloads};
 use crate::policy::decide::Target;
 
-/// `case` and `effective_criticality` stand in published test vectors; they say nothing here.
+/// `case` and `effective_criticality` appear in published test vectors, and are ignored.
 const LINE_FIELDS: &[&str] = &["thresholds", "workload", "pools", "case", "effective_criticality"];
 const WORKLOAD_FIELDS: &[&str] = &[
     "name",
@@ -53,7 +53,7 @@ pub(super) fn line(text: &str, profile: Profile) -> Result<Question, WhatIfError
     if let Some(value) = fields.get("thresholds") {
         change(&mut thresholds, value)?;
     }
-    let workload = workload(needed("workload", "a class name or the fields of a workload")?)?;
+    let workload = workload(needed("workload", "a class name or the fields of a class")?)?;
     let pools = pools(needed("pools", "a list of pools")?, &thresholds)?;
     Ok(Question { thresholds, workload, pools })
 }
@@ -159,7 +159,7 @@ fn samples(at: &str, value: &Value, left: &mut usize) -> Result<Vec<Point>, What
     list.iter().enumerate().map(point).collect()
 }
 
-/// The age of each sample, whole milliseconds.
+/// Parses each sample's age, in whole milliseconds.
 fn ages(at: &str, value: &Value, samples: usize) -> Result<Vec<u64>, WhatIfError> {
     let allowed = || format!("one age per sample, {samples} in all, the oldest first");
     let list = value.as_array().ok_or_else(|| wrong(at, value, allowed()))?;
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn every_complaint_names_the_field_what_was_found_and_what_is_allowed() {
+    fn every_error_names_the_field_the_value_and_what_is_allowed() {
         let cases = [
             (r#"{"pools": []}"#.to_owned(), "workload: found nothing, allowed a class name"),
             (r#"{"workload": "batch"}"#.to_owned(), "pools: found nothing, allowed a list of pools"),
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_numbers_may_have_a_point() {
+    fn whole_numbers_may_have_a_decimal_point() {
         let capacity = |numbers: &str| {
             let line = pools(&format!(r#"[{{"pool_id": "a", {numbers}, "samples": [[2.0, 0.0]]}}]"#));
             decide_line(&line, Profile::Reference, 1).map(|record| record.candidates[0].capacity)
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mesh_profile_counts_only_what_the_ages_leave_fresh() {
+    fn the_mesh_profile_ignores_stale_samples() {
         let health = |ages: &str, profile: Profile| {
             let samples = r#""samples": [[90.0, 0.0], [2.0, 0.0], [2.0, 0.0]]"#;
             let line = pools(&format!(r#"[{{"pool_id": "a", {samples}{ages}}}]"#));
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn pools_may_leave_out_what_has_a_default() {
+    fn pools_may_omit_fields_that_have_defaults() {
         let line = r#"{"thresholds": {"default_pool_capacity": 3}, "workload": "batch",
             "pools": [{"pool_id": "a", "node": "d0", "path": "p0>d0/r0/quic", "risk_group": "rack-1",
                        "samples": [[1.0, 0.0], [1.0, 0.0]], "ages_ms": [900.5, 300.5]}]}"#;

@@ -1,4 +1,4 @@
-//! One axis of time for a life, whatever its wall clock did meanwhile.
+//! A time axis for one incarnation that is immune to wall clock adjustments.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -7,21 +7,21 @@ use crate::journal::Header;
 
 const NS_PER_MS: u64 = 1_000_000;
 
-/// The wall time at which a life's first segment was opened, and its monotonic progress since. A wall
-/// clock that is set meanwhile moves nothing: a life's entries keep their order.
+/// Maps an incarnation's monotonic clock to wall time, anchored where its first segment was opened. Later changes to
+/// the wall clock have no effect, so entries keep their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Axis {
     opened: Now,
 }
 
 impl Axis {
-    /// The axis of the life whose first segment says this.
+    /// The axis anchored at the header of an incarnation's first segment.
     #[must_use]
     pub fn of(first: &Header) -> Self {
         Self { opened: first.opened }
     }
 
-    /// Where a point of the life's monotonic clock lies, in nanoseconds since the Unix epoch.
+    /// Converts a monotonic time to nanoseconds since the Unix epoch.
     #[must_use]
     pub fn at_ns(&self, mono: Mono) -> u64 {
         let opened_ns = self.opened.wall_ms.saturating_mul(NS_PER_MS);
@@ -31,13 +31,13 @@ impl Axis {
         }
     }
 
-    /// The same in milliseconds.
+    /// Converts a monotonic time to milliseconds since the Unix epoch.
     #[must_use]
     pub fn at_ms(&self, mono: Mono) -> u64 {
         self.at_ns(mono) / NS_PER_MS
     }
 
-    /// The point of the life's monotonic clock that lies at this millisecond.
+    /// Converts milliseconds since the Unix epoch to the incarnation's monotonic time.
     #[must_use]
     pub fn mono(&self, at_ms: u64) -> Mono {
         let ns = |ms: u64| ms.saturating_mul(NS_PER_MS);
@@ -48,8 +48,8 @@ impl Axis {
     }
 }
 
-/// A point in time as people and machines read it: `2027-01-15T08:00:00.000Z`. What lies beyond the
-/// year 9999 is written as its milliseconds.
+/// Formats milliseconds since the Unix epoch as RFC 3339: `2027-01-15T08:00:00.000Z`. Times after the year 9999 are
+/// printed as milliseconds.
 #[must_use]
 pub fn utc(ms: u64) -> String {
     const END_MS: u64 = 253_402_300_800_000;
@@ -64,11 +64,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_clock_is_too_far_off_to_be_placed_and_written() {
+    fn extreme_clock_values_convert_and_format() {
         assert_eq!(utc(1_800_000_000_250), "2027-01-15T08:00:00.250Z");
         assert_eq!(utc(253_402_300_799_999), "9999-12-31T23:59:59.999Z");
         assert_eq!(utc(u64::MAX), "18446744073709551615 ms");
-        // The last nanosecond that is counted has a date.
+        // The largest representable time still formats as a date.
         let axis = Axis { opened: Now { mono: Mono(5_000_000), wall_ms: u64::MAX } };
         assert_eq!(utc(axis.at_ms(Mono(u64::MAX))), "2554-07-21T23:34:33.709Z");
         let axis = Axis { opened: Now { mono: Mono(5_000_000), wall_ms: 100 } };

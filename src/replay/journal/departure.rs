@@ -1,4 +1,4 @@
-//! Where today's rules say something else than the build that wrote a journal: in the fields that both have.
+//! Compares this build's outputs with those that another build recorded, in the fields that both have.
 
 use std::iter::zip;
 
@@ -10,13 +10,13 @@ use super::outputs::short;
 use crate::codec::append_named;
 use crate::journal::Said;
 
-/// How `replayed` departs from what was `recorded`, as two halves of a sentence; none if both say the same.
-/// The recorded values are those of another build, with the fields that it knew.
+/// Describes how `replayed` differs from `recorded`, as one phrase for each side; `None` if they agree. The recorded
+/// values come from another build and have only the fields that it knew.
 pub(super) fn departure(recorded: &[impl AsRef<[u8]>], replayed: &[Said]) -> Option<(String, String)> {
     let mut was = recorded.iter().map(|bytes| from_named(bytes.as_ref()).unwrap_or_default());
     let mut is = replayed.iter().map(|said| {
         let mut bytes = Vec::new();
-        // What has no form in bytes is null, and equals nothing that was recorded.
+        // A value that fails to serialise becomes null, which matches no recorded value.
         append_named("output", said, &mut bytes).and_then(|()| from_named(&bytes)).unwrap_or_default()
     });
     loop {
@@ -44,7 +44,7 @@ fn alike(was: &Value, is: &Value) -> bool {
     match (was, is) {
         (Value::Object(was), Value::Object(is)) => {
             let mut common = was.iter().filter_map(|(name, was)| Some((was, is.get(name)?))).peekable();
-            // Variants are objects with their names: two of them have nothing in common.
+            // An enum variant is an object keyed by its name, so different variants share no field.
             let comparable = common.peek().is_some() || was.is_empty() || is.is_empty();
             comparable && common.all(|(was, is)| alike(was, is))
         }
@@ -53,7 +53,7 @@ fn alike(was: &Value, is: &Value) -> bool {
     }
 }
 
-/// `decided d1`, say.
+/// A short description of an output, such as `decided d1`.
 fn words(said: Option<&Value>) -> String {
     let Some(said) = said else { return "nothing".to_owned() };
     let Some(record) = said.get("Decided") else { return short(&format_args!("{said}")) };
@@ -62,7 +62,7 @@ fn words(said: Option<&Value>) -> String {
     let node = text(chosen.and_then(|chosen| chosen.get("node")));
     match node.or_else(|| text(chosen.and_then(|chosen| chosen.get("pool")))) {
         Some(chosen) => format!("decided {chosen}"),
-        None => format!("decided on nothing ({})", text(record.get("outcome")).unwrap_or_default()),
+        None => format!("chose no path ({})", text(record.get("outcome")).unwrap_or_default()),
     }
 }
 
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_both_know_is_compared() {
+    fn only_shared_fields_are_compared() {
         let was = json!({"Decided": {"id": 1, "chosen": {"node": "d1"}, "gone": true, "list": [{"a": 1}]}});
         let is = json!({"Decided": {"id": 1, "chosen": {"node": "d1", "new": 3}, "list": [{"a": 1, "b": null}]}});
         assert!(alike(&was, &is));
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_departure_names_both_decisions_or_the_first_field_in_which_they_differ() {
+    fn departure_names_both_decisions_or_the_first_differing_field() {
         let recorded = |value: Value| {
             let mut bytes = Vec::new();
             append_named("output", &value, &mut bytes).unwrap();
@@ -105,6 +105,6 @@ mod tests {
         let decided = json!({"Decided": {"chosen": {"node": "d1"}}});
         assert_eq!(departure(&[recorded(decided)], &[]), both("decided d1", "nothing"));
         let refused = json!({"Decided": {"chosen": null, "outcome": "rejected"}});
-        assert_eq!(departure(&[recorded(refused)], &[]), both("decided on nothing (rejected)", "nothing"));
+        assert_eq!(departure(&[recorded(refused)], &[]), both("chose no path (rejected)", "nothing"));
     }
 }

@@ -1,4 +1,4 @@
-//! Where a replay departs from what was recorded, field by field.
+//! Field-by-field differences between a replay and the recording.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,70 +12,69 @@ use super::json::to_json;
 use super::outputs::name;
 use crate::journal::{Part, Said};
 
-/// Fields named of one difference; further ones are counted.
+/// The most fields listed for one difference; the rest are counted.
 pub const MAX_FIELDS: usize = 40;
-/// Characters of a field's value that are shown at most.
+/// The most characters shown of a field's value.
 const MAX_VALUE: usize = 120;
 
-/// A turn or a snapshot of a core that came out otherwise than recorded.
+/// A step or snapshot of a core whose replay differs from the recording.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Difference {
-    /// Which core.
+    /// The core.
     pub part: Part,
-    /// Which of its turns, from 1, counted from the first that is there. Of a snapshot: the last turn
-    /// before it.
+    /// The step's number, from 1, counting from the first step present. For a snapshot, the last step before it.
     pub turn: u64,
-    /// When, in milliseconds since the Unix epoch, on the life's axis.
+    /// The time on the incarnation's axis, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// In which file.
+    /// The segment file.
     pub file: PathBuf,
-    /// At which byte.
+    /// The byte offset in the file.
     pub at: u64,
-    /// The input in short; none for a snapshot.
+    /// The abbreviated input; `None` for a snapshot.
     pub input: Option<String>,
-    /// What came out.
+    /// The mismatch.
     pub wrong: Wrong,
 }
 
-/// How something came out otherwise.
+/// The kind of mismatch between a replay and the recording.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Wrong {
-    /// An output that matters, field by field.
+    /// A recorded output differs in some fields.
     Said {
-        /// What it is about.
+        /// A short description of the output.
         what: String,
         /// The fields that differ; at most [`MAX_FIELDS`].
         fields: Vec<FieldDifference>,
-        /// Further ones.
+        /// The number of differing fields not listed.
         more: u64,
     },
-    /// Others of the outputs that matter, or of other kinds.
+    /// The outputs differ in number or kind.
     SaidOthers {
-        /// Those recorded.
+        /// The recorded outputs, abbreviated.
         recorded: Vec<String>,
-        /// Those replayed.
+        /// The replayed outputs, abbreviated.
         replayed: Vec<String>,
     },
-    /// Only the digest of all outputs: which others were recorded is not known.
+    /// Only the digest of all outputs differs. The outputs at fault were not recorded in full.
     Digest {
-        /// The outputs that the replay gives, by kind.
+        /// The number of replayed outputs of each kind.
         replayed: BTreeMap<String, u64>,
     },
-    /// The core's own state where a snapshot of it was recorded.
+    /// The core's state differs from a recorded snapshot.
     Snapshot {
         /// The fields that differ; at most [`MAX_FIELDS`].
         fields: Vec<FieldDifference>,
-        /// Further ones.
+        /// The number of differing fields not listed.
         more: u64,
-        /// Bytes of the recorded snapshot.
+        /// The size of the recorded snapshot.
         recorded_bytes: u64,
-        /// Bytes of the replayed core's.
+        /// The size of the replayed core's snapshot.
         replayed_bytes: u64,
     },
     /// The core panicked in the replay.
     Panicked {
-        /// With these words.
+        /// The panic message.
         message: String,
     },
 }
@@ -83,20 +82,19 @@ pub enum Wrong {
 /// A field of a value that differs.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct FieldDifference {
-    /// Where in the value: `candidates[2].gfs`.
+    /// The field's path, such as `candidates[2].gfs`.
     pub field: String,
     /// The recorded value; none if there is no such field.
     pub recorded: Option<Value>,
-    /// The replayed one.
+    /// The replayed value; none if there is no such field.
     pub replayed: Option<Value>,
 }
 
 impl Wrong {
-    /// What differs between the outputs that matter: field by field the first that differs from its
-    /// counterpart, or both lists where one has more than the other or the kinds are others. `differ` says
-    /// whether those of an index do.
+    /// Describes the first pair of outputs for which `differ` is true, field by field. Lists both sides instead if
+    /// their lengths differ, or if that pair differs in kind.
     pub(super) fn said(recorded: &[Said], replayed: &[Said], differ: impl Fn(&Said, &Said) -> bool) -> Self {
-        // In lists of unequal length the one of an index may be no counterpart.
+        // If the lengths differ, outputs at the same index may be unrelated.
         let comparable = recorded.len() == replayed.len();
         let pair = recorded.iter().zip(replayed).find(|(recorded, replayed)| differ(recorded, replayed));
         match pair.filter(|_| comparable) {
@@ -112,7 +110,7 @@ impl Wrong {
     }
 }
 
-/// The fields in which two values of one kind differ; what differs beyond [`MAX_FIELDS`] is counted.
+/// The fields in which two values differ, and the number of further ones beyond [`MAX_FIELDS`].
 pub(super) fn fields<T: Serialize>(recorded: &T, replayed: &T) -> (Vec<FieldDifference>, u64) {
     let mut found = Found { fields: Vec::new(), more: 0 };
     if let (Ok(recorded), Ok(replayed)) = (to_json(recorded), to_json(replayed)) {
@@ -122,7 +120,7 @@ pub(super) fn fields<T: Serialize>(recorded: &T, replayed: &T) -> (Vec<FieldDiff
     (found.fields, found.more)
 }
 
-/// What stands in two equal variants of an enumeration.
+/// Unwraps two enum values if they are the same variant.
 fn inside<'a>(recorded: &'a Value, replayed: &'a Value) -> (&'a Value, &'a Value) {
     if let (Value::Object(was), Value::Object(is)) = (recorded, replayed)
         && let (1, 1) = (was.len(), is.len())
@@ -140,7 +138,7 @@ struct Found {
 }
 
 impl Found {
-    /// Adds what differs at and below `path`.
+    /// Adds the differences at and below `path`.
     fn compare(&mut self, path: &mut String, recorded: &Value, replayed: &Value) {
         match (recorded, replayed) {
             (Value::Object(was), Value::Object(is)) => {
@@ -190,7 +188,7 @@ impl fmt::Display for FieldDifference {
     }
 }
 
-/// A value in a bounded number of characters.
+/// Displays a value, truncated to `MAX_VALUE` characters.
 struct Shown<'a>(Option<&'a Value>);
 
 impl fmt::Display for Shown<'_> {
@@ -204,17 +202,17 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
-/// One line for the place, and one for each thing that differs, further in.
+/// Names the core and step, then indents the location and each difference below.
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (part, turn) = (self.part, self.turn);
         match self.input {
-            Some(_) => write!(f, "{part} core, turn {turn}")?,
-            None => write!(f, "{part} core, snapshot after turn {turn}")?,
+            Some(_) => write!(f, "{part} core, step {turn}")?,
+            None => write!(f, "{part} core, snapshot after step {turn}")?,
         }
         write!(f, "\n  {}, {}, byte {}", utc(self.at_ms), self.file.display(), self.at)?;
         if let Some(input) = &self.input {
-            write!(f, "\n  told {input}")?;
+            write!(f, "\n  input: {input}")?;
         }
         write!(f, "{}", self.wrong)
     }
@@ -227,7 +225,7 @@ impl fmt::Display for Wrong {
                 write!(f, "\n    {field}")?;
             }
             match (fields.is_empty(), more) {
-                (true, _) => f.write_str("\n    only in its bytes: as JSON both are the same"),
+                (true, _) => f.write_str("\n    only the encoded bytes differ; the JSON is identical"),
                 (false, 0) => Ok(()),
                 (false, more) => write!(f, "\n    and {more} more"),
             }
@@ -247,13 +245,13 @@ impl fmt::Display for Wrong {
             Self::Digest { replayed } => {
                 let kinds: Vec<String> = replayed.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
                 let kinds = if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") };
-                write!(f, "\n  outputs replayed: {kinds}; those recorded are known by their digest only, which differs")
+                write!(f, "\n  outputs replayed: {kinds}; their digest differs from the recorded one")
             }
             Self::Snapshot { fields, more, recorded_bytes, replayed_bytes } => {
-                write!(f, "\n  its state differs, {recorded_bytes} bytes recorded, {replayed_bytes} replayed:")?;
+                write!(f, "\n  the state differs, {recorded_bytes} bytes recorded, {replayed_bytes} replayed:")?;
                 list(f, fields, *more)
             }
-            Self::Panicked { message } => write!(f, "\n  it panicked in the replay: {message}"),
+            Self::Panicked { message } => write!(f, "\n  the core panicked in the replay: {message}"),
         }
     }
 }
@@ -264,7 +262,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn lists_of_unequal_length_are_told_as_lists_and_others_field_by_field() {
+    fn unequal_lengths_are_reported_as_lists_and_equal_ones_by_field() {
         let (frozen, thawed) = (Said::Frozen(true), Said::Frozen(false));
         let differ = |recorded: &Said, replayed: &Said| recorded != replayed;
         let both = [frozen.clone(), thawed.clone()];
@@ -298,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_fields_are_kept_than_allowed_and_long_values_are_cut() {
+    fn field_count_is_capped_and_long_values_are_truncated() {
         let (was, is) = (vec![0; 1_000], vec![1; 1_000]);
         let (found, more) = fields(&was, &is);
         assert_eq!((found.len(), more), (MAX_FIELDS, (1_000 - MAX_FIELDS) as u64));

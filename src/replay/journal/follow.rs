@@ -1,4 +1,4 @@
-//! One core, played again.
+//! Replays one core's recorded inputs and compares its outputs with the journal.
 
 use std::cell::Cell;
 use std::io::{BufWriter, Write};
@@ -22,28 +22,27 @@ use crate::model::coded;
 use crate::policy::{CostedInput, CostedPolicy, Costs};
 
 coded!(
-    /// Why a turn of a core cannot be verified: nobody knows the state in which the core took it.
+    /// The reason why a core's state is unknown, so that a step cannot be verified.
     Lost {
-        /// No snapshot of it has come yet, and one must have.
+        /// A snapshot of the core should have preceded the step, but did not.
         NoSnapshot = "no_snapshot",
-        /// The first segment that is there is not the life's first, and the turn was taken before that
-        /// segment was opened.
+        /// The incarnation's first segment is absent, and the step ran before the first available one was opened.
         BegunBefore = "begun_before",
-        /// Turns before it were not written.
+        /// Earlier steps were not recorded.
         Gap = "gap",
-        /// Part of a segment before it cannot be read.
+        /// Part of an earlier segment is unreadable.
         Damage = "damage",
-        /// A segment before it is missing.
+        /// An earlier segment is missing.
         Missing = "missing",
-        /// The core came out otherwise before.
+        /// The core's replay already differed from the recording.
         Difference = "difference",
-        /// A mesh core that has run has no snapshot from which to go on.
+        /// A running mesh core cannot be restored from a snapshot.
         MeshRunning = "mesh_running",
         /// The core panicked when it was recorded.
         Panicked = "panicked",
-        /// Another build wrote it, and today's rules said something else before.
+        /// Another build wrote the journal, and this build's rules have already diverged from it.
         OtherRules = "other_rules",
-        /// A later build wrote it, or something before it, that this one does not understand.
+        /// A later build wrote this step, or an earlier entry, in a form that this build does not understand.
         NotUnderstood = "not_understood",
     }
 );
@@ -52,32 +51,32 @@ thread_local! {
     static IN_STEP: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether this thread plays a turn at the moment. A panic then is caught and reported with the turn,
-/// and a panic hook need say nothing of it.
+/// Whether this thread is replaying a step. A panic there is caught and reported with the step, so a panic hook can
+/// stay silent.
 #[must_use]
 pub fn in_step() -> bool {
     IN_STEP.get()
 }
 
-/// A core that can be made from a journal and told what stands there.
+/// A core that can be restored from a journal and fed its recorded inputs.
 pub(super) trait Played: Taped {
-    /// None where the snapshot is not enough, or another core's.
+    /// `None` if the snapshot is insufficient or belongs to another core.
     fn restored(snapshot: Snapshot) -> Option<Self>;
 
     fn told(input: Input, costs: Costs) -> Option<Self::Input>;
 }
 
-/// One core's tape as far as it has been played.
+/// The replay state of one core.
 pub(super) struct Track<C: Core> {
-    /// The core, or why there is none.
+    /// The core, or the reason why its state is unknown.
     core: Result<C, Lost>,
     report: CoreReport,
-    /// Where the life's first segment is not there: when the one being read was opened. Turns that
-    /// waited then stand in it before their core's snapshot.
+    /// When the current segment was opened, if the incarnation's first segment is absent. Steps that were still queued
+    /// then precede their core's snapshot in the segment.
     waited: Option<Mono>,
-    /// The head of the segment that is being read, if another build wrote it.
+    /// The current segment's header, if another build wrote it.
     foreign: Option<Header>,
-    /// When its last turn was.
+    /// The time of the core's last step.
     last: Mono,
     out: Vec<C::Output>,
     recorded: Vec<u8>,
@@ -102,19 +101,19 @@ impl<C: Played> Track<C> {
         self.report
     }
 
-    /// A segment begins; `late` if the life's first segment is not there.
+    /// Starts a segment. `late` means that the incarnation's first segment is absent.
     pub(super) fn segment(&mut self, header: &Header, late: bool) {
         self.waited = late.then_some(header.opened.mono);
         self.foreign = (!header.is_of_this_build()).then(|| header.clone());
     }
 
-    /// From here on nobody knows its state.
+    /// Marks the core's state as unknown until its next snapshot.
     pub(super) fn lose(&mut self, why: Lost) {
         self.core = Err(why);
     }
 
-    /// A snapshot of it stands here. Compares it with the core that runs; without one the core goes on
-    /// from it, if it can. Says whether there is a core now.
+    /// Compares a recorded snapshot with the running core. If they differ, or no core is running, restores the core
+    /// from it. Returns whether the core's state is known afterwards.
     pub(super) fn snapshot(&mut self, axis: Axis, place: &Place, snapshot: Snapshot) -> bool {
         if self.foreign.is_some() {
             return self.adopt(snapshot);
@@ -131,7 +130,7 @@ impl<C: Played> Track<C> {
             let wrong = Wrong::Snapshot { fields, more, recorded_bytes, replayed_bytes };
             self.differs(axis, self.last, place, None, wrong);
         }
-        // A snapshot that no core ever made may not be fit to make one.
+        // Restoring from a snapshot that no real core produced may panic.
         match guarded(|| C::restored(snapshot)) {
             Ok(Some(core)) => self.core = Ok(core),
             Ok(None) => self.core = Err(Lost::MeshRunning),
@@ -140,8 +139,8 @@ impl<C: Played> Track<C> {
         self.core.is_ok()
     }
 
-    /// Goes on from the snapshot of another build, whose rules may have led elsewhere. A mesh core that runs
-    /// has none, and goes on as it is.
+    /// Restores from another build's snapshot without comparing, since its rules may differ. A running mesh core cannot
+    /// be restored, and continues as it is.
     fn adopt(&mut self, snapshot: Snapshot) -> bool {
         match guarded(|| C::restored(snapshot)) {
             Ok(Some(core)) => self.core = Ok(core),
@@ -152,8 +151,8 @@ impl<C: Played> Track<C> {
         self.core.is_ok()
     }
 
-    /// Plays one turn and adds what comes out to `hash`. `recorded` is what was said in it, if another build
-    /// wrote it. Says how today's rules depart from that, if they do.
+    /// Replays one step and adds its outputs to `hash`. `recorded` holds the step's outputs if another build wrote it.
+    /// Returns a description if this build's rules diverge from those outputs.
     pub(super) fn turn(
         &mut self,
         axis: Axis,
@@ -180,7 +179,7 @@ impl<C: Played> Track<C> {
         if let Err(message) = stepped {
             hash.update(&[C::PART as u8]).update(message.as_bytes());
             if self.foreign.is_some() {
-                return self.departs(("went on", &format!("panic: {message}")));
+                return self.departs(("did not panic", &format!("panic: {message}")));
             }
             self.differs(axis, turn.now.mono, place, Some(short(&input)), Wrong::Panicked { message });
             return None;
@@ -189,7 +188,7 @@ impl<C: Played> Track<C> {
         hash.update(&[C::PART as u8]).update(&digest.to_le_bytes());
         let said: Vec<Said> = self.out.iter().filter_map(C::said).collect();
         if let Some(header) = &self.foreign {
-            // What that build had no words for it cannot have said.
+            // Ignore kinds of output that the other build could not record.
             let said: Vec<Said> = said.into_iter().filter(|said| header.says(said.kind())).collect();
             if let Some((said, says)) = departure(recorded, &said) {
                 return self.departs((&said, &says));
@@ -212,16 +211,16 @@ impl<C: Played> Track<C> {
         None
     }
 
-    /// Today's rules say something else than another build's: from here on its history is another one.
+    /// Records a divergence from another build's rules. The core's later steps are no longer comparable.
     fn departs(&mut self, (said, says): (&str, &str)) -> Option<String> {
         self.report.departures += 1;
         self.core = Err(Lost::OtherRules);
         let build = self.foreign.as_ref().map_or("", |header| header.build.as_str());
         let (part, turn) = (C::PART, self.report.turns);
-        Some(format!("{build} {said}, today's rules {says} ({part} core, turn {turn})"))
+        Some(format!("{build} {said}, this build {says} ({part} core, step {turn})"))
     }
 
-    /// Counts a difference, keeps the first, and trusts the core no longer.
+    /// Counts a difference, keeps the first one, and marks the core's state as unknown.
     fn differs(&mut self, axis: Axis, at: Mono, place: &Place, input: Option<String>, wrong: Wrong) {
         self.report.differences += 1;
         let difference = || Difference {
@@ -240,19 +239,18 @@ impl<C: Played> Track<C> {
     }
 }
 
-/// How many bytes a snapshot has, and their hash: one of a large core is not held twice more to be compared.
+/// A snapshot's size in bytes and its hash, so that comparing a large core needs no two serialised copies.
 fn weighed(snapshot: &Snapshot) -> (u64, blake3::Hash) {
     let mut hasher = blake3::Hasher::new();
     let mut buffered = BufWriter::new(&mut hasher);
-    // A value without a form in bytes was never written, and a hasher takes all.
+    // An unserialisable value was never recorded, and writing to a hasher cannot fail.
     let _ = codec::write_named("snapshot", snapshot, &mut buffered);
     let _ = buffered.flush();
     drop(buffered);
     (hasher.count(), hasher.finalize())
 }
 
-/// Whether two values have the same bytes: numbers that are equal and not the same differ, and a
-/// not-a-number is the same as itself.
+/// Whether two values serialise to the same bytes. So `0.0` differs from `-0.0`, and NaN equals itself.
 fn same<T: Serialize + ?Sized>(recorded: &T, replayed: &T, was: &mut Vec<u8>, is: &mut Vec<u8>) -> bool {
     was.clear();
     is.clear();
@@ -261,14 +259,14 @@ fn same<T: Serialize + ?Sized>(recorded: &T, replayed: &T, was: &mut Vec<u8>, is
     wrote && was == is
 }
 
-/// Runs something of a core; what it says when it panics.
+/// Runs core code, and returns the panic message if it panics.
 fn guarded<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     IN_STEP.set(true);
     let result = catch_unwind(AssertUnwindSafe(run));
     IN_STEP.set(false);
     result.map_err(|payload| {
         let text = payload.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no words");
+        let text = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no panic message");
         text.chars().take(500).collect()
     })
 }

@@ -1,4 +1,4 @@
-//! Which segments there are, by node and life.
+//! Finds journal segments and groups them by node and incarnation.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,107 +12,107 @@ use super::merge::Merged;
 use crate::journal::{self, Header, JournalError, Reader};
 use crate::model::{Generation, NodeName};
 
-/// Files opened for one history at most.
+/// The most segment files in one history.
 const MAX_SEGMENTS: usize = 1_000_000;
 
-/// Segments of one life of a node or of many.
+/// The journal segments of one or more incarnations.
 #[derive(Debug, Default)]
 pub struct History {
     lives: Vec<Life>,
     strays: Vec<Stray>,
 }
 
-/// One life of a node: its segments, by number.
+/// One incarnation of a node (one run of its agent) and its segments.
 #[derive(Clone, Debug)]
 pub struct Life {
-    /// Whose.
+    /// The node's name.
     pub node: NodeName,
-    /// Which life.
+    /// The generation that identifies the incarnation.
     pub generation: Generation,
-    /// Its segments in order; each number once, and not all numbers need be there.
+    /// The segments in order. Numbers are unique, but some may be missing.
     pub segments: Vec<SegmentFile>,
 }
 
 /// One segment's file.
 #[derive(Clone, Debug)]
 pub struct SegmentFile {
-    /// Where it is.
+    /// The file's path.
     pub path: Arc<Path>,
-    /// Its number in its life: from its head, or from its name where the head cannot be read.
+    /// The segment's number in its incarnation: from the header, or from the file name if the header is unreadable.
     pub number: u64,
     /// Its size in bytes when the history was opened.
     pub bytes: u64,
-    /// What it says of itself; none if that cannot be read.
+    /// The header; `None` if it is unreadable.
     pub header: Option<Header>,
 }
 
-/// A file that is a journal, and says neither inside nor by its name of which life.
+/// A journal file whose incarnation is known from neither its header nor its name.
 #[derive(Debug)]
 pub struct Stray {
-    /// Where it is.
+    /// The file's path.
     pub path: PathBuf,
     /// Its size in bytes.
     pub bytes: u64,
-    /// What is wrong with its head.
+    /// The error from reading the header.
     pub error: JournalError,
 }
 
-/// Why there is no history.
+/// An error opening a history.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
-    /// A file or folder cannot be read.
+    /// A file or directory cannot be read.
     #[error("{}: {source}", path.display())]
     Io {
-        /// Which.
+        /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// A file is no journal.
+    /// A file is not a journal.
     #[error("{}: {source}", path.display())]
     NoJournal {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// What it is.
+        /// The error from reading the header.
         source: JournalError,
     },
-    /// There is no segment in a folder, nor in the folders in it.
-    #[error("{}: no journal in this folder: found no file that ends in .journal", path.display())]
+    /// A directory and its direct subdirectories contain no segment.
+    #[error("{}: no journal in this directory: found no file that ends in .journal", path.display())]
     Empty {
-        /// Which.
+        /// The directory.
         path: PathBuf,
     },
     /// One segment was given twice.
     #[error(
-        "segment {number} of {node}, life {generation}, is given twice: {} and {}",
+        "segment {number} of {node}, incarnation {generation}, is given twice: {} and {}",
         first.display(), second.display()
     )]
     Duplicate {
-        /// Whose.
+        /// The node's name.
         node: NodeName,
-        /// Which life.
+        /// The incarnation.
         generation: Generation,
-        /// Which segment.
+        /// The segment's number.
         number: u64,
-        /// One file of it.
+        /// The first file.
         first: PathBuf,
-        /// The other.
+        /// The second file.
         second: PathBuf,
     },
-    /// More files than any history may have.
-    #[error("{found} segments, at most {MAX_SEGMENTS} are allowed")]
+    /// The history has too many files.
+    #[error("journal segments: found {found}, allowed at most {MAX_SEGMENTS}")]
     TooMany {
-        /// How many.
+        /// The number of files.
         found: usize,
     },
 }
 
 impl History {
-    /// Finds the segments of files and folders; of a folder those that lie in it, or in a folder in it.
-    /// Only the heads are read.
+    /// Finds the segments in the given files and directories, including direct subdirectories. Reads only the headers.
     ///
     /// # Errors
-    /// Something cannot be read, is no journal, or is there twice.
+    /// A path is unreadable or not a journal, a directory has no segment, a segment is given twice, or there are too
+    /// many.
     pub fn open(paths: &[impl AsRef<Path>]) -> Result<Self, HistoryError> {
         let mut files = Vec::new();
         for path in paths.iter().map(AsRef::as_ref) {
@@ -139,9 +139,9 @@ impl History {
                     strays.push(stray);
                     continue;
                 }
-                // It only ends as a segment does.
+                // Not a journal, despite its extension.
                 Err(HistoryError::NoJournal { .. }) if listed => continue,
-                // An agent that runs has deleted it since it was listed.
+                // A running agent deleted it after it was listed.
                 Err(HistoryError::Io { source, .. }) if listed && source.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(error),
             };
@@ -160,19 +160,19 @@ impl History {
         Ok(Self { lives: lives.into_iter().map(life).collect(), strays })
     }
 
-    /// The lives, by node and generation.
+    /// The incarnations, ordered by node and generation.
     #[must_use]
     pub fn lives(&self) -> &[Life] {
         &self.lives
     }
 
-    /// Files that are damaged so early that nobody knows where they belong.
+    /// Files that are too damaged to be assigned to an incarnation.
     #[must_use]
     pub fn strays(&self) -> &[Stray] {
         &self.strays
     }
 
-    /// Bytes of all segments of all lives.
+    /// The total size of all segments.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.lives.iter().map(Life::bytes).sum()
@@ -184,7 +184,7 @@ impl History {
         self.lives.iter().flat_map(|life| &life.segments).any(|segment| segment.header.is_some())
     }
 
-    /// The items of all lives on one axis of time.
+    /// The items of all incarnations, merged by time.
     #[must_use]
     pub fn merged(&self) -> Merged<'_> {
         Merged::new(&self.lives)
@@ -192,26 +192,26 @@ impl History {
 }
 
 impl Life {
-    /// Bytes of all its segments.
+    /// The total size of the incarnation's segments.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
-    /// Its axis of time; none if no segment's head can be read.
+    /// The incarnation's time axis; `None` if no segment header is readable.
     #[must_use]
     pub fn axis(&self) -> Option<Axis> {
         self.segments.iter().find_map(|segment| segment.header.as_ref()).map(Axis::of)
     }
 
-    /// Everything in it, in order.
+    /// Iterates over the incarnation's items in order.
     #[must_use]
     pub fn items(&self) -> LifeReader<'_> {
         LifeReader::new(&self.segments)
     }
 }
 
-/// The segments in a folder and in the folders in it: every file that ends as one does, whatever its name is.
+/// All files with the journal extension in a directory and its direct subdirectories.
 fn in_folder(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut folders = vec![dir.to_owned()];
     for entry in dir.read_dir()? {
@@ -236,7 +236,7 @@ fn in_folder(dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 type Placed = ((NodeName, Generation), SegmentFile);
 
-/// Where a file belongs.
+/// Assigns a file to its incarnation, by its header or else by its name.
 fn head(path: &Path) -> Result<Result<Placed, Stray>, HistoryError> {
     let io = |source| HistoryError::Io { path: path.to_owned(), source };
     let named = journal::named(path.to_owned());
@@ -256,7 +256,7 @@ fn head(path: &Path) -> Result<Result<Placed, Stray>, HistoryError> {
         Err(error) => error,
     };
     match (named, error) {
-        // Whatever keeps it from being read is found again, and told, when its turn comes.
+        // The error recurs, and is reported, when the segment is read.
         (Some(named), _) => {
             let life = (named.node, named.generation);
             Ok(Ok((life, SegmentFile { path, number: named.number, bytes, header: None })))

@@ -1,4 +1,4 @@
-//! Values as JSON, whatever the keys of their maps are.
+//! Converts journal values to JSON, including maps with non-string keys.
 
 use std::{fmt, iter};
 
@@ -9,17 +9,17 @@ use serde_json::{Error, Value};
 
 use crate::codec::{self, CodecError};
 
-/// A value as JSON. A map whose keys are neither texts nor numbers becomes a list of pairs, and a number
-/// that JSON does not have becomes null.
+/// Converts a value to JSON. A map whose keys are neither strings nor numbers becomes a list of pairs, and a non-finite
+/// number becomes null.
 ///
 /// # Errors
-/// Those of the value itself.
+/// The value fails to serialise.
 pub fn to_json<T: Serialize + ?Sized>(value: &T) -> Result<Value, Error> {
     let mut bytes = Vec::new();
     codec::append_readable("value", value, &mut bytes).and_then(|()| from_named(&bytes)).map_err(Error::custom)
 }
 
-/// The same of a value that [`codec::append_named`] wrote.
+/// Converts bytes written by [`codec::append_named`] to JSON.
 pub(super) fn from_named(bytes: &[u8]) -> Result<Value, CodecError> {
     codec::decode_named("value", bytes).map(|Json(value)| value)
 }
@@ -87,7 +87,7 @@ mod tests {
     use std::net::SocketAddr;
 
     #[test]
-    fn what_serde_json_can_write_comes_out_the_same() {
+    fn output_matches_serde_json() {
         #[derive(Serialize)]
         enum Mixed {
             Unit,
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_of_other_keys_becomes_a_list_of_pairs() {
+    fn a_map_with_compound_keys_becomes_a_list_of_pairs() {
         let map = BTreeMap::from([((1, "a"), true)]);
         assert!(serde_json::to_value(&map).is_err());
         assert_eq!(to_json(&map).unwrap(), serde_json::json!([[[1, "a"], true]]));

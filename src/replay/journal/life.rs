@@ -1,4 +1,4 @@
-//! One life's segments, read one after the other.
+//! Reads one incarnation's segments in sequence, and reports missing or damaged ones.
 
 use std::fmt;
 use std::fs::File;
@@ -13,19 +13,19 @@ use crate::codec::Blob;
 use crate::journal::{Damage, Entry, FORMAT, Header, JournalError, Reader, Skipped};
 use crate::policy::Costs;
 
-/// Bytes read at once.
+/// The read buffer's size in bytes.
 const BUFFER: usize = 256 * 1024;
 
-/// Something in a life's journal, and where.
+/// One item of an incarnation's journal, with its location.
 #[derive(Debug)]
 pub struct Item {
-    /// Where.
+    /// The location.
     pub place: Place,
-    /// What.
+    /// The content.
     pub what: What,
-    /// What was said in a turn that another build wrote, as that has it.
+    /// The step's recorded outputs, still encoded, if another build wrote it.
     pub(super) said: Vec<Blob>,
-    /// The gateway's costs that came with a turn of the policy.
+    /// The gateway's costs that accompanied a step of the policy core.
     pub(crate) costs: Costs,
 }
 
@@ -35,12 +35,12 @@ impl Item {
     }
 }
 
-/// A place in a journal.
+/// A location in a journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// Which segment's file.
+    /// The segment file.
     pub path: Arc<Path>,
-    /// Bytes from its beginning.
+    /// The byte offset in the file.
     pub at: u64,
 }
 
@@ -50,7 +50,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// What there may be in a life's journal.
+/// The content of a journal item.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "nearly all are entries, and there is one at a time")]
 pub enum What {
@@ -58,27 +58,27 @@ pub enum What {
     Segment(Header),
     /// An entry.
     Entry(Entry),
-    /// Segments with these numbers, between the one before and the one that follows, are not there.
+    /// The segments with these numbers are missing at this point.
     Missing(RangeInclusive<u64>),
-    /// A segment cannot be read on; the next segment follows.
+    /// The rest of a segment is unreadable; reading continues with the next one.
     Broken(Broken),
-    /// In the segment that ends here, this was not understood, for a later build wrote it.
+    /// The parts of the segment just read that were skipped because a later build wrote them.
     Skipped(Skipped),
 }
 
-/// A segment that cannot be read on.
+/// A segment that cannot be read to its end.
 #[derive(Debug)]
 pub struct Broken {
-    /// Why.
+    /// The cause.
     pub fault: Fault,
-    /// Whether it is the life's newest segment.
+    /// Whether it is the incarnation's newest segment.
     pub newest: bool,
 }
 
-/// Why a segment cannot be read on.
+/// The reason why a segment cannot be read to its end.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
-    /// Its head cannot be read.
+    /// The header cannot be read.
     #[error(transparent)]
     Opening(#[from] JournalError),
     /// An entry cannot be read.
@@ -87,15 +87,14 @@ pub enum Fault {
 }
 
 impl Broken {
-    /// Whether a later version wrote it, in a format that this one does not read: nothing is known to be wrong
-    /// with it.
+    /// Whether the segment has a later format that this version cannot read. It is not necessarily damaged.
     #[must_use]
     pub fn is_of_other_format(&self) -> bool {
         matches!(self.fault, Fault::Opening(JournalError::Format { found }) if found > FORMAT)
     }
 
-    /// Whether this is how a process leaves its journal that was killed while it wrote: the newest
-    /// segment ends within an entry. Nothing else of it is in doubt.
+    /// Whether the newest segment ends in the middle of an entry, as when the process is killed while writing.
+    /// Everything before that entry is intact.
     #[must_use]
     pub fn is_torn_end(&self) -> bool {
         let torn = matches!(
@@ -106,17 +105,17 @@ impl Broken {
     }
 }
 
-/// Reads one life, item by item, in memory bounded by one entry.
+/// Reads one incarnation item by item, holding one entry in memory at a time.
 pub struct LifeReader<'a> {
     segments: slice::Iter<'a, SegmentFile>,
     /// The number that the next segment should have.
     expected: Option<u64>,
-    /// A segment whose missing predecessors have been named.
+    /// A segment to open next, once its missing predecessors have been reported.
     waiting: Option<Found<'a>>,
     open: Option<SegmentItems<BufReader<File>>>,
 }
 
-/// A segment, its file, and whether it is the life's newest.
+/// A segment, its file, and whether it is the incarnation's newest.
 struct Found<'a> {
     segment: &'a SegmentFile,
     file: io::Result<File>,
@@ -128,7 +127,7 @@ impl<'a> LifeReader<'a> {
         Self { segments: segments.iter(), expected: None, waiting: None, open: None }
     }
 
-    /// Opens the next segment; its predecessors first where they are missing.
+    /// Opens the next segment, first reporting any that are missing before it.
     fn advance(&mut self) -> Option<Item> {
         let Found { segment, file, newest } = match self.waiting.take() {
             Some(found) => found,
@@ -155,7 +154,7 @@ impl<'a> LifeReader<'a> {
 }
 
 impl<'a> LifeReader<'a> {
-    /// The next segment that is there. An agent that runs deletes its oldest ones meanwhile, never the
+    /// The next segment that still exists. A running agent may delete its oldest segments meanwhile, but never the
     /// newest.
     fn find(&mut self) -> Option<Found<'a>> {
         loop {
@@ -184,18 +183,18 @@ impl Iterator for LifeReader<'_> {
     }
 }
 
-/// The items of one segment, from wherever its bytes come. `path` stands for it.
+/// The items of one segment, read from `source`. `path` only labels their locations.
 pub fn segment_items(path: &Path, source: impl Read, newest: bool) -> impl Iterator<Item = Item> {
     let (items, first) = SegmentItems::begin(path.into(), source, newest);
     std::iter::once(first).chain(items.into_iter().flatten())
 }
 
-/// One segment under way.
+/// A segment being read.
 struct SegmentItems<R> {
     path: Arc<Path>,
     reader: Reader<R>,
     newest: bool,
-    /// What was not understood has been told.
+    /// Whether the skipped parts have been reported.
     told: bool,
 }
 

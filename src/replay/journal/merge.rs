@@ -1,4 +1,4 @@
-//! Several lives on one axis of time.
+//! Merges the journals of several incarnations by time (a k-way merge).
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -7,36 +7,36 @@ use super::axis::Axis;
 use super::history::Life;
 use super::life::{Item, LifeReader, What};
 
-/// The items of several lives by the time at which they happened; the items of one life keep their
-/// order. Only lives that have begun and not ended are open.
+/// The items of several incarnations, ordered by time. Each incarnation's items keep their order, and its files are
+/// open only from its first item to its last.
 pub struct Merged<'a> {
     lives: &'a [Life],
     under_way: Vec<Option<UnderWay<'a>>>,
-    /// When each life goes on. Equal times are taken by node and life.
+    /// The time of each incarnation's next item. Ties go by node and generation.
     next: BinaryHeap<Reverse<(u64, usize)>>,
 }
 
-/// A life that is being read.
+/// An incarnation that is being read.
 struct UnderWay<'a> {
     reader: LifeReader<'a>,
     axis: Axis,
-    /// Never goes back within a life.
+    /// Never decreases within an incarnation.
     at_ns: u64,
-    /// The item that comes at that time.
+    /// The next item, due at `at_ns`.
     item: Item,
 }
 
-/// One item of one of several lives.
+/// One item of the merged history.
 #[derive(Debug)]
 pub struct MergedItem<'a> {
-    /// The life.
+    /// The item's incarnation.
     pub life: &'a Life,
-    /// Its index in the history.
+    /// The incarnation's index in the history.
     pub index: usize,
-    /// When, in nanoseconds since the Unix epoch, on the life's [axis](Axis). What has no time of its
-    /// own, a snapshot say, comes at the time of what stands before it.
+    /// Nanoseconds since the Unix epoch, on the incarnation's [axis](Axis). An item without a timestamp, such as a
+    /// snapshot, takes that of the previous item.
     pub at_ns: u64,
-    /// What.
+    /// The item.
     pub item: Item,
 }
 
@@ -54,7 +54,7 @@ impl<'a> Merged<'a> {
         }
     }
 
-    /// Reads on in a life, and has it wait for its turn.
+    /// Reads an incarnation's next item and queues it by time.
     fn read_on(&mut self, index: usize, mut reader: LifeReader<'a>, axis: Axis, at_ns: u64) {
         let Some(item) = reader.next() else { return };
         let now = match &item.what {

@@ -1,4 +1,4 @@
-//! What is worth a line about a life's journal.
+//! Notes on gaps, damage and other irregularities in an incarnation's journal.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -11,92 +11,92 @@ use super::tally::Tally;
 use crate::journal::{Entry, Part, Skipped, Unknown};
 use crate::model::{Generation, NodeName, coded};
 
-/// Notes kept of one life; further ones are counted.
+/// The most notes kept for one incarnation; the rest are counted.
 pub const MAX_NOTES: usize = 100;
 
 coded!(
-    /// What a note is about.
+    /// The kind of a note.
     Noted {
-        /// The first segment there is is not the life's first.
+        /// The incarnation's first segment is absent.
         BeginsLate = "begins_late",
         /// The newest segment ends within an entry.
         TornEnd = "torn_end",
-        /// A segment cannot be read on.
+        /// A segment cannot be read to its end.
         Damaged = "damaged",
         /// A segment is of a format that this version does not read.
         OtherFormat = "other_format",
         /// Segments are missing between others.
         Missing = "missing",
-        /// Turns were not written.
+        /// Steps were not recorded.
         Gap = "gap",
         /// A core panicked.
         Panicked = "panicked",
-        /// The mesh cannot be played from there on.
+        /// The mesh core cannot be replayed from this point on.
         MeshRunning = "mesh_running",
-        /// Today's rules say something else than the build that wrote it.
+        /// This build's rules diverge from those of the build that wrote the journal.
         OtherRules = "other_rules",
         /// Another build wrote something that this one does not understand.
         NotUnderstood = "not_understood",
     }
 );
 
-/// Something worth a line.
+/// An irregularity in a journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Note {
-    /// What about.
+    /// The kind.
     pub noted: Noted,
-    /// In which file.
+    /// The segment file.
     pub file: PathBuf,
-    /// At which byte.
+    /// The byte offset in the file.
     pub at: u64,
-    /// In words.
+    /// A description for the user.
     pub text: String,
 }
 
-/// What one life's journal holds, without playing it.
+/// A summary of one incarnation's journal, made without replaying it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Overview {
-    /// Whose.
+    /// The node's name.
     pub node: NodeName,
-    /// Which life.
+    /// The generation that identifies the incarnation.
     pub generation: Generation,
     /// Counts.
     #[serde(flatten)]
     pub tally: Tally,
-    /// What is worth a line; at most [`MAX_NOTES`].
+    /// The irregularities found; at most [`MAX_NOTES`].
     pub notes: Vec<Note>,
-    /// Further notes.
+    /// The number of notes beyond that limit.
     pub notes_left_out: u64,
 }
 
 impl Overview {
-    /// Nothing is known of this life yet.
+    /// Creates an empty overview.
     #[must_use]
     pub fn new(node: NodeName, generation: Generation) -> Self {
         Self { node, generation, tally: Tally::default(), notes: Vec::new(), notes_left_out: 0 }
     }
 
-    /// Takes one item of the life; they come in order.
+    /// Adds the incarnation's next item. Items must be given in order.
     pub fn take(&mut self, item: &Item) {
         let first = self.tally.segments == 0;
         self.tally.take(item);
         let (noted, text) = match &item.what {
             What::Segment(header) if first && header.segment > 0 => {
-                (Noted::BeginsLate, format!("begins at segment {}: those before it are not there", header.segment))
+                (Noted::BeginsLate, format!("begins at segment {}: earlier segments are absent", header.segment))
             }
-            What::Missing(numbers) => (Noted::Missing, format!("before this one {}", missing(numbers))),
+            What::Missing(numbers) => (Noted::Missing, format!("{} before this one", missing(numbers))),
             What::Broken(broken) if broken.is_torn_end() => (Noted::TornEnd, broken.fault.to_string()),
             What::Broken(broken) if broken.is_of_other_format() => (Noted::OtherFormat, broken.fault.to_string()),
             What::Broken(broken) => (Noted::Damaged, broken.fault.to_string()),
             What::Entry(Entry::Gap(gap)) => {
-                let turns = if gap.lost == 1 { "turn" } else { "turns" };
-                (Noted::Gap, format!("not written here: {} {turns} of the {} core", gap.lost, gap.part))
+                let turns = if gap.lost == 1 { "step" } else { "steps" };
+                (Noted::Gap, format!("gap: {} {turns} of the {} core not recorded", gap.lost, gap.part))
             }
             What::Entry(Entry::Panicked(input, _)) => {
                 (Noted::Panicked, format!("the {} core panicked at this input: {}", input.part(), short_input(input)))
             }
             What::Entry(Entry::Unknown(Unknown { part, panicked: true, .. })) => {
-                (Noted::Panicked, format!("the {part} core panicked at an input that is not understood"))
+                (Noted::Panicked, format!("the {part} core panicked at an input that this build cannot decode"))
             }
             What::Skipped(skipped) => (Noted::NotUnderstood, not_understood(skipped)),
             What::Segment(_)
@@ -108,7 +108,7 @@ impl Overview {
     }
 
     pub(super) fn note(&mut self, noted: Noted, place: &Place, text: String) {
-        // Of those that come with every segment some are enough: what is damaged is told in any case.
+        // Divergences can recur in every segment, so cap them lower to leave space for notes on damage.
         let most = if noted == Noted::OtherRules { MAX_NOTES / 2 } else { MAX_NOTES };
         if self.notes.len() < most {
             self.notes.push(Note { noted, file: place.path.to_path_buf(), at: place.at, text });
@@ -117,20 +117,20 @@ impl Overview {
         }
     }
 
-    /// Whether anything of the journal is not there any more that was once written, a torn end excepted.
+    /// Whether any segment is damaged or missing. A truncated last entry does not count.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         self.tally.damaged_segments > 0 || self.tally.missing_segments > 0
     }
 
-    /// Turns of one core.
+    /// The number of steps of one core.
     #[must_use]
     pub fn turns(&self, part: Part) -> u64 {
         self.tally.turns.get(&part).copied().unwrap_or_default()
     }
 }
 
-/// Which segments are missing, in words.
+/// Describes a range of missing segments.
 #[must_use]
 pub fn missing(numbers: &RangeInclusive<u64>) -> String {
     match (numbers.start(), numbers.end()) {
@@ -139,12 +139,12 @@ pub fn missing(numbers: &RangeInclusive<u64>) -> String {
     }
 }
 
-/// What was passed over, in words.
+/// Describes the fields and values that were skipped as unknown.
 #[must_use]
 pub fn not_understood(skipped: &Skipped) -> String {
     let names: Vec<String> = skipped.names.iter().map(|(name, times)| format!("{name} ({times})")).collect();
     format!(
-        "another build wrote {} fields and {} values that this one passes over: {}",
+        "skipped {} fields and {} values that another build wrote: {}",
         skipped.fields,
         skipped.values,
         names.join("; ")

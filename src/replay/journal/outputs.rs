@@ -1,14 +1,14 @@
-//! Inputs and outputs in a few words.
+//! Abbreviates core inputs and outputs for reports.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Write as _};
 
 use crate::journal::Said;
 
-/// Characters of a value in short at most.
+/// The most characters in an abbreviated value.
 const SHORT: usize = 88;
 
-/// The beginning of what `Debug` makes of a value; no more of it is made than that.
+/// The start of a value's `Debug` output. Formatting stops at the limit.
 pub(super) fn short(value: &impl Debug) -> String {
     cut(value, SHORT)
 }
@@ -21,7 +21,7 @@ fn cut(value: &impl Debug, most: usize) -> String {
     text.text
 }
 
-/// Takes so many characters and then no more.
+/// A writer that fails once it has accepted `left` characters.
 struct Cut {
     text: String,
     left: usize,
@@ -37,7 +37,7 @@ impl fmt::Write for Cut {
     }
 }
 
-/// How many outputs there are of each kind.
+/// Counts the outputs by kind.
 pub(super) fn kinds(outputs: &[impl Debug]) -> BTreeMap<String, u64> {
     let mut kinds = BTreeMap::new();
     for output in outputs {
@@ -48,7 +48,7 @@ pub(super) fn kinds(outputs: &[impl Debug]) -> BTreeMap<String, u64> {
     kinds
 }
 
-/// What a said output is about.
+/// A short description of a recorded output.
 pub(super) fn name(said: &Said) -> String {
     match said {
         Said::Decided(record) => match &record.request_id {

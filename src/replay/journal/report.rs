@@ -1,4 +1,4 @@
-//! What came of playing a history's journals again.
+//! Verifies a whole history, and reports the results by incarnation and core.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -14,59 +14,58 @@ use super::note::Overview;
 use super::verify::Verifier;
 use crate::journal::Part;
 
-/// What came of one core.
+/// The verification result for one core.
 #[derive(Clone, Debug, Serialize)]
 pub struct CoreReport {
-    /// Which core.
+    /// The core.
     pub part: Part,
-    /// Its turns.
+    /// The number of steps.
     pub turns: u64,
-    /// Those that came out as recorded. Of a turn that another build wrote only what was said is compared,
-    /// in the fields that both have.
+    /// Steps that replayed as recorded. For another build's steps, only the recorded outputs are compared, in the
+    /// fields that both builds have.
     pub verified: u64,
-    /// Turns that another build wrote, and in which today's rules say something else. After one the core
-    /// goes on from its next snapshot.
+    /// Steps of another build in which this build's rules diverge. The core then resumes from its next snapshot.
     pub departures: u64,
-    /// Those that nobody can verify, and why.
+    /// Steps that cannot be verified, by reason.
     pub not_verifiable: BTreeMap<Lost, u64>,
-    /// Snapshots that the running core was compared with and had the same.
+    /// Snapshots that matched the running core.
     pub snapshots_compared: u64,
-    /// Turns and snapshots that came out otherwise. After one the core goes on from its next snapshot.
+    /// Steps and snapshots that differed from the recording. The core then resumes from its next snapshot.
     pub differences: u64,
-    /// The first of them.
+    /// The first difference.
     pub first_difference: Option<Difference>,
 }
 
-/// What came of one life.
+/// The verification result for one incarnation.
 #[derive(Clone, Debug, Serialize)]
 pub struct LifeReport {
-    /// What is there.
+    /// A summary of the journal's content.
     #[serde(flatten)]
     pub overview: Overview,
     /// Its cores: health, policy, ledger, mesh.
     pub cores: Vec<CoreReport>,
-    /// BLAKE3 of all outputs that the replay gave, in order, in hexadecimal.
+    /// The BLAKE3 hash of all replayed outputs in order, in hexadecimal.
     pub hash: String,
 }
 
-/// What came of a history.
+/// The verification result for a history.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Its lives, by node and generation.
+    /// The incarnations, ordered by node and generation.
     pub lives: Vec<LifeReport>,
-    /// Files of which nobody knows where they belong.
+    /// Files that cannot be assigned to an incarnation.
     pub strays: Vec<StrayReport>,
-    /// BLAKE3 of all lives' hashes, in hexadecimal. Two programs, or two runs of one, that gave the same
-    /// outputs throughout have the same.
+    /// The BLAKE3 hash of all incarnations' hashes, in hexadecimal. Equal for any two runs or builds that produce the
+    /// same outputs.
     pub hash: String,
 }
 
-/// A file that is damaged so early that nobody knows where it belongs.
+/// A file that is too damaged to be assigned to an incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct StrayReport {
-    /// Which.
+    /// The file's path.
     pub file: PathBuf,
-    /// What is wrong.
+    /// The error message.
     pub error: String,
 }
 
@@ -84,7 +83,7 @@ impl CoreReport {
         }
     }
 
-    /// Turns that nobody can verify.
+    /// The number of steps that cannot be verified.
     #[must_use]
     pub fn unverifiable(&self) -> u64 {
         self.not_verifiable.values().sum()
@@ -92,7 +91,7 @@ impl CoreReport {
 }
 
 impl LifeReport {
-    /// Turns and snapshots of all cores that came out otherwise.
+    /// The number of steps and snapshots that differed, over all cores.
     #[must_use]
     pub fn differences(&self) -> u64 {
         self.cores.iter().map(|core| core.differences).sum()
@@ -100,26 +99,26 @@ impl LifeReport {
 }
 
 impl Report {
-    /// Turns and snapshots that came out otherwise.
+    /// The number of steps and snapshots that differed.
     #[must_use]
     pub fn differences(&self) -> u64 {
         self.lives.iter().map(LifeReport::differences).sum()
     }
 
-    /// Turns that came out as recorded.
+    /// The number of steps that replayed as recorded.
     #[must_use]
     pub fn verified(&self) -> u64 {
         self.lives.iter().flat_map(|life| &life.cores).map(|core| core.verified).sum()
     }
 
-    /// Turns that nobody can verify.
+    /// The number of steps that cannot be verified.
     #[must_use]
     pub fn unverifiable(&self) -> u64 {
         self.lives.iter().flat_map(|life| &life.cores).map(CoreReport::unverifiable).sum()
     }
 
-    /// Whether anything that was written is not there any more, torn ends excepted; or a core takes turns
-    /// without the snapshot that stands in every segment before all that is younger than it.
+    /// Whether recorded data is damaged or missing, apart from truncated last entries; or a core has steps without the
+    /// snapshot that must precede them in every segment.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         let no_snapshot = |core: &CoreReport| core.not_verifiable.contains_key(&Lost::NoSnapshot);
@@ -127,13 +126,13 @@ impl Report {
         !self.strays.is_empty() || self.lives.iter().any(damaged)
     }
 
-    /// Turns of other builds in which today's rules say something else.
+    /// The number of other builds' steps in which this build's rules diverge.
     #[must_use]
     pub fn departures(&self) -> u64 {
         self.lives.iter().flat_map(|life| &life.cores).map(|core| core.departures).sum()
     }
 
-    /// Whether all of it was written by this very build.
+    /// Whether this build wrote every segment.
     #[must_use]
     pub fn is_of_this_build(&self) -> bool {
         self.lives.iter().flat_map(|life| &life.overview.tally.builds).all(|build| build == crate::BUILD)
@@ -145,7 +144,7 @@ impl Report {
         self.lives.iter().map(|life| life.overview.tally.other_formats).sum()
     }
 
-    /// Whether all came out as recorded, and nothing in between was missing or damaged.
+    /// Whether everything replayed as recorded, with nothing missing or damaged.
     #[must_use]
     pub fn is_identical(&self) -> bool {
         self.differences() == 0 && self.departures() == 0 && self.other_formats() == 0 && !self.is_damaged()
@@ -153,8 +152,8 @@ impl Report {
 }
 
 impl History {
-    /// Plays every life again, one after the other. `heard` is told after each item how many of the
-    /// history's [bytes](Self::bytes) lie behind.
+    /// Replays each incarnation in turn. `heard` is a progress callback: for each item it gets how many of the
+    /// history's [bytes](Self::bytes) have been read.
     pub fn verify(&self, mut heard: impl FnMut(u64)) -> Report {
         let mut hash = blake3::Hasher::new();
         let mut before = 0;
@@ -173,7 +172,7 @@ impl History {
         Report { lives: verified, strays: self.stray_reports(), hash: hash.finalize().to_hex().to_string() }
     }
 
-    /// Hands out every item of every life, life by life, until `take` breaks off. `heard` as in
+    /// Passes every item to `take`, one incarnation after another, until it breaks. `heard` reports progress as in
     /// [`verify`](Self::verify).
     pub fn each_item(&self, mut heard: impl FnMut(u64), mut take: impl FnMut(&Life, Item) -> ControlFlow<()>) {
         let mut before = 0;
@@ -185,7 +184,7 @@ impl History {
         }
     }
 
-    /// Counts what is there without playing it. `heard` as in [`verify`](Self::verify).
+    /// Summarises each incarnation without replaying it. `heard` reports progress as in [`verify`](Self::verify).
     pub fn overviews(&self, mut heard: impl FnMut(u64)) -> Vec<Overview> {
         let mut before = 0;
         let mut overviews = Vec::new();
@@ -201,7 +200,7 @@ impl History {
         overviews
     }
 
-    /// The files of which nobody knows where they belong, in words.
+    /// Reports the files that cannot be assigned to an incarnation.
     #[must_use]
     pub fn stray_reports(&self) -> Vec<StrayReport> {
         let report = |stray: &super::Stray| StrayReport { file: stray.path.clone(), error: stray.error.to_string() };
@@ -209,7 +208,7 @@ impl History {
     }
 }
 
-/// Gives every item of a life to `take` until that breaks off, and says how many bytes lie behind.
+/// Passes an incarnation's items to `take` until it breaks, and reports the bytes read to `heard`.
 fn each(
     life: &Life,
     before: u64,

@@ -1,4 +1,4 @@
-//! What is there, counted.
+//! Counts the segments, steps and decisions in an incarnation's journal.
 
 use std::collections::BTreeMap;
 
@@ -9,37 +9,37 @@ use super::life::{Item, What};
 use crate::journal::{Entry, Header, Part, Said, Skipped, Unknown};
 use crate::model::Outcome;
 
-/// Classes counted by name at most; further ones are counted as `other`.
+/// The most classes counted by name; the rest are counted as `other`.
 const MAX_CLASSES: usize = 1_024;
 
-/// What is there of one life, counted.
+/// Counts for one incarnation's journal.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Tally {
-    /// Segments of which at least the head can be read.
+    /// Segments with a readable header.
     pub segments: u64,
     /// The number of the first of them.
     pub first_segment: Option<u64>,
     /// The number of the last.
     pub last_segment: Option<u64>,
-    /// The programs that wrote them: versions, in order of their first segments.
+    /// The builds that wrote the segments, in order of appearance.
     pub builds: Vec<String>,
     /// When the first segment was opened, in milliseconds since the Unix epoch.
     pub from_ms: Option<u64>,
-    /// When the last entry was written, on the life's [axis](Axis).
+    /// When the last entry was written, on the incarnation's [axis](Axis).
     pub to_ms: Option<u64>,
-    /// Turns of each core.
+    /// Steps of each core.
     pub turns: BTreeMap<Part, u64>,
-    /// Decisions.
+    /// The number of decisions.
     pub decisions: u64,
     /// Decisions by class and outcome.
     pub outcomes: BTreeMap<String, BTreeMap<Outcome, u64>>,
-    /// Gaps.
+    /// Gaps in the recording.
     pub gaps: u64,
-    /// Turns that were not written because of them.
+    /// Steps lost in those gaps.
     pub lost_turns: u64,
     /// Segments that are missing between others.
     pub missing_segments: u64,
-    /// Segments that cannot be read to their end; a torn end of the newest one is none of them.
+    /// Segments that cannot be read to their end, not counting a truncated last entry of the newest.
     pub damaged_segments: u64,
     /// Segments of a format that this version does not read.
     pub other_formats: u64,
@@ -47,22 +47,22 @@ pub struct Tally {
     pub torn_end: bool,
     /// Cores that panicked.
     pub panics: u64,
-    /// Whether the life ended in order.
+    /// Whether the agent shut down cleanly.
     pub closed: bool,
-    /// What this build does not understand of it, for a later one wrote it.
+    /// Fields and values from a later build that this build skipped.
     pub skipped: Skipped,
     #[serde(skip)]
     axis: Option<Axis>,
 }
 
 impl Tally {
-    /// The life's axis of time, as far as it is known by now.
+    /// The incarnation's time axis; the default until a segment header has been seen.
     #[must_use]
     pub fn axis(&self) -> Axis {
         self.axis.unwrap_or_default()
     }
 
-    /// Counts one item of the life; they come in order.
+    /// Counts the incarnation's next item. Items must be given in order.
     pub fn take(&mut self, item: &Item) {
         match &item.what {
             What::Segment(header) => self.segment(header),
@@ -99,7 +99,7 @@ impl Tally {
             Entry::Snapshot(_) => {}
             Entry::Turn(turn) => self.turn(Some(turn.input.part()), &turn.said),
             Entry::Unknown(Unknown { panicked: true, .. }) => self.panics += 1,
-            // Without a time it was a snapshot.
+            // An entry without a time was a snapshot.
             Entry::Unknown(Unknown { part, now, said, .. }) => self.turn(now.map(|_| *part), said),
             Entry::Gap(gap) => {
                 self.gaps += 1;

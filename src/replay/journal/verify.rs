@@ -1,4 +1,4 @@
-//! One life, played again.
+//! Verifies one incarnation's journal by replaying its four cores.
 
 use super::axis::Axis;
 use super::follow::{Lost, Track};
@@ -12,11 +12,10 @@ use crate::mesh::MeshCore;
 use crate::model::{Generation, NodeName};
 use crate::policy::CostedPolicy;
 
-/// Plays the tapes of one life's cores again and compares every turn with what was recorded.
+/// Replays the recorded inputs of one incarnation's cores and compares every step with the recording.
 ///
-/// A core goes on from its snapshots. Where turns are missing before it, or it came out otherwise, it
-/// waits for its next one, and its turns until then count as not verifiable. Where a snapshot comes
-/// while a core runs, the two are compared.
+/// Each core is restored from a snapshot. After missing steps or a difference, its steps count as not verifiable until
+/// its next snapshot. A snapshot that arrives while the core is running is compared with the core's state.
 pub struct Verifier {
     overview: Overview,
     health: Track<HealthCore>,
@@ -27,7 +26,7 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// Nothing of this life has been played yet.
+    /// Creates a verifier for one incarnation.
     #[must_use]
     pub fn new(node: NodeName, generation: Generation) -> Self {
         let mut hash = blake3::Hasher::new();
@@ -42,7 +41,7 @@ impl Verifier {
         }
     }
 
-    /// Takes one item of the life; they come in order.
+    /// Processes the incarnation's next item. Items must be given in order.
     pub fn take(&mut self, item: Item) {
         self.overview.take(&item);
         let axis = self.overview.tally.axis();
@@ -64,7 +63,7 @@ impl Verifier {
                     self.overview.note(Noted::OtherRules, &place, departure);
                 }
             }
-            // Nobody knows what the core is after it.
+            // The core's state after an unknown entry is unknown too.
             What::Entry(Entry::Unknown(unknown)) => self.lose(unknown.part, Lost::NotUnderstood),
             What::Skipped(_) => {}
             What::Entry(Entry::Gap(gap)) => self.lose(gap.part, Lost::Gap),
@@ -73,7 +72,7 @@ impl Verifier {
         }
     }
 
-    /// What came of it.
+    /// Returns the incarnation's report.
     #[must_use]
     pub fn finish(self) -> LifeReport {
         LifeReport {
@@ -107,7 +106,7 @@ impl Verifier {
         let known = self.overview.notes.iter().any(|note| note.noted == Noted::MeshRunning);
         if part == Part::Mesh && !goes_on && !known {
             let text =
-                "the mesh of this life cannot be verified from here on: a mesh core that has run has no snapshot";
+                "the mesh core cannot be verified from here on: it has a snapshot only at the start of an incarnation";
             self.overview.note(Noted::MeshRunning, place, text.to_owned());
         }
     }

@@ -1,5 +1,4 @@
-//! Requests that were tried and of which something is still to be learned: what was decided for
-//! them then, and how the paths did that they would have used.
+//! Holds replayed requests while they wait for their recorded decision and for the next probe of each chosen path.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,10 +11,10 @@ use crate::model::{PathId, Reason, RequestId, WorkloadName};
 use crate::policy::record::DecisionRecord;
 use crate::policy::select::Skipped;
 
-/// How long a request waits for that, in milliseconds: longer than a decision with all its leases
-/// takes, and than any probe interval that suits a decision.
+/// The time that a request waits, in milliseconds. Longer than a decision with all its leases, and than any practical
+/// probe interval.
 const WAIT_MS: u64 = 5_000;
-/// Requests that wait at most; beyond it the oldest learns no more.
+/// The most requests waiting. Beyond this, the oldest is closed early.
 const MAX_WAITING: usize = 65_536;
 
 /// A request, and what each chooser chose for it.
@@ -23,63 +22,61 @@ const MAX_WAITING: usize = 65_536;
 pub(super) struct Tried {
     pub(super) at: Now,
     pub(super) request_id: RequestId,
-    /// Decided by the recorded rules, and by the changed ones.
+    /// The decision under the recorded rules.
     pub(super) seam: Arc<DecisionRecord>,
-    /// Where the changed rules refuse the question itself, why.
+    /// The decision under the changed rules, or their reason for refusing the request as invalid.
     pub(super) changed: Option<Result<Arc<DecisionRecord>, String>>,
     pub(super) choices: Vec<(Chooser, Option<PathId>)>,
 }
 
-/// How a path did after a choice.
+/// The result of a path's next probe after a choice.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Observed {
-    /// The next probe took so long, in milliseconds.
+    /// The probe's latency, in milliseconds.
     Took(f64),
     /// The next probe was lost.
     Lost,
 }
 
-/// A request of which nothing more is learned.
+/// A request with the results collected for it.
 #[derive(Debug)]
 pub(super) struct Closed {
     pub(super) tried: Tried,
-    /// The decisions that were recorded, attempt by attempt.
+    /// The recorded decisions, one per attempt.
     pub(super) recorded: Vec<Arc<DecisionRecord>>,
     observed: Vec<(PathId, Observed)>,
 }
 
-/// A request for which the changed rules choose otherwise.
+/// A request for which the changed rules choose differently.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Change {
     /// When it was decided, in milliseconds since the Unix epoch.
     pub at: u64,
-    /// The request.
+    /// The request's id.
     pub request_id: RequestId,
-    /// Its class.
+    /// The request's class.
     pub workload: WorkloadName,
     /// What the recorded rules choose; none if nothing.
     pub from: Option<String>,
     /// What the changed rules choose; none if nothing.
     pub to: Option<String>,
-    /// What the changed rules say of what was chosen before, and the recorded ones of what is now, in
-    /// words and with the codes. Where the changed rules refuse the question itself, why.
+    /// The changed rules' verdict on the old choice and the recorded rules' verdict on the new one, as text with reason
+    /// codes. If the changed rules refuse the request as invalid, their reason.
     pub why: String,
-    /// The rule by which the changed rules judge what was chosen before; none if nothing was, or it is
-    /// no candidate.
+    /// The changed rules' verdict on `from`; `None` if there was no choice, or it is not a candidate.
     pub now: Option<Rule>,
-    /// The rule by which the recorded rules judged what is chosen now; none as above.
+    /// The recorded rules' verdict on `to`; `None` in the same cases.
     pub then: Option<Rule>,
-    /// Another choice had differed before it in the same life: the history would have been another
-    /// one.
+    /// Whether an earlier choice in the same incarnation had changed, so that the real history would have differed.
     pub estimate: bool,
 }
 
-/// What rules say of one candidate, as codes.
+/// The verdict on one candidate, as reason codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Rule {
-    /// Why it is admissible, or why not.
+    /// The reason why it is admissible or not.
     pub code: Reason,
-    /// What it was worse in than the chosen one, where it was admissible and not chosen.
+    /// The criterion on which it lost, if it was admissible but not chosen.
     pub skipped_reason: Option<Skipped>,
 }
 
@@ -88,19 +85,19 @@ pub struct Rule {
 pub struct Explained {
     /// When it was decided, in milliseconds since the Unix epoch.
     pub at: u64,
-    /// As recorded, attempt by attempt.
+    /// The recorded decisions, one per attempt.
     pub recorded: Vec<Arc<DecisionRecord>>,
     /// The first choice under the recorded rules.
     pub seam: Arc<DecisionRecord>,
-    /// The first choice under the changed rules, where there are any and they do not refuse the question.
+    /// The first choice under the changed rules, if there are any and they accept the request as valid.
     pub changed: Option<Arc<DecisionRecord>>,
-    /// Why they do.
+    /// The changed rules' reason for refusing the request as invalid.
     pub refused: Option<String>,
-    /// What the other policies choose of the candidates.
+    /// The baseline policies' choices.
     pub others: Vec<Choice>,
 }
 
-/// What one policy chooses.
+/// One policy's choice.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Choice {
     /// The policy.
@@ -109,15 +106,15 @@ pub struct Choice {
     pub path: Option<String>,
 }
 
-/// The requests that wait, the oldest first.
+/// The waiting requests, oldest first.
 #[derive(Default)]
 pub(super) struct Book {
     now: Now,
     waiting: VecDeque<Closed>,
-    /// The number of the first of them.
+    /// The sequence number of the oldest waiting request.
     first: u64,
     numbers: BTreeMap<RequestId, u64>,
-    /// Who waits for the next probe of a path.
+    /// The requests waiting for each path's next probe.
     on_path: BTreeMap<PathId, VecDeque<u64>>,
 }
 
@@ -148,7 +145,7 @@ impl Book {
         self.waiting.push_back(Closed { tried, recorded: Vec::new(), observed: Vec::new() });
     }
 
-    /// What was decided then.
+    /// Attaches a recorded decision to its request.
     pub(super) fn decided(&mut self, record: Arc<DecisionRecord>) {
         let number = record.request_id.as_ref().and_then(|id| self.numbers.get(id)).copied();
         if let Some(waiting) = number.and_then(|number| self.waiting.get_mut((number - self.first) as usize)) {
@@ -163,7 +160,7 @@ impl Book {
         }
     }
 
-    /// How a path did; names everyone whose choice it was, once for every request.
+    /// Records a probe's result, and returns the choosers that picked the path, once per request.
     pub(super) fn observe(&mut self, path: &PathId, observed: Observed) -> Vec<Chooser> {
         let mut told = Vec::new();
         for number in self.on_path.remove(path).unwrap_or_default() {
@@ -176,7 +173,7 @@ impl Book {
         told
     }
 
-    /// The oldest request if it need not wait any longer at `now`; any at the end.
+    /// Removes the oldest request if its wait is over at `now`, or unconditionally if `now` is `None`.
     pub(super) fn close(&mut self, now: Option<Now>) -> Option<Closed> {
         let oldest = self.waiting.front()?;
         let waits = now.is_some_and(|now| now.mono.ms_since(oldest.tried.at.mono) < WAIT_MS);
@@ -192,7 +189,7 @@ impl Book {
 }
 
 impl Book {
-    /// Nobody waits any more for what a path shows on behalf of this request or of earlier ones.
+    /// Removes this request and earlier ones from the wait lists of its paths.
     fn forget_paths(&mut self, closed: &Closed) {
         let chosen = closed.recorded.first().and_then(|record| record.chosen.as_ref()?.path.as_ref());
         for path in closed.tried.choices.iter().filter_map(|(_, path)| path.as_ref()).chain(chosen) {
@@ -264,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_is_never_probed_keeps_nobody_beyond_the_wait() {
+    fn requests_on_an_unprobed_path_are_closed_after_the_wait() {
         let path: PathId = "p0>d0/r0/quic".parse().unwrap();
         let mut book = Book::default();
         for ms in 0..20_000 {
@@ -277,11 +274,11 @@ mod tests {
     }
 
     #[test]
-    fn the_next_probe_of_a_path_tells_each_request_once_also_one_whose_recorded_choice_came_late() {
+    fn a_probe_reaches_each_request_once_even_if_its_decision_came_late() {
         let (own, recorded): (PathId, PathId) = ("p0>d0/r0/quic".parse().unwrap(), "p0>d1/r0/quic".parse().unwrap());
         let mut book = Book::default();
         let ids: Vec<RequestId> = (0..3).map(|ms| ask(&mut book, ms, &[&own])).collect();
-        // Decided in another order than asked.
+        // Decisions arrive out of request order.
         for id in [&ids[2], &ids[0], &ids[0]] {
             let mut record = (*record(Some(&recorded))).clone();
             record.request_id = Some(id.clone());

@@ -1,4 +1,4 @@
-//! Another traffic on a recorded history: the requests of a trace in place of the recorded ones.
+//! Replaces a journal's recorded requests with those of a trace.
 
 use std::iter::Peekable;
 use std::path::PathBuf;
@@ -11,37 +11,37 @@ use crate::model::RequestId;
 use crate::policy;
 use crate::trace::{Arrival, TraceError, TraceReader, Traffic};
 
-/// A trace, and how it becomes requests. Each life that routes is asked all of it, from when it
-/// knows enough to answer.
+/// A trace to import. Each incarnation that routes gets the trace from its start, once it knows a path and a host's
+/// load.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Import {
-    /// The trace, of any [`TraceFormat`](crate::trace::TraceFormat), by content.
+    /// The trace file, in any [`TraceFormat`](crate::trace::TraceFormat). The format is detected from the content.
     pub trace: PathBuf,
-    /// What becomes of its lines.
+    /// The mapping from trace lines to requests.
     pub traffic: Traffic,
 }
 
-/// How far the trace came.
+/// Counts for an imported trace.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Imported {
-    /// Lives that were asked.
+    /// Incarnations on which the trace was replayed.
     pub lives: u64,
-    /// Of them those that ended before the trace did.
+    /// Incarnations whose journal ended before the trace did.
     pub cut_short: u64,
-    /// Questions that were refused as such: too large, or of a class that is not there.
+    /// Requests refused as invalid: too large, or of an unknown class.
     pub refused: u64,
-    /// Why the first of them was.
+    /// The reason for the first refusal.
     pub first_refusal: Option<String>,
 }
 
-/// What is still to be asked of one life.
+/// The trace's remaining requests for one incarnation.
 pub(super) struct Stream {
     began: Now,
     number: u64,
     arrivals: Arrivals,
 }
 
-/// A trace's requests, of which the first can be read.
+/// A trace's requests. The first has been checked to be readable.
 pub(super) type Arrivals = Peekable<Box<dyn Iterator<Item = Result<Arrival, TraceError>> + Send>>;
 
 impl Import {
@@ -60,7 +60,7 @@ impl Stream {
         Self { began, number: 0, arrivals }
     }
 
-    /// The next request that has come by `now`.
+    /// The next request that has arrived by `now`.
     pub(super) fn next(&mut self, now: Now) -> Result<Option<(Now, policy::Input)>, TraceError> {
         let due = |arrival: &Result<Arrival, TraceError>| {
             arrival.as_ref().map_or(true, |arrival| self.began.mono.0.saturating_add(nanos(arrival)) <= now.mono.0)
@@ -74,19 +74,19 @@ impl Stream {
         Ok(self.name().map(|request_id| (at, question(arrival, self.number, request_id))))
     }
 
-    /// Whether the trace goes on.
+    /// Whether any requests remain.
     pub(super) fn is_left(&mut self) -> bool {
         self.arrivals.peek().is_some()
     }
 
-    /// "trace-" and the request's place in the trace, from 1.
+    /// `trace-` and the request's position in the trace, from 1.
     fn name(&self) -> Option<RequestId> {
         format!("trace-{}", self.number).parse().ok()
     }
 }
 
 fn nanos(arrival: &Arrival) -> u64 {
-    // A float beyond the range becomes the range's end.
+    // The cast saturates.
     (arrival.at_ms * 1e6) as u64
 }
 

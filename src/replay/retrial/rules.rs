@@ -1,4 +1,4 @@
-//! Other rules than those that decided.
+//! Overrides for the recorded rules in a retrial.
 
 use std::sync::Arc;
 
@@ -12,25 +12,25 @@ use crate::{health, policy};
 /// One threshold that is changed.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct ThresholdChange {
-    /// Its name.
+    /// The threshold's name.
     pub name: &'static str,
-    /// What held.
+    /// The recorded value.
     pub recorded: f64,
-    /// What is tried.
+    /// The value under the changed rules.
     pub changed: f64,
 }
 
-/// What is changed of the rules that decided; what is none stays as it was.
+/// Changes to the recorded rules. A field that is `None` stays as recorded.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rules {
-    /// Which set of rules decides. Without thresholds its own hold.
+    /// The profile. If it differs from the recorded one, thresholds start from its defaults.
     pub profile: Option<Profile>,
-    /// Their numbers: those named, or all.
+    /// Threshold values: those in `named` apply, or all if that is `None`.
     pub thresholds: Option<Thresholds>,
-    /// Only these thresholds are changed; all if none.
+    /// The thresholds to change; `None` changes all.
     pub named: Option<Vec<&'static str>>,
-    /// The classes: these take the place of the recorded ones of their names, or of all of them. In the latter
-    /// case a request of a class that is not among them is refused.
+    /// Classes. With `named`, each replaces the recorded class of the same name. Without it they replace all recorded
+    /// classes, and a request of any other class is refused.
     pub workloads: Option<Vec<Arc<Workload>>>,
     /// The share of a pool that may be excluded, in [0, 1].
     pub max_excluded_fraction: Option<f64>,
@@ -70,7 +70,7 @@ impl Rules {
             (Some(thresholds), None) => thresholds.clone(),
             (Some(thresholds), Some(names)) => {
                 for field in names.iter().filter_map(|name| ThresholdField::named(name)) {
-                    // Within its range: the thresholds were validated as a whole.
+                    // Cannot fail: the thresholds were validated as a whole.
                     let _ = field.set(&mut base, field.get(thresholds));
                 }
                 base
@@ -89,7 +89,7 @@ impl Rules {
         kept.chain(workloads.iter().cloned()).collect()
     }
 
-    /// The thresholds that differ, of those that held.
+    /// The thresholds that differ from the recorded ones.
     pub(super) fn changes(&self, recorded: &policy::Settings) -> Vec<ThresholdChange> {
         let changed = self.policy(recorded.clone()).thresholds;
         let both = |field: &ThresholdField| (field.get(&recorded.thresholds), field.get(&changed));

@@ -1,13 +1,13 @@
-//! Latencies in bounded memory.
+//! A latency histogram with logarithmic buckets, for quantiles in bounded memory.
 
 use std::collections::BTreeMap;
 
 /// Buckets for every doubling: each is 2.2 % wide.
 const BUCKETS_PER_DOUBLING: f64 = 32.0;
-/// Nothing is told apart below a microsecond.
+/// Latencies below a microsecond share one bucket.
 const MIN_MS: f64 = 0.001;
 
-/// How many samples had which latency, to 2.2 %.
+/// A latency histogram with a resolution of 2.2 %.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Spread {
     buckets: BTreeMap<i32, u64>,
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_are_right_to_their_buckets() {
+    fn quantiles_are_accurate_to_one_bucket() {
         let mut spread = Spread::default();
         assert_eq!(spread.quantile(0.5), None);
         (1..=1000).for_each(|ms| spread.add(f64::from(ms)));

@@ -1,4 +1,4 @@
-//! What is counted of each chooser.
+//! Counts a retrial's results by chooser and class.
 
 use std::collections::BTreeMap;
 
@@ -12,35 +12,34 @@ use crate::policy::explain::explain_candidate;
 use crate::policy::record::DecisionRecord;
 use crate::replay::summary::{is_strict, is_tolerant, percent};
 
-/// What came of one chooser's choices. States are those of the recorded rules, for all choosers
-/// alike.
+/// One chooser's results. Path states follow the recorded rules for every chooser.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Row {
-    /// Who chose.
+    /// The source of the choices.
     pub chooser: Chooser,
-    /// Requests in all.
+    /// All requests.
     pub requests: u64,
     /// Requests for which nothing was chosen.
     pub refused: u64,
-    /// Requests for which it chose otherwise than the recorded rules do.
+    /// Requests for which the choice differs from the recorded rules' first choice.
     pub differs: u64,
     /// Strict requests.
     pub strict: u64,
-    /// Of them those on a HEALTHY path, in percent.
+    /// The percentage of strict requests on a HEALTHY path.
     pub strict_on_healthy_pct: Option<f64>,
     /// Strict requests on a path that is neither HEALTHY nor RESTORED.
     pub strict_on_degraded: u64,
     /// Tolerant requests.
     pub tolerant: u64,
-    /// Of them those on a DEGRADED_USABLE path, in percent.
+    /// The percentage of tolerant requests on a DEGRADED_USABLE path.
     pub tolerant_on_degraded_pct: Option<f64>,
     /// Tolerant requests on a HEALTHY path.
     pub tolerant_on_healthy: u64,
     /// Requests that are neither strict nor tolerant.
     pub neither: u64,
-    /// The median of what the next probe of the chosen path took, in milliseconds, to 2.2 %.
+    /// The median latency of the chosen path's next probe, in milliseconds, to within 2.2 %.
     pub observed_p50_ms: Option<f64>,
-    /// Its 99th percentile.
+    /// The 99th percentile of that latency.
     pub observed_p99_ms: Option<f64>,
     /// Choices of paths whose next probe was lost.
     pub observed_lost: u64,
@@ -48,19 +47,19 @@ pub struct Row {
     pub not_observed: u64,
 }
 
-/// One class's row of one chooser.
+/// One chooser's results for one class.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ClassRow {
     /// The class.
     pub workload: WorkloadName,
-    /// What came of it.
+    /// The results.
     #[serde(flatten)]
     pub row: Row,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Tallies {
-    /// Whether the requests were decided then.
+    /// Whether the requests are the recorded ones.
     recorded: bool,
     rows: BTreeMap<Chooser, Tally>,
     classes: BTreeMap<(WorkloadName, Chooser), Tally>,
@@ -68,7 +67,7 @@ pub(super) struct Tallies {
     as_first_chosen: u64,
     estimates: u64,
     first_change: Option<u64>,
-    /// A choice has differed in this life.
+    /// Whether a choice has changed in this incarnation.
     diverged: bool,
     changes: Vec<Change>,
     changes_left_out: u64,
@@ -77,18 +76,18 @@ pub(super) struct Tallies {
     thresholds: Vec<ThresholdChange>,
 }
 
-/// Thresholds that are said to be changed at most: nodes may have had different ones.
+/// The most threshold changes listed. Nodes may have recorded different values.
 const MAX_THRESHOLDS: usize = 256;
-/// Rows by class and chooser at most.
+/// The most rows by class and chooser.
 const MAX_CLASS_ROWS: usize = 16_384;
 
 impl Tallies {
-    /// `recorded`: the requests were decided then, and one that was not does not count.
+    /// If `recorded`, the requests come from the journal, and those without a recorded decision are left out.
     pub(super) fn new(recorded: bool) -> Self {
         Self { recorded, ..Self::default() }
     }
 
-    /// Notes which thresholds are changed; lives and snapshots repeat one another.
+    /// Adds threshold changes, ignoring repeats from other incarnations and snapshots.
     pub(super) fn changes(&mut self, changes: Vec<ThresholdChange>) {
         for change in changes {
             if self.thresholds.len() < MAX_THRESHOLDS && !self.thresholds.contains(&change) {
@@ -115,7 +114,7 @@ impl Tallies {
         if let Some(changed) = &tried.changed
             && changed.as_deref().ok().and_then(chosen_path) != seam
         {
-            // Lives come one after the other, and overlap in time.
+            // Incarnations are processed in sequence, but may overlap in time.
             self.first_change = Some(self.first_change.map_or(tried.at.wall_ms, |first| first.min(tried.at.wall_ms)));
             match self.changes.len() < MAX_CHANGES {
                 true => self.changes.push(change(closed, changed.as_deref(), self.diverged)),
@@ -221,7 +220,7 @@ impl Tally {
     }
 }
 
-/// The state of a path by the recorded rules, when the request came.
+/// A path's state under the recorded rules when the request arrived.
 fn state_of(closed: &Closed, path: &PathId) -> Option<PathState> {
     let records = std::iter::once(&closed.tried.seam).chain(closed.recorded.first());
     let mut candidates = records.flat_map(|record| &record.candidates);
@@ -251,7 +250,7 @@ fn change(closed: &Closed, changed: Result<&DecisionRecord, &String>, estimate: 
     }
 }
 
-/// What a decision says of a path, in words and as codes.
+/// A decision's verdict on a path, as text and as reason codes.
 fn judged(record: &DecisionRecord, path: &PathId) -> Option<(String, Rule)> {
     let candidate = record.candidates.iter().find(|candidate| candidate.target.path.as_ref() == Some(path))?;
     let rule = Rule { code: candidate.code, skipped_reason: candidate.skipped_reason };

@@ -1,5 +1,4 @@
-//! What one node knew, under the rules that decided or under others: its path health and its view,
-//! fed with what was recorded.
+//! Rebuilds one node's path health and policy state from its journal, under the recorded or the changed rules.
 
 use std::sync::Arc;
 
@@ -13,11 +12,10 @@ use crate::policy::{self, Costs, Policy, RouteProblem};
 /// A decision, or why there is none.
 pub(super) type Answer = Result<Arc<DecisionRecord>, RouteProblem>;
 
-/// One node's knowledge.
+/// One node's health and policy cores.
 ///
-/// Health is judged anew from the recorded samples, and the policy reads what comes of that. What
-/// the node did because of its decisions (leases, transfers) is not done again: a decision here is
-/// a dry run on what was known.
+/// Health is recomputed from the recorded samples and fed to the policy. The effects of the node's decisions (leases,
+/// transfers) are not replayed: every decision here is a dry run.
 pub(super) struct World {
     rules: Rules,
     health: Option<HealthCore>,
@@ -33,7 +31,7 @@ impl World {
         Self { rules, health: None, policy: None, now: Mono::default(), reports, answers }
     }
 
-    /// Begins from a recorded state, unless it knows better already.
+    /// Restores a core from a snapshot, unless that core is already running.
     pub(super) fn begin(&mut self, now: Now, snapshot: &Snapshot) {
         match snapshot {
             Snapshot::Health(snapshot) if self.health.is_none() => {
@@ -58,7 +56,7 @@ impl World {
         }
     }
 
-    /// Forgets a core whose tape is interrupted.
+    /// Drops a core whose recorded inputs have a gap.
     pub(super) fn interrupted(&mut self, part: Part) {
         match part {
             Part::Health => self.health = None,
@@ -83,7 +81,7 @@ impl World {
         self.answers.clear();
     }
 
-    /// Tells the policy what is no question of a request and no answer to one.
+    /// Feeds the policy an input, unless it belongs to an individual request.
     pub(super) fn policy(&mut self, now: Now, input: policy::Input) {
         let now = self.forward(now);
         let Some(core) = &mut self.policy else { return };
@@ -115,8 +113,8 @@ impl World {
         self.answers.clear();
     }
 
-    /// Whether the node has a path of its own and has heard of that and of a host's load: before, it
-    /// has just started, and can only refuse.
+    /// Whether the node has a health report for one of its paths and knows a host's load. Until then it is starting up,
+    /// and can only refuse.
     pub(super) fn routes(&self, now: Now) -> bool {
         let heard = |policy: &Policy| {
             let view = policy.view();
@@ -125,8 +123,7 @@ impl World {
         self.health.is_some() && self.policy.as_ref().is_some_and(heard)
     }
 
-    /// What would be chosen for a question, or why it is refused; none while too little is known to
-    /// answer it.
+    /// Decides a request as a dry run, or returns why it is invalid. `None` while the policy core's state is unknown.
     pub(super) fn decide(&mut self, now: Now, question: &policy::Input, costs: &Costs) -> Option<Answer> {
         let now = self.forward(now);
         let mut question = question.clone();
@@ -142,8 +139,7 @@ impl World {
         })
     }
 
-    /// The turns of different cores reach the journal with microseconds of disorder; a core's time
-    /// never goes back.
+    /// Keeps time monotonic: steps of different cores can reach the journal microseconds out of order.
     fn forward(&mut self, now: Now) -> Now {
         self.now = self.now.max(now.mono);
         Now { mono: self.now, ..now }
