@@ -1,4 +1,4 @@
-//! Policies compared in closed loop: what one chooses is the load that its next choice meets.
+//! Compares routing policies in a closed-loop simulation, where each choice affects the load that later ones see.
 //!
 //! ```text
 //! plan ──▶ requests ──┐         ┌─ agents: Seam's own cores ─┐
@@ -35,21 +35,21 @@ use crate::config::ConfigError;
 use crate::config::plan::{FaultName, Fleet, Plan};
 use crate::trace::{KvModel, TraceError};
 
-/// Why there is no comparison.
+/// An error that prevents a comparison.
 #[derive(Debug, thiserror::Error)]
 pub enum CompareError {
-    /// The plan says what it may not.
+    /// The plan is invalid.
     #[error(transparent)]
     Plan(#[from] ConfigError),
     /// A trace cannot be read.
     #[error(transparent)]
     Trace(#[from] TraceError),
-    /// The plan asks for more than can be simulated, in words.
+    /// The plan exceeds the simulator's limits.
     #[error("{0}")]
     Beyond(String),
 }
 
-/// What all policies meet alike.
+/// One scenario, identical for every policy.
 #[derive(Clone, Copy)]
 struct Case<'a> {
     plan: &'a Plan,
@@ -67,7 +67,7 @@ impl Case<'_> {
     }
 }
 
-/// Runs a plan on `traces`, on every core; `progress` hears how many of how many parts are done.
+/// Runs a plan on `traces`, using every CPU. `progress` gets the number of finished parts and the total.
 ///
 /// # Errors
 /// The plan is not valid, or asks for more than can be simulated.
@@ -95,7 +95,7 @@ pub fn compare<'a>(
     Ok(Results::of(plan, &cases, tallies))
 }
 
-/// What `work` makes of each part, in their order; nothing is begun after a failure.
+/// Runs `work` on all parts in parallel, and returns the results in order. No part starts after a failure.
 fn on_every_core<P: Sync, T: Send + Sync>(
     parts: &[P],
     progress: impl Fn(usize, usize) + Sync,

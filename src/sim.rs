@@ -1,21 +1,20 @@
-//! A whole mesh in virtual time: every node has the real cores, and one queue of events drives them.
+//! A deterministic discrete-event simulation of a whole mesh. Every node runs the real cores, in virtual time.
 //!
 //! ```text
 //!  arrivals ─▶ policy ◀─ reports ─ health ◀─ samples ─ prober, rails
 //!                │  ▲                │                    ▲
-//!           asks │  │ answers        │ paths              │ faults of directed paths
+//!       requests │  │ responses      │ paths              │ faults of directed paths
 //!                ▼  │                ▼                    │
 //!  engines ◀─▶ ledger ── loads ──▶ mesh ◀── network (latency, loss, cuts) ── schedule
 //! ```
 //!
-//! Nothing here reads a clock or draws an unseeded number: the same [`Settings`] and the same calls
-//! give the same run. The wiring is [`host`](crate::host)'s, as an agent's: what a core puts out becomes
-//! another's input: on the same node once its mailbox is read, on another after the network's delay.
+//! Nothing here reads a clock or uses unseeded randomness: the same [`Settings`] and the same calls give the same run.
+//! The cores are wired together by [`host`](crate::host), as in an agent. One core's output becomes another's input
+//! after a mailbox delay on the same node, or after the network's delay on another.
 //!
-//! What is simplified: a process is one thread that runs, is stopped, or is dead; a rail shares its
-//! bandwidth fairly among its transfers; the membership is either the real one
-//! ([`Gossip::Cores`]) or a direct delivery of records with a delay ([`Gossip::Direct`]), which
-//! knows no suspicion, no refutation and no lost rumour.
+//! Simplifications: a process is a single thread that is running, stopped or dead; a rail shares its bandwidth fairly
+//! among its transfers; and membership is either the real protocol ([`Gossip::Cores`]) or direct, delayed delivery of
+//! records ([`Gossip::Direct`]), with no suspicion, refutation or lost rumours.
 
 mod arrivals;
 mod audit;

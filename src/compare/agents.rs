@@ -1,4 +1,4 @@
-//! Seam in a run: its own cores on every host, with probes, gossip and leases.
+//! Seam's side of a comparison: the real cores on every host, with probes, gossip and leases.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use crate::engines::TOKEN_TIME_HOLDS_MS;
 use crate::model::{LeaseId, OnNoAdmissible, Profile, RequestId};
 use crate::sim::{Notice, Settings, Then};
 
-/// Sessions alone limit a decode host.
+/// Large enough that only sessions limit a decode host.
 const KV_BYTES: u64 = 1 << 60;
 
-/// A world of the script's fleet, whose agents have an agent's defaults and the plan's `[policy]`.
+/// Simulator settings for the script's fleet, with an agent's defaults and the plan's `[policy]`.
 pub(super) fn settings(script: &Script<'_>, contender: Contender) -> Settings {
     let (fleet, policy) = (script.case.fleet(), &script.case.plan.policy);
     let mut classes = policy.classes();
@@ -29,7 +29,7 @@ pub(super) fn settings(script: &Script<'_>, contender: Contender) -> Settings {
     settings.policy.workloads = classes.into_iter().map(Arc::new).collect();
     settings.policy.max_excluded_fraction = policy.max_excluded_fraction;
     (settings.policy.max_kv_bytes, settings.policy.transfer_attempts) = (KV_BYTES, ATTEMPTS);
-    // Nobody asks twice under one name.
+    // Request ids are never repeated, so they can expire quickly.
     settings.policy.request_ttl_ms = 1_000;
     (settings.ledger.kv_bytes, settings.ledger.arena_bytes) = (KV_BYTES, None);
     settings.ledger.max_sessions = fleet.max_sessions;
@@ -38,11 +38,11 @@ pub(super) fn settings(script: &Script<'_>, contender: Contender) -> Settings {
 
 #[derive(Default)]
 pub(super) struct Agents {
-    /// The requests whose questions have not come to an end.
+    /// The requests that are being routed or transferred.
     asked: BTreeMap<RequestId, usize>,
-    /// Of the requests that have sessions.
+    /// The lease of each request that has a session.
     leases: BTreeMap<usize, LeaseId>,
-    /// When each engine was last seen to make tokens, and its time for one.
+    /// For each engine: when it was last seen generating, and its time per token.
     token_times_ms: BTreeMap<usize, (f64, f64)>,
 }
 
@@ -81,7 +81,7 @@ impl Router for Agents {
             Notice::Landed(id, lease) => {
                 let is_there = |host: &usize| run.world.name(run.world.decode(*host)) == Some(&lease.node);
                 let Some(host) = (0..run.fleet.decode).find(is_there) else { return };
-                // Bytes land twice where the answer to the first attempt was lost.
+                // A request is delivered twice if the response to its first attempt was lost.
                 match self.asked.remove(&id).filter(|&request| run.landed(request, host)) {
                     Some(request) => _ = self.leases.insert(request, lease),
                     None => run.world.session_ends(run.world.decode(host), lease),
@@ -99,7 +99,7 @@ impl Router for Agents {
 
     fn read(&mut self, run: &mut Run<'_>, host: usize) {
         let (now_ms, Some(engine)) = (run.now_ms(), run.engines.get(host)) else { return };
-        // A mean of the last tokens trails behind: by one reading here.
+        // A real engine's mean over recent tokens lags; model that as one reading's delay.
         let known = self.token_times_ms.get(&host).filter(|(at_ms, _)| now_ms - at_ms < TOKEN_TIME_HOLDS_MS as f64);
         run.world.engine_runs_at(run.world.decode(host), engine.others, known.map(|(_, ms)| *ms));
         if engine.running() > 0 {

@@ -1,8 +1,8 @@
-//! The rivals and the oracle in a run.
+//! The baselines and the oracle in a comparison.
 //!
-//! Each prefill host has a rival of its own, which learns from that host's transfers. In doubt they are favoured:
-//! they know every host's requests exactly and at once, as a quote without its round trip; they know who drains or is
-//! down; and one failed call tells them who is cut off for as long as it is.
+//! Each prefill host has its own baseline instance, which learns from that host's transfers. Where the model is in
+//! doubt, it favours them: they know every host's load exactly and at once, like a quote without the round trip; they
+//! know which hosts are draining or down; and one failed call marks a host as unreachable for exactly as long as it is.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -20,7 +20,7 @@ use crate::policy::decide::Load;
 use crate::rivals::{Ask, Finished, Policy, Rival, Sight};
 use crate::sim::{Notice, Process};
 
-/// A host answers Prequal's probes with the median of so many of its last requests, none older than this.
+/// A host's response to a Prequal probe is the median of this many recent requests, of at most this age in ms.
 const LATELY: (usize, f64) = (3, 30_000.0);
 
 pub(super) struct Balancers {
@@ -29,9 +29,9 @@ pub(super) struct Balancers {
     rivals: Vec<Box<dyn Rival + Send>>,
     names: BTreeMap<Way, String>,
     rng: ChaCha8Rng,
-    /// At each host, for a session.
+    /// The attempts queued for a session at each host.
     waiting: Vec<VecDeque<Attempt>>,
-    /// By the number of their writes.
+    /// The attempts in flight, by write id.
     moving: BTreeMap<u64, Attempt>,
     /// Pairs of hosts that have failed to connect.
     unreached: BTreeSet<(usize, usize)>,
@@ -43,7 +43,7 @@ struct Attempt {
     request: usize,
     way: Way,
     chosen_ms: f64,
-    /// Where those before it failed.
+    /// The paths on which earlier attempts failed.
     failed: Vec<Way>,
 }
 
@@ -52,7 +52,7 @@ impl Balancers {
         let rival =
             if policy == Contender::LeastLoaded { Some(Policy::CapacityOnly) } else { policy.as_str().parse().ok() };
         let seed = run.script.seed << 32;
-        // Whoever takes turns goes by names: hosts that began at the same one would march in step.
+        // Round robin goes by name, so offset the names per host to keep hosts from moving in lockstep.
         let name = |way: &Way| (*way, format!("{}/{}", way.rail, (way.decode + way.prefill) % run.fleet.decode));
         Self {
             policy,
@@ -93,7 +93,7 @@ impl Balancers {
         let first = |prefill| Way { prefill, decode: 0, rail: 0 };
         let own = self.names.range(first(request.prefill)..first(request.prefill + 1));
         let mut ways: Vec<_> = own.filter(|(way, _)| may_try(way)).collect();
-        // Ties fall by chance.
+        // Break ties at random.
         ways.shuffle(&mut self.rng);
         if self.policy == Contender::Oracle {
             return best(run, request, ways.into_iter().map(|(way, _)| *way));
@@ -111,9 +111,9 @@ impl Balancers {
         let mut slowdowns: Vec<f64> =
             lately.filter(|(at_ms, _)| run.now_ms() - at_ms < LATELY.1).map(|(_, its)| *its).collect();
         slowdowns.sort_by(f64::total_cmp);
-        // In whole numbers, so that requests in flight decide among hosts that are well.
+        // Round, so that requests in flight decide among healthy hosts.
         let latency_ms = slowdowns.get(slowdowns.len() / 2).map_or(1.0, |median| libm::round(*median));
-        // Those who wait count too: to a balancer no host is ever full.
+        // Queued requests count as load, and a balancer never sees a host as full.
         let load = Load::of(&Capacity { active_sessions, max_capacity: u32::MAX, soft_fraction: 1.0 });
         Sight { name, state: PathState::Healthy, gfs: 0.0, latency_ms, load }
     }
@@ -122,14 +122,14 @@ impl Balancers {
         self.taken(run, host) >= run.fleet.max_sessions
     }
 
-    /// Those who wait at a host get its free sessions, and their KV moves.
+    /// Gives a host's free sessions to its queued attempts, and starts their transfers.
     fn let_in(&mut self, run: &mut Run<'_>, host: usize) {
         while !self.is_full(run, host)
             && let Some(attempt) = self.waiting.get_mut(host).and_then(VecDeque::pop_front)
         {
             let is_wanted = !run.has_left(attempt.request) && reaches(run, attempt.way);
             let write = run.request(attempt.request).filter(|_| is_wanted).and_then(|request| {
-                // As an agent's: half of what is left, and the last attempt the rest.
+                // As in an agent: half of the remaining budget, and all of it for the last attempt.
                 let deadline_ms = request.budget_ms() >> (attempt.failed.len() as u32 + 1).min(ATTEMPTS - 1);
                 run.world.write(run.paths.get(&attempt.way)?, request.bytes, deadline_ms)
             });
@@ -143,12 +143,12 @@ impl Balancers {
         }
     }
 
-    /// The sender and the receiver learn how long it was until the first token, or until the attempt failed.
+    /// Reports to both ends the time until the first token, or until the attempt failed.
     fn learn(&mut self, run: &Run<'_>, attempt: &Attempt, ok: bool) -> Option<()> {
         let (at_ms, way) = (run.now_ms(), attempt.way);
         let (token_ms, idle_ms) = (run.engines.get(way.decode)?.token_ms(), run.fleet.token_ms(1));
         let elapsed_ms = at_ms - attempt.chosen_ms + token_ms;
-        // Its slowdown is at least that of its tokens, which a quote would tell.
+        // The slowdown is at least that of the engine's tokens, which a quote would reveal.
         let ideal_ms = (run.request(attempt.request)?.wire_ms + idle_ms).min(elapsed_ms * idle_ms / token_ms);
         if self.policy == Contender::Prequal {
             let lately = self.lately.entry((way.decode, way.rail)).or_default();
@@ -205,8 +205,8 @@ fn reaches(run: &Run<'_>, way: Way) -> bool {
     run.world.process(host) == Process::Running && run.world.network().connects_both(way.prefill, host)
 }
 
-/// The oracle's choice: sound hosts and cards if there are any, and of those the earliest first token. It is greedy,
-/// and no bound.
+/// The oracle's choice: the earliest first token, preferring healthy hosts and NICs. It is greedy, so not an upper
+/// bound.
 fn best(run: &Run<'_>, request: &Request, ways: impl Iterator<Item = Way>) -> Option<Way> {
     let judged = ways.filter_map(|way| {
         let gbps = run.world.would_get_gbps(run.paths.get(&way)?, request.bytes);

@@ -1,4 +1,4 @@
-//! The runs of a plan side by side: each cell's means, and differences between policies seed by seed.
+//! Aggregates a plan's runs: each cell's means, and differences between policies paired by seed.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::stats::{Mean, rounded};
 use super::tally::{Measure, Tally, groups};
 use crate::config::plan::{Contender, Plan};
 
-/// The balancers that are deployed, and all that Seam is held against.
+/// The widely deployed balancers, and all baselines that Seam is compared with.
 pub(super) const DEPLOYED: &[Contender] = &[Contender::RoundRobin, Contender::LeastLoaded, Contender::P2cEwma];
 pub(super) const RIVALS: &[Contender] = &[
     Contender::RoundRobin,
@@ -20,10 +20,10 @@ pub(super) const RIVALS: &[Contender] = &[
     Contender::RailMonitor,
 ];
 
-/// A figure for each seed, where it could be measured.
+/// One value per seed, where it could be measured.
 pub(super) type BySeed = Vec<Option<f64>>;
 
-/// Every run of a plan.
+/// The results of every run of a plan.
 pub struct Results<'a> {
     pub(super) plan: &'a Plan,
     pub(super) cases: Vec<Played<'a>>,
@@ -36,7 +36,7 @@ pub(super) struct Played<'a> {
 }
 
 impl<'a> Results<'a> {
-    /// `tallies` has the seeds of one case after those of another.
+    /// `tallies` is ordered by case, then by seed.
     pub(super) fn of(plan: &'a Plan, cases: &[Case<'a>], tallies: Vec<BTreeMap<Contender, Tally>>) -> Self {
         let mut tallies = tallies.into_iter();
         let played = |&case| Played { case, seeds: tallies.by_ref().take(plan.seeds as usize).collect() };
@@ -59,8 +59,8 @@ impl Played<'_> {
         self.seeds.iter().map(|seed| seed.get(&policy)?.get(group)?.get(&measure).copied()).collect()
     }
 
-    /// What is in time under the best of some policies. For odd seeds it is chosen on the even ones and the other way
-    /// round: chosen on the seeds that it is judged by, the luckiest would pass for the best.
+    /// The in-time percentage of the best of several policies, by two-fold cross-validation: the best on even seeds is
+    /// scored on odd ones, and vice versa. Otherwise the luckiest policy would pass for the best.
     pub(super) fn best(&self, among: &[Contender], group: usize) -> BySeed {
         let all: Vec<BySeed> = among.iter().map(|&policy| self.of(policy, group, Measure::InTimePct)).collect();
         let [even, odd] = [1, 0].map(|other| {
@@ -111,7 +111,7 @@ pub(super) fn minus(one: &BySeed, other: &BySeed) -> BySeed {
     one.iter().zip(other).map(|(one, other)| Some((*one)? - (*other)?)).collect()
 }
 
-/// Each seed's mean over several cases, which share its stretch of the trace.
+/// Each seed's mean over several cases, which share that seed's part of the trace.
 pub(super) fn pooled(cases: impl Iterator<Item = BySeed>) -> BySeed {
     let cases: Vec<BySeed> = cases.collect();
     let of = |seed| Mean::of(cases.iter().map(|case| *case.get(seed)?)).map(|mean| mean.value);

@@ -1,18 +1,18 @@
-//! A decode engine: each step gives every session a token, and takes longer the more sessions there are.
+//! A decode engine model: each step gives every session one token, and takes longer with more sessions.
 
 use crate::config::plan::Fleet;
 
-/// What rounding may leave of a session that is over, in tokens.
+/// The rounding tolerance for a finished session, in tokens.
 const CRUMB: f64 = 1e-6;
 
 impl Fleet {
-    /// A sound engine's time for a token of each of so many sessions.
+    /// A healthy engine's time per token at this many sessions.
     pub(super) fn token_ms(&self, sessions: u32) -> f64 {
         self.step_ms + self.session_ms * f64::from(sessions)
     }
 }
 
-/// One engine as it truly is. It is [advanced](Self::advance) before anything of it is changed.
+/// One engine's true state. [Advance](Self::advance) it before changing any field.
 #[derive(Clone, Debug)]
 pub(super) struct Engine {
     fleet: Fleet,
@@ -20,9 +20,9 @@ pub(super) struct Engine {
     pub(super) sessions: Vec<(usize, f64)>,
     /// Sessions of other work.
     pub(super) others: u32,
-    /// Its steps take so many times as long as they should.
+    /// The factor by which its steps are slower than normal.
     pub(super) slowdown: f64,
-    /// It neither drains nor is down.
+    /// Whether it is neither draining nor down.
     pub(super) is_open: bool,
     as_of_ms: f64,
 }
@@ -40,18 +40,18 @@ impl Engine {
         self.fleet.token_ms(self.running()) * self.slowdown
     }
 
-    /// Makes the tokens until now.
+    /// Generates tokens up to `now_ms`.
     pub(super) fn advance(&mut self, now_ms: f64) {
         let made = (now_ms - std::mem::replace(&mut self.as_of_ms, now_ms)) / self.token_ms();
         self.sessions.iter_mut().for_each(|(_, left)| *left -= made);
     }
 
-    /// Takes out the requests that have all their tokens.
+    /// Removes and returns the requests that have all their tokens.
     pub(super) fn done(&mut self) -> Vec<usize> {
         self.sessions.extract_if(.., |(_, left)| *left < CRUMB).map(|(request, _)| request).collect()
     }
 
-    /// When the next session is over, if nothing changes.
+    /// The time at which the next session finishes, if nothing changes.
     pub(super) fn next_ms(&self) -> Option<f64> {
         let fewest = self.sessions.iter().map(|(_, left)| *left).reduce(f64::min)?;
         Some(self.as_of_ms + fewest * self.token_ms())

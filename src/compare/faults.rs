@@ -1,4 +1,4 @@
-//! What goes wrong in a run: each trouble with its true begin, end and place.
+//! The fault schedule of a run: the ground truth of when and where each fault occurs.
 
 use std::ops::Range;
 
@@ -11,14 +11,14 @@ use crate::model::Blame;
 use crate::sim::Fault;
 
 pub(super) const RAILS_BESIDE_A_DEAD_ONE: usize = 4;
-/// Agents have met and proven their paths by then.
+/// Late enough for agents to have joined and proven their paths.
 const FIRST_REQUEST_MS: f64 = 5_000.0;
 const SILENCE_MS: f64 = 30_000.0;
 const FLAP_MS: Range<f64> = 5_000.0..60_000.0;
-/// Between two bursts, how long other work takes the sessions, and how long after that began the requests are ready.
+/// The interval between bursts, how long other work occupies the sessions, and the requests' offset into a burst.
 const BURST_MS: (f64, f64, f64) = (15_000.0, 500.0, 10.0);
 
-/// A path by the numbers of its hosts, each among its kind, and of its rail.
+/// A path, as indexes of its prefill host, decode host and rail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Way {
     pub(super) prefill: usize,
@@ -26,7 +26,7 @@ pub(super) struct Way {
     pub(super) rail: usize,
 }
 
-/// Numbers are those of hosts, each among its kind; shares are what is left of a bandwidth.
+/// An injected fault. Indexes count hosts within their role; shares are the fraction of bandwidth that remains.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Trouble {
     Path(Way, Fault),
@@ -39,14 +39,14 @@ pub(super) enum Trouble {
     Down(usize),
     NoHeadroom,
     NoProbes,
-    /// So many prefill and decode hosts, from the first on, hear only each other.
+    /// The first this many prefill and decode hosts are partitioned from the rest.
     Island(usize, usize),
     /// Other work takes every free session but one.
     Crowd,
 }
 
 impl Trouble {
-    /// Whether a path, or the host that it leads to, is the worse for it.
+    /// Whether the fault affects a path or its destination host.
     pub(super) fn touches(self, way: Way) -> bool {
         match self {
             Self::Path(its, _) => its == way,
@@ -60,7 +60,7 @@ impl Trouble {
         }
     }
 
-    /// Where it should be placed.
+    /// The correct blame for the fault.
     pub(super) fn blame(self) -> Blame {
         match self {
             Self::PathsTo(..) | Self::DecodeCards(..) | Self::SlowEngine(..) | Self::Down(_) => Blame::Destination,
@@ -70,12 +70,12 @@ impl Trouble {
     }
 }
 
-/// The course of one run, in milliseconds since it began.
+/// The schedule of one run, in milliseconds since it began.
 #[derive(Clone, Debug)]
 pub(super) struct Schedule {
-    /// When requests come.
+    /// The period in which requests arrive.
     pub(super) requests: Range<f64>,
-    /// Those count whose KV is ready then.
+    /// The fault period. Only requests whose KV becomes ready in it are measured.
     pub(super) fault: Range<f64>,
     pub(super) troubles: Vec<(Range<f64>, Trouble)>,
 }
@@ -121,12 +121,12 @@ impl Schedule {
         Self { requests: FIRST_REQUEST_MS..end + time.after.as_millis() as f64, fault: begin..end, troubles }
     }
 
-    /// When every prefill host has one request more.
+    /// The times at which every prefill host gets one extra request.
     pub(super) fn bursts_ms(&self) -> impl Iterator<Item = f64> {
         self.troubles.iter().filter(|(_, trouble)| *trouble == Trouble::Crowd).map(|(when, _)| when.start + BURST_MS.2)
     }
 
-    /// The last trouble that touches a path at a time, or did within `grace_ms` before, with its number.
+    /// The last fault that affects a path at `at_ms`, or did within `grace_ms` before, with its index.
     pub(super) fn on(&self, way: Way, at_ms: f64, grace_ms: f64) -> Option<(usize, Trouble)> {
         let troubles = self.troubles.iter().enumerate();
         let present = troubles.filter(|(_, (when, _))| (when.start..when.end + grace_ms).contains(&at_ms));

@@ -1,10 +1,10 @@
-//! What gossip costs and how fast it is: real mesh cores with real signatures, through one course of events.
+//! Measures gossip bandwidth and convergence time, with real mesh cores and signatures, over one fixed scenario.
 //!
 //! ```text
 //! all start at once ─▶ rest ─▶ 1 % loss ─▶ 5 % loss ─▶ a crash ─▶ a partition ─▶ healed
 //! ```
 //!
-//! Every other host says a headroom, as a decode host does. No path is probed, and nobody asks for a lease.
+//! Every second host publishes its load, as a decode host does. There are no probes or lease requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,20 +25,20 @@ use crate::sim::{Action, Gossip, Key, Link, Settings, World};
 const CLUSTER: &str = "seam";
 /// IP, UDP and QUIC around each packet, in bytes.
 const HEADERS: usize = 66;
-/// Times are known to within this.
+/// The resolution of measured times.
 const STEP_MS: u64 = 20;
-/// What has not happened by then is missing from the figures.
+/// The timeout after which a measurement is reported as missing.
 const PATIENCE_MS: u64 = 60_000;
-/// A headroom is said again after the first, and every record once within the second.
+/// The interval at which load is republished, and the period in which every record is refreshed once.
 const AGAIN_MS: (u64, u64) = (24_000, 120_000);
-/// Each loss lasts so long, and so many updates are followed during it.
+/// The duration of each loss phase, and the number of updates tracked in it.
 const LOSSY: (u64, u64) = (15_000, 15);
 const PARTITION_MS: u64 = 8_000;
 
-/// The figures of one mesh by name, each with its unit last; none for what did not happen within a minute.
+/// One mesh's measurements, by name with a unit suffix; `None` for an event that took over a minute.
 pub type Figures = Vec<(&'static str, Option<f64>)>;
 
-/// Measures a mesh of each size, 4 to 1,000 hosts; `progress` hears how many of how many are done.
+/// Measures a mesh of each size, 4 to 1,000 hosts. `progress` gets the number finished and the total.
 ///
 /// # Errors
 /// A size is out of range.
@@ -54,7 +54,7 @@ struct Sent {
     rumours: usize,
     /// Bodies and signatures of the records in exchanges.
     records: usize,
-    /// The rest of those.
+    /// All other bytes of exchanges.
     digests: usize,
 }
 
@@ -63,9 +63,9 @@ struct Watched {
     world: World,
     said: Receiver<(usize, Output)>,
     sent: Sent,
-    /// The appearances of members that anybody took for down, and how many did.
+    /// The number of hosts that declared each member down, by name and renewal count.
     downs: BTreeMap<(NodeName, u64), usize>,
-    /// By revision, which is when it was said: how long it took to each host that has heard it.
+    /// Each update's delay to every host that has received it, keyed by revision, which is its publication time.
     updates: BTreeMap<u64, Vec<f64>>,
 }
 
@@ -85,7 +85,7 @@ impl Watched {
     fn course(mut self) -> Figures {
         let hosts = self.hosts;
         let mut figures = vec![("hosts", Some(hosts as f64)), ("joined_s", self.until(|mesh| mesh.is_whole(hosts)))];
-        // Hosts that have just met go on asking each other for a while.
+        // Hosts keep syncing for a while after they join.
         self.run(5_000);
         figures.extend(self.rest());
         for (loss, keys) in [
@@ -126,12 +126,12 @@ impl Watched {
         .map(|(key, bytes)| (key, Some(bytes as f64 / AGAIN_MS.1 as f64 / self.hosts as f64)))
     }
 
-    /// Seconds until 99 % of the others have an update, the median and the longest; and false downs.
+    /// The median and maximum seconds until 99 % of the other hosts have an update, and the number of false downs.
     fn lossy(&mut self, loss: f64) -> [Option<f64>; 3] {
         self.world.lose_everywhere(loss);
         self.downs.clear();
         let enough = ((self.hosts - 1) * 99).div_ceil(100);
-        // One host says one: a second would overtake its first.
+        // One update per host, because a second would supersede the first.
         let updates = (LOSSY.1 as usize).min(self.hosts / 2);
         for host in 0..updates {
             self.updates.insert(self.world.now_ms(), Vec::new());
@@ -161,7 +161,7 @@ impl Watched {
         self.world.mesh_hears(host, Input::PublishLoad(record));
     }
 
-    /// Each of the first so many hosts knows the others of them, and what they are.
+    /// Whether the first `hosts` hosts all see each other as live and have each other's node records.
     fn is_whole(&self, hosts: usize) -> bool {
         let (cores, names) = (
             || (0..hosts).filter_map(|host| self.world.mesh(host)),
@@ -171,7 +171,7 @@ impl Watched {
             && cores().all(|core| names().all(|name| core.node_record(name).is_some()))
     }
 
-    /// Seconds until it holds.
+    /// Runs until `holds` is true, and returns the elapsed seconds.
     fn until(&mut self, holds: impl Fn(&Self) -> bool) -> Option<f64> {
         for step in 0..PATIENCE_MS / STEP_MS {
             if holds(self) {
@@ -230,10 +230,10 @@ impl Sent {
     }
 }
 
-/// An authority and a key for each host, valid whenever the simulated clock says it is.
+/// Creates a CA and a key for each host, valid at any simulated time.
 fn gossip(hosts: usize) -> Result<Gossip, Box<dyn std::error::Error>> {
     let mut params = CertificateParams::default();
-    // Drawn ones differ in length.
+    // Random serial numbers would vary in length.
     params.serial_number = Some(u64::MAX.into());
     let (mut authority, key) = (params.clone(), KeyPair::generate_for(&PKCS_ED25519)?);
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

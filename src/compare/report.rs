@@ -1,4 +1,4 @@
-//! Results as people read them: tables, a chart, and every cell as CSV.
+//! Renders comparison results as tables, a chart and CSV.
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ use crate::config::plan::{Contender, FaultName, GROUPS, Plan};
 use crate::eval::chart::{Axis, BarChart, BarSeries, ChartError};
 use crate::eval::sheet::{Column, Sheet};
 
-/// The faults of paths and cards.
+/// The faults of paths and NICs.
 const OF_PATHS: [FaultName; 8] = [
     FaultName::Jitter,
     FaultName::SlowPath,
@@ -25,7 +25,7 @@ const OF_PATHS: [FaultName; 8] = [
 pub struct Part<'a> {
     plan: &'a Plan,
     cases: &'a [Played<'a>],
-    /// The group that stands for all: the strict classes, if there are any.
+    /// The group that headline figures use: the strict classes, if there are any.
     group: usize,
 }
 
@@ -37,7 +37,7 @@ impl Results<'_> {
         self.cases.chunks(plan.faults.len() * plan.loads.len()).map(move |cases| Part { plan, cases, group })
     }
 
-    /// Every cell as a line, below their keys. No name has a comma or a quote.
+    /// Renders a header and one CSV line per cell. No name contains a comma or a quote, so nothing is escaped.
     #[must_use]
     pub fn to_csv(&self) -> String {
         let text = |(_, value): (String, Value)| match value {
@@ -52,7 +52,7 @@ impl Results<'_> {
 }
 
 impl Part<'_> {
-    /// What was played, in a line.
+    /// A one-line description of the scenario.
     #[must_use]
     pub fn title(&self) -> String {
         let Some(Played { case, .. }) = self.cases.first() else { return String::new() };
@@ -63,7 +63,7 @@ impl Part<'_> {
         )
     }
 
-    /// Its tables; those about Seam if it has played.
+    /// The tables, including those about Seam if it is among the policies.
     #[must_use]
     pub fn sheets(&self) -> Vec<Sheet> {
         let mut sheets = vec![self.by_class(), self.times()];
@@ -174,7 +174,7 @@ impl Part<'_> {
         )
     }
 
-    /// A row for each class and policy: these measures, each with so many decimals.
+    /// One row per class and policy, with the given measures and their numbers of decimals.
     fn of_each_class(&self, measures: &[(Measure, usize)]) -> Vec<Vec<String>> {
         let mut rows = Vec::new();
         for (group, class) in self.plan.classes.iter().enumerate() {

@@ -1,6 +1,6 @@
-//! The requests of one run: a stretch of a trace at the pace of a load, and when each prompt is computed.
+//! Builds one run's requests: a part of a trace, paced to the target load, with each prompt's prefill time.
 //!
-//! Prefill hosts are chosen alike for every policy, so that all of them decide the same requests at the same times.
+//! Prefill hosts are assigned the same way for every policy, so that all decide the same requests at the same times.
 
 use std::path::Path;
 
@@ -13,32 +13,32 @@ use super::{Case, CompareError};
 use crate::config::plan::{BUILTIN, Fleet};
 use crate::trace::{Builtin, TraceError, TraceReader, TraceRequest};
 
-/// Requests of a trace that are read, and of one run, at most.
+/// The most requests read from a trace, and in one run.
 const MAX_REQUESTS: usize = 500_000;
-/// A pause is cut to so many times the 99th percentile of gaps: a night without requests would otherwise take all of a
-/// run, and press its requests into one moment.
+/// Gaps are capped at this multiple of their 99th percentile. Otherwise an idle night would fill a whole run, and
+/// squeeze its requests into one moment.
 const LONGEST_PAUSE: f64 = 10.0;
-/// About as many as a run of the default plan has.
+/// About the number of requests in a run of the default plan.
 const FEW_REQUESTS: usize = 1_000;
 /// About an hour of the built-in stream.
 const BUILTIN_REQUESTS: usize = 10_000;
 
-/// A trace, whose end is followed by its beginning.
+/// A request trace, which wraps around at its end.
 #[derive(Clone, Debug)]
 pub struct Trace {
     pub(super) name: String,
-    /// At least one.
+    /// Never empty.
     rows: Vec<Row>,
     is_cut: bool,
-    /// How many were cut.
+    /// The number of pauses that were shortened.
     pauses: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Row {
-    /// Until the next one.
+    /// The time until the next request.
     gap_ms: f64,
-    /// Others have the same time: the trace's clock is coarse, and they share its tick.
+    /// Whether other requests share its timestamp, because the trace's clock is coarse.
     is_rounded: bool,
     input_tokens: u64,
     output_tokens: u64,
@@ -48,18 +48,18 @@ struct Row {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Request {
     pub(super) comes_ms: f64,
-    /// Its place among the plan's classes.
+    /// The index of its class in the plan.
     pub(super) class: usize,
     pub(super) prefill: usize,
     /// When its KV can be moved.
     pub(super) ready_ms: f64,
     pub(super) bytes: u64,
-    /// What they take on an idle, sound rail.
+    /// The transfer time on an idle, healthy rail.
     pub(super) wire_ms: f64,
     pub(super) output_tokens: u64,
-    /// Until when its first token is in time.
+    /// The deadline for its first token.
     pub(super) due_ms: f64,
-    /// When its client leaves without one.
+    /// The time at which its client gives up waiting for a first token.
     pub(super) leaves_ms: f64,
 }
 
@@ -73,17 +73,17 @@ impl Trace {
     /// Reads a file, up to half a million requests of it.
     ///
     /// # Errors
-    /// It cannot be read, or is no trace.
+    /// The file is unreadable or not a trace.
     pub fn read(path: &Path) -> Result<Self, TraceError> {
         let mut reader = TraceReader::open(path)?.map(|request| Ok(TraceRequest { prefix_hashes: None, ..request? }));
         let requests = reader.by_ref().take(MAX_REQUESTS).collect::<Result<Vec<_>, TraceError>>()?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        // It stands in tables, pictures and spreadsheets.
+        // The name appears in tables, charts and CSV.
         let name = name.replace(|letter: char| !letter.is_alphanumeric() && letter != '.', "_");
         Ok(Self { is_cut: reader.next().is_some(), ..Self::of(name, &requests) })
     }
 
-    /// How what is played differs from the file, in words.
+    /// Notes for the user on how the simulated requests differ from the file.
     pub fn remarks(&self) -> impl Iterator<Item = String> {
         let (count, pauses) = (self.rows.len(), self.pauses);
         let remarks = [
@@ -122,7 +122,7 @@ impl Fleet {
 }
 
 impl Case<'_> {
-    /// The requests of one run, from a drawn place of the trace on, in the order in which they are ready.
+    /// One run's requests, starting at a random position in the trace, ordered by when their KV is ready.
     pub(super) fn requests(&self, schedule: &Schedule, rng: &mut ChaCha8Rng) -> Result<Vec<Request>, CompareError> {
         let (fleet, lasts_ms) = (self.fleet(), schedule.requests.end - schedule.requests.start);
         let first = rng.random_range(0..self.trace.rows.len() as u64) as usize;
@@ -136,7 +136,7 @@ impl Case<'_> {
         let (mut requests, mut comes_ms) = (Vec::new(), schedule.requests.start);
         let mut free_ms = vec![0.0_f64; fleet.prefill];
         for row in stretch {
-            // The host with the least work waiting computes it, after that work.
+            // Queue it on the prefill host with the least pending work.
             let Some((host, free_ms)) = free_ms.iter_mut().enumerate().min_by(|a, b| a.1.total_cmp(b.1)) else { break };
             *free_ms = free_ms.max(comes_ms) + fleet.prompt_ms(row.input_tokens);
             requests.extend(self.request(row, comes_ms, (host, *free_ms), rng));
@@ -151,7 +151,7 @@ impl Case<'_> {
         Ok(requests)
     }
 
-    /// As many rows as keep the prefill hosts, the links or the sessions as busy as the load says.
+    /// Takes rows until the busiest resource (prefill hosts, links or sessions) reaches the target load.
     fn enough(&self, rows: &mut impl Iterator<Item = Row>, lasts_ms: f64) -> Result<Vec<Row>, CompareError> {
         let fleet = self.fleet();
         let (mut taken, mut prefill_ms, mut links_ms, mut sessions_ms) = (Vec::new(), 0.0_f64, 0.0, 0.0);
@@ -167,7 +167,7 @@ impl Case<'_> {
         }
         let load = self.load;
         Err(CompareError::Beyond(format!(
-            "time: found more requests in a run at {load} % load than the {MAX_REQUESTS} allowed: shorten it"
+            "time: found more requests in a run at {load} % load than the {MAX_REQUESTS} allowed; shorten the run"
         )))
     }
 

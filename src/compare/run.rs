@@ -1,13 +1,12 @@
-//! One policy on one script: clients, decode engines and faults around a world.
+//! Runs one policy on one script: simulates clients, decode engines and faults around a `World`.
 //!
 //! ```text
-//! ready ──▶ ask ──▶ session taken, KV moves ──▶ first token ──▶ last token
-//!            ▲ └─ no place, or every attempt failed ─┐
-//!            └───────────────── line ◀───────────────┴─▶ the client leaves
+//! ready ──▶ route ──▶ session taken, KV moves ──▶ first token ──▶ last token
+//!            ▲ └─ unplaced, or every attempt failed ─┐
+//!            └──────────────── queue ◀───────────────┴─▶ the client leaves
 //! ```
 //!
-//! The line is the same for every policy. Otherwise the order in which requests wait would decide at high load, and
-//! not where they go.
+//! Every policy uses the same queue. Otherwise queueing order, not placement, would decide the results at high load.
 
 use std::collections::BTreeMap;
 
@@ -26,16 +25,16 @@ use crate::model::PathId;
 use crate::sim::queue::Queue;
 use crate::sim::{Action, Notice, World};
 
-/// A request without a place asks again after so long, or when it is the oldest and a session has ended.
+/// An unplaced request retries after this long, or sooner if it is the oldest and a session ends.
 const AGAIN_MS: f64 = 250.0;
-/// By then its host knows of that end.
+/// The time for a host to learn that a session has ended.
 const ENDED_MS: f64 = 1.0;
-/// Engines are read so often, as agents read vLLM.
+/// The engine polling interval, the same as agents use for vLLM.
 const READING_MS: f64 = 500.0;
-/// Attempts of one transfer, whoever chose its path.
+/// The most attempts per transfer, for every policy.
 pub(super) const ATTEMPTS: u32 = 3;
 
-/// What happens whichever policy plays.
+/// The requests and faults of a run, identical for every policy.
 pub(super) struct Script<'a> {
     pub(super) case: Case<'a>,
     pub(super) seed: u64,
@@ -52,26 +51,26 @@ impl<'a> Script<'a> {
 }
 
 impl Request {
-    /// What all attempts of one transfer may take. The first has half: enough at a tenth of the bandwidth.
+    /// The time budget for all attempts of a transfer. The first gets half: enough at a tenth of the bandwidth.
     pub(super) fn budget_ms(&self) -> u64 {
         (5_000 + (20.0 * self.wire_ms) as u64).min(600_000)
     }
 }
 
-/// Whoever finds requests their decode hosts. Requests and hosts are known by their numbers.
+/// A policy that assigns requests to decode hosts. Both are identified by index.
 pub(super) trait Router {
-    /// A request wants a place. It comes to [`Run::landed`] or to [`Run::again`].
+    /// Places a request. This ends in [`Run::landed`] or [`Run::again`].
     fn ask(&mut self, run: &mut Run<'_>, request: usize);
     fn hear(&mut self, run: &mut Run<'_>, notice: Notice);
     /// A session is over.
     fn freed(&mut self, run: &mut Run<'_>, host: usize, request: usize);
-    /// An engine is read: regularly, and when a trouble begins or ends.
+    /// Polls an engine: periodically, and when a fault begins or ends.
     fn read(&mut self, run: &mut Run<'_>, host: usize);
-    /// Sessions that run on a host, or are kept for KV on its way.
+    /// Sessions running on a host, or reserved for KV in flight.
     fn taken(&self, run: &Run<'_>, host: usize) -> u32;
 }
 
-/// What became of a request.
+/// The outcome of a request.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Outcome {
     pub(super) was_turned_away: bool,
@@ -84,13 +83,13 @@ pub(super) struct Outcome {
 
 enum Due {
     Ready(usize),
-    /// This request asks again, unless it has since.
+    /// Retries this request, unless it has been retried since.
     Again(usize),
-    /// The oldest in the line does.
+    /// Retries the oldest queued request.
     Turn,
     /// A session of this host may be over.
     Tokens(usize),
-    /// It begins, or ends.
+    /// A fault begins (`true`) or ends.
     Trouble(Trouble, bool),
     Reading,
 }
@@ -104,16 +103,16 @@ pub(super) struct Run<'a> {
     pub(super) outcomes: Vec<Outcome>,
     /// Requests that were sent to a host without a free session, and waited there.
     pub(super) over_commits: u64,
-    /// What agents made of the faults, where there are any.
+    /// The agents' fault detection, if the policy has agents.
     pub(super) seen: Option<Seen>,
     /// Requests that have not ended.
     open: usize,
-    /// Those without a place, and when each asks again.
+    /// The queue of unplaced requests, with each one's retry time.
     line: BTreeMap<usize, f64>,
     queue: Queue<Due>,
 }
 
-/// Plays until every request has ended.
+/// Runs a policy until every request has ended.
 pub(super) fn play<'a>(script: &'a Script<'a>, policy: Contender) -> Result<Run<'a>, CompareError> {
     let has_agents = matches!(policy, Contender::Seam | Contender::SeamRoute);
     let world = World::driven(agents::settings(script, policy), has_agents).map_err(CompareError::Beyond)?;
@@ -181,7 +180,7 @@ impl<'a> Run<'a> {
                 }
                 Due::Reading if self.world.refused() + self.queue.refused() > 0 => {
                     let why =
-                        "time: found more events in a run than the simulator keeps: shorten it, or lower the load";
+                        "time: found more events in a run than the simulator can hold; shorten it or lower the load";
                     return Err(CompareError::Beyond(why.to_owned()));
                 }
                 Due::Reading if self.open == 0 => {}
@@ -218,7 +217,7 @@ impl<'a> Run<'a> {
         self.request(request).is_none_or(|request| self.now_ms() > request.leaves_ms)
     }
 
-    /// A policy has found a request no place for now, though some session was free.
+    /// Queues a request that the policy failed to place although a session was free.
     pub(super) fn again(&mut self, request: usize) {
         if let Some(outcome) = self.outcomes.get_mut(request) {
             outcome.was_turned_away = true;
@@ -241,7 +240,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// A request's KV is with a host. Whether its session begins: its client may have left.
+    /// Records that a request's KV has arrived. Returns whether its session starts; it does not if the client left.
     pub(super) fn landed(&mut self, number: usize, host: usize) -> bool {
         let Some(request) = self.request(number).filter(|_| !self.has_left(number)) else {
             self.open -= 1;
@@ -258,7 +257,7 @@ impl<'a> Run<'a> {
     fn tokens(&mut self, router: &mut impl Router, host: usize) {
         let now_ms = self.now_ms();
         if self.engines.get(host).and_then(Engine::next_ms).is_none_or(|next_ms| next_ms > now_ms) {
-            // The engine has changed since this was due.
+            // The engine has changed since this event was scheduled.
             return;
         }
         for request in self.change(host, Engine::done) {
@@ -282,7 +281,7 @@ impl<'a> Run<'a> {
         result
     }
 
-    /// Never earlier, whatever rounding does.
+    /// Schedules an event, adding 2 ns so that rounding never makes it early.
     fn at(&mut self, at_ms: f64, due: Due) {
         self.queue.push((at_ms * 1e6) as u64 + 2, due);
     }

@@ -1,4 +1,4 @@
-//! What agents made of the faults, held against the schedule's truth.
+//! Scores the agents' fault detection against the schedule's ground truth.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,17 +9,17 @@ use crate::model::{PathId, PathState};
 use crate::policy::record::DecisionRecord;
 use crate::sim::Audit;
 
-/// What began during a trouble may end, and be held against its path, so long after it.
+/// An operation that began during a fault may finish, and count against its path, this long after the fault.
 const GRACE_MS: f64 = 10_000.0;
 
 #[derive(Default)]
 pub(super) struct Seen {
     ways: BTreeMap<PathId, Way>,
-    /// The first decision that took a slow engine for one.
+    /// The time of the first decision that recognised a slow engine.
     slow_ms: Option<f64>,
-    /// The first attempt that a trouble broke.
+    /// The first attempt that failed during a fault on its path.
     broke: Option<(f64, PathId)>,
-    /// Candidates with a blame, and those with the right one: a sound path has none.
+    /// Candidates with a blame, and those with the correct one. Any blame on a healthy path is wrong.
     blamed: (usize, usize),
 }
 
@@ -28,7 +28,7 @@ impl Seen {
         Self { ways: paths.iter().map(|(way, path)| (path.clone(), *way)).collect(), ..Self::default() }
     }
 
-    /// Takes a decision; the way that it chose.
+    /// Scores a decision, and returns the path that it chose.
     pub(super) fn decided(&mut self, script: &Script<'_>, now_ms: f64, record: &DecisionRecord) -> Option<Way> {
         let slow_from = script.case.plan.policy.thresholds.token_time_degraded;
         for candidate in &record.candidates {
@@ -76,7 +76,7 @@ impl Seen {
         ]
     }
 
-    /// From the first broken attempt until its path was not healthy.
+    /// The time from the first failed attempt until its path left HEALTHY.
     fn after_failure_ms(&self, audit: &Audit) -> Option<f64> {
         let (broke_ms, path) = self.broke.as_ref()?;
         let changes =

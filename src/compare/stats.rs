@@ -1,11 +1,11 @@
-//! Means over seeds, and how sure they are.
+//! Means over seeds, with 95 % confidence intervals.
 
 use std::fmt;
 
 /// Student's t for 95 %, for two to ten values.
 const STUDENT: [f64; 9] = [12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262];
 
-/// A mean, and half its 95 % interval where there were two values or more.
+/// A mean, with the half-width of its 95 % confidence interval if there are at least two values.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Mean {
     pub(super) value: f64,
@@ -13,13 +13,13 @@ pub(super) struct Mean {
 }
 
 impl Mean {
-    /// Of the values that there are.
+    /// The mean of the values that are present.
     pub(super) fn of(values: impl IntoIterator<Item = Option<f64>>) -> Option<Self> {
         let values: Vec<f64> = values.into_iter().flatten().collect();
         let freedom = values.len().checked_sub(1)? as f64;
         let value = values.iter().sum::<f64>() / (freedom + 1.0);
         let within = values.len().checked_sub(2).map(|row| {
-            // Beyond the table the first terms of its series are right to 0.2 %.
+            // Beyond the table, the first terms of the series expansion are accurate to 0.2 %.
             let student = STUDENT.get(row).copied().unwrap_or(1.96 + 2.372 / freedom + 2.823 / (freedom * freedom));
             let squares: f64 = values.iter().map(|one| (one - value) * (one - value)).sum();
             student * libm::sqrt(squares / freedom / (freedom + 1.0))
@@ -35,12 +35,12 @@ impl fmt::Display for Mean {
     }
 }
 
-/// To the nearest of so many parts of one, and never a negative zero.
+/// Rounds to the nearest multiple of `1 / parts`, never to negative zero.
 pub(super) fn rounded(value: f64, parts: f64) -> f64 {
     libm::round(value * parts) / parts + 0.0
 }
 
-/// By nearest rank.
+/// The nearest-rank quantile. Sorts `values`.
 pub(super) fn quantile(values: &mut [f64], share: f64) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     values.get((libm::ceil(share * values.len() as f64) as usize).checked_sub(1)?).copied()
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn intervals_are_those_of_the_tables() {
+    fn confidence_intervals_match_the_t_table() {
         let of = |count: u32| Mean::of((1..=count).map(|value| Some(f64::from(value))).chain([None]));
         assert_eq!(of(0), None);
         assert_eq!(of(1).unwrap().to_string(), "1.0");

@@ -1,4 +1,4 @@
-//! The figures of one run.
+//! Computes the measurements of one run.
 
 use std::collections::BTreeMap;
 
@@ -11,52 +11,52 @@ use crate::config::plan::{GROUPS, Plan};
 use crate::model::{STRICT_FROM, coded};
 
 coded!(
-    /// What is measured: of a class's requests whose KV was ready during the fault, and from
-    /// [`OverCommits`](Self::OverCommits) on of the whole run.
+    /// A measurement. Those before [`OverCommits`](Self::OverCommits) cover a class's requests whose KV became ready
+    /// during the fault; the rest cover the whole run.
     Measure {
-        /// Those whose first token came in time.
+        /// The percentage of requests whose first token came in time.
         InTimePct = "in_time_pct",
-        /// How many there were.
+        /// The number of requests.
         Requests = "requests",
-        /// Whole answers whose first token and whose mean token were in time.
+        /// Complete responses per second that met both the first-token and the mean per-token deadline.
         GoodputPerS = "goodput_per_s",
-        /// From a request's arrival until its first token, or until its client left.
+        /// The median time from arrival to the first token, or until the client left.
         FirstTokenP50Ms = "first_token_p50_ms",
-        /// The same.
+        /// The 99th percentile of that time.
         FirstTokenP99Ms = "first_token_p99_ms",
-        /// From the end of prefill until the KV had landed, or until the client left.
+        /// The median time from the end of prefill until the KV was delivered, or until the client left.
         HandoverP50Ms = "handover_p50_ms",
-        /// The same.
+        /// The 99th percentile of that time.
         HandoverP99Ms = "handover_p99_ms",
-        /// Sent over a path, or to an engine, while it was faulty.
+        /// Requests sent over a faulty path or to a faulty engine.
         OnFaulty = "on_faulty",
-        /// Their clients left before they had a session anywhere.
+        /// Requests whose client left before they got a session.
         Refused = "refused",
-        /// Had to ask again, though some session was free.
+        /// Requests that had to retry although a session was free.
         TurnedAway = "turned_away",
-        /// They had a session, and no whole answer.
+        /// Requests that got a session but no complete response.
         Failed = "failed",
-        /// Sent to a host without a free session.
+        /// Requests sent to a host without a free session.
         OverCommits = "over_commits",
-        /// 100 if any agent saw the fault.
+        /// 100 if any agent detected the fault, else 0.
         DetectedPct = "detected_pct",
-        /// When the first did.
+        /// The time from the start of the fault to its first detection.
         DetectionMs = "detection_ms",
-        /// From the first failed transfer until its path was not healthy.
+        /// The time from the first failed transfer until its path left HEALTHY.
         AfterFailureMs = "after_failure_ms",
-        /// Times that a sound path left HEALTHY.
+        /// Times that a path without a fault left HEALTHY.
         FalseExclusions = "false_exclusions",
-        /// Of the blames that decisions gave paths during the fault.
+        /// The percentage of correct blames in decisions during the fault.
         RightBlamePct = "right_blame_pct",
-        /// Times that a path left HEALTHY again for the same trouble.
+        /// Times that a path left HEALTHY again for the same fault.
         Flaps = "flaps",
     }
 );
 
-/// What could be measured, for each of [`groups`].
+/// The available measurements for each of [`groups`].
 pub(super) type Tally = Vec<BTreeMap<Measure, f64>>;
 
-/// Each class, the strict ones together, and all: a name, and the places of its classes in the plan.
+/// The groups reported: each class, all strict classes, and all classes. Each has a name and its classes' indexes.
 pub(super) fn groups(plan: &Plan) -> Vec<(&str, Vec<usize>)> {
     let mut strict = plan.policy.classes();
     strict.retain(|class| class.effective_criticality() >= STRICT_FROM);
@@ -94,7 +94,7 @@ impl Run<'_> {
             |of: fn(&Request, &Outcome) -> f64| all.iter().map(|(request, its)| of(request, its)).collect::<Vec<_>>();
         let mut first = times(|request, its| its.first_token_ms.unwrap_or(request.leaves_ms) - request.comes_ms);
         let mut handover = times(|request, its| its.landed_ms.unwrap_or(request.leaves_ms) - request.ready_ms);
-        // Whoever left during prefill had none.
+        // A client that left during prefill had no handover.
         handover.retain(|ms| *ms >= 0.0);
         let good = count(&|request, its| is_in_time(request, its) && self.kept_pace(request, its) == Some(true));
         [
@@ -115,7 +115,8 @@ impl Run<'_> {
         ]
     }
 
-    /// Whether its tokens came soon enough beside those of a sound, full engine; none without a whole answer.
+    /// Whether the mean time per token met the class's limit, relative to a healthy, full engine. `None` if the
+    /// response is incomplete.
     fn kept_pace(&self, request: &Request, its: &Outcome) -> Option<bool> {
         let most_ms =
             self.script.case.plan.classes.get(request.class)?.slowdown * self.fleet.token_ms(self.fleet.max_sessions);

@@ -1,4 +1,4 @@
-//! The simulator against what is known without it, and what must hold in every run.
+//! Checks the simulator against queueing theory, and the invariants of every run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +28,7 @@ fn exponential() -> impl FnMut(f64) -> f64 {
     move |mean| -mean * libm::log(1.0 - rng.random::<f64>())
 }
 
-/// Poisson arrivals whose tokens, of prompt and answer, are drawn by `tokens` from an exponential number of mean 1.
+/// Poisson arrivals. `tokens` maps an exponential variate of mean 1 to input and output tokens.
 fn poisson(tokens: impl Fn(f64) -> (f64, f64)) -> Trace {
     let (mut draw, mut arrival_ms) = (exponential(), 0.0);
     let request = |_| {
@@ -50,7 +50,7 @@ fn of_all(run: &Run<'_>, measure: Measure) -> f64 {
 }
 
 #[test]
-fn prefill_hosts_queue_as_erlang_says() {
+fn prefill_queueing_matches_erlang_c() {
     let (mut plan, trace) = (small(), poisson(|drawn| (1_000.0 * drawn, 1.0)));
     (plan.fleet.prefill, plan.fleet.least_prompt_ms, plan.time.fault) = (2, 0.0, Duration::from_secs(14_000));
     let script = Script::of(case(&plan, &trace, FaultName::None, 50), 1).unwrap();
@@ -59,7 +59,7 @@ fn prefill_hosts_queue_as_erlang_says() {
 }
 
 #[test]
-fn the_line_for_sessions_is_as_long_as_erlang_says() {
+fn session_queueing_matches_erlang_c() {
     let (mut plan, trace) = (small(), poisson(|drawn| (0.0, 1_000.0 * drawn)));
     plan.fleet =
         Fleet { decode: 2, max_sessions: 1, least_prompt_ms: 0.0, step_ms: 0.3, session_ms: 0.0, ..plan.fleet };
@@ -71,7 +71,7 @@ fn the_line_for_sessions_is_as_long_as_erlang_says() {
 }
 
 #[test]
-fn transfers_share_a_narrow_card_as_a_shared_processor_does() {
+fn transfers_on_a_slow_nic_match_processor_sharing() {
     let mut world = World::driven(Settings::new(1, 4, 1), false).unwrap();
     world.narrow_card(4, 0, 0.2);
     let (mut draw, mut began_ns, mut times_ms) = (exponential(), BTreeMap::new(), Vec::new());
@@ -109,7 +109,7 @@ fn rails_carry_the_bytes_of_the_requests_and_no_others() {
 }
 
 #[test]
-fn under_every_fault_no_more_sessions_run_than_fit_and_all_are_free_in_the_end() {
+fn no_fault_overcommits_or_leaks_sessions() {
     let (plan, trace) = (small(), Trace::builtin());
     for (&fault, seed) in FaultName::ALL.iter().zip(1..) {
         let script = Script::of(case(&plan, &trace, fault, 95), seed).unwrap();
@@ -131,7 +131,7 @@ fn under_every_fault_no_more_sessions_run_than_fit_and_all_are_free_in_the_end()
 }
 
 #[test]
-fn a_narrow_card_is_seen_blamed_and_left_and_nothing_else_is() {
+fn a_slow_nic_is_detected_blamed_and_avoided_without_false_exclusions() {
     let (plan, trace) = (Plan::default(), Trace::builtin());
     let script = Script::of(case(&plan, &trace, FaultName::DecodeNic, 35), 1).unwrap();
     let [seam, blind, oracle] =
@@ -143,7 +143,7 @@ fn a_narrow_card_is_seen_blamed_and_left_and_nothing_else_is() {
 }
 
 #[test]
-fn a_rival_that_is_best_by_luck_is_not_judged_on_its_lucky_seeds() {
+fn the_best_baseline_is_not_scored_on_the_seeds_that_selected_it() {
     let (plan, trace) = (small(), Trace::builtin());
     let seed = |shares: [f64; 2]| {
         RIVALS.iter().copied().zip(shares.map(|share| vec![[(Measure::InTimePct, share)].into()])).collect()
@@ -156,7 +156,7 @@ fn a_rival_that_is_best_by_luck_is_not_judged_on_its_lucky_seeds() {
 }
 
 #[test]
-fn a_night_without_requests_does_not_press_the_others_together() {
+fn a_long_pause_in_a_trace_does_not_compress_the_other_requests() {
     let request =
         |arrival_ms| TraceRequest { arrival_ms, input_tokens: 9_000, output_tokens: 300, prefix_hashes: None };
     let requests: Vec<_> =

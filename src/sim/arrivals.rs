@@ -1,4 +1,4 @@
-//! Requests: a seeded stream at every prefill host, or one by one from a scenario.
+//! Request arrivals: a seeded stream at every prefill host, or single requests from a scenario.
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -20,33 +20,33 @@ use std::sync::Arc;
 /// A stream of requests at every prefill host: Poisson arrivals, log-normal sizes.
 #[derive(Clone, Debug)]
 pub struct Arrivals {
-    /// Requests a second at each prefill host, above 0.
+    /// Requests per second at each prefill host, above 0.
     pub per_s: f64,
-    /// Classes, and how often each is drawn compared with the others.
+    /// The classes, each with its relative weight.
     pub classes: Vec<(WorkloadName, f64)>,
-    /// The median of the sizes, in bytes.
+    /// The median request size, in bytes.
     pub median_bytes: u64,
-    /// The standard deviation of their natural logarithm.
+    /// The standard deviation of the size's natural logarithm.
     pub sigma: f64,
-    /// The smallest and the largest, in bytes.
+    /// The smallest and the largest size, in bytes.
     pub limits_bytes: (u64, u64),
-    /// No request comes after this long, in milliseconds.
+    /// The time at which arrivals stop, in milliseconds.
     pub until_ms: u64,
 }
 
-/// What follows once a request has its lease.
+/// The client's next step once a request has its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Then {
-    /// Its bytes are moved after this long, in milliseconds.
+    /// Transfer the request's bytes after a delay.
     Transfer {
-        /// How long.
+        /// The delay, in milliseconds.
         after_ms: u64,
     },
-    /// Nothing: it is held until it ends by itself.
+    /// Do nothing, and let the lease expire.
     Hold,
 }
 
-/// What all streams draw from.
+/// The random generator for all arrival streams.
 pub(super) struct Streams(ChaCha8Rng);
 
 impl Streams {
@@ -70,7 +70,7 @@ impl Arrivals {
 }
 
 impl World {
-    /// The next request of a host's stream comes, and the one after it is drawn.
+    /// Delivers a host's next request, and schedules the one after it.
     pub(super) fn arrives(&mut self, node: usize, life: u32) {
         let Some(arrivals) = self.settings.arrivals.clone() else { return };
         if self.now_ns > arrivals.until_ms.saturating_mul(1_000_000)
@@ -91,7 +91,7 @@ impl World {
         self.queue.push(self.now_ns + wait_ns, Event::Arrive { node, life });
     }
 
-    /// Asks a prefill host for a path now; none if it does not run.
+    /// Sends a route request to a prefill host. `None` if its process is not running.
     pub fn route(
         &mut self,
         node: usize,
@@ -121,7 +121,7 @@ impl World {
         Some(request_id)
     }
 
-    /// The policy has answered.
+    /// Handles the policy's response to a route request.
     pub(super) fn routed(
         &mut self,
         node: usize,

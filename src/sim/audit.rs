@@ -1,4 +1,4 @@
-//! What an all-seeing observer notes: who got what, who carried it, and what must never happen.
+//! An omniscient log of a simulation: placements, transfers and invariant violations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,54 +15,54 @@ use crate::model::{
 use crate::policy::record::DecisionRecord;
 use crate::policy::{RouteProblem, TransferProblem};
 
-/// Entries kept of each kind.
+/// The most entries kept of each kind.
 const MAX_NOTES: usize = 1_000_000;
 
-/// Everything that was noted since the run began, oldest first. Times are in milliseconds.
+/// Everything recorded since the run began, oldest first. Times are in milliseconds.
 #[derive(Debug, Default)]
 pub struct Audit {
     /// Every decision record.
     pub decisions: Vec<Arc<DecisionRecord>>,
     /// Every decision that was given a lease.
     pub placed: Vec<Placed>,
-    /// Every change of a path's state: when, which, from, to, and whether something was truly wrong
-    /// between its ends then or within the ten seconds before.
+    /// Every path state change: time, path, from, to, and whether there was a real fault between its ends at that time
+    /// or in the ten seconds before.
     pub transitions: Vec<(u64, PathId, PathState, PathState, bool)>,
-    /// Every answer of a ledger to an ask.
+    /// Every ledger response to a lease request.
     pub asked: Vec<Asked>,
-    /// Every lease's stages: when, which, from, to.
+    /// Every lease stage change: time, lease, from, to.
     pub stages: Vec<(u64, LeaseId, Option<Stage>, Option<Stage>)>,
     /// Every transfer that was announced to a decode engine, and when.
     pub announced: Vec<(u64, LeaseId)>,
-    /// Every attempt to move bytes.
+    /// Every transfer attempt.
     pub moved: Vec<Moved>,
-    /// What became of each request.
+    /// The progress and outcome of each request.
     pub requests: BTreeMap<RequestId, Fate>,
     /// Every canary, and when it was sent.
     pub canaries: Vec<(u64, Canary)>,
-    /// When which host found itself late most of the time, or no longer.
+    /// Every time that a host froze (its timers were mostly late) or recovered: time, host, frozen.
     pub frozen: Vec<(u64, usize, bool)>,
     /// Transfers that their sources saw delivered.
     pub delivered: u64,
-    /// Transfers that came to nothing.
+    /// Transfers that failed.
     pub failed: u64,
-    /// Grants with which a decode host had more sessions and leases together than it can run.
+    /// Grants that took a decode host's sessions plus leases above its capacity.
     pub over_commits: u64,
     /// Grants of pages that another lease held.
     pub double_grants: u64,
-    /// Grants of pages that somebody could still write into.
+    /// Grants of pages that an earlier write could still reach.
     pub late_writes: u64,
-    /// Samples that health did not count, by reason.
+    /// Samples that the health core discarded, by reason.
     pub discarded: BTreeMap<Discard, u64>,
-    /// What the mesh cores refused, by reason.
+    /// Messages that the mesh cores refused, by reason.
     pub mesh_refusals: BTreeMap<Refusal, u64>,
     /// Health settings that were refused.
     pub settings_refused: u64,
-    /// Leases that could not be handed back.
+    /// Leases whose release failed.
     pub not_handed_back: u64,
-    /// Attempts for which there was no room.
+    /// Attempts dropped at the simulator's limit on writes.
     pub writes_refused: u64,
-    /// Notes for which there was no room.
+    /// Entries dropped because a log or queue was full.
     pub left_out: u64,
     failures: BTreeMap<LeaseId, String>,
     by_lease: BTreeMap<LeaseId, RequestId>,
@@ -71,7 +71,7 @@ pub struct Audit {
 /// A decision that was given a lease.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Placed {
-    /// When.
+    /// The time of the decision.
     pub at_ms: u64,
     /// The class.
     pub class: WorkloadName,
@@ -79,60 +79,60 @@ pub struct Placed {
     pub path: PathId,
     /// The path's state as the decision saw it.
     pub state: PathState,
-    /// Whether something was truly wrong with it.
+    /// Whether the path really had a fault.
     pub faulty: bool,
-    /// Which attempt of its request, from 1.
+    /// The attempt's number within its request, from 1.
     pub attempt: u32,
 }
 
-/// An answer of a ledger to an ask.
+/// A ledger's response to a lease request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Asked {
-    /// When.
+    /// The time of the response.
     pub at_ms: u64,
-    /// Which host asked.
+    /// The host that requested the lease.
     pub asker: usize,
-    /// Which host answered.
+    /// The host that responded.
     pub host: usize,
-    /// Why it refused, if it did.
+    /// The reason, if the lease was refused.
     pub refusal: Option<LeaseRefusal>,
 }
 
-/// An attempt to move bytes.
+/// A transfer attempt.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Moved {
-    /// When it began.
+    /// The start time.
     pub at_ms: u64,
     /// The transfer: the lease that it was started with.
     pub transfer: LeaseId,
     /// The path.
     pub path: PathId,
-    /// How many bytes.
+    /// The transfer's size.
     pub bytes: u64,
 }
 
-/// What became of a request.
+/// The progress and outcome of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fate {
-    /// When it came.
+    /// The arrival time.
     pub at_ms: u64,
-    /// Where.
+    /// The prefill host.
     pub source: NodeName,
     /// The class.
     pub class: WorkloadName,
-    /// How many bytes.
+    /// The size of the request's KV.
     pub bytes: u64,
-    /// What should follow.
+    /// The client's next step once it has a lease.
     pub then: Then,
-    /// When it was answered.
+    /// The time of the policy's response.
     pub answered_ms: Option<u64>,
-    /// How the decision ended, if there was one.
+    /// The decision's outcome, if there was a decision.
     pub outcome: Option<Outcome>,
     /// The lease that it was given first.
     pub lease: Option<LeaseId>,
     /// When its bytes were delivered, as its source saw it.
     pub delivered_ms: Option<u64>,
-    /// When it was clear that they never would be.
+    /// When its transfer failed for good.
     pub failed_ms: Option<u64>,
 }
 
@@ -224,7 +224,7 @@ impl Audit {
         self.requests.insert(request, fate);
     }
 
-    /// Notes an answer, and says what should follow.
+    /// Records the policy's response, and returns the client's next step.
     pub(super) fn routed(
         &mut self,
         now_ns: u64,
@@ -266,13 +266,13 @@ impl Audit {
         self.by_lease.get(transfer).cloned()
     }
 
-    /// Why a transfer came to nothing, in words.
+    /// The error message of a failed transfer.
     #[must_use]
     pub fn failure(&self, transfer: &LeaseId) -> Option<&str> {
         self.failures.get(transfer).map(String::as_str)
     }
 
-    /// How often paths left HEALTHY while nothing was wrong between their ends.
+    /// The number of times that a path left HEALTHY without a real fault between its ends.
     #[must_use]
     pub fn false_exclusions(&self) -> usize {
         self.transitions.iter().filter(|(_, _, from, _, faulty)| *from == PathState::Healthy && !faulty).count()
@@ -295,9 +295,9 @@ fn overlap(one: &[Extent], other: &[Extent]) -> bool {
 }
 
 impl World {
-    /// A lease was just granted. What the engine truly runs, and the leases that no bytes have
-    /// filled yet, fit the sessions that were configured. The ledger's count and quote are not
-    /// asked; a session begins with its delivery, so what is delivered and not run is over.
+    /// Checks after a grant that the engine's real sessions, plus the undelivered leases, fit the configured capacity.
+    /// The ledger's own count and quote are not trusted. A session starts on delivery, so a delivered lease without a
+    /// running session has finished.
     pub(super) fn audit_sessions(&mut self, node: usize) {
         let Some(host) = self.nodes.get(node) else { return };
         let Some(ledger) = host.cores.as_ref().and_then(|cores| cores.ledger.as_ref()) else { return };
@@ -306,7 +306,7 @@ impl World {
         self.audit.over_commits += u64::from(over);
     }
 
-    /// Pages that were just granted are nobody else's, and nobody still writes into them.
+    /// Checks that newly granted pages belong to no other lease, and that no write can still reach them.
     pub(super) fn audit_pages(&mut self, node: usize, lease: &LeaseId) {
         let Some(ledger) = self.cores_of(node).and_then(|cores| cores.ledger.as_ref()) else { return };
         let Some(granted) = ledger.held().find(|held| held.lease.id == *lease) else { return };

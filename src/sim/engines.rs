@@ -1,9 +1,9 @@
-//! The decode engines: a session begins when its bytes are announced, lasts for a drawn time, and
-//! ends its lease.
+//! Simulated decode engines. A session starts when its transfer is announced, lasts a random time, and then releases
+//! its lease.
 //!
-//! An engine that reports outlives the agent's process, and so do its sessions. It has copied their
-//! bytes out, so it names no lease of an earlier life, but counts all that it runs. One that does
-//! not report restarts with the agent, as docs/failure-model.md asks of such hosts.
+//! An engine that reports its status survives an agent restart, and so do its sessions. It has copied their bytes out,
+//! so it lists no leases of an earlier incarnation, but counts all its sessions. An engine that does not report
+//! restarts with the agent, as docs/failure-model.md requires of such hosts.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use super::world::World;
 use crate::ledger::{EngineWord, Input};
 use crate::model::LeaseId;
 
-/// What all engines draw from.
+/// The random generator for all engines.
 pub(super) struct Engines(ChaCha8Rng);
 
 impl Engines {
@@ -27,22 +27,22 @@ impl Engines {
     }
 }
 
-/// One host's engine as it truly is, whatever the agent's process knows of it.
+/// The true state of one host's engine, whatever its agent knows.
 #[derive(Default)]
 pub(super) struct Engine {
     /// The sessions that came with leases.
     sessions: BTreeSet<LeaseId>,
-    /// Those that no lease explains.
+    /// The number of sessions without a lease.
     others: u32,
 }
 
 impl Engine {
-    /// A lease is free: its session, if it began, is over.
+    /// Ends the session of a freed lease, if it had started.
     pub(super) fn freed(&mut self, lease: &LeaseId) {
         self.sessions.remove(lease);
     }
 
-    /// Whether it runs more than `fit`, with `to_come` leases under which a session may still begin.
+    /// Whether the running sessions, plus `to_come` leases that may still start one, exceed `fit`.
     pub(super) fn is_over_committed(&self, fit: u32, to_come: usize) -> bool {
         let all = u32::try_from(self.sessions.len().saturating_add(to_come)).unwrap_or(u32::MAX);
         all.saturating_add(self.others) > fit
@@ -60,7 +60,7 @@ impl World {
         }
     }
 
-    /// A session ends; the agent hears of it if its process lives, or once it goes on.
+    /// Ends a session. The agent is notified if it is running, or once it resumes.
     pub fn session_ends(&mut self, node: usize, lease: LeaseId) {
         let Some(host) = self.nodes.get_mut(node) else { return };
         if host.engine.sessions.remove(&lease) {
@@ -69,12 +69,12 @@ impl World {
         }
     }
 
-    /// The agent hears that a session has ended.
+    /// Handles the agent's notification that a session has ended.
     pub(super) fn session_ended(&mut self, node: usize, lease: LeaseId) {
         self.ask_ledger(node, LedgerQuestion::Nobody, |key| Input::EngineRelease { key, lease });
     }
 
-    /// An agent's process is no more.
+    /// Resets the engine when its agent dies, unless engines report their status.
     pub(super) fn process_died(&mut self, node: usize) {
         let reports = self.settings.engine_word_ms.is_some();
         if let Some(host) = self.nodes.get_mut(node).filter(|_| !reports) {
@@ -82,7 +82,7 @@ impl World {
         }
     }
 
-    /// A decode engine reports, where engines do.
+    /// Sends a decode engine's periodic status report, if reports are enabled.
     pub(super) fn engine_reads(&mut self, node: usize) {
         let Some(interval_ms) = self.settings.engine_word_ms else { return };
         let now = self.now_of(node);
@@ -99,12 +99,12 @@ impl World {
         self.later(node, interval_ms, Own::EngineReads);
     }
 
-    /// A decode engine comes to run so many sessions that no lease explains, and says so.
+    /// Sets a decode engine's number of sessions without a lease, and reports it to the ledger.
     pub fn engine_runs(&mut self, node: usize, others: u32) {
         self.engine_runs_at(node, others, None);
     }
 
-    /// The same, with its time for a token in milliseconds.
+    /// Like `engine_runs`, and also reports the time per token, in milliseconds.
     pub fn engine_runs_at(&mut self, node: usize, others: u32, token_time_ms: Option<f64>) {
         if let Some(host) = self.nodes.get_mut(node) {
             host.engine.others = others;
@@ -112,7 +112,7 @@ impl World {
         self.engine_word(node, EngineWord { active_sessions: others, token_time_ms, ..EngineWord::default() });
     }
 
-    /// A decode engine says something, whether it is so or not.
+    /// Sends an arbitrary engine status to the ledger, whether true or not.
     pub fn engine_word(&mut self, node: usize, word: EngineWord) {
         self.ask_ledger(node, LedgerQuestion::Nobody, |key| Input::Engine { key, word });
     }

@@ -1,4 +1,4 @@
-//! What happens in a world, and what a process hears of it.
+//! The simulation's events, and the messages that they deliver to processes.
 
 use super::schedule::Action;
 use super::wiring::CoreName;
@@ -9,27 +9,27 @@ use crate::model::{
     Generation, HostRecord, LeaseCallReply, LeaseId, LoadRecord, NodeRecord, PathsRecord, WorkloadName,
 };
 
-/// What happens.
+/// An entry in the event queue.
 pub(super) enum Event {
-    /// A process hears something, if it still lives that life.
+    /// Delivers a message to a process, if it is still the same incarnation (`life`).
     At { node: usize, life: u32, heard: Heard },
-    /// A message on a stream is tried again.
+    /// Retries a message on a stream.
     Resend { from: (usize, u32), to: (usize, u32), heard: Heard, tries: u32 },
-    /// Somebody changes the world.
+    /// Applies a scheduled action.
     Act(Action),
-    /// The bytes of a write are all there.
+    /// The last byte of a write has arrived.
     Moved { write: u64, version: u64 },
     /// A session of a host's decode engine ends, whatever its agent's process does.
     SessionEnds { node: usize, lease: LeaseId },
-    /// A process that stood still comes to the next of what waited.
+    /// A resumed process handles the next message in its backlog.
     WorksOff { node: usize, life: u32 },
     /// The next request of a host's stream.
     Arrive { node: usize, life: u32 },
-    /// Who can be reached by whom, with direct gossip.
+    /// The periodic reachability check of direct gossip.
     Beat,
 }
 
-/// What a process hears. While it is stopped it hears nothing, and all of it when it continues.
+/// A message to a process. Messages to a stopped process queue until it resumes.
 #[derive(Clone)]
 pub(super) enum Heard {
     Tick(CoreName),
@@ -47,7 +47,7 @@ pub(super) enum Heard {
     LeaseCall {
         ticket: u64,
     },
-    /// Its answer arrives.
+    /// The response to a lease call arrives.
     LeaseReply {
         ticket: u64,
         reply: LeaseCallReply,
@@ -58,24 +58,24 @@ pub(super) enum Heard {
     ProbeEcho {
         probe: u64,
     },
-    /// A write asks to be let in.
+    /// A write asks its destination for admission.
     WriteAsked {
         write: u64,
     },
-    /// All its bytes are there, and are verified.
+    /// All of a write's bytes have arrived and been verified.
     WriteLanded {
         write: u64,
     },
-    /// Its sender ended it.
+    /// The sender closed a write.
     WriteClosed {
         write: u64,
     },
-    /// The receiver's last word on it.
+    /// The receiver's final response to a write.
     WriteAnswered {
         write: u64,
         landed: bool,
     },
-    /// An exchange of the mesh arrives.
+    /// A mesh sync request arrives.
     MeshAsk {
         from: usize,
         theirs: u64,
@@ -83,10 +83,10 @@ pub(super) enum Heard {
     },
 }
 
-/// What a process does at a time that it has set itself.
+/// A timer or local event of a process.
 #[derive(Clone)]
 pub(super) enum Own {
-    /// The prober looks which paths are due.
+    /// The prober checks which paths are due.
     ProbeRound,
     /// A probe that confirms a slow one is due.
     ProbeRepeat(Box<Probe>),
@@ -96,7 +96,7 @@ pub(super) enum Own {
     LeaseTimeout {
         ticket: u64,
     },
-    /// A lease call that nobody answered is made again.
+    /// Retries a lease call that got no response.
     LeaseCallAgain {
         ticket: u64,
     },
@@ -111,7 +111,7 @@ pub(super) enum Own {
     WriteQuiet {
         write: u64,
     },
-    /// A client's request that waited while the process stood still.
+    /// A client's request, which queues while the process is stopped.
     Asked {
         class: WorkloadName,
         bytes: u64,
@@ -126,14 +126,14 @@ pub(super) enum Own {
         lease: LeaseId,
     },
     EngineReads,
-    /// It looks for its seeds; if none answers, again after so many milliseconds.
+    /// Contacts the seeds, and retries after `again_ms` milliseconds if none responds.
     LooksForSeeds {
         again_ms: u64,
     },
     MeshFails(MeshInput),
 }
 
-/// A record on its way, with direct gossip.
+/// A record in flight, with direct gossip.
 #[derive(Clone)]
 pub(super) enum Rumour {
     Node(std::sync::Arc<NodeRecord>),

@@ -1,15 +1,15 @@
-//! How one directed path misbehaves, and what one operation on it draws.
+//! Faults injected on a directed path, and their random effect on each operation.
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
 use crate::fault::{self, FaultPattern};
 
-/// What a path does to operations on it beside the network's own latency. Delays are in
-/// milliseconds and drawn from the [`FaultPattern`] of the same name.
+/// A fault that affects a path's operations, on top of the network's own latency. Delays are in milliseconds and drawn
+/// from the [`FaultPattern`] of the same name.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
-    /// 5 % of delays `base_ms` times 4 to 8, the others normal (1.5 `base_ms`, 0.8).
+    /// 5 % of delays are 4 to 8 times `base_ms`; the others are normal (1.5 `base_ms`, 0.8).
     Degraded {
         /// The base latency, above 0.
         base_ms: f64,
@@ -24,46 +24,46 @@ pub enum Fault {
         /// The base latency, above 0.
         base_ms: f64,
     },
-    /// Only this bandwidth is left.
+    /// The bandwidth is reduced.
     Collapse {
         /// In gigabits per second, above 0.
         bandwidth_gbps: f64,
     },
-    /// What has at least so many bytes never completes; smaller operations work.
+    /// Large operations never complete; smaller ones work.
     Stall {
-        /// From this size on; 0 for everything.
+        /// The smallest size that stalls; 0 stalls everything.
         from_bytes: u64,
     },
     /// Everything is refused.
     Refuse,
-    /// Some operations are lost, and the others are as fast as ever.
+    /// Some operations are lost, and the others are unaffected.
     Lossy {
-        /// How many, 0 to 1.
+        /// The fraction lost, 0 to 1.
         share: f64,
     },
 }
 
-/// What happens to one operation.
+/// A fault's effect on one operation.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Drawn {
     /// It takes this much longer.
     Delay { ms: f64 },
     /// It is lost, which a write notices after this delay.
     Lost { ms: f64 },
-    /// Nothing comes back.
+    /// It never completes.
     Stall,
     /// It is refused.
     Refuse,
 }
 
 impl Fault {
-    /// What happens to one operation of `bytes` bytes.
+    /// Draws the effect on one operation of `bytes` bytes.
     pub(super) fn draw(self, bytes: u64, rng: &mut ChaCha8Rng) -> Drawn {
         match self {
             Self::Degraded { base_ms } => FaultPattern::Degraded.draw(base_ms, rng).into(),
             Self::Jitter { base_ms } => FaultPattern::Jitter.draw(base_ms, rng).into(),
             Self::Drops { base_ms } => FaultPattern::Drops.draw(base_ms, rng).into(),
-            // What is left of the bandwidth is the rails' business.
+            // `Rails` applies the reduced bandwidth.
             Self::Collapse { .. } => Drawn::Delay { ms: 0.0 },
             Self::Stall { from_bytes } if bytes >= from_bytes => Drawn::Stall,
             Self::Lossy { share } if rng.random::<f64>() < share => Drawn::Lost { ms: 0.0 },
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_pattern_drops_is_lost_and_the_rest_is_late() {
+    fn a_pattern_loses_dropped_operations_and_delays_the_rest() {
         let mut rng = ChaCha8Rng::seed_from_u64(2);
         let mut same = rng.clone();
         for _ in 0..200 {

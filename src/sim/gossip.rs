@@ -1,8 +1,7 @@
-//! Direct gossip: each record reaches every other node after a drawn delay.
+//! Direct gossip: a simplified mesh in which each record reaches every other node after a random delay.
 //!
-//! Cheaper than the real mesh by an order of magnitude, and simpler than it: no record is lost, no
-//! member is suspected, and whoever cannot be reached, not even over one other, is gone after a
-//! fixed time, judged four times a second.
+//! It is an order of magnitude cheaper than the real mesh. No record is lost and no member is suspected. A node that is
+//! unreachable, even through one relay, is removed after a fixed time; this is checked four times a second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +18,7 @@ use crate::model::{Generation, HostRecord, LoadRecord, PathsRecord};
 
 const BEAT_NS: u64 = 250_000_000;
 
-/// Which of its origin's records a record is.
+/// Identifies a record among those of its origin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Load,
@@ -27,7 +26,7 @@ enum Kind {
     Host,
 }
 
-/// What every node has said, and who has heard what.
+/// Each node's published records, and their delivery state.
 pub(super) struct Direct {
     delay_ms: (u64, u64),
     down_after_ns: u64,
@@ -36,11 +35,11 @@ pub(super) struct Direct {
     loads: BTreeMap<usize, (u64, LoadRecord)>,
     paths: BTreeMap<(usize, u16), (u64, PathsRecord)>,
     hosts: BTreeMap<usize, (u64, HostRecord)>,
-    /// The newest of each record that each node was given.
+    /// The newest sequence number delivered, by observer, origin and kind.
     seen: BTreeMap<(usize, usize, Kind), u64>,
-    /// Who knows whom in which life, by observer and subject.
+    /// The known generation, by observer and subject.
     known: BTreeMap<(usize, usize), Generation>,
-    /// Who is about to learn of whom.
+    /// The (observer, subject) pairs with a node record in flight.
     joining: BTreeSet<(usize, usize)>,
     heard_ns: BTreeMap<(usize, usize), u64>,
 }
@@ -68,7 +67,7 @@ impl Direct {
         self.rng.random_range(least * 1_000_000..=most.max(least) * 1_000_000)
     }
 
-    /// All that a node has said and that still holds.
+    /// A node's current records.
     fn told(&self, node: usize) -> Vec<(u64, Rumour)> {
         let load = self.loads.get(&node).map(|(seq, load)| (*seq, Rumour::Load(load.clone())));
         let paths = self.paths.range((node, 0)..=(node, u16::MAX));
@@ -77,7 +76,7 @@ impl Direct {
         load.into_iter().chain(paths).chain(host).collect()
     }
 
-    /// A process is new: it knows nobody, and what its host said before is void.
+    /// Resets a restarted node: it knows no members, and its earlier records are void.
     pub(super) fn restarted(&mut self, node: usize) {
         self.loads.remove(&node);
         self.hosts.remove(&node);
@@ -87,25 +86,25 @@ impl Direct {
         self.joining.retain(|(observer, subject)| *observer != node && *subject != node);
     }
 
-    /// A process ran on: that it heard nobody meanwhile says nothing of the others.
+    /// Restarts a resumed node's failure detector, since the silence during its pause says nothing about others.
     pub(super) fn carried_on(&mut self, node: usize, now_ns: u64) {
         self.heard_ns.iter_mut().filter(|((observer, _), _)| *observer == node).for_each(|(_, at)| *at = now_ns);
     }
 }
 
 impl World {
-    /// A node publishes what would be its mesh core's to spread.
+    /// Publishes a record that the node's mesh core would otherwise spread.
     pub(super) fn say(&mut self, node: usize, input: Input) {
         match input {
             Input::PublishLoad(record) => self.publish(node, Rumour::Load(record)),
             Input::PublishPaths(chunks) => self.publish_paths(node, chunks),
             Input::PublishHost(record) => self.publish(node, Rumour::Host(record)),
-            // Others learn who it is when they meet it.
+            // Node records are delivered on joining.
             _ => {}
         }
     }
 
-    /// A node says something of itself.
+    /// Stores a node's record and sends it to the others.
     fn publish(&mut self, node: usize, record: Rumour) {
         let Some(direct) = &mut self.direct else { return };
         direct.seq += 1;
@@ -122,7 +121,7 @@ impl World {
             }
         }
         let seq = direct.seq;
-        // Half of all events of a long run would be news for decode hosts, which decide nothing.
+        // In a long run, half of all events would be updates for decode hosts, which decide nothing.
         let hearers = if self.outside.is_some() { self.settings.prefill } else { self.nodes.len() };
         for to in 0..hearers {
             if to != node {
@@ -131,7 +130,7 @@ impl World {
         }
     }
 
-    /// A node's paths that are not healthy, all of them: chunks that are no more are emptied.
+    /// Publishes all of a node's unhealthy paths, and empties the chunks that have become unused.
     fn publish_paths(&mut self, node: usize, chunks: Vec<PathsRecord>) {
         let Some(direct) = &self.direct else { return };
         let count = chunks.len();
@@ -167,7 +166,7 @@ impl World {
             }
             return;
         }
-        // Whoever is not known yet, or cannot be reached, brings all it has said when it joins.
+        // Drop records of unknown or unreachable nodes: all their records are delivered when they join.
         if direct.known.get(&(node, from)) != Some(&generation) || !reached || muted {
             return;
         }
@@ -204,7 +203,7 @@ impl World {
         }
     }
 
-    /// Who reaches whom now.
+    /// Checks reachability between every pair of nodes.
     pub(super) fn beat(&mut self) {
         if self.direct.is_none() || !self.has_agents() {
             return;
@@ -251,7 +250,7 @@ impl World {
         }
     }
 
-    /// Brings what was said while nobody could hear it.
+    /// Resends a node's current records after an interruption.
     pub(super) fn repair(&mut self, from: usize, to: usize) {
         let Some(direct) = &self.direct else { return };
         for (seq, record) in direct.told(from) {
@@ -259,7 +258,7 @@ impl World {
         }
     }
 
-    /// Whether records get from one host to the other, over a third one if need be.
+    /// Whether records can travel from one host to the other, directly or through one relay.
     fn reaches(&self, from: usize, to: usize) -> bool {
         let network = &self.network;
         network.connects(from, to)

@@ -1,4 +1,4 @@
-//! Lease calls between agents: straight over a stream, tried again while the network is cut.
+//! Simulated lease RPCs between agents, sent on a stream and retried while the network is cut.
 
 use super::event::{Heard, Own};
 use super::node::LedgerQuestion;
@@ -8,7 +8,7 @@ use crate::host::{self, Told};
 use crate::ledger;
 use crate::model::{LeaseCall, LeaseCallReply, LeaseRefusal, LeaseReply};
 
-/// A call that waits for its answer, or to be made again.
+/// A call that is waiting for its response or for a retry.
 pub(super) struct Call {
     asker: usize,
     life: u32,
@@ -27,7 +27,7 @@ impl World {
         self.later(asker, timeout_ms, Own::LeaseTimeout { ticket });
     }
 
-    /// A call arrives at the host that it was for.
+    /// Delivers a call to its destination host.
     pub(super) fn lease_called(&mut self, node: usize, ticket: u64) {
         let Some((asker, call)) = self.calls.get(&ticket).map(|call| (call.asker, call.call.call.clone())) else {
             return;
@@ -49,7 +49,7 @@ impl World {
         self.send(node, asker, Heard::LeaseReply { ticket, reply });
     }
 
-    /// An answer arrives at whoever asked.
+    /// Delivers a response to the caller.
     pub(super) fn lease_replied(&mut self, ticket: u64, reply: LeaseCallReply) {
         self.lease_call_ended(ticket, Some(reply));
     }

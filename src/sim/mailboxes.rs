@@ -1,5 +1,5 @@
-//! The way into the cores of a host: each has a mailbox of its own, as the actors of an agent do. What is told to
-//! one core arrives in order; between two cores chance decides who acts first.
+//! Per-core mailboxes, like those of an agent's actors. Inputs to one core arrive in order; the order between two cores
+//! is random.
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -9,11 +9,11 @@ use super::wiring::CoreName;
 use super::world::World;
 use crate::host::Told;
 
-/// How long a message waits in a mailbox, in nanoseconds: from an actor that is awake to one that waits for its
-/// thread on a busy host.
+/// The range of mailbox delays, in nanoseconds: from an actor that is awake to one that waits for a thread on a busy
+/// host.
 const WAITS_NS: (u64, u64) = (2_000, 200_000);
 
-/// What all delays are drawn from.
+/// The random generator for mailbox delays.
 pub(super) struct Delays(ChaCha8Rng);
 
 impl Delays {

@@ -1,4 +1,4 @@
-//! What a run can do to the real mesh of a world that no sound host does, and how its members are watched.
+//! Test hooks for the real mesh cores: inject inputs that no correct host would send, and observe outputs.
 
 use std::net::SocketAddr;
 use std::sync::mpsc::Sender;
@@ -9,7 +9,7 @@ use crate::host::Told;
 use crate::mesh::{Form, Input, Output};
 use crate::model::Generation;
 
-/// The members of a mesh that are not as all others, and who watches them.
+/// The members that run an older release, and the observer of mesh outputs.
 #[derive(Default)]
 pub(super) struct Members {
     /// Hosts whose agents are of the first release.
@@ -18,28 +18,28 @@ pub(super) struct Members {
 }
 
 impl Members {
-    /// Whether a host opens a round of an exchange that the other end does not understand, or that it would not
-    /// have opened itself.
+    /// Whether an exchange uses named encoding although one of its two hosts runs the first release, which can neither
+    /// read nor send it.
     pub(super) fn do_not_understand(&self, one: usize, other: usize, bytes: &[u8]) -> bool {
         Form::of(bytes) == Form::Named && (self.first.contains(&one) || self.first.contains(&other))
     }
 }
 
 impl World {
-    /// The mesh core of a host hears something at once, whoever says it: a damaged packet, say, or a false claim.
+    /// Injects an input into a host's mesh core at once, such as a corrupt packet or a false claim.
     pub fn mesh_hears(&mut self, node: usize, input: Input) {
         if self.process(node) == Process::Running {
             self.step(node, Told::Mesh(input));
         }
     }
 
-    /// Starts a dead host's process in a life of this number, whatever its clock and its disk say.
+    /// Starts a dead host's process with this generation, regardless of its clock and disk.
     pub fn start_in(&mut self, node: usize, generation: Generation) {
         self.start_life(node, Some(generation));
     }
 
-    /// From now on the agent of a host is one of the first release, or no longer. It knows nothing of messages with
-    /// names, and neither asks nor answers in them.
+    /// Sets whether a host's agent behaves like the first release, which neither sends nor understands messages in
+    /// named encoding.
     pub fn set_first_release(&mut self, node: usize, is: bool) {
         if is {
             self.members.first.insert(node);
@@ -48,7 +48,7 @@ impl World {
         }
     }
 
-    /// Where a host's mesh listens.
+    /// The address on which a host's mesh listens.
     #[must_use]
     pub fn mesh_address(node: usize) -> SocketAddr {
         super::mesh::address(node)
@@ -61,7 +61,7 @@ impl World {
 
     pub(super) fn show(&self, node: usize, output: &Output) {
         if let Some(watch) = &self.members.watch {
-            // Whoever watched may have gone away.
+            // The receiver may have been dropped.
             let _ = watch.send((node, output.clone()));
         }
     }

@@ -11,21 +11,21 @@ use crate::host::Told;
 use crate::mesh::{Input, Output};
 use crate::model::{HostRecord, NodeName, Role};
 
-/// A node that has met a seed looks again after so long, in milliseconds.
+/// The interval between seed checks once a seed has responded, in milliseconds.
 const LOOK_MS: u64 = 10_000;
-/// One that has met none tries again after the first of these, then after twice as long, up to the second.
+/// The initial and maximum exponential backoff while no seed responds, in milliseconds.
 const RETRY_MS: (u64, u64) = (100, 5_000);
 /// An exchange with a host that cannot be reached fails after this long, in milliseconds.
 const FAILS_MS: u64 = 1_000;
-/// The hosts that all others know at their start.
+/// The seed hosts, which every node knows at start.
 const SEEDS: [usize; 2] = [0, 1];
 
-/// Exchanges under way.
+/// Sync exchanges in flight.
 #[derive(Default)]
 pub(super) struct Exchanges {
-    /// By the asked one's number: who asked, in which life, and under which number.
+    /// By the responder's exchange id: the initiator, its incarnation and its own exchange id.
     asked: BTreeMap<u64, (usize, u32, u64)>,
-    /// By asker and its number: who was asked.
+    /// By initiator and its exchange id: the responder.
     partner: BTreeMap<(usize, u64), usize>,
 }
 
@@ -34,13 +34,13 @@ pub(super) fn address(index: usize) -> SocketAddr {
 }
 
 impl World {
-    /// A process starts to take part.
+    /// Joins a newly started process to the mesh.
     pub(super) fn start_mesh(&mut self, node: usize) {
         let Some(record) = self.nodes.get(node).map(|node| node.record.clone()) else { return };
         let speaks = !record.has_role(Role::Decode) && !self.members.first.contains(&node);
         self.tell(node, Told::Mesh(Input::PublishNode(record)));
         if speaks {
-            // A ledger's first word says it.
+            // On a decode host, the ledger's first output publishes this record.
             self.tell(node, Told::Mesh(Input::PublishHost(HostRecord::default())));
         }
         self.later(node, 1, Own::LooksForSeeds { again_ms: RETRY_MS.0 });
@@ -59,7 +59,7 @@ impl World {
         self.later(node, wait_ms, Own::LooksForSeeds { again_ms });
     }
 
-    /// Does what the mesh core of a node wants done; a signature is what it hears next.
+    /// Performs one output of a node's mesh core. Returns the signature, if one was requested, as its next input.
     pub(super) fn mesh_said(&mut self, node: usize, output: Output) -> Option<Input> {
         let from = self.nodes.get(node)?.name.clone();
         match output {

@@ -1,4 +1,4 @@
-//! The network between hosts: one for gossip, leases and rails alike.
+//! The simulated network between hosts, shared by gossip, leases and rails.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,12 +7,12 @@ use rand_chacha::ChaCha8Rng;
 
 use super::settings::Link;
 
-/// A datagram of a stream that was lost is sent again after this long, in milliseconds.
+/// The retransmission delay for a lost datagram of a stream, in milliseconds.
 const RESEND_MS: f64 = 25.0;
-/// Losses in a row of one message at most.
+/// The most consecutive losses of one message.
 const MAX_LOSSES: u32 = 8;
 
-/// The network between hosts, directed edge by directed edge.
+/// The network between hosts, with faults per directed edge.
 #[derive(Debug)]
 pub struct Network {
     pub(super) link: Link,
@@ -35,19 +35,19 @@ impl Network {
         }
     }
 
-    /// Whether anything gets from one host to the other.
+    /// Whether the edge from one host to the other is not cut.
     #[must_use]
     pub fn connects(&self, from: usize, to: usize) -> bool {
         from == to || !self.cut.contains(&(from, to))
     }
 
-    /// Whether both hear each other.
+    /// Whether two hosts are connected in both directions.
     #[must_use]
     pub fn connects_both(&self, one: usize, other: usize) -> bool {
         self.connects(one, other) && self.connects(other, one)
     }
 
-    /// Whether the two edges between two hosts are as the network's others.
+    /// Whether neither edge between two hosts has a cut, a loss rate or a delay of its own.
     #[must_use]
     pub fn is_plain(&self, one: usize, other: usize) -> bool {
         [(one, other), (other, one)]
@@ -97,14 +97,14 @@ impl Network {
         }
     }
 
-    /// How long a datagram takes, in nanoseconds; none if it is lost.
+    /// A datagram's delay, in nanoseconds; `None` if it is lost.
     pub(super) fn datagram(&mut self, from: usize, to: usize) -> Option<u64> {
         let arrives = self.connects(from, to) && !self.loses(from, to);
         let delay = self.delay_ms(from, to);
         arrives.then(|| nanos(delay))
     }
 
-    /// How long a message on a stream takes, in nanoseconds; none while the edge is cut.
+    /// A stream message's delay, in nanoseconds; `None` while the edge is cut.
     pub(super) fn message(&mut self, from: usize, to: usize) -> Option<u64> {
         let mut delay = self.delay_ms(from, to);
         let mut losses = 0;
@@ -127,6 +127,6 @@ impl Network {
 }
 
 pub(super) fn nanos(ms: f64) -> u64 {
-    // Below 2^53 in every use: a whole number of nanoseconds.
+    // Always below 2^53, so the cast is exact.
     libm::round(ms.max(0.0) * 1e6) as u64
 }

@@ -1,4 +1,4 @@
-//! One host: its process, and the cores in it.
+//! A simulated host: its agent process and that process's cores.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,17 +22,17 @@ use crate::model::{
 use crate::policy::Policy;
 use crate::policy::view::Own;
 
-/// What a stopped process hears later at most; more is dropped.
+/// The most messages queued for a stopped process; further ones are dropped.
 const MAX_BACKLOG: usize = 65_536;
 
-/// How a host's process is.
+/// The state of a host's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Process {
-    /// It runs.
+    /// Running.
     Running,
-    /// It is stopped, and will hear what it missed.
+    /// Stopped, as by SIGSTOP. Messages queue until it resumes.
     Stopped,
-    /// There is none.
+    /// Not started, or killed.
     Dead,
 }
 
@@ -41,25 +41,25 @@ pub(super) struct Node {
     pub(super) decodes: bool,
     pub(super) record: NodeRecord,
     pub(super) process: Process,
-    /// Counts the processes of this host.
+    /// The incarnation number: how many times the process has started.
     pub(super) life: u32,
     pub(super) generation: Generation,
     pub(super) clock_offset_ms: i64,
-    /// What the host's disk says of leases: it outlives the process.
+    /// The lease marker on the host's disk, which survives the process.
     pub(super) longest_lease: Option<ledger::LongestLease>,
     pub(super) engine: Engine,
     pub(super) cores: Option<Cores>,
-    /// What waits for a process that stands still, or works off what waited while it did.
+    /// Messages queued while the process is stopped or catching up.
     backlog: VecDeque<Heard>,
-    /// Whether the next of it is due at some time.
+    /// Whether an event to process the backlog is scheduled.
     works_off: bool,
     pub(super) backlog_dropped: u64,
-    /// When it stood still.
+    /// The periods during which the process was stopped.
     stalls: Stalls,
     stopped_ns: u64,
 }
 
-/// What dies with the process.
+/// The state that is lost when the process dies.
 pub(super) struct Cores {
     pub(super) health: HealthCore,
     pub(super) policy: Policy,
@@ -67,19 +67,19 @@ pub(super) struct Cores {
     pub(super) mesh: Option<MeshCore>,
     pub(super) directory: Directory,
     pub(super) reports: Reports,
-    /// The earliest tick that each core has coming.
+    /// Each core's earliest scheduled tick.
     pub(super) ticks: [Option<u64>; 4],
-    /// When the newest message of each core's mailbox is taken.
+    /// The delivery time of the newest message in each core's mailbox.
     pub(super) mail: [u64; 4],
     pub(super) headroom: Headroom,
     pub(super) prober: Prober,
     pub(super) hints: Hints,
     /// The version of the directory whose paths are probed.
     pub(super) followed: Option<u64>,
-    /// Who waits for an answer of the policy, or of the ledger.
+    /// Requests that await a response from the policy, and from the ledger.
     pub(super) asked_policy: BTreeMap<u64, PolicyQuestion>,
     pub(super) asked_ledger: BTreeMap<u64, LedgerQuestion>,
-    /// Transfers under way: the lease each was started with, to the write that it now makes.
+    /// Transfers in flight, keyed by the lease that each started with.
     pub(super) transfers: BTreeMap<LeaseId, Transfer>,
 }
 
@@ -158,7 +158,7 @@ impl Node {
         Now { mono: Mono(now_ns), wall_ms }
     }
 
-    /// A new process; what the last one knew is lost, its generation is not, unless this one is given.
+    /// Starts a new process with empty state. Its generation exceeds the previous one, unless `generation` is given.
     pub(super) fn start(&mut self, settings: &Settings, index: usize, now_ns: u64, generation: Option<Generation>) {
         self.life += 1;
         self.process = Process::Running;
@@ -185,7 +185,7 @@ impl Node {
             Gossip::Direct { .. } => None,
         };
         let ledger = Ledger::new(self.name.clone(), self.generation, settings.ledger.clone());
-        // Hosts, and lives of one host, probe at other times.
+        // Stagger probes across hosts and incarnations.
         let probing_seed = settings.seed ^ ((index as u64) << 32) ^ u64::from(self.life);
         let mut prober = Prober::new(settings.rates(probing_seed), Mono(now_ns));
         prober.confirm_for(&settings.health);
@@ -208,7 +208,7 @@ impl Node {
         });
     }
 
-    /// What its cores are told first. As the agent does: its own record makes its own host known to its own policy.
+    /// The cores' initial inputs. As in an agent, the policy learns of its own host from the host's node record.
     pub(super) fn first_words(&self, settings: &Settings) -> Vec<Told> {
         let record = Arc::new(self.record.clone());
         let mut words = vec![
@@ -236,7 +236,7 @@ impl Node {
         }
     }
 
-    /// Runs again, and first works off what it missed; says whether somebody must see to that.
+    /// Resumes a stopped process. Returns whether the caller must start processing its backlog.
     pub(super) fn carry_on(&mut self, now_ns: u64) -> bool {
         if self.process != Process::Stopped {
             return false;
@@ -246,19 +246,19 @@ impl Node {
         !std::mem::replace(&mut self.works_off, true)
     }
 
-    /// Whether something waits that came earlier.
+    /// Whether the backlog has messages.
     pub(super) fn is_behind(&self) -> bool {
         !self.backlog.is_empty()
     }
 
-    /// The next of what waited, in order; none once all is worked off, or it stands still again.
+    /// Pops the oldest queued message; `None` if the backlog is empty or the process is not running.
     pub(super) fn next_missed(&mut self) -> Option<Heard> {
         let next = if self.runs() { self.backlog.pop_front() } else { None };
         self.works_off = next.is_some();
         next
     }
 
-    /// Keeps what a process will hear later.
+    /// Adds a message to the backlog, or drops it if the backlog is full.
     pub(super) fn keep(&mut self, heard: Heard) {
         if self.backlog.len() < MAX_BACKLOG {
             self.backlog.push_back(heard);
@@ -267,14 +267,14 @@ impl Node {
         }
     }
 
-    /// How late the process was since `start_ns`, in milliseconds.
+    /// The time that the process was stopped since `start_ns`, in milliseconds.
     pub(super) fn late_ms(&self, start_ns: u64, now_ns: u64) -> f64 {
         self.stalls.late_ms(Mono(start_ns), Mono(now_ns), None)
     }
 }
 
 impl Cores {
-    /// When a core must be called again.
+    /// The time at which a core next needs a tick.
     pub(super) fn deadline(&self, core: usize) -> Option<Mono> {
         match core {
             0 => self.health.deadline(),

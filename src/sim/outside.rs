@@ -1,5 +1,5 @@
-//! A world whose clients and engines are somebody else's: they hear what becomes of requests, and say when a session
-//! ends. Where no agents run they also choose the paths.
+//! Lets a caller supply the simulation's clients and engines. The caller is notified of request outcomes and ends
+//! sessions itself. In a world without agents, it also chooses the paths.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::ledger;
 use crate::model::{LeaseId, PathId, PathSpec, RequestId};
 use crate::policy::record::DecisionRecord;
 
-/// What has happened in a world.
+/// An event reported to the caller that drives a world.
 #[derive(Clone, Debug)]
 pub enum Notice {
     /// An agent has decided. The audit does not keep the record.
@@ -24,22 +24,22 @@ pub enum Notice {
     Refused(RequestId),
     /// An attempt on this path has failed.
     Broke(PathId),
-    /// No attempt of a request is left.
+    /// A request's transfer has run out of attempts.
     Failed(RequestId),
-    /// A request's bytes are with a decode host, whose session lasts until [`World::session_ends`].
+    /// A request's bytes reached a decode host, whose session lasts until [`World::session_ends`].
     Landed(RequestId, LeaseId),
-    /// One of [`World::write`] has ended, and whether its bytes landed.
+    /// A write started by [`World::write`] has ended; the flag says whether its bytes were delivered.
     Written(u64, bool),
 }
 
 pub(super) struct Outside {
-    /// Those of one event at most.
+    /// Holds the notices of at most one event.
     notices: VecDeque<Notice>,
     has_agents: bool,
 }
 
 impl World {
-    /// A world that is run by [`notice_by`](Self::notice_by). Without agents it is hosts, rails and faults.
+    /// Creates a world driven by [`notice_by`](Self::notice_by). Without agents, it has only hosts, rails and faults.
     ///
     /// # Errors
     /// As [`World::new`].
@@ -53,7 +53,7 @@ impl World {
         self.now_ns
     }
 
-    /// Runs until there is something to tell, or it is `end_ns`. Of asks and leases the audit keeps the newest only.
+    /// Runs until the next notice, or until `end_ns`. Each call first clears the audit's `asked` and `stages`.
     pub fn notice_by(&mut self, end_ns: u64) -> Option<Notice> {
         self.audit.asked.clear();
         self.audit.stages.clear();
@@ -68,12 +68,12 @@ impl World {
         }
     }
 
-    /// A decode host takes no new work for the rest of its process's life.
+    /// Drains a decode host: it accepts no new work until its process restarts.
     pub fn drain(&mut self, node: usize) {
         self.tell(node, Told::Ledger(ledger::Input::Drain(true)));
     }
 
-    /// Begins to move bytes where no agents run; none if there is no such path.
+    /// Starts a write in a world without agents, and returns its id; `None` if the path does not exist.
     pub fn write(&mut self, path: &PathId, bytes: u64, deadline_ms: u64) -> Option<u64> {
         let id = self.next_id();
         let mut write = self.bare_write(path, bytes, deadline_ms)?;
@@ -92,7 +92,7 @@ impl World {
         Some(id)
     }
 
-    /// Ends one of [`write`](Self::write), unless it has ended.
+    /// Ends a write started by [`write`](Self::write), unless it has already ended.
     pub fn written(&mut self, id: u64, landed: bool) {
         self.rails.count(id, self.now_ns);
         if self.rails.writes.remove(&id).is_some() {
@@ -101,7 +101,7 @@ impl World {
         }
     }
 
-    /// Gigabits per second that one more write on a path would begin with.
+    /// The initial rate that a new write on this path would get, in gigabits per second.
     #[must_use]
     pub fn would_get_gbps(&self, path: &PathId, bytes: u64) -> f64 {
         let Some(mut write) = self.bare_write(path, bytes, 0) else { return 0.0 };
@@ -120,7 +120,7 @@ impl World {
     fn bare_write(&self, path: &PathId, bytes: u64, deadline_ms: u64) -> Option<Write> {
         let (from, to) = (self.index_of(&path.source)?, self.index_of(&path.destination)?);
         let spec = PathSpec { id: path.clone(), address: String::new(), bandwidth_gbps: self.settings.bandwidth_gbps };
-        // No ledger has granted it.
+        // A placeholder: no ledger granted this lease.
         let lease = LeaseId { node: path.destination.clone(), generation: 0, number: 0 };
         Some(Write::new(from, to, spec, lease.clone(), lease, bytes, deadline_ms, self.now_ns))
     }

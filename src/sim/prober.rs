@@ -1,4 +1,4 @@
-//! Sends what each host's prober wants sent, and brings back what came of it.
+//! Sends each host's probes over the simulated network, and reports the results to its prober.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +13,17 @@ use crate::host::probes::{Interference, Probe, Rates, Verdict};
 use crate::host::transfers::{Ended, Measured};
 use crate::host::{self, Told};
 
-/// Small probes of a host a second, and bytes of its bulk probes: an agent's own defaults.
+/// An agent's default budgets: small probes per second, and bytes of bulk probes.
 const BUDGET_PER_S: u32 = 200;
 const BULK_BUDGET_BYTES: u64 = 4 << 20;
-/// Without probes a host looks this often whether there are to be any, in milliseconds.
+/// The interval at which a host checks whether probing has been re-enabled, in milliseconds.
 const SILENT_MS: u64 = 100;
 
-/// The probes under way.
+/// The probes in flight.
 #[derive(Default)]
 pub(super) struct Probes {
     sent: BTreeMap<u64, Sent>,
-    /// No probe is sent.
+    /// Whether probing is disabled.
     pub(super) silent: bool,
 }
 
@@ -37,7 +37,7 @@ struct Sent {
 }
 
 impl Settings {
-    /// What the prober of one process is told; `seed` differs from process to process.
+    /// The prober settings for one process. `seed` must differ between processes.
     pub(super) fn rates(&self, seed: u64) -> Rates {
         let bytes = |bytes: u64| u32::try_from(bytes).unwrap_or(u32::MAX);
         Rates {
@@ -54,7 +54,7 @@ impl Settings {
 }
 
 impl World {
-    /// A host's prober looks which paths are due.
+    /// Sends a host's probes that are due, and schedules the next round.
     pub(super) fn probe_round(&mut self, node: usize) {
         let (now, silent) = (Mono(self.now_ns), self.probes.silent);
         let Some(cores) = self.cores_mut(node) else { return };
@@ -74,14 +74,14 @@ impl World {
         self.later_ns(node, nanos(rest_ms), Own::ProbeRound);
     }
 
-    /// Health asks for a canary.
+    /// Queues a canary that the health core requested.
     pub(super) fn canary(&mut self, node: usize, canary: Canary) {
         self.audit.canary(self.now_ns, canary.clone());
         let noted = self.cores_mut(node).is_some_and(|cores| cores.hints.canary(canary));
         self.audit.left_out += u64::from(!noted);
     }
 
-    /// A large one takes its part of the rail, as a write would, but slows nobody else down.
+    /// Sends a probe. A large one gets a share of the rail, like a write, but does not slow other traffic.
     pub(super) fn probe(&mut self, node: usize, probe: Probe) {
         let (path, bytes, deadline_ms) = (&probe.path, u64::from(probe.bytes), probe.deadline_ms);
         let drawn = self.rails.draw(&path.id, bytes);
@@ -109,7 +109,7 @@ impl World {
         self.later(node, deadline_ms, Own::ProbeDeadline { probe: id });
     }
 
-    /// A probe is echoed, unless the process that sent it is no more.
+    /// Echoes a probe, unless its sender has restarted.
     pub(super) fn probe_arrived(&mut self, node: usize, id: u64) {
         let Some(sent) = self.probes.sent.get(&id) else { return };
         let (source, life, extra_ns) = (sent.source, sent.life, sent.extra_ns);
@@ -120,7 +120,7 @@ impl World {
         }
     }
 
-    /// A process is no more, and waits for no answer.
+    /// Drops the pending probes of a process that died.
     pub(super) fn probes_died(&mut self, node: usize) {
         self.probes.sent.retain(|_, sent| sent.source != node);
     }

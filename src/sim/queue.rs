@@ -1,9 +1,9 @@
-//! What will happen, ordered by time and then by when it was decided.
+//! The event queue, ordered by time and then by insertion.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-/// Events that may wait at once.
+/// The most events queued at once.
 const MAX_EVENTS: usize = 4_000_000;
 
 pub(crate) struct Queue<E> {
@@ -15,7 +15,7 @@ pub(crate) struct Queue<E> {
 struct Entry<E> {
     at_ns: u64,
     sequence: u64,
-    /// Boxed: a heap moves its entries all the time.
+    /// Boxed because the heap moves its entries often.
     event: Box<E>,
 }
 
@@ -33,12 +33,12 @@ impl<E> Queue<E> {
         self.heap.push(Entry { at_ns, sequence: self.sequence, event: Box::new(event) });
     }
 
-    /// When the next event is due.
+    /// The time of the next event.
     pub(crate) fn next_ns(&self) -> Option<u64> {
         self.heap.peek().map(|entry| entry.at_ns)
     }
 
-    /// The next event that is due by `end_ns`, and when it is.
+    /// Pops the next event, with its time, if it is due by `end_ns`.
     pub(crate) fn pop(&mut self, end_ns: u64) -> Option<(u64, E)> {
         if self.next_ns()? > end_ns {
             return None;
@@ -46,14 +46,14 @@ impl<E> Queue<E> {
         self.heap.pop().map(|entry| (entry.at_ns, *entry.event))
     }
 
-    /// Events that found no room.
+    /// The number of events dropped because the queue was full.
     pub(crate) fn refused(&self) -> u64 {
         self.refused
     }
 }
 
 impl<E> Ord for Entry<E> {
-    /// The earliest is the greatest, for that is the one a heap gives first.
+    /// Reversed, so that the max-heap yields the earliest event first.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at_ns, other.sequence).cmp(&(self.at_ns, self.sequence))
     }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_by_time_and_at_one_time_in_the_order_they_were_pushed() {
+    fn events_pop_by_time_then_in_insertion_order() {
         let mut queue = Queue::new();
         for (at, name) in [(5, "c"), (1, "a"), (5, "d"), (3, "b")] {
             queue.push(at, name);

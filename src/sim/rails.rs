@@ -1,4 +1,4 @@
-//! The rails: writes share the bandwidth of both their ends, and of the path between.
+//! Simulated rails. Writes share the bandwidth of the NICs at both ends, and of the path between them.
 
 use std::collections::BTreeMap;
 
@@ -10,46 +10,46 @@ use super::fault::{Drawn, Fault};
 use super::world::World;
 use crate::model::{Extent, LeaseId, NodeName, PathId, PathSpec, RailName};
 
-/// A probe that meets bulk waits behind at most this many bytes of it.
+/// The most bytes of bulk traffic that a small probe queues behind.
 const QUEUE_BYTES: f64 = 64.0 * 1024.0;
 
-/// What is under way on all rails, and what is wrong with which path.
+/// The writes in flight on all rails, and the paths' faults.
 pub(super) struct Rails {
     pub(super) writes: BTreeMap<u64, Write>,
     faults: BTreeMap<PathId, (Fault, u64)>,
-    /// Cards that carry only a share of their bandwidth.
+    /// NICs limited to a fraction of their bandwidth.
     narrow: Vec<(NodeName, RailName, f64)>,
     /// When each path was last cleared of a fault.
     cleared_ns: BTreeMap<PathId, u64>,
-    /// Bytes that have come to each destination on each rail, as of when rails were shared last.
+    /// Bytes received by each destination on each rail, as of the last rate update.
     came: BTreeMap<(usize, RailName), f64>,
     pub(super) rng: ChaCha8Rng,
 }
 
-/// One attempt of a transfer on its way.
+/// One transfer attempt in flight.
 pub(super) struct Write {
     pub(super) source: usize,
     pub(super) destination: usize,
     pub(super) path: PathSpec,
     pub(super) transfer: LeaseId,
     pub(super) lease: LeaseId,
-    /// Where its bytes go, once it was let in.
+    /// The destination's extents, once the write is admitted.
     pub(super) extents: Vec<Extent>,
     pub(super) bytes: u64,
     pub(super) deadline_ms: u64,
     pub(super) started_ns: u64,
-    /// Bytes of its own host on the same rail when it began.
+    /// Bytes that the source had in flight on the same rail when the write began.
     pub(super) shared_before: u64,
-    /// Those that its host has delivered over that rail since.
+    /// Bytes of other writes that the source has delivered over that rail since.
     pub(super) landed_beside: u64,
     pub(super) extra_ns: u64,
-    /// The sender still waits for its end.
+    /// Whether the sender is still waiting for the result.
     pub(super) sending: bool,
-    /// The receiver may still write.
+    /// Whether the receiver may still write to memory.
     pub(super) receiving: bool,
-    /// Its bytes flow, as far as both ends run.
+    /// Whether bytes flow while both ends are running.
     pub(super) flows: bool,
-    /// What had come to its destination's rail when it was let in.
+    /// Bytes that the destination had received on this rail when the write was admitted.
     pub(super) came_before: f64,
     left: f64,
     rate: f64,
@@ -95,7 +95,7 @@ impl Write {
 }
 
 impl Write {
-    /// Bytes that have come since they were counted last.
+    /// Bytes transferred since they were last counted.
     fn on_its_way(&self, now_ns: u64) -> f64 {
         (self.rate * now_ns.saturating_sub(self.since_ns) as f64).min(self.left)
     }
@@ -130,7 +130,7 @@ impl Rails {
         self.narrow.extend((share < 1.0).then_some((node, rail, share)));
     }
 
-    /// What the sender's card, the way between and the receiver's card carry, in gigabits per second.
+    /// The capacities of the sender's NIC, the path and the receiver's NIC, in gigabits per second.
     fn capacities_gbps(&self, path: &PathSpec) -> [f64; 3] {
         let card = |end: &NodeName| {
             let narrow = self.narrow.iter().find(|(node, rail, _)| node == end && *rail == path.id.rail);
@@ -153,7 +153,7 @@ impl Rails {
         self.faults.contains_key(path) || self.cleared_ns.get(path).is_some_and(recent)
     }
 
-    /// What one operation of `bytes` bytes on a path meets.
+    /// Draws the effect of a path's fault on one operation of `bytes` bytes.
     pub(super) fn draw(&mut self, path: &PathId, bytes: u64) -> Drawn {
         match self.fault(path) {
             Some(fault) => fault.draw(bytes, &mut self.rng),
@@ -168,14 +168,14 @@ impl Rails {
         self.writes.values().filter(same).map(|write| write.bytes).sum()
     }
 
-    /// Bytes that have come to a destination on a rail so far.
+    /// Bytes that a destination has received on a rail so far.
     pub(super) fn came(&self, destination: usize, rail: &RailName, now_ns: u64) -> f64 {
         let counted = self.came.get(&(destination, rail.clone())).copied().unwrap_or(0.0);
         let here = |write: &&Write| write.destination == destination && write.path.id.rail == *rail;
         counted + self.writes.values().filter(here).map(|write| write.on_its_way(now_ns)).sum::<f64>()
     }
 
-    /// Takes a write that has come so far into account.
+    /// Updates the byte counts with a write's progress up to `now_ns`.
     pub(super) fn count(&mut self, id: u64, now_ns: u64) {
         let Some(write) = self.writes.get_mut(&id) else { return };
         let came = write.on_its_way(now_ns);
@@ -184,8 +184,8 @@ impl Rails {
         *self.came.entry((write.destination, write.path.id.rail.clone())).or_default() += came;
     }
 
-    /// How long the bytes of a probe take on a path beside the bulk of others, in milliseconds: a
-    /// small one waits behind a little of it, a large one has its part of the rail.
+    /// A probe's transmission time under current traffic, in milliseconds. A small probe queues behind some bulk data;
+    /// a large one gets its share of the rail.
     pub(super) fn busy_ms(&mut self, path: &PathSpec, bytes: u64) -> f64 {
         let flowing = |same: &dyn Fn(&PathId) -> bool| {
             let meets = |write: &&Write| {
@@ -205,8 +205,8 @@ impl Rails {
 }
 
 impl World {
-    /// Shares every rail anew. Whatever changed: a write began or ended, a process stopped, an edge
-    /// was cut, a fault came or went.
+    /// Recomputes every write's rate. Call it whenever a write starts or ends, a process stops, an edge is cut, or a
+    /// fault changes.
     pub(super) fn share_rails(&mut self) {
         let now_ns = self.now_ns;
         let ids: Vec<u64> = self.rails.writes.keys().copied().collect();
@@ -228,7 +228,7 @@ impl World {
         }
     }
 
-    /// What each of these writes gets beside the others.
+    /// Each write's max-min fair rate, in gigabits per second.
     pub(super) fn rates_gbps<'a>(&self, writes: impl Iterator<Item = &'a Write> + Clone) -> Vec<f64> {
         let moves = |write: &&Write| {
             let both = [write.source, write.destination];
@@ -246,7 +246,7 @@ impl World {
         writes.map(|write| if moves(&write) { rates.next().unwrap_or(0.0) } else { 0.0 }).collect()
     }
 
-    /// The last byte of a write has come, if its rate has not changed meanwhile.
+    /// Completes a write whose last byte is due, unless its rate has changed since that was scheduled.
     pub(super) fn moved(&mut self, id: u64, version: u64) {
         self.rails.count(id, self.now_ns);
         let Some(write) = self.rails.writes.get_mut(&id) else { return };
@@ -261,7 +261,7 @@ impl World {
         self.share_rails();
     }
 
-    /// Whether something is truly wrong between the ends of a path, or was a moment ago.
+    /// Whether there is a real fault between a path's ends, or was one in the last ten seconds.
     pub(super) fn is_faulty(&self, path: &PathId) -> bool {
         const RECENT_MS: u64 = 10_000;
         let ends = [self.index_of(&path.source), self.index_of(&path.destination)];

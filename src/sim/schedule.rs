@@ -1,4 +1,4 @@
-//! What can be done to a world, now or at a set time.
+//! Fault injection: actions applied to a simulation at once or at a scheduled time.
 
 use super::event::{Event, Own};
 use super::fault::Fault;
@@ -6,84 +6,84 @@ use super::node::Process;
 use super::world::World;
 use crate::model::{Generation, PathId};
 
-/// Something done to a world. Hosts are numbered, prefill hosts first.
+/// An action on a simulated world. Hosts are numbered, prefill hosts first.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// A host's process dies at once.
+    /// Kills a host's process at once.
     Kill(usize),
-    /// A dead host's process starts anew, under the same name in a new generation.
+    /// Restarts a dead host's process, with the same name and a new generation.
     Start(usize),
-    /// A host's process stands still, as under SIGSTOP.
+    /// Pauses a host's process, like SIGSTOP.
     Stop(usize),
-    /// It runs on, and hears what it missed.
+    /// Resumes a paused process, which then handles its backlog.
     Continue(usize),
-    /// A host's wall clock is wrong by so much, in milliseconds.
+    /// Skews a host's wall clock.
     Clock {
-        /// Which host.
+        /// The host.
         node: usize,
-        /// By how much.
+        /// The offset, in milliseconds.
         offset_ms: i64,
     },
-    /// Nothing gets from one host to another.
+    /// Drops all traffic from one host to another.
     Cut {
-        /// From here.
+        /// The source host.
         from: usize,
-        /// To there.
+        /// The destination host.
         to: usize,
     },
-    /// It does again.
+    /// Undoes a cut.
     Mend {
-        /// From here.
+        /// The source host.
         from: usize,
-        /// To there.
+        /// The destination host.
         to: usize,
     },
-    /// Nothing reaches this host, while others hear it.
+    /// Drops all traffic to this host; its outgoing traffic is unaffected.
     Deafen(usize),
-    /// These hosts and all others do not hear each other.
+    /// Partitions these hosts from all others.
     Partition(Vec<usize>),
-    /// Nothing is cut any more.
+    /// Undoes all cuts.
     Heal,
-    /// The share of datagrams that is lost on an edge; none for the network's own.
+    /// Sets the datagram loss rate of an edge.
     Loss {
-        /// From here.
+        /// The source host.
         from: usize,
-        /// To there.
+        /// The destination host.
         to: usize,
-        /// The share, 0 to 1.
+        /// The loss rate, 0 to 1; `None` restores the network's default.
         loss: Option<f64>,
     },
-    /// Everything on an edge takes this much longer, in milliseconds.
+    /// Adds latency to an edge.
     Slow {
-        /// From here.
+        /// The source host.
         from: usize,
-        /// To there.
+        /// The destination host.
         to: usize,
-        /// How much; none for nothing.
+        /// The added latency, in milliseconds; `None` removes it.
         ms: Option<f64>,
     },
-    /// A host's load records are held back (direct gossip only).
+    /// Withholds a host's load records (direct gossip only).
     Mute(usize),
-    /// They are not.
+    /// Undoes `Mute`.
     Unmute(usize),
-    /// A directed path misbehaves; none for no longer.
+    /// Sets or clears the fault of a directed path.
     Fault {
-        /// Which path.
+        /// The path.
         path: PathId,
-        /// How.
+        /// The fault; `None` clears it.
         fault: Option<Fault>,
     },
-    /// Probes are sent, or none at all.
+    /// Enables or disables probing on all hosts.
     Probing(bool),
 }
 
 impl World {
-    /// Does something at a set time, in milliseconds since the run began.
+    /// Schedules an action, in milliseconds since the run began.
     pub fn at(&mut self, at_ms: u64, action: Action) {
         self.queue.push((at_ms * 1_000_000).max(self.now_ns), Event::Act(action));
     }
 
-    /// Does something now.
+    /// Applies an action at once.
     pub fn act(&mut self, action: Action) {
         match action {
             Action::Kill(node) => self.kill(node),
@@ -152,7 +152,7 @@ impl World {
         self.share_rails();
     }
 
-    /// A host's card on the rail of this number carries only a share of its bandwidth, above 0 and up to 1.
+    /// Limits a host's NIC on one rail to a fraction of its bandwidth, above 0 and up to 1.
     pub fn narrow_card(&mut self, node: usize, rail: usize, share: f64) {
         if let Some(path) = self.path_over(node, node, rail) {
             self.rails.narrow_card(path.source, path.rail, share);
@@ -160,7 +160,7 @@ impl World {
         }
     }
 
-    /// The share of datagrams that is lost on every edge without one of its own, 0 to 1.
+    /// Sets the datagram loss rate, 0 to 1, of every edge that has no rate of its own.
     pub fn lose_everywhere(&mut self, loss: f64) {
         self.network.link.loss = loss;
     }
@@ -192,7 +192,7 @@ impl World {
         for word in words {
             self.tell(node, word);
         }
-        // With direct gossip the next beat brings it to the others, and them to it.
+        // With direct gossip, the next beat introduces it and the other nodes to each other.
         match &mut self.direct {
             Some(direct) => direct.restarted(node),
             None => self.start_mesh(node),

@@ -1,4 +1,4 @@
-//! What a run is made of.
+//! The settings of a simulation.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::model::{Mover, Profile, builtin_workloads};
 use crate::policy::decide::MAX_EXCLUDED_FRACTION;
 use crate::{ledger, policy};
 
-/// What a run is made of. Prefill hosts are named `p0`, `p1`, …, decode hosts `d0`, `d1`, ….
+/// The settings of one run. Prefill hosts are named `p0`, `p1`, …, decode hosts `d0`, `d1`, ….
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Seeds every random choice.
@@ -24,78 +24,78 @@ pub struct Settings {
     pub bandwidth_gbps: f64,
     /// The network between any two hosts.
     pub link: Link,
-    /// How paths are probed.
+    /// Probe intervals and sizes.
     pub probing: Probing,
-    /// How nodes hear of one another.
+    /// The membership and gossip model.
     pub gossip: Gossip,
-    /// What each health core is configured with.
+    /// The settings of each health core.
     pub health: health::Settings,
-    /// What each policy is configured with.
+    /// The settings of each policy.
     pub policy: policy::Settings,
-    /// What each ledger is configured with.
+    /// The settings of each ledger.
     pub ledger: ledger::Settings,
-    /// How long a session lasts on the decode host on average, in milliseconds (exponential).
+    /// The mean duration of a decode session, in milliseconds; exponentially distributed.
     pub session_ms: f64,
-    /// Every this many milliseconds the decode engines report their sessions; none where the
-    /// configured capacity holds and an engine restarts with its agent.
+    /// The interval at which decode engines report their sessions, in milliseconds. With `None`, only the configured
+    /// capacity applies, and an engine restarts with its agent.
     pub engine_word_ms: Option<u64>,
-    /// The stream of requests; none where a scenario asks by itself.
+    /// The request stream; `None` if the scenario sends its own requests.
     pub arrivals: Option<Arrivals>,
-    /// A stream whose sender died breaks off at the receiver after this long, in milliseconds.
+    /// The time after which a receiver gives up on a stream whose sender died, in milliseconds.
     pub idle_ms: u64,
-    /// Keep every input of every core of this node: `p0`, say.
+    /// The node, such as `p0`, whose cores' inputs and outputs are recorded.
     pub taped: Option<String>,
 }
 
 /// The network between any two hosts, one way.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Link {
-    /// At least this long, in milliseconds.
+    /// The minimum latency, in milliseconds.
     pub latency_ms: f64,
-    /// And up to this much more, evenly drawn, in milliseconds.
+    /// The maximum extra latency, uniformly distributed, in milliseconds.
     pub jitter_ms: f64,
-    /// The share of datagrams that is lost, 0 to 1. Streams send again.
+    /// The datagram loss rate, 0 to 1. Streams retransmit.
     pub loss: f64,
 }
 
-/// How paths are probed.
+/// Probe intervals and sizes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Probing {
-    /// Between two probes of a path, in milliseconds, a fifth more or less.
+    /// The interval between probes of a path, in milliseconds, with ±20 % jitter.
     pub interval_ms: u64,
     /// Bytes of a probe.
     pub payload_bytes: u64,
-    /// Between two bulk probes of a path, in milliseconds, a fifth more or less; none for no bulk.
+    /// The interval between bulk probes of a path, in milliseconds, with ±20 % jitter; `None` disables them.
     pub bulk_interval_ms: Option<u64>,
     /// Bytes of a bulk probe, less on a slow rail.
     pub bulk_bytes: u64,
 }
 
-/// How nodes hear of one another.
+/// The membership and gossip model.
 #[derive(Clone, Debug)]
 pub enum Gossip {
-    /// Each record reaches every other node after a drawn delay. A node that cannot be reached, not
-    /// even over one other, is gone after a fixed time. Cheap: for scenarios of the policy.
+    /// Each record reaches every other node after a random delay. A node that is unreachable, even through one relay,
+    /// is removed after a fixed time. Cheap, and meant for policy scenarios.
     Direct {
         /// The shortest and the longest delay of a record, in milliseconds.
         delay_ms: (u64, u64),
-        /// Unreachable for this long means gone, in milliseconds.
+        /// The time after which an unreachable node is removed, in milliseconds.
         down_after_ms: u64,
     },
     /// The real mesh cores: packets, exchanges, signatures.
     Cores {
-        /// How fast the mesh beats.
+        /// The mesh's timing preset.
         size: MeshSize,
         /// The cluster's name, as in the certificates.
         cluster: String,
-        /// The authority's certificate, DER.
+        /// The CA certificate, DER.
         ca_der: Vec<u8>,
         /// One for each node, prefill hosts first.
         keys: Vec<Key>,
     },
 }
 
-/// What proves a node's records.
+/// The credentials with which a node signs its records.
 #[derive(Clone, Debug)]
 pub struct Key {
     /// Its certificate, DER.

@@ -1,9 +1,9 @@
-//! What each transfer gets of the links that it crosses: max-min fair, as congestion control has it in the long run.
+//! Max-min fair bandwidth sharing, which congestion control approximates in the long run.
 
-/// The rate of each flow. A flow names its links, each with its capacity; one that is held up elsewhere leaves its
-/// part to the others.
+/// Each flow's max-min fair rate, by progressive filling. A flow lists its links with their capacities. A flow that is
+/// bottlenecked elsewhere leaves its unused share to the others.
 pub(super) fn fair<L: Copy + PartialEq, const N: usize>(flows: &[[(L, f64); N]]) -> Vec<f64> {
-    // Each link once: what is left of it, and how many flows on it have no rate yet.
+    // Per link: the remaining capacity, and the number of flows that have no rate yet.
     let mut links: Vec<(L, f64, u32)> = Vec::new();
     for &(link, capacity) in flows.iter().flatten() {
         match links.iter_mut().find(|(known, ..)| *known == link) {
@@ -36,13 +36,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flow_that_is_held_up_elsewhere_leaves_its_part_to_the_others() {
+    fn a_flow_bottlenecked_elsewhere_leaves_its_share_to_the_others() {
         let flows = [[('p', 100.0), ('a', 10.0)], [('p', 100.0), ('b', 100.0)], [('p', 100.0), ('c', 100.0)]];
         assert_eq!(fair(&flows), [10.0, 45.0, 45.0]);
     }
 
     #[test]
-    fn no_link_carries_more_than_it_can_and_each_flow_is_the_largest_on_a_full_one() {
+    fn no_link_is_overloaded_and_every_flow_has_a_bottleneck() {
         let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(1);
         for _ in 0..200 {
             let links: Vec<(usize, f64)> = (0..8).map(|link| (link, rng.random_range(1.0..100.0))).collect();

@@ -1,34 +1,34 @@
-//! What the cores of one node were told, to be told again.
+//! Input logs ("tapes") of one simulated node's cores, for replay.
 
 use super::world::World;
 use crate::core::Now;
 use crate::host::Heard;
 use crate::{health, ledger, mesh, policy};
 
-/// Inputs kept of each core.
+/// The most inputs kept for each core.
 const MAX_INPUTS: usize = 1_000_000;
 
 /// Every input of one node's cores since the run began, and every output, in order.
 #[derive(Debug, Default)]
 pub struct Tapes {
-    /// Of the health core.
+    /// The health core's log.
     pub health: Tape<health::Input, health::Output>,
-    /// Of the policy.
+    /// The policy's log.
     pub policy: Tape<policy::Input, policy::Output>,
-    /// Of the ledger.
+    /// The ledger's log.
     pub ledger: Tape<ledger::Input, ledger::Output>,
-    /// Of the mesh core.
+    /// The mesh core's log.
     pub mesh: Tape<mesh::Input, mesh::Output>,
-    /// What the host heard from outside, beside what its cores were told.
+    /// External events that the host received, apart from its cores' inputs.
     pub host: Vec<(Now, Heard)>,
 }
 
 /// One core's inputs and outputs.
 #[derive(Debug)]
 pub struct Tape<I, O> {
-    /// What it was told, and when.
+    /// The inputs, with their times.
     pub inputs: Vec<(Now, I)>,
-    /// What it said.
+    /// The outputs.
     pub outputs: Vec<O>,
     /// Inputs beyond the limit.
     pub left_out: u64,
@@ -53,7 +53,7 @@ impl<I: Clone, O: Clone> Tape<I, O> {
 }
 
 impl World {
-    /// Puts what a node heard from outside on its tape, if one is kept.
+    /// Logs an external event, if this node is being recorded.
     pub(super) fn heard(&mut self, node: usize, heard: Heard) {
         let now = self.now_of(node);
         if let Some(tapes) = self.tapes_of(node).filter(|tapes| tapes.host.len() < MAX_INPUTS) {

@@ -1,4 +1,4 @@
-//! A transfer: attempt after attempt at its source, and each write at its destination.
+//! Simulated transfers: the attempts at the source, and each attempt's write at the destination.
 
 use rand::RngExt;
 
@@ -19,11 +19,11 @@ use crate::policy::{self, Plan, TransferProblem};
 
 /// A receiver waits this much longer than its sender, in milliseconds.
 const GRACE_MS: u64 = 500;
-/// Attempts of all hosts that are remembered.
+/// The most writes in flight, over all hosts.
 const MAX_WRITES: usize = 65_536;
 
 impl World {
-    /// The holder of a lease moves its bytes.
+    /// Starts the transfer for a lease.
     pub(super) fn start_transfer(&mut self, node: usize, lease: LeaseId, bytes: u64) {
         let key = self.next_id();
         let Some(cores) = self.cores_mut(node) else { return };
@@ -32,7 +32,7 @@ impl World {
         self.tell(node, Told::Policy(policy::Input::TransferStart { key, lease, bytes }));
     }
 
-    /// The policy says what to try next.
+    /// Handles the policy's plan for the next attempt, or the transfer's failure.
     pub(super) fn planned(&mut self, node: usize, transfer: LeaseId, result: Result<Plan, TransferProblem>) {
         match result {
             Ok(plan) => self.attempt(node, transfer, plan),
@@ -72,15 +72,15 @@ impl World {
         self.path_used(node, &path);
         match drawn {
             Drawn::Refuse => self.answer_write(node, id, false),
-            // It ends as a broken connection does.
+            // A lost write looks like a broken connection.
             Drawn::Lost { ms } => self.later_ns(node, nanos(ms), Own::WriteDeadline { write: id }),
-            // The bytes stay away; that it is asked to let them in is the same.
+            // A stalled write still asks for admission; only its bytes never arrive.
             Drawn::Delay { .. } | Drawn::Stall => self.send(node, to, Heard::WriteAsked { write: id }),
         }
         self.later(node, plan.deadline_ms, Own::WriteDeadline { write: id });
     }
 
-    /// A write asks its destination to be let in.
+    /// Asks the destination's ledger to admit a write.
     pub(super) fn write_asked(&mut self, node: usize, id: u64) {
         let Some(write) = self.rails.writes.get(&id) else { return };
         let (lease, bytes) = (write.lease.clone(), write.bytes);
@@ -89,10 +89,10 @@ impl World {
         self.ask_ledger(node, question, |key| ledger::Input::Open { key, lease, sender, bytes });
     }
 
-    /// The destination's ledger lets a write in, or does not.
+    /// Handles the ledger's decision on admitting a write.
     pub(super) fn opened(&mut self, node: usize, id: u64, lease: LeaseId, result: Result<Vec<Extent>, OpenRefusal>) {
         let Some(write) = self.rails.writes.get(&id) else {
-            // It ended while the ledger was asked.
+            // The write ended while the ledger was deciding.
             if result.is_ok() {
                 self.tell(node, Told::Ledger(ledger::Input::Quiet { lease }));
             }
@@ -105,7 +105,7 @@ impl World {
                 write.receiving = true;
                 write.extents = extents;
                 write.came_before = came;
-                // Its bytes came right behind its question: from here on they land.
+                // The bytes follow right behind the request, so they start to arrive here.
                 write.flows = write.sending;
                 let wait_ms = write.deadline_ms + GRACE_MS;
                 self.later(node, wait_ms, Own::WriteGivenUp { write: id });
@@ -115,7 +115,7 @@ impl World {
         }
     }
 
-    /// All bytes are there, and verified.
+    /// Reports a complete, verified write to the ledger.
     pub(super) fn write_landed(&mut self, node: usize, id: u64) {
         let Some(write) = self.rails.writes.get(&id).filter(|write| write.receiving) else { return };
         let (lease, bytes) = (write.lease.clone(), write.bytes);
@@ -123,7 +123,7 @@ impl World {
         self.ask_ledger(node, question, |key| ledger::Input::Delivered { key, lease, bytes, hash: [0; 32] });
     }
 
-    /// The ledger takes what has landed, or does not.
+    /// Handles the ledger's decision on a delivered write.
     pub(super) fn accepted(&mut self, node: usize, id: u64, result: Result<Arrived, OpenRefusal>) {
         let landed = result.is_ok();
         let Some(write) = self.rails.writes.get(&id) else { return };
@@ -137,7 +137,7 @@ impl World {
         self.write_quiet(node, id);
     }
 
-    /// A lease ended while a write into it is under way: the write is ended, which takes a moment.
+    /// Aborts the writes in flight under a lease that has ended. They take a moment to go quiet.
     pub(super) fn void_write(&mut self, node: usize, lease: &LeaseId) {
         let into = |write: &&mut Write| write.destination == node && write.receiving && write.lease == *lease;
         let mut ended = Vec::new();
@@ -155,14 +155,14 @@ impl World {
         }
     }
 
-    /// The sender has ended a write, or will never be heard again.
+    /// Handles the sender closing a write.
     pub(super) fn write_closed(&mut self, node: usize, id: u64) {
         if self.rails.writes.get(&id).is_some_and(|write| write.receiving) {
             self.write_quiet(node, id);
         }
     }
 
-    /// No byte of a write can land any more.
+    /// Tells the ledger that no further byte of a write can arrive.
     pub(super) fn write_quiet(&mut self, node: usize, id: u64) {
         let Some(write) = self.rails.writes.get_mut(&id).filter(|write| write.receiving) else { return };
         write.receiving = false;
@@ -179,12 +179,12 @@ impl World {
         }
     }
 
-    /// The destination's last word reaches the sender.
+    /// Handles the destination's final response at the sender.
     pub(super) fn write_answered(&mut self, node: usize, id: u64, landed: bool) {
         self.end_write(node, id, if landed { Ended::Landed } else { Ended::Refused });
     }
 
-    /// A write's deadline, or the break of its connection.
+    /// Ends a write whose deadline passed or whose connection broke.
     pub(super) fn write_timed_out(&mut self, node: usize, id: u64) {
         let Some(write) = self.rails.writes.get(&id) else { return };
         let due_ns = write.started_ns + write.deadline_ms * 1_000_000;
@@ -245,11 +245,11 @@ impl World {
         self.tell(node, Told::Policy(input));
     }
 
-    /// An attempt that has ended for its sender.
+    /// Builds the result of an attempt that has ended at its sender.
     fn tried(&self, id: u64, ended: Ended) -> Option<Tried> {
         let write = self.rails.writes.get(&id)?;
         let others = self.rails.in_flight(&write.path.id);
-        // The receiver says what else came meanwhile.
+        // The receiver reports the other bytes that it received meanwhile.
         let came = self.rails.came(write.destination, &write.path.id.rail, self.now_ns) - write.came_before;
         let measured = Measured {
             ended,
@@ -280,8 +280,7 @@ impl World {
         }
     }
 
-    /// A process is no more: what it sent breaks off at the other end once that has waited long
-    /// enough, what it received is gone with it.
+    /// Handles a process's death: its outgoing writes time out at their receivers, and its incoming writes are dropped.
     pub(super) fn writes_died(&mut self, node: usize) {
         let idle_ms = self.settings.idle_ms;
         let mut orphans = Vec::new();

@@ -1,5 +1,4 @@
-//! Drives the cores of a node as an agent's actors do: what follows from an output stands in
-//! [`host`](crate::host).
+//! Drives a simulated node's cores, as an agent's actors do. [`host`](crate::host) defines the effect of each output.
 
 use std::collections::VecDeque;
 
@@ -24,7 +23,7 @@ pub(super) enum CoreName {
 }
 
 impl CoreName {
-    /// Whose input it is.
+    /// The core that an input is for.
     pub(super) fn of(told: &Told) -> Self {
         match told {
             Told::Health(_) => Self::Health,
@@ -45,7 +44,7 @@ impl CoreName {
 }
 
 impl World {
-    /// Lets a core act on one input.
+    /// Steps a core with one input.
     pub(super) fn step(&mut self, node: usize, told: Told) {
         let core = CoreName::of(&told);
         match told {
@@ -57,17 +56,17 @@ impl World {
         self.set_tick(node, core);
     }
 
-    /// A tick that was set has come.
+    /// Handles a scheduled tick.
     pub(super) fn tick(&mut self, node: usize, core: CoreName) {
         let now = self.now_of(node);
         let Some(cores) = self.cores_mut(node) else { return };
         if cores.ticks.get_mut(core as usize).and_then(|tick| tick.take_if(|at_ns| *at_ns <= now.mono.0)).is_none() {
-            // An earlier one took its place. Were both to set the next, ticks would grow in number for ever.
+            // Superseded by an earlier tick. If both scheduled a successor, ticks would multiply without bound.
             return;
         }
         match cores.deadline(core as usize) {
             Some(deadline) if deadline <= now.mono => self.step(node, core.tick()),
-            // It has moved away since.
+            // The deadline has moved since this tick was scheduled.
             _ => self.set_tick(node, core),
         }
     }
@@ -114,7 +113,7 @@ impl World {
         self.carry_out(node, steps);
     }
 
-    /// Carries out what a node has to do, in order.
+    /// Performs a node's steps in order.
     fn carry_out(&mut self, node: usize, steps: Vec<Step>) {
         for step in steps {
             match step {
@@ -125,13 +124,13 @@ impl World {
                 Step::Void(lease) => self.void_write(node, &lease),
                 Step::Canary(canary) => self.canary(node, canary),
                 Step::Used(path) => self.path_used(node, &path),
-                // Connections are no part of a simulated host.
+                // Connections are not simulated.
                 Step::Member { .. } => {}
             }
         }
     }
 
-    /// A path was chosen, or moves bytes.
+    /// Tells the prober that a path was chosen or is carrying a transfer.
     pub(super) fn path_used(&mut self, node: usize, path: &PathId) {
         let now = Mono(self.now_ns);
         let noted = self.cores_mut(node).is_none_or(|cores| cores.hints.used(path, now));
@@ -229,7 +228,7 @@ impl World {
         self.cores_mut(node)?.asked_ledger.remove(&key)
     }
 
-    /// Asks the ledger of a node; its answer is matched with `question`.
+    /// Sends a request to a node's ledger. `question` identifies who gets the response.
     pub(super) fn ask_ledger(
         &mut self,
         node: usize,
@@ -256,7 +255,7 @@ impl World {
         self.audit.staged(self.now_ns, lease.clone(), from, to);
     }
 
-    /// A signature is the core's next input, before anything else.
+    /// Steps the mesh core. A signature that it requests is fed back before any other input.
     fn step_mesh(&mut self, node: usize, input: mesh::Input) {
         let now = self.now_of(node);
         let mut inputs = VecDeque::from([input]);
@@ -275,7 +274,7 @@ impl World {
         }
     }
 
-    /// Another node is there, or has said something, or is gone.
+    /// Applies a mesh event: another node joined, published a record or left.
     pub(super) fn learn(&mut self, node: usize, event: mesh::MeshEvent) {
         let mut steps = Vec::new();
         if let Some(cores) = self.cores_mut(node) {

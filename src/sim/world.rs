@@ -1,4 +1,4 @@
-//! The world: its hosts, what will happen, and the time.
+//! The simulated world: its hosts, its event queue and its virtual clock.
 
 use std::collections::BTreeMap;
 
@@ -28,13 +28,13 @@ use crate::mesh::MeshCore;
 use crate::model::{NodeName, PathId};
 use crate::policy::Policy;
 
-/// A message that does not get through is tried again after this long.
+/// The retry interval for a message on a cut edge.
 const RESEND_NS: u64 = 200_000_000;
-/// And so often.
+/// The most retries of one message.
 const RESENDS: u32 = 25;
-/// What a process missed while it stood still takes it so long, each.
+/// The time that a resumed process takes for each message in its backlog.
 const MISSED_NS: u64 = 100_000;
-/// A condition is looked at this often in virtual time.
+/// The interval, in virtual time, at which `run_until` checks its condition.
 const LOOK_NS: u64 = 10_000_000;
 
 /// A whole mesh in virtual time: see the [module documentation](super).
@@ -57,14 +57,14 @@ pub struct World {
     pub(super) audit: Audit,
     pub(super) outside: Option<Outside>,
     tapes: Option<(usize, Tapes)>,
-    /// When something was last done to a host, or to an edge.
+    /// The time of the last action on each host, and on each edge.
     troubles_ns: BTreeMap<usize, u64>,
     mended_ns: BTreeMap<(usize, usize), u64>,
     ids: u64,
 }
 
 impl World {
-    /// A world at its beginning, every process just started.
+    /// Creates a world at time zero, with every process just started.
     ///
     /// # Errors
     /// Names the setting that is out of range, what was found and what is allowed.
@@ -131,19 +131,19 @@ impl World {
         self.now_ns / 1_000_000
     }
 
-    /// What was noted since the run began.
+    /// The audit log of the run so far.
     #[must_use]
     pub fn audit(&self) -> &Audit {
         &self.audit
     }
 
-    /// The network as it is now.
+    /// The network's current state.
     #[must_use]
     pub fn network(&self) -> &Network {
         &self.network
     }
 
-    /// The inputs and outputs of the node that was to be taped.
+    /// The recorded inputs and outputs of the node named by `Settings::taped`.
     #[must_use]
     pub fn tapes(&self) -> Option<&Tapes> {
         self.tapes.as_ref().map(|(_, tapes)| tapes)
@@ -155,37 +155,37 @@ impl World {
         self.nodes.get(node).map(|node| &node.name)
     }
 
-    /// How a host's process is.
+    /// The state of a host's process.
     #[must_use]
     pub fn process(&self, node: usize) -> Process {
         self.nodes.get(node).map_or(Process::Dead, |node| node.process)
     }
 
-    /// A host's generation: that of its last process.
+    /// The generation of a host's latest process.
     #[must_use]
     pub fn generation(&self, node: usize) -> u64 {
         self.nodes.get(node).map_or(0, |node| node.generation)
     }
 
-    /// A host's policy, where a process is.
+    /// A host's policy; `None` if its process is dead.
     #[must_use]
     pub fn policy(&self, node: usize) -> Option<&Policy> {
         self.cores_of(node).map(|cores| &cores.policy)
     }
 
-    /// A host's health core, where a process is.
+    /// A host's health core; `None` if its process is dead.
     #[must_use]
     pub fn health(&self, node: usize) -> Option<&HealthCore> {
         self.cores_of(node).map(|cores| &cores.health)
     }
 
-    /// A decode host's ledger, where a process is.
+    /// A decode host's ledger; `None` if its process is dead.
     #[must_use]
     pub fn ledger(&self, node: usize) -> Option<&Ledger> {
         self.cores_of(node)?.ledger.as_ref()
     }
 
-    /// A host's mesh core, where a process is and the gossip is real.
+    /// A host's mesh core; `None` if its process is dead, or with direct gossip.
     #[must_use]
     pub fn mesh(&self, node: usize) -> Option<&MeshCore> {
         self.cores_of(node)?.mesh.as_ref()
@@ -197,7 +197,7 @@ impl World {
         self.path_over(from, to, 0)
     }
 
-    /// The same over the rail of this number.
+    /// The path from one host to another over the given rail.
     #[must_use]
     pub fn path_over(&self, from: usize, to: usize, rail: usize) -> Option<PathId> {
         let (from, to) = (self.nodes.get(from)?, self.nodes.get(to)?);
@@ -210,19 +210,19 @@ impl World {
         })
     }
 
-    /// Events and messages for which there was no room, all together.
+    /// The total of events, messages and audit entries dropped at the simulator's limits.
     #[must_use]
     pub fn refused(&self) -> u64 {
         let backlogs: u64 = self.nodes.iter().map(|node| node.backlog_dropped).sum();
         self.queue.refused() + backlogs + self.audit.left_out + self.audit.writes_refused
     }
 
-    /// Runs for so many milliseconds.
+    /// Runs for `ms` milliseconds of virtual time.
     pub fn run(&mut self, ms: u64) {
         self.run_until(ms, |_| false);
     }
 
-    /// Runs until `until` holds and says after how many milliseconds, or gives up.
+    /// Runs until `until` is true, and returns the elapsed milliseconds; `None` if `at_most_ms` passes first.
     pub fn run_until(&mut self, at_most_ms: u64, mut until: impl FnMut(&Self) -> bool) -> Option<u64> {
         let start_ms = self.now_ms();
         let end_ns = self.now_ns.saturating_add(at_most_ms * 1_000_000);
@@ -242,7 +242,7 @@ impl World {
         until(self).then(|| self.now_ms() - start_ms)
     }
 
-    /// Lets the next event happen, if one is due by then.
+    /// Processes the next event if it is due by `end_ns`, and returns whether there was one.
     pub(super) fn next_by(&mut self, end_ns: u64) -> bool {
         let Some((at_ns, event)) = self.queue.pop(end_ns) else { return false };
         self.now_ns = self.now_ns.max(at_ns);
@@ -270,7 +270,7 @@ impl World {
         }
     }
 
-    /// A process that stood still comes to the next of what waited; what comes meanwhile waits behind that.
+    /// Processes the next message in a resumed process's backlog. New messages queue behind the backlog.
     pub(super) fn works_off(&mut self, node: usize, life: u32) {
         let Some(host) = self.nodes.get_mut(node).filter(|host| host.life == life) else { return };
         if let Some(heard) = host.next_missed() {
@@ -279,7 +279,7 @@ impl World {
         }
     }
 
-    /// A process that runs hears something.
+    /// Delivers a message to a running process.
     pub(super) fn hear(&mut self, node: usize, heard: Heard) {
         match heard {
             Heard::Tick(core) => self.tick(node, core),
@@ -318,8 +318,7 @@ impl World {
         }
     }
 
-    /// Sends a message on a stream to the process that now runs there; sent again while the edge is
-    /// cut.
+    /// Sends a message on a stream to the current incarnation of `to`, retrying while the edge is cut.
     pub(super) fn send(&mut self, from: usize, to: usize, heard: Heard) {
         if let Some(life) = self.nodes.get(to).map(|node| node.life) {
             self.send_to_life(from, to, life, heard);
@@ -343,14 +342,14 @@ impl World {
         }
     }
 
-    /// Something arrives at the process that now runs there.
+    /// Schedules a message for the current incarnation of `to`.
     pub(super) fn arrive(&mut self, to: usize, delay_ns: u64, heard: Heard) {
         if let Some(life) = self.nodes.get(to).map(|node| node.life) {
             self.queue.push(self.now_ns + delay_ns, Event::At { node: to, life, heard });
         }
     }
 
-    /// A process does something later.
+    /// Sets a timer for a process.
     pub(super) fn later(&mut self, node: usize, ms: u64, own: Own) {
         self.later_ns(node, ms.saturating_mul(1_000_000), own);
     }
@@ -388,7 +387,7 @@ impl World {
         self.troubles_ns.insert(node, self.now_ns);
     }
 
-    /// Whether a host does not run, or did not within the last `ms` milliseconds.
+    /// Whether a host is not running, or was not within the last `ms` milliseconds.
     pub(super) fn troubled(&self, node: usize, ms: u64) -> bool {
         self.process(node) != Process::Running || self.within(self.troubles_ns.get(&node), ms)
     }
@@ -397,7 +396,7 @@ impl World {
         self.mended_ns.insert((from, to), self.now_ns);
     }
 
-    /// Whether something was done to an edge within the last `ms` milliseconds.
+    /// Whether an edge was changed within the last `ms` milliseconds.
     pub(super) fn was_mended(&self, from: usize, to: usize, ms: u64) -> bool {
         self.within(self.mended_ns.get(&(from, to)), ms)
     }
