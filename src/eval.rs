@@ -1,5 +1,5 @@
-//! The published evidence, reproduced and set beside what the mesh profile makes of it: everything
-//! here is offline, seeded and the same bytes on any machine.
+//! Reproduces the prototype's published results, next to those of the mesh profile. Everything here is offline and
+//! seeded, and gives the same bytes on any machine.
 //!
 //! ```text
 //! data/ ──▶ episode ──▶ experiments ─┐

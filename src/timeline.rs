@@ -1,15 +1,14 @@
-//! An incident as one picture: what became of every path, what was decided on it and moved over it,
-//! which members and processes came and went.
+//! Draws an incident from journals as one picture: each path's states, decisions and transfers, and the members and
+//! processes that came and went.
 //!
 //! ```text
 //! Header, Entries ─▶ gather ─▶ Facts ─▶ fold ─▶ lanes ─▶ draw ─▶ SVG ─▶ page ─▶ HTML
 //!                    bounded            the healthy ones are one lane
 //! ```
 //!
-//! A [`Timeline`] is fed the journals of one node or of many, life by life or mixed, each life's
-//! entries in their order. Each life stands on the axis of time at the wall time at which its first
-//! segment was opened and moves on with its own monotonic clock, so that a wall clock that is set
-//! meanwhile tears nothing apart. The same input gives the same bytes.
+//! A [`Timeline`] is fed the journals of one or more nodes. Incarnations may be interleaved, but each one's entries
+//! must be in order. Each incarnation is anchored at the wall time when its first segment was opened, and then follows
+//! its own monotonic clock, so wall clock adjustments have no effect. The same input gives the same bytes.
 //!
 //! ```
 //! use seam::timeline::{Options, Timeline, TimelineError};
@@ -36,28 +35,27 @@ use crate::journal::{Entry, Header};
 use crate::replay::journal::utc;
 use facts::Facts;
 
-/// Decisions and transfers kept at most; further ones are counted, and the picture says so.
+/// The most decisions and transfers kept. The rest are counted, and the picture says so.
 pub const MAX_EVENTS: usize = 200_000;
-/// Changes of paths, members, processes and overrides kept at most; further ones are counted, and
-/// the picture says so.
+/// The most changes of paths, members, processes and overrides kept. The rest are counted, and the picture says so.
 pub const MAX_CHANGES: usize = 200_000;
-/// Paths that get a lane of their own at most.
+/// The most paths that get their own lane.
 pub const MAX_LANES: usize = 400;
 /// The widths that a picture may have, in pixels.
 pub const WIDTHS: std::ops::RangeInclusive<u32> = 640..=8_000;
-/// The width of a picture unless another is asked for, in pixels.
+/// The default width of a picture, in pixels.
 pub const WIDTH: u32 = 1_200;
 
-/// What to draw.
+/// Selects the time range, paths and width to draw.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// From when, in milliseconds since the Unix epoch; from the first entry on if absent.
+    /// The start, in milliseconds since the Unix epoch; `None` starts at the first entry.
     pub from_ms: Option<u64>,
-    /// Until when; until the last entry if absent.
+    /// The end, in milliseconds since the Unix epoch; `None` ends at the last entry.
     pub to_ms: Option<u64>,
-    /// Only paths whose name, `source>destination/rail/backend`, has this in it.
+    /// Draw only paths whose name, `source>destination/rail/backend`, contains this text.
     pub paths: Option<String>,
-    /// How wide, in pixels: one of [`WIDTHS`].
+    /// The width in pixels, within [`WIDTHS`].
     pub width: u32,
 }
 
@@ -67,102 +65,102 @@ impl Default for Options {
     }
 }
 
-/// Why there is no picture.
+/// An error that prevents drawing a timeline.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimelineError {
-    /// A picture so wide or so narrow is not drawn.
+    /// The width is out of range.
     #[error("width: found {found}, allowed {} to {} pixels", WIDTHS.start(), WIDTHS.end())]
     Width {
-        /// What was asked for.
+        /// The requested width.
         found: u32,
     },
-    /// No time.
+    /// A time cannot be parsed.
     #[error("found {found:?}, allowed {allowed}")]
     Time {
         /// The text.
         found: String,
-        /// What is a time.
+        /// The allowed formats.
         allowed: &'static str,
     },
-    /// The time that is asked for ends before it begins.
-    #[error("from and to: found {from} to {to}, allowed a time and a later one")]
+    /// The requested range does not end after it starts.
+    #[error("from and to: found {from} to {to}, allowed an end later than the start")]
     Reversed {
-        /// Its beginning.
+        /// The start of the range.
         from: String,
-        /// Its end.
+        /// The end of the range.
         to: String,
     },
-    /// Nothing stands in the journals for the time that is asked for.
+    /// The journals have no entries in the requested range.
     #[error("journal entries {asked}: found none, allowed at least one; {there}")]
     Nothing {
-        /// The time that was asked for.
+        /// The requested range.
         asked: String,
-        /// The time that the journals have entries for.
+        /// The range that the journals cover.
         there: String,
     },
-    /// No path has that in its name.
+    /// No path's name contains the filter text.
     #[error("paths: found {found:?}, which no path has in its name, allowed a part of one; {there}")]
     NoPath {
-        /// What was asked for.
+        /// The filter text.
         found: String,
-        /// The paths that there are.
+        /// Some of the paths that exist.
         there: String,
     },
 }
 
-/// Takes the journals of an incident, and draws it.
+/// Collects the journals of an incident, and draws it.
 #[derive(Debug)]
 pub struct Timeline {
     options: Options,
     facts: Facts,
 }
 
-/// A picture, and what is on it.
+/// A rendered timeline, with counts of its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Picture {
     /// The SVG document, which ends with a line feed.
     pub svg: String,
-    /// From when, in milliseconds since the Unix epoch.
+    /// The start, in milliseconds since the Unix epoch.
     pub from_ms: u64,
-    /// Until when.
+    /// The end, in milliseconds since the Unix epoch.
     pub to_ms: u64,
-    /// The same in words: `2027-01-15T08:00:00.000Z to 2027-01-15T08:00:20.000Z`.
+    /// The range as text: `2027-01-15T08:00:00.000Z to 2027-01-15T08:00:20.000Z`.
     pub when: String,
     /// Paths with a lane of their own.
     pub lanes: u64,
-    /// Paths that were healthy as long as they were known, folded into one lane a node.
+    /// Paths that were healthy whenever their state was known, folded into one lane per node.
     pub folded: u64,
-    /// Paths that were not, and that [`MAX_LANES`] left no lane for.
+    /// Paths with trouble that got no lane because of [`MAX_LANES`].
     pub crowded_out: u64,
     /// Decisions.
     pub decisions: u64,
-    /// Those of them that found no admissible path.
+    /// Decisions that found no admissible path.
     pub refused: u64,
     /// Transfers.
     pub transfers: u64,
-    /// Attempts of them that failed.
+    /// Transfer attempts that failed.
     pub failed: u64,
-    /// What [`MAX_EVENTS`] and [`MAX_CHANGES`] have left out.
+    /// Items omitted because of [`MAX_EVENTS`] and [`MAX_CHANGES`].
     pub left_out: u64,
-    /// The moment to look at first: when the first path turned bad, if one did.
+    /// The time at which a path first had trouble, if any did.
     pub first_trouble: Option<String>,
     /// A decision to look at, if there was trouble.
     pub example: Option<Example>,
 }
 
-/// A decision that shows what the trouble did, as far as there is one: the first that its node made
-/// while one of its paths was not healthy.
+/// A decision that shows the trouble's effect: preferably the first that a node made while one of its paths was not
+/// healthy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Example {
     /// The request that was decided.
     pub request: String,
-    /// When: of a request that was decided several times the decision nearest to it is meant.
+    /// The decision's time, which selects the right one if the request was decided several times.
     pub at: String,
 }
 
 impl Picture {
-    /// The picture as a web page that needs nothing else. Its script adds a magnifier and details
-    /// where the pointer is; without it the picture and its titles are all there.
+    /// Renders the picture as a self-contained web page. Its script adds zoom and tooltips; the picture and its titles
+    /// also work without the script.
     #[must_use]
     pub fn html(&self) -> String {
         page::html(&self.svg, &self.when)
@@ -170,10 +168,10 @@ impl Picture {
 }
 
 impl Timeline {
-    /// A timeline to which nothing has been fed.
+    /// Creates an empty timeline.
     ///
     /// # Errors
-    /// The width is not one of [`WIDTHS`], or the time ends before it begins.
+    /// The width is outside [`WIDTHS`], or the range does not end after it starts.
     pub fn new(options: Options) -> Result<Self, TimelineError> {
         if !WIDTHS.contains(&options.width) {
             return Err(TimelineError::Width { found: options.width });
@@ -187,26 +185,26 @@ impl Timeline {
         Ok(Self { options, facts })
     }
 
-    /// The entries that follow are of this segment. Entries of a life that was fed before go on where
-    /// it was left.
+    /// Starts a segment, to which the following entries belong. An incarnation that was fed before continues where it
+    /// left off.
     pub fn life(&mut self, header: &Header) {
         self.facts.life(header);
     }
 
-    /// The next entry of the life named last.
+    /// Adds the current incarnation's next entry.
     pub fn entry(&mut self, entry: &Entry) {
         self.facts.entry(entry);
     }
 
-    /// Here something of that life is not there: until its next snapshots nothing is known of its paths.
+    /// Records a hole in the current incarnation's journal. Its paths are unknown until its next snapshot.
     pub fn interrupted(&mut self, lack: Lack) {
         self.facts.interrupted(lack);
     }
 
-    /// The picture.
+    /// Renders the picture.
     ///
     /// # Errors
-    /// There is nothing to draw.
+    /// No entry is in the requested range, or no path matches the filter.
     pub fn draw(&self) -> Result<Picture, TimelineError> {
         let window = self.facts.window(&self.options)?;
         let folded = fold::fold(&self.facts, &self.options, window)?;

@@ -1,4 +1,4 @@
-//! The files under `outputs/`: what they hold, and how they are written.
+//! Builds the evaluation's files under `outputs/`, and writes them atomically.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -15,12 +15,12 @@ use super::summary;
 use crate::model::Profile;
 use crate::replay::ReplayError;
 
-/// One file.
+/// One output file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Artifact {
-    /// Its place below the folder, with forward slashes.
+    /// The path relative to the output directory, with forward slashes.
     pub path: String,
-    /// What it holds.
+    /// The file's content.
     pub text: String,
 }
 
@@ -35,7 +35,7 @@ impl Artifact {
     }
 }
 
-/// Why the evidence cannot be made.
+/// An error while producing the evaluation.
 #[derive(Debug, thiserror::Error)]
 pub enum EvalError {
     /// An episode cannot be played.
@@ -52,19 +52,19 @@ pub enum EvalError {
     Io(#[from] std::io::Error),
 }
 
-/// What became of a file.
+/// The result of writing a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Written {
-    /// It was not there.
+    /// The file did not exist.
     New,
-    /// It was there with other bytes.
+    /// The file existed with different content.
     Changed,
-    /// It was there with the same bytes.
+    /// The file existed with the same content.
     Same,
 }
 
 impl Written {
-    /// In a word.
+    /// The label shown to the user.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -108,7 +108,7 @@ pub fn of_experiments(reports: &[(Profile, Report)]) -> Result<Vec<Artifact>, Ev
     Ok(artifacts)
 }
 
-/// Every file of the evidence, in the order of their paths.
+/// Every file of the evaluation, sorted by path.
 ///
 /// # Errors
 /// One of them cannot be made.
@@ -130,18 +130,18 @@ pub fn all() -> Result<Vec<Artifact>, EvalError> {
     Ok(artifacts)
 }
 
-/// A file of the evidence cannot be written.
+/// An error writing an output file.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {source}", path.display())]
 pub struct WriteError {
     /// The file.
     pub path: PathBuf,
-    /// The system's own words.
+    /// The I/O error.
     pub source: std::io::Error,
 }
 
-/// Writes `artifacts` below `folder`, each whole or not at all. What has the same bytes already stays
-/// as it is, and nothing is written unless all places can be.
+/// Writes `artifacts` under the directory `folder`, each atomically. Unchanged files are left alone, and nothing is
+/// written unless every destination passes a check first.
 ///
 /// # Errors
 /// Names the file that cannot be written.
@@ -166,7 +166,7 @@ pub fn write(folder: &Path, artifacts: &[Artifact]) -> Result<Vec<Written>, Writ
     Ok(before)
 }
 
-/// A file that is there with all its bytes, or as it was.
+/// Writes a file atomically, by renaming a temporary one.
 fn whole(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let folder = path.parent().unwrap_or(Path::new("."));
     let mut file = tempfile::Builder::new().prefix(".seam-").permissions(readable()).tempfile_in(folder)?;
@@ -175,7 +175,7 @@ fn whole(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Temporary files are private; these are to be read.
+/// Temporary files are private by default, but outputs must be world-readable.
 fn readable() -> std::fs::Permissions {
     use std::os::unix::fs::PermissionsExt as _;
     std::fs::Permissions::from_mode(0o644)
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_the_same_is_left_alone_and_what_differs_is_replaced_whole() {
+    fn unchanged_files_are_kept_and_changed_ones_replaced_atomically() {
         let folder = tempfile::tempdir().unwrap();
         let artifacts = |text: &str| [Artifact::new("a/b.txt", text.to_owned())];
         for (text, expected) in [("one", Written::New), ("one", Written::Same), ("two", Written::Changed)] {
@@ -197,7 +197,7 @@ mod tests {
         let error = write(&folder.path().join("a/b.txt"), &artifacts("x")).unwrap_err();
         assert!(error.to_string().contains("a/b.txt"), "{error}");
 
-        // One place that is taken, and nothing is written at the others.
+        // If one destination is blocked, none of the others is written.
         std::fs::create_dir(folder.path().join("taken")).unwrap();
         let two = ["new.txt", "taken"].map(|name| Artifact::new(name, "x".to_owned()));
         let error = write(folder.path(), &two).unwrap_err();

@@ -1,4 +1,4 @@
-//! Data in, one SVG picture out, the same bytes on any machine.
+//! Renders line and bar charts as SVG, with the same bytes on any machine.
 //!
 //! A chart is plain data: [`LineChart`] or [`BarChart`], and [`LineChart::to_svg`] or
 //! [`BarChart::to_svg`] checks it and draws it. The picture follows the reader's light or dark scheme.
@@ -28,57 +28,57 @@ pub(crate) mod svg;
 mod tests;
 pub(crate) mod text;
 
-/// Series of one chart at most: as many as there are styles.
+/// The most series in one chart: one per style.
 pub const MAX_SERIES: usize = 6;
-/// Points of one series at most.
+/// The most points in one series.
 pub const MAX_POINTS: usize = 10_000;
-/// Groups of a bar chart at most.
+/// The most groups in a bar chart.
 pub const MAX_GROUPS: usize = 32;
-/// Named levels of an axis at most.
+/// The most named levels on an axis.
 pub const MAX_LEVELS: usize = 16;
-/// Characters of the name of a series, group or level at most.
+/// The most characters in the name of a series, group or level.
 pub const MAX_NAME_CHARS: usize = 60;
-/// Characters of a title, subtitle, axis label or footnote at most.
+/// The most characters in a title, subtitle, axis label or footnote.
 pub const MAX_TEXT_CHARS: usize = 400;
-/// The largest value that can be drawn, above or below zero: larger ones want another unit.
+/// The largest magnitude that can be drawn. Use another unit for larger values.
 pub const MAX_VALUE: f64 = 1e12;
 
-/// Why a chart cannot be drawn.
+/// An error in a chart's data.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum ChartError {
-    /// A number that is not finite or too large, lies outside its axis or has no place on it.
+    /// A number is not finite, too large, or not on its axis.
     #[error("{field}: found {found}, allowed {allowed}")]
     Value {
-        /// The number's place in the chart.
+        /// The number's location in the chart.
         field: String,
         /// The number.
         found: f64,
-        /// What may be there.
+        /// The allowed values.
         allowed: String,
     },
-    /// Too many or too few of something.
+    /// A count is out of range.
     #[error("{field}: found {found}, allowed {allowed}")]
     Count {
-        /// What was counted.
+        /// The item counted.
         field: String,
-        /// How many there are.
+        /// The count found.
         found: usize,
-        /// How many there may be.
+        /// The allowed counts.
         allowed: String,
     },
-    /// Something that does not go with the rest of the chart.
+    /// A setting conflicts with the rest of the chart.
     #[error("{field}: found {found}, allowed {allowed}")]
     Misfit {
-        /// Where it is.
+        /// The setting's location in the chart.
         field: String,
-        /// What was found.
+        /// The value found.
         found: String,
-        /// What may be there.
+        /// The allowed values.
         allowed: String,
     },
 }
 
-/// How the ticks of an axis are placed and written.
+/// The placement and labels of an axis's ticks.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Ticks {
     /// Round numbers with as many decimals as they need.
@@ -92,11 +92,11 @@ pub enum Ticks {
 /// One axis.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Axis {
-    /// What it shows, with the unit: `p99 latency (ms)`.
+    /// The label, with its unit: `p99 latency (ms)`.
     pub label: String,
-    /// From and to. Without it the range follows the data and ends on round numbers.
+    /// The lower and upper end. If `None`, the range fits the data and ends on round numbers.
     pub range: Option<(f64, f64)>,
-    /// Its ticks.
+    /// The kind of ticks.
     pub ticks: Ticks,
 }
 
@@ -113,7 +113,7 @@ impl Axis {
         Self { label: label.into(), range: None, ticks: Ticks::Named(names.into_iter().map(Into::into).collect()) }
     }
 
-    /// With this range; all data must lie inside it.
+    /// Sets the range. All data must lie inside it.
     #[must_use]
     pub fn range(mut self, from: f64, to: f64) -> Self {
         self.range = Some((from, to));
@@ -121,13 +121,13 @@ impl Axis {
     }
 }
 
-/// How the points of a series are joined.
+/// The way that a series' points are connected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Join {
-    /// By straight lines.
+    /// Straight lines.
     #[default]
     Straight,
-    /// By steps: a value holds until the next point.
+    /// Steps: each value lasts until the next point.
     Step,
 }
 
@@ -136,15 +136,15 @@ pub enum Join {
 pub struct Series {
     /// Its name in the legend.
     pub name: String,
-    /// Its colour, dashes and marker, below [`MAX_SERIES`] and its own within the chart: give one
-    /// thing the same style in every chart.
+    /// The index of its colour, dashes and marker: below [`MAX_SERIES`] and unique in the chart. Give a subject the
+    /// same style in every chart.
     pub style: usize,
     /// The points, 1 to [`MAX_POINTS`].
     pub points: Vec<(f64, f64)>,
 }
 
 impl Series {
-    /// A series.
+    /// Creates a series.
     #[must_use]
     pub fn new(name: impl Into<String>, style: usize, points: impl IntoIterator<Item = (f64, f64)>) -> Self {
         Self { name: name.into(), style, points: points.into_iter().collect() }
@@ -154,50 +154,50 @@ impl Series {
 /// Lines over a numeric axis.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LineChart {
-    /// What the chart shows.
+    /// The title.
     pub title: String,
     /// A line below the title; may be empty.
     pub subtitle: String,
-    /// A line below the chart, for sample sizes and reservations; may be empty.
+    /// A line below the chart, for sample sizes and caveats; may be empty.
     pub footnote: String,
     /// The horizontal axis.
     pub x: Axis,
     /// The vertical axis.
     pub y: Axis,
-    /// How points are joined.
+    /// The way that points are connected.
     pub join: Join,
     /// The lines, 1 to [`MAX_SERIES`].
     pub series: Vec<Series>,
 }
 
 impl LineChart {
-    /// A chart of straight lines, without series yet.
+    /// Creates an empty chart of straight lines.
     #[must_use]
     pub fn new(title: impl Into<String>, x: Axis, y: Axis) -> Self {
         Self { title: title.into(), x, y, ..Self::default() }
     }
 
-    /// A chart of steps, without series yet: such as a state over the number of samples.
+    /// Creates an empty step chart, for example of a state over sample numbers.
     #[must_use]
     pub fn steps(title: impl Into<String>, x: Axis, y: Axis) -> Self {
         Self { title: title.into(), x, y, join: Join::Step, ..Self::default() }
     }
 
-    /// With one more series.
+    /// Adds a series.
     #[must_use]
     pub fn series(mut self, series: Series) -> Self {
         self.series.push(series);
         self
     }
 
-    /// With this line below the title.
+    /// Sets the subtitle.
     #[must_use]
     pub fn subtitle(mut self, text: impl Into<String>) -> Self {
         self.subtitle = text.into();
         self
     }
 
-    /// With this line below the chart.
+    /// Sets the footnote.
     #[must_use]
     pub fn footnote(mut self, text: impl Into<String>) -> Self {
         self.footnote = text.into();
@@ -214,37 +214,37 @@ impl LineChart {
     }
 }
 
-/// The bars of one name, one for each group.
+/// One series of a bar chart, with one bar per group.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BarSeries {
     /// Its name in the legend.
     pub name: String,
-    /// Its colour and hatching, below [`MAX_SERIES`] and its own within the chart: give one thing
-    /// the same style in every chart.
+    /// The index of its colour and hatching: below [`MAX_SERIES`] and unique in the chart. Give a subject the same
+    /// style in every chart.
     pub style: usize,
-    /// A value for each group; what there is none of is written as `n/a`.
+    /// One value per group; `None` is shown as `n/a`.
     pub values: Vec<Option<f64>>,
 }
 
 impl BarSeries {
-    /// A series.
+    /// Creates a series.
     #[must_use]
     pub fn new(name: impl Into<String>, style: usize, values: impl IntoIterator<Item = Option<f64>>) -> Self {
         Self { name: name.into(), style, values: values.into_iter().collect() }
     }
 }
 
-/// Grouped bars that stand on zero, each with its value. Groups that find no room side by side go
-/// on in a further row with the same scale.
+/// Grouped bars on a zero baseline, each labelled with its value. Groups that do not fit wrap to further rows with the
+/// same scale.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BarChart {
-    /// What the chart shows.
+    /// The title.
     pub title: String,
     /// A line below the title; may be empty.
     pub subtitle: String,
-    /// A line below the chart, for sample sizes and reservations; may be empty.
+    /// A line below the chart, for sample sizes and caveats; may be empty.
     pub footnote: String,
-    /// The vertical axis; its range holds zero.
+    /// The vertical axis. Its range must include zero.
     pub y: Axis,
     /// The names of the groups, 1 to [`MAX_GROUPS`].
     pub groups: Vec<String>,
@@ -253,34 +253,34 @@ pub struct BarChart {
 }
 
 impl BarChart {
-    /// A chart without groups and series yet.
+    /// Creates an empty chart.
     #[must_use]
     pub fn new(title: impl Into<String>, y: Axis) -> Self {
         Self { title: title.into(), y, ..Self::default() }
     }
 
-    /// With these groups.
+    /// Sets the groups.
     #[must_use]
     pub fn groups<S: Into<String>>(mut self, groups: impl IntoIterator<Item = S>) -> Self {
         self.groups = groups.into_iter().map(Into::into).collect();
         self
     }
 
-    /// With one more series.
+    /// Adds a series.
     #[must_use]
     pub fn series(mut self, series: BarSeries) -> Self {
         self.series.push(series);
         self
     }
 
-    /// With this line below the title.
+    /// Sets the subtitle.
     #[must_use]
     pub fn subtitle(mut self, text: impl Into<String>) -> Self {
         self.subtitle = text.into();
         self
     }
 
-    /// With this line below the chart.
+    /// Sets the footnote.
     #[must_use]
     pub fn footnote(mut self, text: impl Into<String>) -> Self {
         self.footnote = text.into();

@@ -1,5 +1,4 @@
-//! The episodes of the published experiments: operation logs, and what a profile or a rival makes
-//! of them.
+//! Runs the published experiments' episodes (operation logs) under a profile or a baseline policy.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -18,16 +17,16 @@ use crate::policy::decide::{Candidate, Decision, MAX_EXCLUDED_FRACTION, Target, 
 use crate::rivals::{Ask, Choosable, Finished, Policy, Rival, Sight};
 
 const EPISODES: &[u8] = include_bytes!("data/experiments.jsonl.gz");
-/// Between two episodes as a rival sees them, in milliseconds: what one taught is old in the next.
+/// The time that a baseline sees between episodes, in milliseconds: long enough for its state to go stale.
 const EPISODES_APART_MS: f64 = 3_600_000.0;
 
-/// What is wrong with an episode.
+/// An invalid episode.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("episode {line}: {what}")]
 pub struct BadEpisode {
     /// Its line, from 1.
     pub line: usize,
-    /// What is wrong.
+    /// A description of the problem.
     pub what: String,
 }
 
@@ -38,7 +37,7 @@ pub struct Episode {
     pub experiment: String,
     /// Its number within the experiment, from 0.
     pub trial: u32,
-    /// What differs from the default thresholds.
+    /// The thresholds that differ from the defaults.
     pub thresholds: BTreeMap<String, f64>,
     /// The operations, in order.
     pub ops: Vec<Op>,
@@ -48,15 +47,15 @@ pub struct Episode {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(try_from = "Vec<Value>")]
 pub enum Op {
-    /// A pool of so many sessions, and the share of them from which it is soft saturated.
+    /// Adds a pool: its name, its capacity in sessions, and the fraction from which it is soft saturated.
     Pool(String, u32, f64),
     /// A latency in milliseconds and a drop rate, measured on the path to a pool.
     Sample(String, f64, f64),
-    /// So many sessions of a pool are in use.
+    /// Sets a pool's number of active sessions.
     Active(String, u32),
     /// A request of this class is routed.
     Route(Box<Workload>),
-    /// The session that the last request took is free again.
+    /// Releases the session that the last request took.
     Release,
 }
 
@@ -93,7 +92,7 @@ pub fn published() -> Result<Vec<Episode>, BadEpisode> {
     lines.map(parse).collect()
 }
 
-/// What a profile made of an episode.
+/// The result of running an episode.
 #[derive(Clone, Debug, Default)]
 pub struct Played {
     /// The state after each sample.
@@ -102,16 +101,16 @@ pub struct Played {
     pub routes: Vec<Routed>,
 }
 
-/// One request and where it went.
+/// One request and its placement.
 #[derive(Clone, Debug)]
 pub struct Routed {
-    /// What asked.
+    /// The request's class.
     pub workload: Workload,
-    /// What there was.
+    /// The candidates.
     pub candidates: Vec<Candidate>,
-    /// What Seam made of it.
+    /// Seam's decision.
     pub decision: Decision,
-    /// Where the request went: Seam's choice, or the rival's.
+    /// The index of the chosen candidate: Seam's choice, or the baseline's.
     pub chosen: Option<usize>,
 }
 
@@ -123,18 +122,18 @@ impl Routed {
     }
 }
 
-/// Who chooses, from one episode to the next.
+/// The policy under test, whose state persists across episodes.
 ///
-/// A rival may choose every pool that is neither quarantined nor full, as the published baselines
-/// did. Before each request it learns from the samples taken until then as from requests of its own:
-/// in the order of their times, the paths in turn.
+/// A baseline may choose any pool that is neither quarantined nor full, as the published baselines did. Before each
+/// request it gets the samples taken so far as if they were its own requests' results, ordered by time and then by
+/// pool.
 pub struct Chooser {
     rival: Option<Box<dyn Rival + Send>>,
     began_ms: f64,
 }
 
 impl Chooser {
-    /// One that has learned nothing yet; `seed` is for those that draw.
+    /// Creates a chooser with no state. `seed` is for random policies.
     #[must_use]
     pub fn new(policy: Policy, seed: u64) -> Self {
         Self { rival: policy.rival(seed), began_ms: 0.0 }
@@ -142,10 +141,10 @@ impl Chooser {
 }
 
 impl Episode {
-    /// Plays the log under the rules of `profile`; `chooser` chooses.
+    /// Runs the episode under the rules of `profile`, with `chooser` placing the requests.
     ///
     /// # Errors
-    /// Says which operation makes no sense.
+    /// Describes the invalid operation or threshold.
     pub fn play(&self, profile: Profile, chooser: &mut Chooser) -> Result<Played, String> {
         let settings = Settings { profile, thresholds: self.thresholds_under(profile)?, ..Settings::default() };
         let began_ms = chooser.began_ms + EPISODES_APART_MS;
@@ -170,7 +169,7 @@ impl Episode {
                     taken = routed.chosen;
                     played.routes.push(routed);
                 }
-                // The log names what the prototype took; what is given back is what was taken here.
+                // The log names the prototype's choice; release the session taken in this run instead.
                 Op::Release => {
                     if let Some(pool) = taken.take().and_then(|index: usize| stage.pools.get_mut(index)) {
                         pool.capacity.active_sessions -= 1;
@@ -181,7 +180,7 @@ impl Episode {
         Ok(played)
     }
 
-    /// The lowest latency that any path shows: what a request would take on an idle, sound one.
+    /// The lowest latency of any sample, used as the latency of an idle, healthy path.
     fn ideal_ms(&self) -> f64 {
         let latency = |op: &Op| if let Op::Sample(_, latency_ms, _) = op { Some(*latency_ms) } else { None };
         self.ops.iter().filter_map(latency).reduce(f64::min).unwrap_or(1.0)
@@ -205,15 +204,15 @@ struct Stage<'a> {
     rival: Option<&'a mut (dyn Rival + Send + 'static)>,
     ideal_ms: f64,
     began_ms: f64,
-    /// Samples that the rival has not heard of yet.
+    /// Samples not yet reported to the baseline.
     untold: Vec<Untold>,
 }
 
-/// A sample that the rival has not heard of yet.
+/// A sample not yet reported to the baseline.
 struct Untold {
-    /// Its number among those of its path, from 1: its time.
+    /// The sample's number on its path, from 1, which also gives its time.
     number: u64,
-    /// The pool, by its place.
+    /// The pool's index.
     pool: usize,
     latency_ms: f64,
     drop_rate: f64,
@@ -239,7 +238,7 @@ impl Pool {
 }
 
 impl Stage<'_> {
-    /// A pool and its place.
+    /// Finds a pool and its index by name.
     fn pool(&mut self, name: &str) -> Result<(usize, &mut Pool), String> {
         let mut pools = self.pools.iter_mut().enumerate();
         pools.find(|(_, pool)| pool.target.pool.as_str() == name).ok_or_else(|| format!("pool {name:?}: unknown"))
@@ -255,7 +254,7 @@ impl Stage<'_> {
         Ok(found.track.feed(&self.settings, at, Point { latency_ms, drop_rate, bytes: 0 }).state)
     }
 
-    /// Tells the rival of every sample until now, and says what is now.
+    /// Reports all pending samples to the baseline, and returns the current time.
     fn tell(&mut self) -> f64 {
         self.untold.sort_by_key(|sample| (sample.number, sample.pool));
         let newest = self.pools.iter().map(|pool| pool.samples).max().unwrap_or(0);

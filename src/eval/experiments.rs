@@ -23,18 +23,18 @@ use super::episode::{BadEpisode, Chooser, Episode, Played, published};
 use crate::model::{PathState, Profile};
 use crate::rivals::Policy;
 
-/// What every experiment came to under one profile.
+/// The results of every experiment under one profile.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Report {
-    /// How degraded a path may be before each class avoids it.
+    /// The degradation at which each class avoids a path.
     pub admissibility_boundary: Boundary,
-    /// Who goes where as the healthy pool fills.
+    /// Placement by class as the healthy pool fills.
     pub capacity_tradeoff: Tradeoff,
     /// One noisy path, with hysteresis and without.
     pub hysteresis_stability: Hysteresis,
     /// Risk as alternates run out.
     pub alternate_scarcity: Scarcity,
-    /// Seam beside other policies.
+    /// Seam compared with baseline policies.
     pub baseline_comparison: Baselines,
 }
 
@@ -76,7 +76,7 @@ impl Trials {
     }
 }
 
-/// Of so many, so many.
+/// A ratio: `met` out of `of`.
 #[derive(Clone, Copy, Default)]
 struct Share {
     of: u32,
@@ -95,13 +95,13 @@ impl Share {
         share
     }
 
-    /// In percent, with one decimal; 0 of none.
+    /// The percentage, to one decimal; 0 if nothing was counted.
     fn pct(self) -> f64 {
         if self.of == 0 { 0.0 } else { rounded(f64::from(self.met) * 100.0 / f64::from(self.of), 1) }
     }
 }
 
-/// The mean of `values`; 0 of none.
+/// The mean of `values`; 0 if there are none.
 fn mean(values: impl IntoIterator<Item = f64>) -> f64 {
     let (mut sum, mut count) = (0.0, 0_u32);
     for value in values {
@@ -111,12 +111,12 @@ fn mean(values: impl IntoIterator<Item = f64>) -> f64 {
     if count == 0 { 0.0 } else { sum / f64::from(count) }
 }
 
-/// `value` with so many decimals, half to even as it is written.
+/// Rounds `value` to `decimals` as when printed, half to even.
 fn rounded(value: f64, decimals: usize) -> f64 {
     format!("{value:.decimals$}").parse().unwrap_or(value)
 }
 
-/// The state found most often; of two, the less severe.
+/// The most frequent state; the less severe one wins a tie.
 fn dominant(states: impl IntoIterator<Item = PathState>) -> Option<PathState> {
     let mut counts = std::collections::BTreeMap::<PathState, u32>::new();
     states.into_iter().for_each(|state| *counts.entry(state).or_default() += 1);

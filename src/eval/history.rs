@@ -10,12 +10,12 @@ use crate::rivals::{Choosable, Policy};
 const TRACE: &[u8] = include_bytes!("data/replay_trace.csv");
 const NAME: &str = "replay_trace.csv";
 
-/// What the trace came to, once for each profile and view.
+/// The replay's results for each profile and view.
 #[derive(Clone, Debug)]
 pub struct Histories {
     /// The published view and profile first.
     pub summaries: Vec<Summary>,
-    /// Where each policy placed each request in the published view, as CSV, by profile.
+    /// Each policy's choice for each request in the published view, as CSV, by profile.
     choices: Vec<(Profile, String)>,
 }
 
@@ -23,7 +23,7 @@ impl Histories {
     /// Replays the published trace.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The trace cannot be replayed.
     pub fn published() -> Result<Self, EvalError> {
         let mut histories = Self { summaries: Vec::new(), choices: Vec::new() };
         for view in [Choosable::AdmissibleOnly, Choosable::UpAndNotFull] {
@@ -79,8 +79,8 @@ impl Histories {
         }
     }
 
-    /// What `policy` came to under `profile` in the published view: shares of strict and tolerant
-    /// requests in percent.
+    /// The percentages of strict requests on healthy pools and of tolerant ones on degraded pools, for `policy` under
+    /// `profile` in the published view.
     pub(super) fn of(&self, profile: Profile, policy: Policy) -> Option<(Option<f64>, Option<f64>)> {
         let mut published = self.summaries.iter().filter(|summary| summary.rivals_see == Choosable::AdmissibleOnly);
         let summary = published.find(|summary| summary.profile == profile)?;
@@ -111,7 +111,7 @@ impl Histories {
     }
 }
 
-/// What the others choose among, in words.
+/// Describes the pools that baselines choose from.
 fn view(view: Choosable) -> &'static str {
     match view {
         Choosable::AdmissibleOnly => "admissible pools",

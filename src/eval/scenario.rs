@@ -1,5 +1,4 @@
-//! The published scenarios: pools whose paths misbehave in a known way, and the requests that then
-//! ask for one.
+//! Runs the published scenarios: pools whose paths have a known fault, and the requests routed among them.
 //!
 //! ```text
 //! seed ─▶ draws of each pool's fault pattern ─▶ path health of the profile ─▶ one route per request
@@ -39,8 +38,8 @@ use crate::policy::select::Skipped;
 pub use artifacts::{PoolTally, RouteTally, TALLY_SEEDS, Tally, decision_trace, scenarios_json, tally};
 pub use published::{named, published};
 
-/// The seed of whoever names none: the smallest at which every fault shows in the state of its path
-/// when the requests come. How often that is so over many seeds, [`tally`] counts.
+/// The default seed: the smallest at which every fault shows in its path's state when the requests arrive. [`tally`]
+/// counts how often that happens over many seeds.
 pub const DEFAULT_SEED: u64 = 9;
 
 /// A published scenario by its letter.
@@ -92,19 +91,19 @@ impl FromStr for ScenarioName {
     }
 }
 
-/// A scenario that does not exist.
+/// An unknown scenario name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("scenario {0:?}: unknown, allowed: A, B, C, D, E, F")]
 pub struct InvalidScenario(String);
 
-/// Pools and the requests that ask for one, in order.
+/// A scenario: pools, and the requests to route among them in order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Scenario {
     /// Its letter.
     pub name: ScenarioName,
-    /// What it is about, in a few words.
+    /// A short description.
     pub title: &'static str,
-    /// Who decides, in the ids of decisions.
+    /// The node name used in decision ids.
     pub node: NodeName,
     /// The pools, in the order in which they are considered.
     pub pools: Vec<PoolSetup>,
@@ -112,14 +111,14 @@ pub struct Scenario {
     pub asks: Vec<Ask>,
 }
 
-/// One pool and how the path to it misbehaves.
+/// One pool and its path's fault.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PoolSetup {
     /// Its name.
     pub pool: PoolName,
-    /// How latencies are spread.
+    /// The latency distribution.
     pub pattern: FaultPattern,
-    /// Around what, in milliseconds.
+    /// The base latency, in milliseconds.
     pub base_ms: f64,
     /// Samples before the first request.
     pub samples: u32,
@@ -130,67 +129,67 @@ pub struct PoolSetup {
 /// One request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Ask {
-    /// What asks.
+    /// The request's class.
     pub workload: Arc<Workload>,
-    /// What the publication says of it.
+    /// The published placement.
     pub expected: Expected,
 }
 
 /// A published placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Expected {
-    /// On a pool with a path of this pattern.
+    /// The fault pattern of the expected pool's path.
     pub pattern: FaultPattern,
-    /// Whether it must be there.
+    /// Whether the placement is required or only allowed.
     pub binding: Binding,
 }
 
 coded!(
-    /// How far a published placement binds.
+    /// The strictness of a published placement.
     Binding {
-        /// The request goes there.
+        /// The request must be placed there.
         Must = "must",
         /// The request is admissible there, and may go elsewhere.
         May = "may",
     }
 );
 
-/// What one scenario led to.
+/// The result of one scenario.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ScenarioResult {
-    /// What people read.
+    /// The summary.
     #[serde(flatten)]
     pub summary: Summary,
     /// The decision of each request, as it was recorded.
     pub records: Vec<DecisionRecord>,
 }
 
-/// What one scenario led to, in short. Milliseconds are rounded to 2 decimals, scores and shares to 4;
-/// the records have every number as it was computed.
+/// The summary of one scenario's result. Milliseconds are rounded to 2 decimals, scores and shares to 4; the records
+/// keep full precision.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Summary {
     /// Its letter.
     pub scenario: ScenarioName,
-    /// What it is about.
+    /// A short description.
     pub title: &'static str,
-    /// By which rules.
+    /// The profile used.
     pub profile: Profile,
-    /// Of the draws.
+    /// The seed of the samples.
     pub seed: u64,
-    /// Each pool as the requests found it.
+    /// Each pool's state when the requests arrived.
     pub pools: Vec<PoolSummary>,
     /// Each request.
     pub routes: Vec<RouteSummary>,
 }
 
-/// One pool as the requests found it.
+/// One pool's state when the requests arrived.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct PoolSummary {
     /// Its name.
     pub pool: PoolName,
-    /// How latencies were spread.
+    /// The latency distribution.
     pub pattern: FaultPattern,
-    /// Around what, in milliseconds.
+    /// The base latency, in milliseconds.
     pub base_ms: f64,
     /// Samples that were fed.
     pub samples: u32,
@@ -206,7 +205,7 @@ pub struct PoolSummary {
     pub mean_drop_rate: f64,
     /// Sessions in use.
     pub active_sessions: u32,
-    /// Sessions that fit.
+    /// The capacity, in sessions.
     pub max_capacity: u32,
     /// Sessions from which it is soft saturated.
     pub soft_limit: u32,
@@ -215,46 +214,45 @@ pub struct PoolSummary {
 /// One request.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct RouteSummary {
-    /// The class that asked.
+    /// The request's class.
     pub workload: WorkloadName,
-    /// How it ended.
+    /// The decision's outcome.
     pub outcome: Outcome,
-    /// Where it went.
+    /// The chosen pool.
     pub chosen: Option<PoolName>,
-    /// The sessions of that pool while the request lives, itself included.
+    /// The chosen pool's active sessions, including this request.
     pub active_with_it: Option<u32>,
-    /// What the publication says.
+    /// The published placement.
     pub expected: Expected,
-    /// Whether it came so.
+    /// Whether the placement matched the published one.
     pub held: bool,
-    /// The judgement on each pool, in their order.
+    /// The verdict on each pool, in order.
     pub candidates: Vec<CandidateSummary>,
 }
 
-/// The judgement on one pool.
+/// The verdict on one pool.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct CandidateSummary {
     /// The pool.
     pub pool: PoolName,
     /// Whether it may carry the request.
     pub admissible: bool,
-    /// Why, or why not.
+    /// The reason code.
     pub code: Reason,
-    /// What was observed, where a number was compared.
+    /// The observed value, if the verdict compared a number.
     pub observed: Option<f64>,
-    /// What it was compared with.
+    /// The limit that it was compared with.
     pub limit: Option<f64>,
-    /// What it was worse in than the chosen one, where it was admissible and not chosen.
+    /// The criterion on which it lost, if it was admissible but not chosen.
     pub skipped_reason: Option<Skipped>,
 }
 
-/// Runs `scenario` under the rules of `profile`, with their published numbers.
+/// Runs `scenario` under `profile`, with that profile's default thresholds.
 ///
-/// Each pool's samples come from a random sequence of its own, told apart by `seed`, scenario and
-/// place; both profiles see the same. The mesh profile, which needs times, gets them a second apart,
-/// the last one now. Then each request is routed in order. A request that is placed holds one session
-/// of its pool, and gives it back before the next one asks, as in the published experiments: all
-/// requests meet the same pools.
+/// Each pool's samples come from its own random stream, determined by `seed`, the scenario and the pool's index; both
+/// profiles see the same samples. The mesh profile needs timestamps, and gets them a second apart, ending at the
+/// present. The requests are then routed in order. As in the published experiments, each releases its session before
+/// the next one arrives, so all requests see the same pools.
 #[must_use]
 pub fn run(scenario: &Scenario, profile: Profile, seed: u64) -> ScenarioResult {
     let thresholds = Thresholds::of(profile);
@@ -292,7 +290,7 @@ pub fn run(scenario: &Scenario, profile: Profile, seed: u64) -> ScenarioResult {
     ScenarioResult { summary, records }
 }
 
-/// The random numbers of the pool at `place`.
+/// The random generator for the pool at index `place`.
 fn sequence(seed: u64, name: ScenarioName, place: u64) -> ChaCha8Rng {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     rng.set_stream(((name as u64) << 32) | place);
@@ -371,7 +369,7 @@ impl CandidateSummary {
     }
 }
 
-/// `value` as its text with 2 decimals says it.
+/// Rounds `value` to 2 decimals, as when printed.
 fn round2(value: f64) -> f64 {
     format!("{value:.2}").parse().unwrap_or(value)
 }

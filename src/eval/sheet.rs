@@ -1,13 +1,13 @@
-//! A table once, written as CSV, as Markdown, or with the heads that a terminal shows.
+//! A table that can be rendered as CSV, as Markdown or for a terminal.
 
 /// One table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sheet {
-    /// The name of its files.
+    /// The base name of its files.
     pub name: &'static str,
-    /// What it shows.
+    /// The title.
     pub title: &'static str,
-    /// What was done, and how to read it.
+    /// An explanation of the method, and of how to read the table.
     pub about: &'static str,
     /// Its columns.
     pub columns: Vec<Column>,
@@ -20,7 +20,7 @@ pub struct Sheet {
 pub struct Column {
     /// Its name in CSV, the unit last.
     pub key: &'static str,
-    /// Its head where people read it; such tables leave it out if it has none.
+    /// The heading for human readers. A column without one appears only in CSV.
     pub head: Option<&'static str>,
 }
 
@@ -42,7 +42,7 @@ impl Sheet {
     /// The table as CSV.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Any write error.
     pub fn to_csv(&self) -> std::io::Result<String> {
         let mut table = csv::Writer::from_writer(Vec::new());
         table.write_record(self.columns.iter().map(|column| column.key))?;
@@ -53,7 +53,7 @@ impl Sheet {
         String::from_utf8(bytes).map_err(std::io::Error::other)
     }
 
-    /// The heads that people read.
+    /// The headings for human readers.
     pub fn heads(&self) -> impl Iterator<Item = &'static str> {
         self.columns.iter().filter_map(|column| column.head)
     }
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_read_what_has_a_head_and_csv_has_everything() {
+    fn markdown_omits_columns_without_a_heading_and_csv_has_all() {
         let sheet = Sheet {
             name: "x",
             title: "",

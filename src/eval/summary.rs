@@ -1,4 +1,4 @@
-//! The page that says in a minute what the evidence shows.
+//! Renders `summary.md`, the one-page overview of the evaluation.
 
 use std::fmt::Write as _;
 
@@ -15,7 +15,7 @@ pub(super) fn markdown(reports: &[(Profile, Report)], histories: &Histories) -> 
     page += &replayed(histories);
     page += "\n## The experiments one by one\n";
     for sheet in sheets(reports) {
-        // Text goes to a buffer in memory, which takes everything.
+        // Writing to a string cannot fail.
         let _ = write!(
             page,
             "\n### {}\n\n{}\n\n{}\n![{}](experiments/{}.svg)\n",
@@ -75,7 +75,7 @@ fn headline(reports: &[(Profile, Report)]) -> String {
             row(format!("**seam**, {profile} profile"), found);
         }
     }
-    // The others know no profile: theirs is the published view.
+    // Baselines have no profile, so take their results from the first report, the published one.
     if let Some((_, report)) = reports.first() {
         for (policy, found) in report.baseline_comparison.standings.iter().filter(|(policy, _)| *policy != Policy::Seam)
         {

@@ -1,4 +1,4 @@
-//! The picture: rows from top to bottom, and the document around them.
+//! Lays out the timeline from top to bottom, and wraps it in an SVG document.
 
 mod example;
 mod head;
@@ -20,9 +20,9 @@ use crate::eval::chart::text;
 use sheet::{HEADING, Sheet};
 use words::Counts;
 
-/// The widest that names of lanes may be, as a share of the width.
+/// The maximum width of lane names, as a fraction of the picture's width.
 const LABELS: f64 = 0.24;
-/// Room for what stands behind a lane.
+/// The width of the summary to the right of a lane.
 const BEHIND: f64 = 118.0;
 
 pub(super) fn draw(facts: &Facts, folded: &Folded<'_>, options: &Options, window: Window) -> Picture {

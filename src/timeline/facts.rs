@@ -1,4 +1,4 @@
-//! What a picture needs of the journals, and no more than it may have.
+//! The bounded data that a timeline collects from journals.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,10 +10,10 @@ use crate::model::{Generation, LeaseId, NodeName, Outcome, PathId, PathState, Re
 use crate::policy::overrides::OverrideTarget;
 use crate::replay::journal::{Axis, utc};
 
-/// Leases whose path is remembered at most, for each life: the oldest is forgotten first.
+/// The most leases remembered per incarnation. The oldest is evicted first.
 const MAX_LEASES: usize = 65_536;
 
-/// From and to, in milliseconds since the Unix epoch; from is earlier.
+/// A time range, in milliseconds since the Unix epoch; `from` is before `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Window {
     pub(super) from: u64,
@@ -23,48 +23,48 @@ pub(super) struct Window {
 /// Everything that was gathered.
 #[derive(Debug)]
 pub(super) struct Facts {
-    /// What is asked for: events elsewhere are not kept.
+    /// The requested range. Events outside it are not kept.
     pub(super) asked: Window,
     pub(super) lives: Vec<Life>,
     pub(super) life_of: BTreeMap<(NodeName, Generation), usize>,
-    /// The life that entries belong to.
+    /// The index of the incarnation being fed.
     pub(super) current: Option<usize>,
     pub(super) lanes: Vec<Lane>,
-    /// By who observes the path, and the path.
+    /// Lane indexes, by observer and path.
     pub(super) lane_of: BTreeMap<(NodeName, PathId), usize>,
-    /// Decisions that found no admissible path, by who decided.
+    /// Decisions that found no admissible path, by deciding node.
     pub(super) refused: BTreeMap<NodeName, Vec<Decision>>,
     pub(super) members: BTreeMap<NodeName, Member>,
     pub(super) overrides: BTreeMap<(NodeName, OverrideTarget), Vec<Overridden>>,
-    /// The first and the last entry that there is, asked for or not.
+    /// The times of the first and the last entry, in the requested range or not.
     pub(super) there: Option<(u64, u64)>,
-    /// The same of those asked for.
+    /// The times of the first and the last entry in the requested range.
     pub(super) within: Option<(u64, u64)>,
     pub(super) events: usize,
     pub(super) changes: usize,
     pub(super) left_out: u64,
-    /// Transfers whose lease is of before the journal, or forgotten.
+    /// Transfer events whose lease predates the journal or was evicted.
     pub(super) unknown_leases: u64,
 }
 
-/// One life of one node.
+/// One incarnation of a node.
 #[derive(Debug)]
 pub(super) struct Life {
     pub(super) node: NodeName,
     pub(super) generation: Generation,
     pub(super) axis: Axis,
     pub(super) opened: u64,
-    /// When its newest entry was.
+    /// The time of its newest entry.
     pub(super) last: u64,
     pub(super) end: End,
-    /// Since when it is frozen.
+    /// The start of the current freeze, if any.
     pub(super) frozen_since: Option<u64>,
     pub(super) frozen: Vec<(u64, u64)>,
     /// From, to, and what is missing.
     pub(super) gaps: Vec<(u64, u64, String)>,
-    /// When others had taken it for down.
+    /// The times at which it rejoined after others had declared it down.
     pub(super) renewed: Vec<u64>,
-    /// Since when something of it is not there, and what; none once it goes on.
+    /// The start and kind of the current hole in the journal; `None` once entries resume.
     pub(super) interrupted: Option<(u64, Lacks)>,
     /// Whether it began before its journal does: the segments before `opened` are not there.
     pub(super) begins_late: bool,
@@ -73,18 +73,18 @@ pub(super) struct Life {
     oldest_leases: VecDeque<LeaseId>,
 }
 
-/// How a life's journal ends.
+/// The way that an incarnation's journal ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// Without a word.
+    /// No closing entry: killed, or still running.
     Open,
-    /// In order.
+    /// A clean shutdown.
     Closed,
-    /// By a panic of this core.
+    /// A panic in this core.
     Panicked(&'static str),
 }
 
-/// A lease that a decision brought.
+/// A lease granted to a decision.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Leased {
     pub(super) lane: usize,
@@ -98,11 +98,11 @@ pub(super) struct Leased {
 pub(super) struct Lane {
     pub(super) observer: NodeName,
     pub(super) path: PathId,
-    /// The observer's life in which it was known last.
+    /// The index of the observer's incarnation that last reported the path.
     pub(super) life: usize,
-    /// What it is from then on; none while nothing is known.
+    /// State changes, by time. `None` means unknown.
     pub(super) changes: Vec<(u64, Option<PathState>)>,
-    /// From when on changes found no room, so that nothing is known.
+    /// The time from which changes were dropped at the limit, so that the state is unknown.
     pub(super) cut: Option<u64>,
     /// When it ceased to exist.
     pub(super) gone: Vec<u64>,
@@ -120,7 +120,7 @@ pub(super) struct Decision {
     pub(super) request: Option<RequestId>,
 }
 
-/// One attempt to move bytes.
+/// One transfer attempt.
 #[derive(Clone, Debug)]
 pub(super) struct Transfer {
     pub(super) from: u64,
@@ -128,26 +128,25 @@ pub(super) struct Transfer {
     pub(super) end: Ended,
 }
 
-/// How an attempt ended.
+/// The result of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Ended {
-    /// Nothing is said of it.
+    /// The journal records no result.
     Unknown,
     Delivered,
     Cancelled,
     Failed(String),
 }
 
-/// One member, as those whose journals there are saw it.
+/// One member, as seen by the nodes whose journals were given.
 #[derive(Debug, Default)]
 pub(super) struct Member {
-    /// By observer: its last known life, and whether it takes part, from then on; none while the
-    /// observer says nothing.
+    /// By observer: the member's last known generation, and when it was live, gone or unknown.
     pub(super) seen: BTreeMap<NodeName, Seen>,
     pub(super) moves: Vec<Move>,
 }
 
-/// What one observer knows of a member.
+/// One observer's view of a member.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     pub(super) known: Option<(Generation, bool)>,
@@ -155,7 +154,7 @@ pub(super) struct Seen {
     pub(super) changes: Vec<(u64, Option<bool>)>,
 }
 
-/// A member came, or went.
+/// A membership change.
 #[derive(Clone, Debug)]
 pub(super) struct Move {
     pub(super) at: u64,
@@ -163,20 +162,20 @@ pub(super) struct Move {
     pub(super) kind: Moved,
 }
 
-/// How a member moved.
+/// The kind of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Moved {
     Came,
-    /// It takes part in a later life.
+    /// It reappeared with a later generation.
     Restarted,
     Went,
 }
 
-/// An operator's word for as long as it held.
+/// An operator's override, for as long as it was in effect.
 #[derive(Clone, Debug)]
 pub(super) struct Overridden {
     pub(super) from: u64,
-    /// Its end, or until when it was given.
+    /// The time at which it ended, or else expires.
     pub(super) to: u64,
     pub(super) state: PathState,
     pub(super) reason: String,
@@ -205,15 +204,15 @@ impl Facts {
         }
     }
 
-    /// What is drawn: what is asked for, or as far as there are entries.
+    /// The range to draw: the requested one, with missing ends taken from the entries.
     pub(super) fn window(&self, options: &Options) -> Result<Window, TimelineError> {
         let Some((first, last)) = self.within else {
             let asked = match (options.from_ms, options.to_ms) {
-                (None, None) => "of any time".to_owned(),
+                (None, None) => "at any time".to_owned(),
                 _ => format!("from {} to {}", utc(self.asked.from), utc(self.asked.to)),
             };
             let there = match self.there {
-                None => "there are none at all".to_owned(),
+                None => "the journals are empty".to_owned(),
                 Some((first, last)) => format!("there are some from {} to {}", utc(first), utc(last)),
             };
             return Err(TimelineError::Nothing { asked, there });
@@ -232,7 +231,7 @@ impl Facts {
         room(&mut self.changes, MAX_CHANGES, &mut self.left_out)
     }
 
-    /// The lane of a path as a node knows it; made where there is none, if there is room.
+    /// The index of an observer's lane for a path, created if needed; `None` at the limit.
     pub(super) fn lane(&mut self, observer: &NodeName, path: &PathId, life: usize) -> Option<usize> {
         let key = (observer.clone(), path.clone());
         if let Some(lane) = self.lane_of.get(&key) {
@@ -249,7 +248,7 @@ impl Facts {
     }
 }
 
-/// Whether there is room for one more; what has none is counted.
+/// Takes one slot if fewer than `most` are taken; otherwise counts the item in `left_out`.
 pub(super) fn room(taken: &mut usize, most: usize, left_out: &mut u64) -> bool {
     let room = *taken < most;
     *taken += usize::from(room);
@@ -258,7 +257,7 @@ pub(super) fn room(taken: &mut usize, most: usize, left_out: &mut u64) -> bool {
 }
 
 impl Life {
-    /// As the first of its segments that there is says.
+    /// Creates an incarnation from the header of its first available segment.
     pub(super) fn new(header: &Header) -> Self {
         let axis = Axis::of(header);
         let opened = axis.at_ms(header.opened.mono);
@@ -280,14 +279,14 @@ impl Life {
         }
     }
 
-    /// A decision brought this lease.
+    /// Records a lease granted to a decision.
     pub(super) fn leased(&mut self, lease: LeaseId, leased: Leased) {
         while self.leases.len() >= MAX_LEASES
             && let Some(oldest) = self.oldest_leases.pop_front()
         {
             self.leases.remove(&oldest);
         }
-        // Ended leases leave their names in the queue; it must not outgrow the table for that.
+        // Ended leases leave their ids in the queue, so bound it separately.
         while self.oldest_leases.len() >= 2 * MAX_LEASES {
             let Some(oldest) = self.oldest_leases.pop_front() else { break };
             self.leases.remove(&oldest);
@@ -300,14 +299,14 @@ impl Life {
         self.leases.get_mut(lease)
     }
 
-    /// It is used no more.
+    /// Removes a lease that is no longer in use.
     pub(super) fn end_lease(&mut self, lease: &LeaseId) -> Option<Leased> {
         self.leases.remove(lease)
     }
 }
 
 impl Lane {
-    /// What is known of it now.
+    /// The latest known state.
     pub(super) fn state(&self) -> Option<PathState> {
         self.changes.last().and_then(|(_, state)| *state)
     }

@@ -1,4 +1,4 @@
-//! Which paths get a lane of their own: those in which something went wrong, ordered by when.
+//! Assigns lanes: paths with trouble get their own, in order of first trouble, and healthy ones share one.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use super::spans::{Span, spans};
 use super::{MAX_LANES, Options, TimelineError};
 use crate::model::{NodeName, PathState};
 
-/// Paths named where none has what is asked for.
+/// The most paths listed in the error when the filter matches none.
 const NAMED: usize = 5;
 
-/// All paths, by who observes them.
+/// All paths, by observer.
 pub(super) struct Folded<'a> {
     pub(super) groups: BTreeMap<&'a NodeName, Group<'a>>,
     /// When the first path turned bad.
@@ -22,9 +22,9 @@ pub(super) struct Folded<'a> {
 pub(super) struct Group<'a> {
     /// Those with a lane of their own.
     pub(super) shown: Vec<Shown<'a>>,
-    /// Those that were healthy as long as they were known.
+    /// Those that were healthy whenever their state was known.
     pub(super) healthy: Vec<&'a Lane>,
-    /// Those that were not, and find no room.
+    /// Those with trouble that exceed the limit on lanes.
     pub(super) crowded_out: Vec<&'a Lane>,
 }
 

@@ -1,4 +1,4 @@
-//! Entries to facts.
+//! Converts journal entries to the timeline's facts.
 
 mod events;
 
@@ -32,7 +32,7 @@ impl Facts {
         self.current = Some(self.lives.len() - 1);
     }
 
-    /// What a node's earlier life knew ended with it.
+    /// Marks the paths and members of a node's earlier incarnation as unknown from its end.
     fn end_what_was_known(&mut self, node: &NodeName) {
         let ends: Vec<u64> = self.lives.iter().map(|life| life.last).collect();
         let end = |life: usize| ends.get(life).copied().unwrap_or_default();
@@ -80,7 +80,7 @@ impl Facts {
         self.forget_paths(index, last);
     }
 
-    /// When an entry of a life is: never before the one that stands before it.
+    /// An entry's time, never earlier than that of the incarnation's previous entry.
     fn at(&mut self, index: usize, now: Option<Now>) -> Option<u64> {
         let life = self.lives.get_mut(index)?;
         if let Some(now) = now {
@@ -247,7 +247,7 @@ impl Facts {
         }
     }
 
-    /// What a path is from now on. Of what was before the time asked for, the last word is enough.
+    /// Records a path's new state. Of the changes before the requested range, only the last is kept.
     fn change(&mut self, lane: usize, life: usize, at: u64, state: Option<PathState>) {
         let from = self.asked.from;
         let Some(known) = self.lanes.get_mut(lane) else { return };
@@ -262,7 +262,7 @@ impl Facts {
             *last = (at, state);
             return;
         }
-        // A history with a hole would be a false one.
+        // After one dropped change, later ones would give a false history.
         if known.cut.is_some() {
             self.left_out += 1;
             return;
@@ -276,7 +276,7 @@ impl Facts {
         }
     }
 
-    /// Nothing is known any more of the paths of a life.
+    /// Marks all paths of an incarnation as unknown.
     fn forget_paths(&mut self, index: usize, at: u64) {
         let of_life = |(_, lane): &(usize, &Lane)| lane.life == index && lane.state().is_some();
         let lanes: Vec<usize> = self.lanes.iter().enumerate().filter(of_life).map(|(lane, _)| lane).collect();
@@ -300,7 +300,7 @@ impl Facts {
     }
 }
 
-/// A point of a life's monotonic clock that lies about at `at`.
+/// The incarnation's monotonic time that corresponds to `at`.
 fn policy_time(life: Option<&Life>, at: u64) -> crate::core::Mono {
     life.map_or_else(Default::default, |life| life.axis.mono(at))
 }

@@ -1,15 +1,15 @@
-//! What a life's journal lacks between two of its entries, or at its end.
+//! Holes in an incarnation's journal, between two entries or at its end.
 
-/// Something of a journal that is not there.
+/// The cause of a hole in a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lack {
-    /// A segment that cannot be read on.
+    /// A segment cannot be read to its end.
     Damaged,
-    /// So many segments.
+    /// This many segments are missing.
     Missing(u64),
 }
 
-/// All that is not there in one place.
+/// All causes of one hole.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Lacks {
     damaged: bool,
@@ -24,7 +24,7 @@ impl Lacks {
         }
     }
 
-    /// In two words, for what has little room.
+    /// A two-word label, for tight spaces.
     pub(super) fn short(self) -> &'static str {
         if self.damaged { "journal damaged" } else { "segments missing" }
     }

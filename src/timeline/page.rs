@@ -1,9 +1,9 @@
-//! The picture as a web page.
+//! Wraps the timeline in an HTML page.
 
 use crate::eval::chart::text;
 
-/// Magnifies the picture, and shows what a title says where the pointer is. Where no script runs, the
-/// browser shows the titles itself.
+/// Adds zoom buttons, and shows titles as tooltips at the pointer. Without scripts, the browser shows the titles
+/// itself.
 const SCRIPT: &str = r#"<script>
 (function () {
   "use strict";

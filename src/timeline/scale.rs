@@ -1,10 +1,10 @@
-//! The axis of time: where a moment is, and round ticks.
+//! The time axis: maps times to pixels, and chooses round ticks.
 
 use super::facts::Window;
 use super::time;
 use crate::eval::chart::svg::tenth;
 
-/// Pixels between two ticks at least, beside the width of a tick's text.
+/// The minimum gap between tick labels, in pixels.
 const BETWEEN: f64 = 28.0;
 const SECOND: u64 = 1_000;
 const MINUTE: u64 = 60 * SECOND;
@@ -49,7 +49,7 @@ const STEPS: [u64; 35] = [
     100_000 * DAY,
 ];
 
-/// A window of time laid over some pixels.
+/// Maps a time window to a range of pixels.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Scale {
     pub(super) window: Window,
@@ -65,7 +65,7 @@ pub(super) struct Tick {
 }
 
 impl Scale {
-    /// Where a moment is, to a tenth of a pixel; what lies outside is at the edge.
+    /// The x position of a time, to a tenth of a pixel, clamped to the window.
     pub(super) fn x(&self, ms: u64) -> f64 {
         let Window { from, to } = self.window;
         let share = ms.clamp(from, to).saturating_sub(from) as f64 / to.saturating_sub(from).max(1) as f64;
@@ -92,7 +92,7 @@ impl Scale {
     }
 }
 
-/// What stands at a tick.
+/// A tick's label.
 fn text(at: u64, step: u64, days: bool) -> String {
     let to = match step {
         DAY.. => return time::part(at, 0..10),
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_outside_the_window_is_at_its_edge() {
+    fn times_outside_the_window_are_clamped_to_its_edge() {
         let scale = scale(NOON, NOON + 900);
         assert_eq!([NOON - 5, NOON, NOON + 450, NOON + 2_000].map(|at| scale.x(at)), [100.0, 100.0, 550.0, 1_000.0]);
     }

@@ -1,4 +1,4 @@
-//! What is drawn along a lane: its states without holes, and its decisions by column.
+//! Lays out a lane: its states as contiguous spans, and its decisions in columns.
 
 use super::facts::{Decision, Lane, Window};
 use super::scale::Scale;
@@ -7,7 +7,7 @@ use crate::model::PathState;
 
 /// Width of a column of decisions in pixels.
 pub(super) const COLUMN: f64 = 3.0;
-/// Decisions named of a column at most.
+/// The most decisions named in a column's title.
 const NAMED: usize = 3;
 
 /// One state from one moment to another.
@@ -15,9 +15,9 @@ const NAMED: usize = 3;
 pub(super) struct Span {
     pub(super) from: u64,
     pub(super) to: u64,
-    /// None where nothing is known.
+    /// `None` if the state is unknown.
     pub(super) state: Option<PathState>,
-    /// States in it: more than one where they are too short to be drawn, and the worst is shown.
+    /// The number of states merged into it. If more than one, they were too short to draw and the worst is shown.
     pub(super) states: u32,
 }
 
@@ -33,8 +33,7 @@ pub(super) struct Column<'a> {
     pub(super) named: Vec<&'a Decision>,
 }
 
-/// The states of a lane over the whole window, one after the other. `end` is when its observer's life
-/// ends, from when on nothing is known.
+/// A lane's states, covering the whole window. The state is unknown from `end`, when its observer's incarnation ends.
 pub(super) fn spans(lane: &Lane, end: u64, window: Window) -> Vec<Span> {
     let mut spans: Vec<Span> = Vec::new();
     let mut push = |from: u64, to: u64, state| {
@@ -57,7 +56,7 @@ pub(super) fn spans(lane: &Lane, end: u64, window: Window) -> Vec<Span> {
     spans
 }
 
-/// A span where it is drawn.
+/// A span with its pixel range.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Drawn {
     pub(super) left: f64,
@@ -65,9 +64,8 @@ pub(super) struct Drawn {
     pub(super) span: Span,
 }
 
-/// The spans side by side, none narrower than `least` pixels: what is shorter is widened at the cost
-/// of what follows, and what finds no room at all is one with what stands before it, the worst of
-/// them shown.
+/// Lays out spans so that none is narrower than `least` pixels. A short span is widened at the expense of the next. One
+/// that has no space left is merged into the previous span, which shows the worse state.
 pub(super) fn legible(spans: &[Span], scale: &Scale, least: f64) -> Vec<Drawn> {
     let mut all: Vec<Drawn> = Vec::new();
     for span in spans {
@@ -99,7 +97,7 @@ pub(super) fn legible(spans: &[Span], scale: &Scale, least: f64) -> Vec<Drawn> {
     all
 }
 
-/// Decisions, which come in any order, by column from the left.
+/// Groups decisions, given in any order, into columns from left to right.
 pub(super) fn columns<'a>(decisions: impl Iterator<Item = &'a Decision>, scale: &Scale) -> Vec<Column<'a>> {
     let mut by_column = std::collections::BTreeMap::<u32, Column<'a>>::new();
     for decision in decisions {
@@ -148,7 +146,7 @@ mod tests {
     const USABLE: Option<PathState> = Some(PathState::DegradedUsable);
 
     #[test]
-    fn spans_cover_the_window_and_nothing_is_known_before_the_first_word_and_after_the_life() {
+    fn spans_cover_the_window_and_are_unknown_outside_the_recorded_period() {
         let window = Window { from: 100, to: 200 };
         let known = lane(&[(110, HEALTHY), (150, USABLE), (150, HEALTHY)]);
         assert_eq!(spans(&known, 190, window), [span(100, 110, None), span(110, 190, HEALTHY), span(190, 200, None)]);
@@ -160,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_short_to_be_seen_is_widened_and_what_has_no_room_is_one_with_the_worst() {
+    fn short_spans_are_widened_or_merged_into_the_worst_state() {
         let scale = Scale { window: Window { from: 0, to: 1_000 }, left: 0.0, right: 100.0 };
         let drawn = |spans: &[Span]| legible(spans, &scale, 1.0);
         let all = [span(0, 500, HEALTHY), span(500, 501, USABLE), span(501, 1_000, HEALTHY)];

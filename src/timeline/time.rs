@@ -1,4 +1,4 @@
-//! Time: read, and written.
+//! Parses and formats the timeline's times.
 
 use super::TimelineError;
 use crate::replay::journal::utc;
@@ -17,7 +17,7 @@ pub fn parse_time(text: &str) -> Result<u64, TimelineError> {
     let refused =
         |fault: NoTime| TimelineError::Time { found: text.chars().take(80).collect(), allowed: fault.allowed() };
     let ms = timestamp::parse_ms(text).map_err(refused)?;
-    // In range, so nothing is lost but parts of a millisecond.
+    // The value is in range, so the cast drops only fractions of a millisecond.
     if (0.0..=LAST_MS as f64).contains(&ms) { Ok(ms as u64) } else { Err(refused(NoTime::Other)) }
 }
 
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_and_milliseconds_are_times_and_other_text_is_refused_with_what_is_allowed() {
+    fn dates_and_milliseconds_parse_and_errors_say_what_is_allowed() {
         assert_eq!(parse_time("2027-01-15T08:00:00Z"), Ok(1_800_000_000_000));
         assert_eq!(parse_time("1800000000000"), Ok(1_800_000_000_000));
         let error = parse_time("noon").unwrap_err().to_string();

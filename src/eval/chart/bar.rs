@@ -1,4 +1,4 @@
-//! Grouped bars.
+//! Draws grouped bar charts.
 
 use super::frame::{Canvas, Frame, Point, RIGHT, SAMPLE, left, sharp};
 use super::ink::{self, Ink};
@@ -9,12 +9,12 @@ use super::{BarChart, ChartError, text};
 /// Height of the plot, alone and as one row of several.
 const PLOT: f64 = 240.0;
 const PLOT_ROW: f64 = 150.0;
-/// Room below for the values of the longest bars.
+/// Space below the plot for the labels of negative bars.
 const VALUE_ROOM: f64 = 18.0;
-/// The widest bar, and the least distance of two groups.
+/// The maximum bar width, and the minimum gap between groups.
 const WIDEST: f64 = 46.0;
 const APART: f64 = 22.0;
-/// A part of a group's name wider than this breaks inside.
+/// A word in a group's name that is wider than this may be split.
 const PIECE: f64 = 120.0;
 
 struct Plot<'a> {
@@ -24,7 +24,7 @@ struct Plot<'a> {
     /// Width of one bar with its value, and of one group with the space around it.
     slot: f64,
     group: f64,
-    /// Groups side by side.
+    /// Groups per row.
     each: usize,
     decimals: u8,
 }
@@ -69,14 +69,14 @@ impl<'a> Plot<'a> {
             });
         }
         let room = ((RIGHT - left) / least) as usize;
-        // As many in each row.
+        // Spread the groups evenly over the rows.
         let each = chart.groups.len().div_ceil(chart.groups.len().div_ceil(room));
         let group = (RIGHT - left) / each as f64;
         let slot = ((group - APART) / bars).min((WIDEST + 6.0).max(value));
         Ok(Self { chart, y, left, slot, group, each, decimals })
     }
 
-    /// The groups from this one on that stand side by side.
+    /// Draws one row of groups, starting at index `first`.
     fn draw_row(&self, canvas: &mut Canvas, first: usize) {
         let top = canvas.y + 14.0;
         let bottom = top + if self.each < self.chart.groups.len() { PLOT_ROW } else { PLOT };
@@ -90,7 +90,7 @@ impl<'a> Plot<'a> {
             self.draw_group(canvas, index, middle, y_of);
             middle += self.group;
         }
-        // Last, so that the bars stand on it.
+        // Drawn last, so that the axis covers the bars' edges.
         canvas.level(y_of(0.0), self.left, Ink::Axis);
     }
 
@@ -104,12 +104,12 @@ impl<'a> Plot<'a> {
             if let Some(value) = value {
                 let end = y_of(value);
                 bar(canvas, (sharp(at - width / 2.0), zero.min(end)), (width, (zero - end).abs()), series.style);
-                // What rounds to zero stands above, where an axis without negative values has room.
+                // If the axis has no negative part, a value that rounds to zero is labelled above the baseline.
                 let below = value < 0.0 && self.y.from < 0.0;
                 baseline = if below { end + 14.0 } else { end.min(zero) - 5.0 };
             }
             let text = self.value(value);
-            // No gridline runs through a value.
+            // Mask the gridlines behind the label.
             let half = LABEL.width(&text) / 2.0;
             rect(canvas, (at - half, baseline - 10.5), (2.0 * half, 12.5), &Ink::Card.fill());
             canvas.text((at, baseline), Anchor::Middle, LABEL, &text, f64::INFINITY);
@@ -132,7 +132,7 @@ impl<'a> Plot<'a> {
     }
 }
 
-/// A bar in a style; its outline keeps the edges whole where the hatching meets them.
+/// Draws a bar. The outline keeps its edges solid where the hatching meets them.
 fn bar(canvas: &mut Canvas, at: Point, size: Point, style: usize) {
     let ink = Ink::Series(style);
     rect(canvas, at, size, &ink.fill());

@@ -1,4 +1,4 @@
-//! What a chart may hold.
+//! Validates a chart's data before it is drawn.
 
 use super::{
     Axis, BarChart, ChartError, Join, LineChart, MAX_GROUPS, MAX_LEVELS, MAX_NAME_CHARS, MAX_POINTS, MAX_SERIES,
@@ -62,7 +62,7 @@ pub(super) fn bar_chart(chart: &BarChart) -> Result<(), ChartError> {
     Ok(())
 }
 
-/// Names and styles of the series of one chart.
+/// Checks the names and styles of a chart's series.
 fn styles(series: &[(&str, usize)]) -> Result<(), ChartError> {
     count("series", series.len(), 1, MAX_SERIES)?;
     for (index, &(own, style)) in series.iter().enumerate() {

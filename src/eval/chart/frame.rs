@@ -1,4 +1,4 @@
-//! What every chart is drawn on, and what stands around its plot.
+//! The canvas, and the title, legend and footnote around a plot.
 
 use std::fmt::Arguments;
 
@@ -8,40 +8,40 @@ use super::svg::{self, AXIS, Anchor, Face, LABEL, PAD, TITLE};
 
 /// The width of every chart in pixels.
 pub(super) const WIDTH: f64 = 760.0;
-/// Where every plot ends.
+/// The right edge of every plot.
 pub(super) const RIGHT: f64 = WIDTH - PAD;
 /// Width of the legend's samples.
 pub(super) const SAMPLE: f64 = 34.0;
 const SUBTITLE: Face = Face { size: 13.0, bold: false, ink: Ink::Muted };
-/// The width that the text of a tick may take.
+/// The maximum width of a tick label.
 const TICK: f64 = 150.0;
 
 /// A point in pixels from the upper left.
 pub(super) type Point = (f64, f64);
 
-/// What is drawn on, from the top down.
+/// The drawing surface, filled from the top down.
 pub(super) struct Canvas {
     pub(super) body: String,
     /// The next baseline.
     pub(super) y: f64,
 }
 
-/// What stands around a plot.
+/// The text and legend around a plot.
 pub(super) struct Frame<'a> {
     pub(super) title: &'a str,
     pub(super) subtitle: &'a str,
     pub(super) footnote: &'a str,
-    /// Of the vertical axis; it stands above its axis, level, so that it reads without a turn.
+    /// The vertical axis's label, set horizontally above the axis.
     pub(super) label: &'a str,
     /// Name and style of each series.
     pub(super) series: Vec<(&'a str, usize)>,
-    /// The plot in words, for those who hear it.
+    /// A description of the plot, for screen readers.
     pub(super) words: String,
 }
 
 impl Frame<'_> {
-    /// The document. `sample` draws what a style looks like, from a point on its middle line; `plot`
-    /// draws below what there is, and leaves the canvas' baseline below itself.
+    /// Renders the document. `sample` draws a style's legend swatch, starting at a point on its centre line. `plot`
+    /// draws below the existing content, and must leave the canvas's baseline below the plot.
     pub(super) fn around(&self, sample: fn(&mut Canvas, Point, usize), plot: impl FnOnce(&mut Canvas)) -> String {
         let mut canvas = Canvas { body: String::new(), y: PAD + 15.0 };
         canvas.paragraph(self.title, TITLE);
@@ -76,14 +76,14 @@ impl Frame<'_> {
 }
 
 impl Canvas {
-    /// One element.
+    /// Appends one SVG element.
     pub(super) fn element(&mut self, element: Arguments<'_>) {
         // Writing to a string cannot fail.
         let _ = std::fmt::write(&mut self.body, element);
         self.body.push('\n');
     }
 
-    /// A text in lines of at most `most` pixels, the first on this baseline; hands back the next one.
+    /// Draws text wrapped to `most` pixels, starting at this baseline. Returns the next baseline.
     pub(super) fn text(&mut self, (x, mut y): Point, anchor: Anchor, face: Face, words: &str, most: f64) -> f64 {
         for line in face.wrap(words, most) {
             self.body += &svg::text((x, y), anchor, face, &line);
@@ -114,23 +114,23 @@ impl Canvas {
     }
 }
 
-/// Where a plot begins, so that the ticks of its vertical axis have room before it.
+/// The plot's left edge, leaving space for the vertical axis's tick labels.
 pub(super) fn left(scale: &Scale) -> f64 {
     let lines = scale.ticks.iter().flat_map(|tick| AXIS.wrap(&tick.text, TICK));
     (PAD + lines.map(|line| AXIS.width(&line)).fold(0.0, f64::max) + 8.0).ceil()
 }
 
-/// From one baseline to the next.
+/// The distance between baselines.
 fn leading(face: Face) -> f64 {
     (face.size * 1.3).round()
 }
 
-/// The height of what stands at a tick of a vertical axis.
+/// The height of a tick label on a vertical axis.
 pub(super) fn tick_height(text: &str) -> f64 {
     AXIS.wrap(text, TICK).len() as f64 * leading(AXIS)
 }
 
-/// The middle of the pixel that a line one pixel wide fills.
+/// Snaps to a pixel's centre, so that a one-pixel line is sharp.
 pub(super) fn sharp(at: f64) -> f64 {
     at.floor() + 0.5
 }

@@ -1,4 +1,4 @@
-//! The colours, each with its part in the chart.
+//! The colours, dashes, markers and hatchings of charts.
 //!
 //! Colours are written twice: as attributes for the light card, which any viewer understands, and
 //! in a style sheet for readers who prefer dark, which overrides them.
@@ -7,10 +7,10 @@ use std::fmt::Write as _;
 
 use super::MAX_SERIES;
 
-/// What a colour is for.
+/// A colour, named by its role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ink {
-    /// The ground that the chart lies on.
+    /// The chart's background.
     Card,
     /// The card's edge.
     Edge,

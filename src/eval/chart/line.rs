@@ -1,4 +1,4 @@
-//! Lines and steps.
+//! Draws line and step charts.
 
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ use super::{Join, LineChart, Series, Ticks};
 
 /// Height of the plot of a numeric axis.
 const PLOT: f64 = 260.0;
-/// Between the lines of two series on the same level, so that neither hides the other.
+/// The offset between series on the same level, so that neither hides the other.
 const APART: f64 = 6.5;
 
 struct Plot<'a> {
@@ -105,7 +105,7 @@ fn markers(canvas: &mut Canvas, points: &[Point], style: usize) {
     canvas.element(format_args!(r#"<path d="{d}" {}/>"#, Ink::Series(style).fill()));
 }
 
-/// The first name at the top.
+/// A scale of named levels, with the first at the top.
 fn levels(names: &[String]) -> Scale {
     let ticks = (0..).zip(names).map(|(at, name)| Tick { at: f64::from(at), text: name.clone() });
     Scale { from: names.len() as f64 - 0.5, to: -0.5, ticks: ticks.collect() }
@@ -122,8 +122,7 @@ fn bounds(chart: &LineChart, of: impl Fn(&Point) -> f64) -> (f64, f64) {
     values.fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), value| (low.min(value), high.max(value)))
 }
 
-/// The horizontal axis with as many ticks as have room. Where all that is drawn is whole, so are they:
-/// half a host is none.
+/// The horizontal scale, with as many ticks as fit. If every x value is an integer, integer ticks are preferred.
 fn x_scale(chart: &LineChart, left: f64) -> Scale {
     let (low, high) = bounds(chart, |point| point.0);
     let scale = |intervals| Scale::new(chart.x.range, low, high, intervals);
@@ -140,7 +139,7 @@ fn x_scale(chart: &LineChart, left: f64) -> Scale {
     fitting().find(suits).or_else(|| fitting().next()).unwrap_or_else(|| scale(1))
 }
 
-/// Each tick with its place, the middle of its text, and the text, which stays on the card.
+/// Each tick's position, its label's centre (kept within the chart) and the label.
 fn x_labels(scale: &Scale, left: f64) -> Vec<(f64, f64, &str)> {
     let ticks = scale.ticks.iter().map(|tick| {
         let at = scale.place(tick.at, left, RIGHT);
@@ -150,8 +149,8 @@ fn x_labels(scale: &Scale, left: f64) -> Vec<(f64, f64, &str)> {
     ticks.collect()
 }
 
-/// The points that carry a marker: the first, the last, and between them all where they are wide
-/// apart, else some along the way, at other distances for each style.
+/// The points that get a marker: all of them if they are far apart; otherwise the first, the last and some in between,
+/// at a spacing that differs by style.
 fn marked(points: &[Point], style: usize) -> Vec<Point> {
     let [first, between @ .., last] = points else { return points.to_vec() };
     let apart = |one: &Point, other: &Point| (one.0 - other.0).abs() + (one.1 - other.1).abs();
@@ -167,7 +166,7 @@ fn marked(points: &[Point], style: usize) -> Vec<Point> {
     marked
 }
 
-/// The chart in words.
+/// A description of the chart, for screen readers.
 fn describe(chart: &LineChart) -> String {
     let kind = if chart.join == Join::Step { "Step chart" } else { "Line chart" };
     let mut words = format!("{kind}. Horizontal axis: {}. Vertical axis: {}.", chart.x.label, chart.y.label);

@@ -1,9 +1,9 @@
-//! Round ticks and the numbers at them. Only operations that give the same result everywhere.
+//! Chooses round ticks and formats their labels, using only operations that give the same result on every platform.
 
-/// Decimals of a written number at most.
+/// The most decimals in a label.
 const MAX_DECIMALS: u8 = 9;
 
-/// From and to on an axis, with its ticks in ascending order.
+/// An axis's range, with its ticks in ascending order.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Scale {
     pub(super) from: f64,
@@ -46,13 +46,13 @@ impl Scale {
         Self { from, to, ticks }
     }
 
-    /// Where a value is, with the ends of the scale at these two places.
+    /// Maps a value to a pixel position, with the scale's ends at `from` and `to`.
     pub(super) fn place(&self, value: f64, from: f64, to: f64) -> f64 {
         from + (value - self.from) / (self.to - self.from) * (to - from)
     }
 }
 
-/// A range that is wide enough to be drawn: a single value is shown with zero.
+/// Widens a degenerate range: a single value is shown together with zero.
 fn widened(low: f64, high: f64) -> (f64, f64) {
     let size = low.abs().max(high.abs());
     if high - low > 1e-9_f64.max(size * 1e-9) {
@@ -64,7 +64,7 @@ fn widened(low: f64, high: f64) -> (f64, f64) {
     }
 }
 
-/// The range of values on a vertical axis: with zero where that costs at most half of the height.
+/// Extends a vertical axis's range to zero, if that costs at most half of the height.
 pub(super) fn with_near_zero(low: f64, high: f64) -> (f64, f64) {
     if low >= 0.0 && low <= high / 2.0 {
         (0.0, high)
@@ -109,7 +109,7 @@ impl Step {
         let exponent = self.exponent - 1;
         let power = (0..exponent.unsigned_abs()).fold(1.0, |power, _| power * 10.0);
         let at = if exponent < 0 { tenths / power } else { tenths * power };
-        // Not -0.
+        // Adding 0.0 turns -0.0 into 0.0.
         at + 0.0
     }
 
@@ -119,8 +119,8 @@ impl Step {
     }
 }
 
-/// As few decimals as write all these values exactly; where three do not, as many as show three
-/// digits of the largest, and one at least below a thousand.
+/// The fewest decimals that show all values exactly. If three do not, enough to show three digits of the largest value,
+/// and at least one below a thousand.
 pub(super) fn decimals(values: impl Iterator<Item = f64> + Clone) -> u8 {
     for decimals in 0..=3_u8 {
         let power = (0..decimals).fold(1.0, |power, _| power * 10.0);

@@ -1,20 +1,20 @@
-//! What charts and timelines are both written with: texts, and the document around everything.
+//! SVG primitives shared by charts and timelines: text, and the enclosing document.
 
 use std::fmt::Write as _;
 
 use super::ink::{self, Ink};
 use super::text;
 
-/// Between the card's edge and what is on it, in pixels.
+/// The padding inside the picture's border, in pixels.
 pub(crate) const PAD: f64 = 20.0;
 
 pub(crate) const TITLE: Face = Face { size: 17.0, bold: true, ink: Ink::Text };
 /// Names and values.
 pub(crate) const LABEL: Face = Face { size: 12.0, bold: false, ink: Ink::Text };
-/// What stands at an axis, and notes.
+/// Axis labels and notes.
 pub(crate) const AXIS: Face = Face { size: 12.0, bold: false, ink: Ink::Muted };
 
-/// How a text is set.
+/// A text style.
 #[derive(Clone, Copy)]
 pub(crate) struct Face {
     pub(crate) size: f64,
@@ -22,7 +22,7 @@ pub(crate) struct Face {
     pub(crate) ink: Ink,
 }
 
-/// Which part of a text its point is at.
+/// The horizontal alignment of a text to its position.
 #[derive(Clone, Copy)]
 pub(crate) enum Anchor {
     Start,
@@ -40,7 +40,7 @@ impl Face {
     }
 }
 
-/// A length to a tenth of a pixel.
+/// Rounds a length to a tenth of a pixel.
 pub(crate) fn tenth(length: f64) -> f64 {
     (length * 10.0).round() / 10.0
 }
@@ -57,8 +57,8 @@ pub(crate) fn text((x, y): (f64, f64), anchor: Anchor, face: Face, words: &str) 
     format!("<text x=\"{x}\" y=\"{y}\"{anchor} font-size=\"{size}\"{bold} {ink}>{words}</text>\n")
 }
 
-/// The document: `body` on a card of this size, and in words what it shows. `patterns` are those that
-/// it fills with beside the hatchings.
+/// Wraps `body` in an SVG document with a background of this size and an accessible description. `patterns` defines any
+/// fill patterns other than the hatchings.
 pub(crate) fn document(
     title: &str,
     description: &str,

@@ -49,7 +49,7 @@ fn equal_charts_give_equal_bytes_and_other_data_gives_others() {
 }
 
 #[test]
-fn every_text_that_was_given_can_be_read_and_heard() {
+fn given_text_appears_in_the_chart_and_its_description() {
     let chart = lines();
     let page = Page::parse(&chart.to_svg().unwrap());
     let read = page.texts.iter().map(|text| text.content.as_str()).collect::<Vec<_>>();
@@ -64,7 +64,7 @@ fn every_text_that_was_given_can_be_read_and_heard() {
 }
 
 #[test]
-fn every_bar_carries_its_value_and_a_missing_one_says_so() {
+fn every_bar_is_labelled_and_a_missing_value_shows_n_a() {
     let page = Page::parse(&bars().to_svg().unwrap());
     let read = page.texts.iter().map(|text| text.content.as_str()).collect::<Vec<_>>();
     for value in ["95.5", "82.6", "100.0", "50.0", "n/a", "0.0"] {
@@ -143,7 +143,7 @@ fn bars_stand_on_zero() {
 }
 
 #[test]
-fn what_cannot_be_drawn_is_refused_by_name() {
+fn invalid_data_gives_an_error_that_names_the_field() {
     let with = |point| LineChart { series: vec![Series::new("a", 0, [(0.0, 0.0), point])], ..lines() }.to_svg();
     let said = |chart: Result<String, ChartError>| chart.unwrap_err().to_string();
     assert_eq!(said(with((1.0, f64::NAN))), "series \"a\", point 1, y: found NaN, allowed a finite number");
@@ -176,7 +176,7 @@ fn what_cannot_be_drawn_is_refused_by_name() {
 }
 
 #[test]
-fn limits_hold_at_the_limit_and_not_past_it() {
+fn limits_are_inclusive() {
     let points = |count: usize| {
         LineChart::new("t", Axis::new("x"), Axis::new("y"))
             .series(Series::new("s", 5, (0..count).map(|index| (index as f64, (index % 7) as f64))))
@@ -220,7 +220,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn bars_of_any_data_are_well_formed_and_no_text_meets_another(
+    fn bars_of_any_data_are_well_formed_and_no_text_overlaps(
         title in name(),
         label in name(),
         groups in prop::collection::vec(name(), 1..12),
@@ -232,13 +232,13 @@ proptest! {
         });
         match chart.to_svg() {
             Ok(svg) => Page::parse(&svg).assert_apart(),
-            // Six series of values like -999,999,999.999 find no room.
+            // Six series of values like -999,999,999.999 do not fit.
             Err(error) => prop_assert!(error.to_string().starts_with("values, as text: "), "{error}"),
         }
     }
 
     #[test]
-    fn lines_of_any_data_are_well_formed_and_no_text_meets_another(
+    fn lines_of_any_data_are_well_formed_and_no_text_overlaps(
         texts in [name(), name(), name(), name(), name()],
         levels in prop::option::of(prop::collection::vec(name(), 2..6)),
         join in prop_oneof![Just(Join::Straight), Just(Join::Step)],

@@ -1,4 +1,4 @@
-//! How wide text is, where it breaks, and which characters XML allows.
+//! Measures, wraps and escapes text for SVG.
 
 /// The width of a text in pixels, as an upper estimate: about what the widest of the usual
 /// sans-serif faces (DejaVu Sans, Verdana) takes, since the reader's face is not known here.
@@ -72,7 +72,7 @@ pub(crate) fn clean(text: &str) -> String {
     text.trim().chars().map(allowed).collect()
 }
 
-/// A text as XML shows it.
+/// Cleans and escapes text for XML.
 pub(crate) fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in clean(text).chars() {

@@ -1,4 +1,4 @@
-//! Seam beside other policies over 90 trials of one request each.
+//! Experiment: Seam against baseline policies, over 90 trials of one request each.
 
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
@@ -8,9 +8,9 @@ use crate::model::{PathState, STRICT_FROM};
 use crate::replay::TOLERANT_UP_TO;
 use crate::rivals::Policy;
 
-/// Policies that draw play all trials once for each of so many seeds; their figures are of all of them.
+/// Random policies run all trials once for each of this many seeds, and their results are pooled.
 const SEEDS: u64 = 20;
-/// Who is compared: all that need no prefix blocks, which the episodes have not.
+/// All policies that need no prefix blocks, which the episodes lack.
 const POLICIES: [Policy; 9] = [
     Policy::Seam,
     Policy::LowestLatency,
@@ -23,25 +23,25 @@ const POLICIES: [Policy; 9] = [
     Policy::RailMonitor,
 ];
 
-/// What each policy came to; written as a map by its published name.
+/// Each policy's results, serialised as a map keyed by its published name.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Baselines {
     /// Seam first, then the published baselines, then the others.
     pub standings: Vec<(Policy, Standing)>,
 }
 
-/// What one policy came to.
+/// One policy's results.
 #[derive(Clone, Debug, PartialEq, serde::Serialize)]
 pub struct Standing {
-    /// How often all trials were played, each time with another seed; once if nothing is drawn.
+    /// The number of seeds that all trials were run with; 1 for a deterministic policy.
     pub seeds: u64,
-    /// Requests, those of all seeds together.
+    /// Requests, over all seeds.
     pub trials: usize,
-    /// Those that went somewhere.
+    /// Requests that were placed.
     pub admissions: usize,
-    /// Those that went nowhere.
+    /// Requests that were not placed.
     pub rejections: usize,
-    /// Those that went to a path that is not HEALTHY.
+    /// Requests placed on a path that is not HEALTHY.
     pub admitted_despite_degradation: usize,
     /// Strict requests (effective criticality of at least 0.7) on HEALTHY, in percent.
     pub strict_workload_success_rate_pct: f64,
@@ -50,13 +50,13 @@ pub struct Standing {
     /// Of the tolerant requests where a HEALTHY pool is soft saturated and a degraded one is
     /// admissible, those that were not placed on a HEALTHY one, in percent.
     pub healthy_headroom_preservation_rate_pct: f64,
-    /// Mean PRS of the chosen.
+    /// Mean PRS of the chosen candidates.
     pub mean_prs: f64,
-    /// Mean FAE of the chosen.
+    /// Mean FAE of the chosen candidates.
     pub mean_fae: f64,
     /// Mean p99 latency of the path that a strict request was placed on, in milliseconds.
     pub strict_mean_p99_ms: f64,
-    /// The same of a tolerant request.
+    /// Mean p99 latency of the path that a tolerant request was placed on, in milliseconds.
     pub tolerant_mean_p99_ms: f64,
     /// Strict requests.
     pub strict_trials: u32,
@@ -67,7 +67,7 @@ pub struct Standing {
 }
 
 impl Baselines {
-    /// What `policy` came to.
+    /// The results of `policy`.
     #[must_use]
     pub fn of(&self, policy: Policy) -> Option<&Standing> {
         self.standings.iter().find(|(name, _)| *name == policy).map(|(_, standing)| standing)

@@ -1,4 +1,4 @@
-//! How degraded a path may be before each class avoids it.
+//! Experiment: the degradation at which each class avoids a path.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +13,17 @@ const TRIALS: usize = 18;
 /// The path that gets worse.
 const DEGRADED: &str = "pool-degraded";
 
-/// One point a severity.
+/// The experiment's results, one point per severity.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Boundary {
     /// From the mildest to the worst.
     pub points: Vec<BoundaryPoint>,
 }
 
-/// What 18 trials of one severity came to.
+/// The results of 18 trials at one severity.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct BoundaryPoint {
-    /// From 1.
+    /// The severity step, from 1.
     pub severity: usize,
     /// Mean GFS of the degraded path.
     pub mean_gfs: f64,

@@ -5,18 +5,18 @@ use crate::eval::chart::{Axis, BarChart, BarSeries, ChartError, LineChart, Serie
 use crate::model::{PathState, Profile};
 use crate::rivals::Policy;
 
-/// Where the numbers come from, below every chart.
+/// The footnote of every chart, naming the data's source.
 const SOURCE: &str = "Episodes of the published prototype; continuity with it, no benchmark of a network.";
 
-/// One chart an experiment, as SVG, in the order of [`super::sheets`].
+/// One SVG chart per experiment, in the order of [`super::sheets`].
 ///
 /// # Errors
-/// A chart cannot hold the numbers.
+/// The results cannot be charted.
 pub fn charts(reports: &[(Profile, Report)]) -> Result<[String; 5], ChartError> {
     Ok([boundary(reports)?, tradeoff(reports)?, hysteresis(reports)?, scarcity(reports)?, baselines(reports)?])
 }
 
-/// A line's name and its point for one of an experiment's points.
+/// A series' name, and a function that maps a result to its point.
 type Line<P> = (&'static str, fn(&P) -> Option<(f64, f64)>);
 
 /// A line for each of `names` and each profile.

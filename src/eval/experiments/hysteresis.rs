@@ -1,4 +1,4 @@
-//! One noisy path, with hysteresis and without.
+//! Experiment: one noisy path, with and without hysteresis.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,9 @@ use super::Trials;
 use crate::eval::episode::BadEpisode;
 use crate::model::PathState;
 
-/// States of the series that are listed one by one.
+/// The number of states listed individually.
 const LISTED: usize = 24;
-/// HEALTHY that is left within so many samples was entered in vain.
+/// Leaving HEALTHY within this many samples counts as an oscillation.
 const HEALTHY_SAMPLES: usize = 3;
 
 /// The same latency series under two sets of thresholds.
@@ -20,11 +20,11 @@ pub struct Hysteresis {
     pub default: Stability,
     /// With one bad window to escalate and one clean window to restore.
     pub no_hysteresis_baseline: Stability,
-    /// Oscillations of the second less those of the first.
+    /// The oscillations without hysteresis minus those with it.
     pub oscillations_avoided: i64,
 }
 
-/// How steady the state was.
+/// The stability of the path's state.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Stability {
     /// Changes of state.
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_that_is_left_too_soon_was_entered_in_vain() {
+    fn leaving_a_state_too_soon_counts_as_an_oscillation() {
         for (states, expected) in [
             (&[D, R, R, H, H, H, H, D][..], 0),
             (&[D, R, H, H, H, H], 1),

@@ -1,4 +1,4 @@
-//! Risk as alternates run out.
+//! Experiment: risk scores as alternates run out.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use crate::eval::episode::{BadEpisode, Routed};
 /// The degraded path, the first of every trial.
 const PRIMARY: usize = 0;
 
-/// One point a number of alternates.
+/// The experiment's results, one point per number of alternates.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Scarcity {
-    /// From none up.
+    /// In ascending order, from no alternates.
     pub points: Vec<ScarcityPoint>,
 }
 
-/// What 12 trials came to; every score is that of the degraded path.
+/// The results of 12 trials. Every score is that of the degraded path.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ScarcityPoint {
     /// Other pools.

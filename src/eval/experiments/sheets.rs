@@ -4,7 +4,7 @@ use super::{Report, Stability};
 use crate::eval::sheet::{Column, Sheet, pct};
 use crate::model::{PathState, Profile};
 
-/// One table an experiment, in the published order, with the profiles below one another.
+/// One table per experiment, in the published order, with rows grouped by profile.
 #[must_use]
 pub fn sheets(reports: &[(Profile, Report)]) -> [Sheet; 5] {
     [boundary(reports), tradeoff(reports), hysteresis(reports), scarcity(reports), baselines(reports)]

@@ -1,4 +1,4 @@
-//! Who goes where as the healthy pool fills.
+//! Experiment: placement by class as the healthy pool fills.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +8,20 @@ use super::{Share, Trials};
 use crate::eval::episode::{BadEpisode, Routed};
 use crate::model::Outcome;
 
-/// The healthy pool that fills, and the degraded one that stays roomy.
+/// The healthy pool that fills, and the degraded one that keeps spare capacity.
 const HEALTHY: &str = "pool-healthy-tight";
 const DEGRADED: &str = "pool-degraded-roomy";
-/// The class that goes round the healthy pool, if any does.
+/// The class that is expected to avoid the healthy pool.
 const TOLERANT: &str = "batch";
 
-/// One point a fill.
+/// The experiment's results, one point per occupancy.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Tradeoff {
     /// From the emptiest healthy pool to the fullest.
     pub points: Vec<TradeoffPoint>,
 }
 
-/// What 18 trials of three requests each came to.
+/// The results of 18 trials of three requests each.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct TradeoffPoint {
     /// Sessions in use on the healthy pool, of 8.

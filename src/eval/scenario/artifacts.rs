@@ -1,4 +1,4 @@
-//! What is written of the scenarios: decision traces, summaries, and how placements fall over seeds.
+//! The scenarios' output files: decision traces, summaries, and placement counts over many seeds.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,14 +12,14 @@ use crate::model::{PathState, PoolName, Profile, WorkloadName};
 /// The seeds that are counted.
 pub const TALLY_SEEDS: Range<u64> = 0..200;
 
-/// What one scenario led to over many seeds.
+/// One scenario's results over many seeds.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Tally {
     /// The scenario.
     pub scenario: ScenarioName,
-    /// By which rules.
+    /// The profile used.
     pub profile: Profile,
-    /// How many seeds.
+    /// The number of seeds.
     pub seeds: u64,
     /// Each pool.
     pub pools: Vec<PoolTally>,
@@ -27,23 +27,23 @@ pub struct Tally {
     pub routes: Vec<RouteTally>,
 }
 
-/// How often the path to a pool was in which state when the requests came.
+/// The states of a pool's path when the requests arrived, over all seeds.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct PoolTally {
     /// The pool.
     pub pool: PoolName,
-    /// How often in each state that occurred.
+    /// The number of seeds for each state that occurred.
     pub states: BTreeMap<PathState, u64>,
 }
 
-/// Where a request went.
+/// One request's placements over all seeds.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct RouteTally {
-    /// The class that asked.
+    /// The request's class.
     pub workload: WorkloadName,
-    /// How often it went to each pool; `none` where nothing was admissible.
+    /// The number of placements on each pool; `none` counts those with no admissible pool.
     pub placed: BTreeMap<String, u64>,
-    /// How often it came as published.
+    /// The number of placements that matched the published one.
     pub held: u64,
 }
 
@@ -76,12 +76,12 @@ pub fn tally(scenario: &Scenario, profile: Profile, seeds: Range<u64>) -> Tally 
     tally
 }
 
-/// The decision records of `scenario`, one a line: those of the reference profile, then those of the
-/// mesh profile, each in the order of the requests.
+/// The decision records of `scenario` as JSON lines: those of the reference profile, then those of the mesh profile,
+/// each in request order.
 #[must_use]
 pub fn decision_trace(scenario: &Scenario, seed: u64) -> String {
     let records = PROFILES.into_iter().flat_map(|profile| run(scenario, profile, seed).records);
-    // A record has no map with keys that are no text, which is all that could fail.
+    // Only a map with non-string keys could fail to serialise, and a record has none.
     records.filter_map(|record| serde_json::to_string(&record).ok()).map(|line| line + "\n").collect()
 }
 
@@ -102,6 +102,6 @@ pub fn scenarios_json(seed: u64) -> String {
         scenarios: both().map(|(scenario, profile)| run(scenario, profile, seed).summary).collect(),
         tallies: both().map(|(scenario, profile)| tally(scenario, profile, TALLY_SEEDS)).collect(),
     };
-    // The keys are all text, so that nothing can fail.
+    // All keys are strings, so serialising cannot fail.
     serde_json::to_string_pretty(&artifact).unwrap_or_default() + "\n"
 }

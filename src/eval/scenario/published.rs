@@ -7,7 +7,7 @@ use super::{Ask, Expected, PoolSetup, Scenario, ScenarioName};
 use crate::fault::FaultPattern::{self, Clean, Degraded, Drops, Jitter};
 use crate::model::{Capacity, NodeName, PoolName, builtin_workloads};
 
-/// Sessions that fit every pool.
+/// Every pool's capacity, in sessions.
 const MAX_CAPACITY: u32 = 8;
 /// The share of them from which a pool is soft saturated.
 const SOFT_FRACTION: f64 = 0.75;
@@ -25,7 +25,7 @@ struct Row {
     asks: &'static [AskRow],
 }
 
-/// A sound path has 2 ms; a path has 24 samples unless the publication says otherwise.
+/// A healthy path has a base latency of 2 ms. A path has 24 samples unless the publication says otherwise.
 const ROWS: &[Row] = &[
     Row {
         name: ScenarioName::A,
@@ -77,14 +77,14 @@ pub fn published() -> Vec<Scenario> {
     ROWS.iter().filter_map(Row::scenario).collect()
 }
 
-/// One of them.
+/// The published scenario with this letter.
 #[must_use]
 pub fn named(name: ScenarioName) -> Option<Scenario> {
     ROWS.iter().find(|row| row.name == name)?.scenario()
 }
 
 impl Row {
-    /// None only if a name in the table is no name.
+    /// `None` only if a name in the table is invalid.
     fn scenario(&self) -> Option<Scenario> {
         Some(Scenario {
             name: self.name,

@@ -13,7 +13,7 @@ fn route<'a>(summary: &'a Summary, class: &str) -> &'a RouteSummary {
 }
 
 #[test]
-fn every_scenario_of_the_table_is_there_with_all_its_pools_and_requests() {
+fn every_scenario_has_all_its_pools_and_requests() {
     let found: Vec<_> = published().iter().map(|one| (one.name, one.pools.len(), one.asks.len())).collect();
     let asks = [1, 1, 1, 1, 3, 3];
     let expected: Vec<_> = ScenarioName::ALL.into_iter().zip(asks).map(|(name, asks)| (name, 2, asks)).collect();
@@ -33,7 +33,7 @@ fn a_scenario_is_named_by_its_letter_in_either_case() {
 }
 
 #[test]
-fn with_the_default_seed_every_placement_is_as_published_and_no_smaller_one_shows_every_fault() {
+fn the_default_seed_is_the_first_to_show_every_fault_and_places_as_published() {
     let summaries = |seed| {
         let both = |scenario: Scenario| PROFILES.map(|profile| run(&scenario, profile, seed).summary);
         published().into_iter().flat_map(both).collect::<Vec<_>>()
@@ -52,15 +52,14 @@ fn with_the_default_seed_every_placement_is_as_published_and_no_smaller_one_show
 }
 
 #[test]
-fn over_two_hundred_seeds_strict_work_keeps_the_healthy_path_but_for_one_rule_of_the_reference() {
+fn strict_work_keeps_the_healthy_path_except_for_one_reference_rule() {
     for name in [ScenarioName::E, ScenarioName::F] {
         for profile in PROFILES {
             for seed in TALLY_SEEDS {
                 let summary = run(&scenario(name), profile, seed).summary;
                 for route in summary.routes.iter().filter(|route| route.workload.as_str() != "batch" && !route.held) {
-                    // Below 0.75 the reference ranks by the soft limit first, and the healthy pool is
-                    // past it; now and then ten samples of the other jitter so little that it is
-                    // admissible.
+                    // Below criticality 0.75 the reference ranks by the soft limit first, and the healthy pool is past
+                    // it. Occasionally ten samples of the other pool jitter so little that it is admissible.
                     let why = (name, profile, route.workload.as_str());
                     assert_eq!(why, (ScenarioName::F, Profile::Reference, "interactive-sync"), "seed {seed}");
                     assert_eq!(route.candidates[0].skipped_reason, Some(Skipped::SoftSaturated), "seed {seed}");
@@ -102,7 +101,7 @@ fn both_profiles_see_the_same_samples_and_no_pool_sees_those_of_another() {
 }
 
 #[test]
-fn each_request_gives_its_session_back_before_the_next_one() {
+fn each_request_releases_its_session_before_the_next_one() {
     let result = run(&scenario(ScenarioName::F), Profile::Mesh, DEFAULT_SEED);
     for record in &result.records {
         let active: Vec<u32> = record.candidates.iter().map(|one| one.capacity.active_sessions).collect();
@@ -113,7 +112,7 @@ fn each_request_gives_its_session_back_before_the_next_one() {
 }
 
 #[test]
-fn a_placement_that_does_not_come_is_said_to_be_missed() {
+fn a_placement_other_than_the_published_one_is_reported_as_missed() {
     let mut crowded = scenario(ScenarioName::E);
     crowded.pools[1].capacity.active_sessions = 8;
     let summary = run(&crowded, Profile::Mesh, DEFAULT_SEED).summary;

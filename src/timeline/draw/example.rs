@@ -1,4 +1,4 @@
-//! The decision that a reader is sent to first.
+//! Picks the decision that the reader should look at first.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ pub(super) fn example(facts: &Facts, folded: &Folded<'_>) -> Option<Example> {
     Some(Example { request: request.to_string(), at: utc(decision.at) })
 }
 
-/// When at least one of a node's paths was in trouble, in order and apart.
+/// The periods in which at least one of a node's paths had trouble, sorted and merged.
 fn troubles(group: &Group<'_>) -> Vec<(u64, u64)> {
     let spans = group.shown.iter().flat_map(|shown| &shown.spans);
     let bad = spans.filter(|span| span.state.is_some_and(|state| state != PathState::Healthy));

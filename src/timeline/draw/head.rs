@@ -10,7 +10,7 @@ const LINE: f64 = 18.0;
 /// Width of a sample in the legend.
 const SAMPLE: f64 = 24.0;
 
-/// Title, what is on the picture, and the legend.
+/// Draws the title, the counts and the legend.
 pub(super) fn draw(sheet: &mut Sheet, title: &str, counts: &str, has: Has) {
     sheet.y += 15.0;
     lines(sheet, TITLE, 22.0, title);
@@ -21,7 +21,7 @@ pub(super) fn draw(sheet: &mut Sheet, title: &str, counts: &str, has: Has) {
     sheet.y += 14.0;
 }
 
-/// What has to be said of the picture itself.
+/// Draws the notes below the picture.
 pub(super) fn notes(sheet: &mut Sheet, notes: &[String]) {
     sheet.y += 10.0;
     for note in notes {
@@ -36,7 +36,7 @@ fn lines(sheet: &mut Sheet, face: Face, line: f64, words: &str) {
     }
 }
 
-/// A sample and what it means.
+/// The swatch of a legend entry.
 enum Sample {
     State(PathState),
     Unknown,

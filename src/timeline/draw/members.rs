@@ -1,4 +1,4 @@
-//! Members, as those saw them whose journals there are; and what operators said.
+//! Draws mesh members, as seen by the nodes whose journals were given, and operators' overrides.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,11 @@ use crate::model::NodeName;
 use crate::timeline::facts::{Facts, Member, Move, Moved, Window};
 use crate::timeline::time::{clock, length};
 
-/// Members with a lane at most.
+/// The most members that get a lane.
 const MOST: usize = 60;
-/// Overridden paths and hosts with a lane at most.
+/// The most overridden paths and hosts that get a lane.
 const MOST_OVERRIDES: usize = 40;
-/// Who is heard of so soon after an observer's start was there before it, in milliseconds.
+/// A member first seen this soon after an observer's start counts as already present, in milliseconds.
 const SETTLED_MS: u64 = 10_000;
 const HEIGHT: f64 = 22.0;
 
@@ -34,7 +34,7 @@ pub(super) fn draw(sheet: &mut Sheet, facts: &Facts) {
     }
 }
 
-/// Whether it went, came anew, or came once those who saw it were settled.
+/// Whether the member left, restarted, or joined after its observer had settled.
 fn has_moved(facts: &Facts, member: &Member, window: Window) -> bool {
     let start = |observer: &NodeName, at: u64| {
         let lives = facts.lives.iter().filter(|life| life.node == *observer && life.opened <= at);
@@ -90,7 +90,7 @@ fn draw_member(sheet: &mut Sheet, facts: &Facts, name: &NodeName, member: &Membe
     sheet.y += HEIGHT;
 }
 
-/// From, to, how many observers have it as a member, and to how many it is gone.
+/// Periods of (from, to, observers that see it as a member, observers that see it as gone).
 fn presence(facts: &Facts, member: &Member, window: Window) -> Vec<(u64, u64, usize, usize)> {
     let mut turns: Vec<u64> = vec![window.from, window.to];
     for seen in member.seen.values() {
@@ -100,7 +100,7 @@ fn presence(facts: &Facts, member: &Member, window: Window) -> Vec<(u64, u64, us
     turns.retain(|at| (window.from..=window.to).contains(at));
     turns.sort_unstable();
     turns.dedup();
-    // One pass over each observer's changes, beside the turns.
+    // One pass over each observer's changes, in step with the boundaries.
     let mut said: Vec<(usize, usize)> = vec![(0, 0); turns.len()];
     for seen in member.seen.values() {
         let end = facts.lives.get(seen.life).map_or(window.to, |life| life.last);
@@ -128,7 +128,7 @@ fn presence(facts: &Facts, member: &Member, window: Window) -> Vec<(u64, u64, us
     all
 }
 
-/// What operators said, for as long as it held.
+/// Draws each override for as long as it was in effect.
 pub(super) fn overrides(sheet: &mut Sheet, facts: &Facts) {
     let window = sheet.scale.window;
     let end = |life: usize| facts.lives.get(life).map_or(window.to, |life| life.last);

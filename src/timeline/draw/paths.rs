@@ -1,4 +1,4 @@
-//! Paths: their states, what was decided on them, and what was moved over them.
+//! Draws each path's lane: its states, decisions and transfers.
 
 use std::fmt::Write as _;
 
@@ -16,11 +16,11 @@ use crate::timeline::time::{clock, length};
 const HEIGHT: f64 = 42.0;
 /// From the top of a lane to the line between strict and tolerant work.
 const DIVIDE: f64 = 12.0;
-/// The longest tick of either.
+/// The maximum length of a decision's tick.
 const TICK: f64 = 8.0;
-/// From the top of a lane to the floor that states stand on.
+/// The distance from the top of a lane to the baseline of its states.
 const FLOOR: f64 = 33.0;
-/// Spans drawn in all lanes together, about; beyond it short ones are drawn together.
+/// The approximate limit on spans over all lanes. Beyond it, short spans are merged.
 const MAX_SPANS: usize = 10_000;
 
 pub(super) fn draw(sheet: &mut Sheet, facts: &Facts, folded: &Folded<'_>) {
@@ -118,7 +118,7 @@ fn lane(sheet: &mut Sheet, shown: &Shown<'_>, least: f64) {
     sheet.y += HEIGHT;
 }
 
-/// Many paths in one lane: only what was decided on them.
+/// Draws many paths as one lane, with only their decisions.
 fn together(sheet: &mut Sheet, class: &str, name: &str, lanes: &[&Lane]) {
     let top = sheet.y;
     let decisions = lanes.iter().flat_map(|lane| &lane.decisions);
@@ -148,14 +148,14 @@ fn decisions_only<'a>(
     sheet.y += LOW;
 }
 
-/// Decisions as ticks: strict work above a line, tolerant work below it, the longer the more.
+/// Draws decisions as ticks: strict work above a line, tolerant work below. More decisions give a longer tick.
 fn ticks<'a>(sheet: &mut Sheet, top: f64, decisions: impl Iterator<Item = &'a Decision>) {
     let columns = columns(decisions, &sheet.scale);
     if columns.is_empty() {
         return;
     }
     let most = columns.iter().map(|column| column.strict.max(column.tolerant)).max().unwrap_or(1);
-    // One decision can be seen, and the most fill the height.
+    // A single decision stays visible, and the busiest column fills the height.
     let long = |count: u32| tenth(4.5 + (TICK - 4.5) * f64::from(count - 1) / f64::from(most.max(2) - 1));
     let divide = tenth(top + DIVIDE);
     let detailed = columns.len() * 2 <= sheet.details();
@@ -207,7 +207,7 @@ fn decision_words(decision: &Decision) -> String {
     format!("{}{request} {}", decision.class, decision.outcome)
 }
 
-/// When bytes were under way: a line for as long as there was at least one transfer.
+/// Draws a line wherever at least one transfer was in flight.
 fn moves(sheet: &mut Sheet, y: f64, transfers: &[&Transfer]) {
     let mut spans: Vec<(f64, f64)> = transfers
         .iter()

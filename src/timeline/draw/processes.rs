@@ -1,6 +1,6 @@
-//! Processes: their lives, when they were frozen, and what is missing of their journals.
+//! Draws processes: their incarnations, their freezes, and the holes in their journals.
 //!
-//! A start is told only where the journal has it: of a life whose oldest segments are gone it has none.
+//! A start is drawn only if the journal has it, so not for an incarnation whose oldest segments were deleted.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use crate::model::NodeName;
 use crate::timeline::facts::{End, Facts, Life, Window};
 use crate::timeline::time::{clock, length};
 
-/// So many processes are all drawn; of more, only those with something to be seen.
+/// Up to this many processes are all drawn; beyond that, only those with notable events.
 const ALL_UP_TO: usize = 8;
-/// Processes drawn at most.
+/// The most processes drawn.
 const MOST: usize = 60;
 const HEIGHT: f64 = 22.0;
-/// So wide at least is what lies over a life.
+/// The minimum width of a freeze or a hole.
 const LEAST: f64 = 2.0;
-/// So wide at least is what lacks at the end of a journal, since nothing else marks that end.
+/// The minimum width of a hole at the end of a journal, since nothing else marks that end.
 const END: f64 = 6.0;
 
 /// The processes that are drawn, and how many are not.
@@ -51,7 +51,7 @@ impl Shown<'_> {
         self.nodes.iter().for_each(|(node, lives)| process(sheet, node, lives));
     }
 
-    /// What the legend explains only where it is drawn.
+    /// The optional legend entries that this window needs.
     pub(super) fn has(&self, window: Window) -> Has {
         let lives = || self.nodes.values().flatten().filter(|life| is_within(life, window));
         let meets = |from: u64, to: u64| from <= window.to && to >= window.from;
@@ -63,12 +63,12 @@ impl Shown<'_> {
     }
 }
 
-/// What there is of what is seldom.
+/// The rare elements that a picture contains.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Has {
     /// A process was frozen.
     pub(super) frozen: bool,
-    /// Something of a journal is not there.
+    /// Part of a journal is missing.
     pub(super) hole: bool,
     /// A journal begins later than its process.
     pub(super) late: bool,
@@ -78,12 +78,12 @@ fn is_within(life: &Life, window: Window) -> bool {
     life.opened <= window.to && life.last >= window.from
 }
 
-/// From when to when it was frozen.
+/// The periods in which the process was frozen.
 fn frozen(life: &Life) -> impl Iterator<Item = (u64, u64)> {
     life.frozen.iter().copied().chain(life.frozen_since.map(|since| (since, life.last)))
 }
 
-/// From when to when something is not in its journal, what, and how wide that is at least.
+/// The holes in a journal, as (from, to, description, minimum width).
 fn holes(life: &Life) -> impl Iterator<Item = (u64, u64, String, f64)> {
     let gaps = life.gaps.iter().map(|(from, to, what)| (*from, *to, what.clone(), LEAST));
     let end = life.interrupted.map(|(since, lacks)| {
@@ -93,7 +93,7 @@ fn holes(life: &Life) -> impl Iterator<Item = (u64, u64, String, f64)> {
     gaps.chain(end)
 }
 
-/// More than one life, a panic, a freeze, or something missing.
+/// Whether there was a restart, a panic, a freeze, a rejoin or a hole in the journal.
 fn is_remarkable(lives: &[&Life]) -> bool {
     let of_life = |life: &&Life| {
         matches!(life.end, End::Panicked(_))
@@ -161,9 +161,9 @@ fn process(sheet: &mut Sheet, node: &NodeName, lives: &[&Life]) {
             End::Panicked(_) => {
                 marks.push(Mark { at: life.last, shape: Shape::Cross, words: format!("{node}: {ends}") })
             }
-            // What lacks there is drawn, and says so.
+            // The hole is already drawn, with its own title.
             End::Open if life.interrupted.is_some() => {}
-            // Where the picture ends with the journal there is nothing to say.
+            // No mark is needed if the journal ends where the picture does.
             End::Open if across.1 + 8.0 < sheet.scale.right => {
                 let words = format!("{node}: {ends}");
                 marks.push(Mark { at: life.last, shape: Shape::Down, words });
@@ -176,7 +176,7 @@ fn process(sheet: &mut Sheet, node: &NodeName, lives: &[&Life]) {
     sheet.y += HEIGHT;
 }
 
-/// What lies over a life: times at which it was frozen, and what is missing.
+/// Draws an incarnation's freezes and holes over its bar.
 fn over(sheet: &mut Sheet, life: &Life, middle: f64) {
     for (from, to) in frozen(life) {
         let Some(across) = across(sheet, from, to, LEAST) else { continue };
@@ -192,7 +192,7 @@ fn over(sheet: &mut Sheet, life: &Life, middle: f64) {
     }
 }
 
-/// A time at which a process was frozen.
+/// Draws a period in which a process was frozen.
 pub(super) fn draw_frozen(sheet: &mut Sheet, across: (f64, f64), middle: f64, title: &str) {
     sheet.rect(across, (middle - 5.0, 10.0), &Ink::Series(4).fill(), title);
     if let Some(hatch) = ink::hatch(3) {
@@ -200,14 +200,14 @@ pub(super) fn draw_frozen(sheet: &mut Sheet, across: (f64, f64), middle: f64, ti
     }
 }
 
-/// A time of which the journal lacks something.
+/// Draws a hole in a journal.
 pub(super) fn draw_hole(sheet: &mut Sheet, across: (f64, f64), middle: f64, title: &str) {
     sheet.rect(across, (middle - 6.0, 12.0), &Ink::Card.fill(), "");
     let paint = format!(r#"fill="url(#seam-unknown)" stroke-width="1" {}"#, Ink::Series(5).stroke());
     sheet.rect(across, (middle - 6.0, 12.0), &paint, title);
 }
 
-/// Where a time is drawn, so many pixels wide at least; none outside the window.
+/// The x range of a period, at least `least` pixels wide; `None` outside the window.
 fn across(sheet: &Sheet, from: u64, to: u64, least: f64) -> Option<(f64, f64)> {
     let window = sheet.scale.window;
     if from > window.to || to < window.from {

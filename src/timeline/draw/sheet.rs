@@ -1,4 +1,4 @@
-//! What is drawn on: a body of SVG elements, and how far down it goes.
+//! The timeline's drawing surface: its SVG elements and its current height.
 
 use std::fmt::Write as _;
 
@@ -9,20 +9,20 @@ use crate::model::PathState;
 use crate::timeline::scale::Scale;
 use crate::timeline::time;
 
-/// Elements with a title of their own at most, so that a picture stays small.
+/// The most elements with their own tooltip title, to keep the file small.
 const MAX_DETAILS: usize = 4_000;
-/// Marks named in one title at most.
+/// The most marks named in one title.
 const NAMED: usize = 4;
-/// Marks nearer than this many pixels are one.
+/// Marks closer than this many pixels are merged.
 const MARKS_APART: f64 = 6.0;
 
 pub(super) const HEADING: Face = Face { size: 13.0, bold: true, ink: Ink::Text };
 const SIDE: Face = Face { size: 11.0, bold: false, ink: Ink::Muted };
 
-/// What is drawn on.
+/// The drawing surface.
 pub(super) struct Sheet {
     pub(super) body: String,
-    /// How far down it goes.
+    /// The height drawn so far.
     pub(super) y: f64,
     pub(super) scale: Scale,
     pub(super) width: f64,
@@ -40,7 +40,7 @@ pub(super) enum Shape {
     From,
 }
 
-/// Something that happened.
+/// An event drawn as a mark on a lane.
 pub(super) struct Mark {
     pub(super) at: u64,
     pub(super) shape: Shape,
@@ -72,14 +72,14 @@ impl Sheet {
         Self { body: String::new(), y: PAD, scale, width, details: MAX_DETAILS }
     }
 
-    /// Whether one more element may have a title of its own.
+    /// Takes one title from the budget, and returns whether there was one left.
     pub(super) fn detail(&mut self) -> bool {
         let may = self.details > 0;
         self.details -= usize::from(may);
         may
     }
 
-    /// How many more may.
+    /// The number of titles left in the budget.
     pub(super) fn details(&self) -> usize {
         self.details
     }
@@ -94,7 +94,7 @@ impl Sheet {
         self.body += &svg::text(at, Anchor::Start, face, words);
     }
 
-    /// A heading over a group of lanes, and what it says of them.
+    /// Draws the heading of a group of lanes, followed by the summary `more`.
     pub(super) fn heading(&mut self, name: &str, more: &str) {
         self.y += 8.0;
         let (y, right) = (self.y + 14.0, self.width - PAD);
@@ -105,7 +105,7 @@ impl Sheet {
         self.y += 22.0;
     }
 
-    /// The name of a lane whose text stands on `y`, whole in its title, and what stands behind the lane.
+    /// Draws a lane's name on the left and its summary on the right, at baseline `y`, shortened to fit.
     pub(super) fn names(&mut self, y: f64, name: &str, behind: &str) {
         let short = shortened(name, LABEL, self.scale.left - PAD - 10.0);
         self.text((PAD, y), LABEL, &short);
@@ -119,7 +119,7 @@ impl Sheet {
     /// Begins a lane of this height; `title` shows where nothing more detailed does.
     pub(super) fn begin(&mut self, class: &str, height: f64, title: &str) {
         self.line(format_args!("<g class=\"{class}\"><title>{}</title>", text::escape(title)));
-        // Something for the pointer between the marks.
+        // An invisible hover target between the marks.
         let (y, width) = (tenth(self.y), tenth(self.width - 2.0 * PAD));
         self.line(format_args!(
             r#"<rect x="{PAD}" y="{y}" width="{width}" height="{height}" fill="none" pointer-events="all"/>"#
@@ -136,7 +136,7 @@ impl Sheet {
         self.line(format_args!("</g>"));
     }
 
-    /// A rectangle from one x to another, with a title if there is one and room for it.
+    /// Draws a rectangle, with a title if one is given and the budget allows.
     pub(super) fn rect(&mut self, (left, right): (f64, f64), (top, height): (f64, f64), paint: &str, title: &str) {
         let (top, width) = (tenth(top), tenth(right - left));
         let shape = format!(r#"<rect x="{left}" y="{top}" width="{width}" height="{height}" {paint}"#);
@@ -159,7 +159,7 @@ impl Sheet {
         }
     }
 
-    /// Marks on a line; those on nearly the same spot and of the same shape are one.
+    /// Draws marks on a line, merging nearby ones of the same shape.
     pub(super) fn marks(&mut self, y: f64, mut marks: Vec<Mark>) {
         marks.sort_by(|one, other| (one.at, &one.words).cmp(&(other.at, &other.words)));
         let mut together: Vec<(f64, Shape, Vec<String>, usize)> = Vec::new();
@@ -190,7 +190,7 @@ impl Sheet {
     }
 }
 
-/// What a state looks like: the worse, the taller, so that it can be told without colour too.
+/// A state's colour, height and hatching. Worse states are taller, so they can be told apart without colour.
 pub(super) fn look(state: PathState) -> (Ink, f64, Option<String>) {
     match state {
         PathState::Healthy => (Ink::Series(3), 3.0, None),
@@ -202,7 +202,7 @@ pub(super) fn look(state: PathState) -> (Ink, f64, Option<String>) {
     }
 }
 
-/// The hatching of what is not known.
+/// The hatch pattern for unknown periods.
 pub(super) fn unknown_pattern() -> String {
     format!(
         "<defs><pattern id=\"seam-unknown\" width=\"6\" height=\"6\" patternUnits=\"userSpaceOnUse\" \
@@ -211,7 +211,7 @@ pub(super) fn unknown_pattern() -> String {
     )
 }
 
-/// A text that is at most so wide, the middle of a longer one left out.
+/// Shortens a text to `most` pixels by eliding its middle.
 pub(super) fn shortened(words: &str, face: Face, most: f64) -> String {
     if face.width(words) <= most {
         return words.to_owned();

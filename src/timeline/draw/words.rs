@@ -1,4 +1,4 @@
-//! What the picture says in words.
+//! The timeline's title, summary, notes and accessible description.
 
 use std::fmt::Write as _;
 
@@ -8,13 +8,13 @@ use crate::timeline::fold::{Folded, Group, Shown};
 use crate::timeline::time::{clock, length};
 use crate::timeline::{MAX_CHANGES, MAX_EVENTS};
 
-/// Nodes named in the title at most.
+/// The most nodes named in the title.
 const NODES: usize = 8;
-/// Paths described in words at most, and states of each.
+/// The most paths in the description, and the most states of each.
 const DESCRIBED: usize = 12;
 const STATES: usize = 12;
 
-/// What there is on the picture.
+/// Counts of the picture's content.
 pub(super) struct Counts {
     pub(super) lanes: u64,
     pub(super) folded: u64,
@@ -71,7 +71,7 @@ fn lanes_of<'a>(group: &'a Group<'a>) -> impl Iterator<Item = &'a crate::timelin
     shown.chain(group.healthy.iter().copied()).chain(group.crowded_out.iter().copied())
 }
 
-/// How many of what.
+/// Formats a count with its noun, pluralised.
 pub(super) fn many(count: u64, what: &str) -> String {
     if count == 1 { format!("1 {what}") } else { format!("{count} {what}s") }
 }
@@ -90,7 +90,7 @@ pub(super) fn title(facts: &Facts) -> String {
     format!("Timeline of {}{more}", nodes.join(", "))
 }
 
-/// What has to be said of the picture itself.
+/// Notes on data that the picture omits.
 pub(super) fn notes(facts: &Facts, counts: &Counts) -> Vec<String> {
     let mut notes = Vec::new();
     if facts.left_out > 0 {
@@ -111,7 +111,7 @@ pub(super) fn notes(facts: &Facts, counts: &Counts) -> Vec<String> {
     notes
 }
 
-/// The picture for those who cannot see it.
+/// A description of the picture, for screen readers.
 pub(super) fn description(counts: &Counts, folded: &Folded<'_>, window: Window) -> String {
     let mut words = counts.line(window) + ".";
     let mut shown: Vec<&Shown<'_>> = folded.groups.values().flat_map(|group| &group.shown).collect();

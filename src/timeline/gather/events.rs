@@ -1,11 +1,11 @@
-//! What happened: decisions, transfers, members, and the words of operators.
+//! Collects decisions, transfers, membership changes and overrides.
 
 use crate::model::{Generation, LeaseId, NodeName, Outcome, STRICT_FROM, Workload};
 use crate::policy::overrides::{Override, OverrideTarget};
 use crate::policy::record::DecisionRecord;
 use crate::timeline::facts::{Decision, Ended, Facts, Leased, Move, Moved, Overridden, Transfer};
 
-/// Characters kept of what somebody wrote.
+/// The most characters kept of a free-form text.
 const MAX_WORDS: usize = 200;
 
 impl Facts {
@@ -17,7 +17,7 @@ impl Facts {
             if let Some(life) = self.lives.get_mut(index) {
                 life.leased(lease.id.clone(), Leased { lane, granted: at, transfer: None });
             }
-            // A further attempt begins with its decision.
+            // A retry's transfer starts with its decision.
             if record.attempt > 1 {
                 self.transfer(index, at, &lease.id, lane);
             }
@@ -77,13 +77,13 @@ impl Facts {
         let Some(observer) = self.node(index).filter(|node| node != member) else { return };
         let known = self.members.get(member).and_then(|seen| seen.seen.get(&observer)).and_then(|seen| seen.known);
         let kind = match (known, here) {
-            // Word of a life that is over changes nothing, and neither does what is known already.
+            // Ignore reports about an earlier incarnation, and repeats.
             (Some((later, _)), _) if later > generation => return,
             (Some((same, true)), true) if same == generation => return,
             (Some((_, false)), false) => return,
             (Some((_, true)), true) => Moved::Restarted,
             (Some((_, false)) | None, true) => Moved::Came,
-            // Also of a member that came before the journal begins.
+            // This includes a member that joined before the journal begins.
             (Some((_, true)) | None, false) => Moved::Went,
         };
         if !self.room_for_change() {

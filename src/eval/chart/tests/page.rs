@@ -1,4 +1,4 @@
-//! A strict reader of the SVG that charts are, and what a test asks of a page.
+//! A strict parser for the charts' SVG, with layout assertions for tests.
 
 use super::WIDTH;
 use crate::eval::chart::text;
@@ -25,7 +25,7 @@ pub(super) struct Page {
 }
 
 impl Page {
-    /// Panics on what is no well-formed XML of elements, attributes and the five named entities.
+    /// Panics unless `svg` is well-formed XML with only elements, attributes and the five named entities.
     pub(super) fn parse(svg: &str) -> Self {
         let mut page = Self::default();
         let mut open: Vec<(String, Vec<(String, String)>)> = Vec::new();
@@ -109,7 +109,7 @@ impl Page {
         }
     }
 
-    /// Every text is on the card, and none lies over another, by their estimated widths.
+    /// Asserts that every text is inside the chart and overlaps no other, by estimated width.
     pub(super) fn assert_apart(&self) {
         for (index, text) in self.texts.iter().enumerate() {
             let inside =
