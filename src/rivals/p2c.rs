@@ -168,7 +168,7 @@ mod tests {
         assert!((found - wanted).abs() < 1e-9, "{found}, not {wanted}");
     }
 
-    /// How many of 1,000 choices at `at_ms` named each pool.
+    /// The number of times that each pool wins in 1,000 choices at `at_ms`.
     fn counts<const N: usize>(rival: &mut impl Rival, at_ms: f64, pools: &[Sight<'_>; N]) -> [u32; N] {
         let mut counts = [0; N];
         for _ in 0..1_000 {

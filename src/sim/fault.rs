@@ -46,13 +46,13 @@ pub enum Fault {
 /// A fault's effect on one operation.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Drawn {
-    /// It takes this much longer.
+    /// Delayed by this long.
     Delay { ms: f64 },
-    /// It is lost, which a write notices after this delay.
+    /// Lost, which a write notices after this delay.
     Lost { ms: f64 },
-    /// It never completes.
+    /// Never completes.
     Stall,
-    /// It is refused.
+    /// Refused.
     Refuse,
 }
 

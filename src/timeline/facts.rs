@@ -166,7 +166,7 @@ pub(super) struct Move {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Moved {
     Came,
-    /// It reappeared with a later generation.
+    /// The member reappeared with a later generation.
     Restarted,
     Went,
 }

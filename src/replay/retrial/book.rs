@@ -56,9 +56,9 @@ pub struct Change {
     pub request_id: RequestId,
     /// The request's class.
     pub workload: WorkloadName,
-    /// What the recorded rules choose; none if nothing.
+    /// The path that the recorded rules choose, if any.
     pub from: Option<String>,
-    /// What the changed rules choose; none if nothing.
+    /// The path that the changed rules choose, if any.
     pub to: Option<String>,
     /// The changed rules' verdict on the old choice and the recorded rules' verdict on the new one, as text with reason
     /// codes. If the changed rules refuse the request as invalid, their reason.
