@@ -1,4 +1,5 @@
-//! The policy core: what is known in, decisions out.
+//! The policy core: chooses a decode host and a path for each request, and obtains a lease there. It runs on the
+//! prefill host's agent, before the KV cache is transferred.
 //!
 //! ```text
 //! PathReport ─┐                                   ┌─▶ Ask ──▶ (ledger of another host) ──┐
@@ -6,9 +7,8 @@
 //! NodeRecord ─┘            select) per request    └─▶ DecisionRecord ◀── LeaseAnswer ◀───┘
 //! ```
 //!
-//! `score`, `admit`, `select`, `decide` and `record` are pure functions over one slice of
-//! candidates; `view` keeps that slice; `routes` drives a request from its question to its lease
-//! and its transfer to its last attempt.
+//! `score`, `admit`, `select`, `decide` and `record` are pure functions over a slice of candidates. `view` maintains
+//! the candidates. `routes` drives a request until it has a lease, and `transfers` drives its transfer attempts.
 
 pub mod admit;
 pub mod alternates;

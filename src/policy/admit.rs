@@ -1,4 +1,4 @@
-//! Whether a candidate may carry a workload: the first rule that applies, with the numbers it compared.
+//! Admission: decides whether a candidate may carry a class. The first rule that applies gives the verdict.
 
 use super::candidate::{Candidate, Load, Verdict};
 use super::demand::Demand;
@@ -7,15 +7,15 @@ use super::full::may_have_room;
 use super::rules::Rules;
 use crate::model::{PathState, Reason};
 
-/// The largest effective criticality on a DEGRADED_RESTRICTED path.
+/// The highest effective criticality admitted on a DEGRADED_RESTRICTED path.
 pub const RESTRICTED_CRITICALITY: f64 = 0.50;
-/// The largest effective criticality on a DEGRADED_USABLE path; a release path is never below.
+/// The highest effective criticality admitted on a DEGRADED_USABLE path. A release-path class is never below it.
 pub const USABLE_CRITICALITY: f64 = 0.85;
-/// The largest effective criticality on a RESTORED path.
+/// The highest effective criticality admitted on a RESTORED path.
 pub const RESTORED_CRITICALITY: f64 = 0.60;
 
-/// Judges `candidate`, whose propagation risk is `prs`; `dark` if this work goes on although nobody
-/// can vouch for any candidate.
+/// Returns the verdict on `candidate`, whose propagation risk is `prs`. `dark` is set if no candidate has fresh
+/// telemetry and the class tolerates that.
 #[inline]
 pub(super) fn judge(
     rules: &Rules<'_>,
@@ -66,7 +66,7 @@ pub(super) fn judge(
         },
         PathState::Restored => RESTORED_CRITICALITY,
         PathState::DegradedUsable => USABLE_CRITICALITY,
-        // The last two carry nothing, which was said above.
+        // The two quarantine states were already refused above.
         PathState::DegradedRestricted | PathState::QuarantineCandidate | PathState::Quarantined => {
             RESTRICTED_CRITICALITY
         }
@@ -82,7 +82,7 @@ pub(super) fn judge(
     })
 }
 
-/// Why a path whose state carries nothing is refused.
+/// Returns the verdict on a path whose state admits no traffic.
 fn refused_state(rules: &Rules<'_>, candidate: &Candidate) -> Verdict {
     let (severity, limit) = (candidate.health.state.severity(), PathState::DegradedRestricted.severity());
     if candidate.overridden {
@@ -91,7 +91,7 @@ fn refused_state(rules: &Rules<'_>, candidate: &Candidate) -> Verdict {
     by_bandwidth(rules, candidate).unwrap_or_else(|| Verdict::compared(Reason::RejectedPoolState, severity, limit))
 }
 
-/// Names the bandwidth where it alone leads to the path's state.
+/// Returns a bandwidth verdict if low bandwidth alone explains the path's state.
 fn by_bandwidth(rules: &Rules<'_>, candidate: &Candidate) -> Option<Verdict> {
     let ratio = candidate.health.bandwidth_ratio?;
     let (state, below) = rules.live?.bandwidth_step(ratio)?;

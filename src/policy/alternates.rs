@@ -1,5 +1,4 @@
-//! Where else the work could go: the candidates that others may count on, in all and by what fails
-//! together.
+//! Counts each candidate's available alternates, excluding those in its own failure domain. The counts feed `score`.
 
 use std::hash::{BuildHasher as _, Hasher as _};
 
@@ -8,41 +7,42 @@ use foldhash::fast::FixedState;
 use super::candidate::Candidate;
 use super::rules::Rules;
 
-/// Where else the work could go.
+/// The other candidates that could serve a request instead of this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Alternates {
-    /// Every other candidate.
+    /// Number of other candidates.
     pub total: u32,
-    /// Those of them that could take it.
+    /// Number of those that are available.
     pub available: u32,
 }
 
 impl Alternates {
-    /// Nothing else could take it.
+    /// Whether no alternate is available.
     #[must_use]
     pub fn sole_route(&self) -> bool {
         self.available == 0
     }
 }
 
-/// The candidates that others may count on, in all and by what fails together.
+/// Counts of available candidates, in total and per failure domain.
 pub(super) struct WaysOut {
     others: u32,
     available: u32,
     /// One for each candidate.
     members: Vec<Member>,
-    /// Nobody can vouch for any candidate that this request may use.
+    /// Telemetry blackout: no candidate that this request may use has fresh samples.
     pub(super) dark: bool,
 }
 
-/// A candidate among those that fail together. The first of them counts for all.
+/// A candidate's entry. `first` is the index of the first candidate in its failure domain, which keeps the domain's
+/// count.
 #[derive(Clone, Copy)]
 struct Member {
     first: u32,
     available: u32,
 }
 
-/// No candidate.
+/// Marks an empty slot.
 const NOBODY: u32 = u32::MAX;
 
 impl WaysOut {
@@ -64,7 +64,8 @@ impl WaysOut {
         Self { others, available, members, dark }
     }
 
-    /// What the candidate at `index` could be replaced by. What fails together with it is no way out.
+    /// Returns the alternates of the candidate at `index`. Candidates in its own failure domain are not available to
+    /// it.
     #[inline]
     pub(super) fn beside(&self, index: usize) -> Alternates {
         let first = self.members.get(index).and_then(|member| self.members.get(member.first as usize));
@@ -72,8 +73,8 @@ impl WaysOut {
     }
 }
 
-/// Whether other candidates may count on this one. One that is barred for this request is no
-/// way out, nor is one that nobody can vouch for while others are known.
+/// Whether the candidate counts as an alternate for others. A barred one does not, nor does an unproven or stale one
+/// outside a blackout.
 fn is_available(rules: &Rules<'_>, candidate: &Candidate, dark: bool) -> bool {
     candidate.health.state.carries()
         && !candidate.capacity.hard_saturated()
@@ -81,8 +82,8 @@ fn is_available(rules: &Rules<'_>, candidate: &Candidate, dark: bool) -> bool {
         && (dark || rules.live.is_none_or(|live| live.unknown(candidate).is_none()))
 }
 
-/// The first candidate of each group, by the hash of its name: a table of indices that is at most a quarter full. A map of
-/// the standard library costs as much as all other rules together.
+/// Maps each failure domain to its first candidate: an open-addressing hash table, at most a quarter full. A standard
+/// library map would cost as much as all other rules together.
 struct Firsts<'a> {
     candidates: &'a [Candidate],
     places: Vec<u32>,
@@ -93,7 +94,7 @@ impl<'a> Firsts<'a> {
         Self { candidates, places: vec![NOBODY; (4 * candidates.len()).next_power_of_two()] }
     }
 
-    /// The first that fails together with `candidate`, which is at `index` and follows all that were asked of before.
+    /// Returns the index of the first candidate in the failure domain of `candidate`. Call it in order of `index`.
     fn like(&mut self, index: u32, candidate: &Candidate) -> u32 {
         let (name, mask) = (fails_with(candidate), self.places.len() - 1);
         let mut hasher = FixedState::default().build_hasher();
@@ -113,7 +114,7 @@ impl<'a> Firsts<'a> {
     }
 }
 
-/// The name of what fails together with a candidate: its risk group, or else itself.
+/// Returns the candidate's failure domain: its risk group, else its host, else its pool.
 fn fails_with(candidate: &Candidate) -> &str {
     match (&candidate.risk_group, &candidate.target.node) {
         (Some(group), _) => group.as_str(),

@@ -1,6 +1,6 @@
-//! Asking decode hosts for leases. The mesh profile asks two at once where both are as good as far
-//! as is known, keeps the one whose quote promises the earlier end, and hands the other back; the
-//! reference asks one after the other. Where the gateway sent [`Costs`], they come before the quotes.
+//! Requests leases from decode hosts after a decision. The mesh profile asks two hosts at once if they rank equally,
+//! keeps the lease whose quote predicts the earlier completion, and releases the other. The reference profile asks one
+//! host at a time. The gateway's [`Costs`], if present, take precedence over the quotes.
 //!
 //! ```text
 //! decide ──▶ ask 1 or 2 hosts ──granted──▶ offer ──all answered, or waited──▶ lease
@@ -22,14 +22,14 @@ use crate::model::{
     Lease, LeaseAsk, LeaseRefusal, LeaseReply, Mode, Mover, NodeName, PathId, Profile, Quote, Reason, RequestId,
 };
 
-/// Once a lease is offered, a second host has this long to offer a better one, in milliseconds.
+/// How long to wait for a better offer from the second host after the first grant, in milliseconds.
 const SECOND_OFFER_MS: u64 = 20;
-/// A host that ranks behind for its load is taken if its bytes land so many milliseconds earlier.
+/// A host that ranks lower because of its load still wins if its transfer would finish this many milliseconds earlier.
 const FULLER_BY_MS: f64 = 20.0;
 
-/// The paths whose hosts are to be asked: the chosen one, and the next of another host if only the tie tells the two
-/// apart. For a long transfer load does not either: who else sends there matters more. Nor does GFS within one state
-/// where engines move the bytes: a millisecond of jitter would send a whole burst to one engine.
+/// Returns the paths whose hosts get a lease request: the chosen one, and the best path to another host if the two are
+/// tied. Load is ignored for a long transfer, where other inbound traffic matters more. If engines move the bytes, GFS
+/// within one state is ignored too: a millisecond of jitter would send a whole burst to one engine.
 pub(super) fn whom_to_ask(
     profile: Profile,
     mover: Mover,
@@ -59,8 +59,7 @@ pub(super) fn whom_to_ask(
 }
 
 impl Policy {
-    /// Decides, and asks for a lease; closes the request if there is nobody to ask, or if its class
-    /// is only observed.
+    /// Decides and requests a lease. Closes the request if no host can be asked or its class is in observe mode.
     pub(super) fn decide_and_ask(
         &mut self,
         now: Now,
@@ -121,7 +120,7 @@ impl Policy {
         let known =
             self.routes.requests.of_ask(ask).and_then(|id| self.routes.requests.take(&id).map(|entry| (id, entry)));
         let Some((id, mut entry)) = known else {
-            // Asked, and given up meanwhile.
+            // The lease request has since been abandoned.
             if let LeaseReply::Granted { lease, .. } = reply {
                 out.push(Output::GiveUp(lease.id));
             }
@@ -138,7 +137,7 @@ impl Policy {
             LeaseReply::Granted { mut lease, quote } => {
                 self.view.quoted(now, &node, quote);
                 if lease.id.node == node && lease.kv_bytes >= entry.request.kv_bytes {
-                    // It holds no longer than was asked for, whatever the host says.
+                    // Cap the TTL at the requested one, whatever the host replied.
                     lease.ttl_ms = lease.ttl_ms.min(self.settings.lease_ttl_ms);
                     self.offered(&mut asking, &entry.costs, answered, lease, &quote, out);
                 } else {
@@ -166,7 +165,7 @@ impl Policy {
         }
     }
 
-    /// A host grants: the better offer stays, the other goes back.
+    /// Handles a grant: keeps the better offer and releases the other.
     fn offered(
         &mut self,
         asking: &mut Asking,
@@ -178,12 +177,12 @@ impl Policy {
     ) {
         let OpenAsk { path, place, .. } = answered;
         let Some(predicted_ms) = self.view.predict(&path, lease.kv_bytes, Some(quote)) else {
-            // The host left the mesh between its grant and its answer.
+            // The host left the mesh after it granted the lease.
             out.push(Output::GiveUp(lease.id));
             return;
         };
         asking.draft.predict(&path, predicted_ms);
-        // Where Seam moves the bytes, what is on its way to a host is in the prediction already, and spreads the work.
+        // If Seam moves the bytes, the prediction already includes the host's inbound bytes, which spreads the load.
         let token_time_ms = quote.token_time_ms.filter(|_| self.settings.mover == Mover::Engine);
         let new = Offer { lease, path, place, predicted_ms, sessions: quote.active_sessions, token_time_ms };
         let kept = match asking.offer.take() {
@@ -215,7 +214,7 @@ impl Policy {
         asking.offer = Some(kept);
     }
 
-    /// The time to answer is over: whoever has not is passed over.
+    /// Handles the timeout of a round of lease requests: hosts that have not responded are skipped.
     pub(super) fn waited(
         &mut self,
         now: Now,
@@ -227,7 +226,7 @@ impl Policy {
         for open in std::mem::take(&mut asking.open) {
             let node = open.path.destination;
             self.view.answered(&node);
-            // While another offer waits, being slower is no silence.
+            // A host that was merely slower than another offer gets no backoff.
             if asking.offer.is_none() {
                 if self.settings.profile == Profile::Mesh {
                     self.view.silent(now, &node, self.settings.mover);
@@ -238,7 +237,7 @@ impl Policy {
         self.choose(now, id, entry, asking, out);
     }
 
-    /// The host of the offer is gone: what others may still offer counts.
+    /// Drops the offer of a host that is gone. Lease requests still in flight continue.
     pub(super) fn offer_void(&mut self, now: Now, id: &RequestId, out: &mut Vec<Output>) {
         let Some(mut entry) = self.routes.requests.take(id) else { return };
         match std::mem::replace(&mut entry.stage, Stage::Closed(Ended::PeerGone)) {
@@ -258,7 +257,7 @@ impl Policy {
         }
     }
 
-    /// Takes what is offered; decides again, with what was learned, if nothing is.
+    /// Accepts the best offer. If there is none, decides again without the hosts that refused.
     fn choose(&mut self, now: Now, id: RequestId, mut entry: Entry, asking: Asking, out: &mut Vec<Output>) {
         let Asking { open: _, offer, draft: mut record, waiters } = asking;
         let Some(Offer { lease, path, .. }) = offer else {
@@ -316,7 +315,7 @@ impl Bar {
         Self { node, path: None, verdict, why: why.into() }
     }
 
-    /// A host granted what was not asked for.
+    /// Bars a host whose grant does not match the lease request.
     fn nonsense(node: NodeName) -> Self {
         let why = format!("{node} answered with a lease that was not asked for");
         let verdict = Verdict { code: Reason::RejectedLeaseRefused, observed: None, limit: None };

@@ -1,22 +1,22 @@
-//! What one decision has found out about one candidate.
+//! The per-candidate result of a decision: scores, verdict and rank.
 
 use super::alternates::Alternates;
 use super::candidate::{Load, Verdict};
 use super::select::Rank;
 
-/// What one decision found out about one candidate.
+/// The scores, verdict and rank of one candidate in one decision.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Assessment {
     /// Propagation Risk Score in [0, 1], unrounded.
     pub prs: f64,
     /// Failure Amplification Estimate, unrounded.
     pub fae: f64,
-    /// Whether it may carry the workload, and why.
+    /// The admission verdict.
     pub verdict: Verdict,
-    /// Its load.
+    /// The host's session load.
     pub load: Load,
     /// The other candidates.
     pub alternates: Alternates,
-    /// Its place among the admissible; absent if it is not one of them.
+    /// The rank among admissible candidates; `None` if it is not admissible.
     pub rank: Option<Rank>,
 }

@@ -1,14 +1,14 @@
-//! Where a degradation is placed: on the host that sends, on the one that receives, or on the
-//! network between them. One observer cannot tell; several can.
+//! Attributes a path's degradation to the source host, the destination host or the network between them, by majority
+//! among several observers. A single observer cannot tell them apart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::{Blame, NodeName};
 
-/// Of what one host is at, or between: more than half of it.
+/// A host is blamed if more than this fraction (numerator, denominator) of its other peers are affected.
 const MOST: (usize, usize) = (1, 2);
 
-/// Which sources say of which destinations that a path between them is degraded.
+/// The source and destination pairs that have a degraded path.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Complaints {
     by_destination: BTreeMap<NodeName, BTreeSet<NodeName>>,
@@ -28,8 +28,8 @@ impl Complaints {
         complaints
     }
 
-    /// Places the degradation of a path from `source` to `destination`, which degrades. Of the
-    /// `sources` and `destinations` that are alive, those beside these two are the witnesses.
+    /// Attributes the degradation of the path from `source` to `destination`. `sources` and `destinations` count the
+    /// live hosts, including these two; the others are the witnesses.
     pub(super) fn blame(
         &self,
         source: &NodeName,
@@ -55,7 +55,7 @@ impl Complaints {
         }
     }
 
-    /// The sources on which the degradation of one of their paths is placed.
+    /// Returns the sources that are blamed for at least one of their paths.
     pub(super) fn blamed_sources(&self, sources: usize, destinations: usize) -> Vec<NodeName> {
         let pairs = self.by_destination.iter().flat_map(|(to, by)| by.iter().map(move |from| (from, to)));
         let blamed = pairs.filter(|(from, to)| self.blame(from, to, sources, destinations) == Some(Blame::Source));
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn what_most_witnesses_share_is_to_blame() {
+    fn blame_follows_the_majority_of_witnesses() {
         type Row = (&'static [(&'static str, &'static str)], usize, usize, Option<Blame>);
         let table: [Row; 8] = [
             // Only this path.
@@ -91,7 +91,7 @@ mod tests {
             // Every observer sees the destination.
             (&[("p0", "d0"), ("p1", "d0"), ("p2", "d0")], 3, 3, Some(Blame::Destination)),
             (&[("p0", "d0"), ("p1", "d0")], 3, 3, Some(Blame::Between)),
-            // Nobody else can be asked.
+            // There are no witnesses.
             (&[("p0", "d0")], 1, 1, None),
             (&[("p0", "d0")], 1, 4, None),
         ];
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_is_blamed_for_its_paths_and_not_for_a_destination_that_all_complain_of() {
+    fn source_is_not_blamed_for_a_destination_that_is_bad_for_everyone() {
         let pairs = [("p0", "d0"), ("p0", "d1"), ("p0", "d2"), ("p1", "d0")];
         let blamed = |pairs: &[(&str, &str)]| complaints(pairs).blamed_sources(3, 3);
         assert_eq!(blamed(&pairs), ["p0".parse::<NodeName>().unwrap()]);

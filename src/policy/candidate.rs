@@ -1,4 +1,4 @@
-//! A candidate of one decision, and what every rule reads of it.
+//! The input to the decision rules: one candidate path, with its telemetry and its host's load.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Blame, Capacity, Evidence, NodeName, PathHealth, PathId, PoolName, Reason, RiskGroup};
 
-/// Where a candidate leads.
+/// The destination of a candidate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
     /// The pool.
@@ -20,40 +20,40 @@ pub struct Target {
 /// A pool, a path to it and the telemetry that one decision reads.
 #[derive(Clone, Debug)]
 pub struct Candidate {
-    /// Where it leads; shared, so that a record costs no copy of the names.
+    /// The destination. Shared, so that a record need not copy the names.
     pub target: Arc<Target>,
-    /// Hosts that fail together with it.
+    /// The host's failure domain.
     pub risk_group: Option<RiskGroup>,
     /// The path's health.
     pub health: PathHealth,
-    /// How old the newest sample is, in milliseconds, where there is one.
+    /// Age of the newest sample, in milliseconds, if there is one.
     pub health_age_ms: Option<u64>,
-    /// Whose samples they are.
+    /// The origin of the samples.
     pub evidence: Evidence,
-    /// Sessions.
+    /// The host's session capacity.
     pub capacity: Capacity,
-    /// How old that word is, in milliseconds.
+    /// Age of the capacity report, in milliseconds.
     pub capacity_age_ms: Option<u64>,
-    /// How long the request's bytes would take, in milliseconds, where that can be said.
+    /// Predicted transfer time for this request, in milliseconds, if known.
     pub predicted_ms: Option<f64>,
     /// The host's time per output token over its pool's median, where both are known.
     pub token_time_ratio: Option<f64>,
-    /// Its engine has fallen silent: its headroom is a last word.
+    /// The engine has stopped reporting its load, so the headroom is the last known value.
     pub engine_silent: bool,
-    /// How many of the source's rails are configured before the first of its backend: what comes first
-    /// is preferred among equals.
+    /// Position of this backend's first rail in the source's configuration. The lower one wins a tie.
     pub backend_order: u16,
-    /// The path's state is an operator's word.
+    /// The path's state comes from an operator's override.
     pub overridden: bool,
-    /// Where the path's degradation is placed, if that can be said; of a sound path, what it shares with narrow ones.
+    /// The cause of the path's degradation, if known. For a healthy path, the NIC or rail that it shares with
+    /// low-bandwidth paths.
     pub blame: Option<Blame>,
-    /// A reason, known before any score, to refuse it for this request (draining, incompatible,
-    /// tried and failed, not enough KV bytes), with the numbers compared.
+    /// A refusal that is known before scoring: draining, incompatible, failed in an earlier attempt, or too few KV
+    /// bytes.
     pub barred: Option<Verdict>,
 }
 
 impl Candidate {
-    /// A candidate that nothing else is known of.
+    /// Creates a candidate with defaults for all other fields.
     #[must_use]
     pub fn new(target: Arc<Target>, health: PathHealth, capacity: Capacity) -> Self {
         Self {
@@ -75,52 +75,52 @@ impl Candidate {
     }
 }
 
-/// A reason and the numbers that it compared.
+/// A reason code with the observed value and the limit behind it.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Verdict {
     /// The reason.
     pub code: Reason,
-    /// What was observed, where a number was.
+    /// The observed value, if the rule compared numbers.
     pub observed: Option<f64>,
-    /// What it was compared with.
+    /// The limit that it was compared with.
     pub limit: Option<f64>,
 }
 
 impl Verdict {
-    /// A reason that compared two numbers.
+    /// Creates a verdict from a comparison.
     #[must_use]
     pub fn compared(code: Reason, observed: f64, limit: f64) -> Self {
         Self { code, observed: Some(observed), limit: Some(limit) }
     }
 
-    /// Whether the candidate may carry the workload.
+    /// Whether the verdict admits the candidate.
     #[must_use]
     pub fn admits(&self) -> bool {
         matches!(self.code, Reason::Admitted | Reason::AdmittedDespiteDegradation | Reason::AdmittedLeastBad)
     }
 }
 
-/// What follows from a candidate's [`Capacity`].
+/// Load figures derived from a candidate's [`Capacity`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Load {
     /// Sessions in use.
     pub active_sessions: u32,
-    /// Sessions that fit.
+    /// Maximum number of sessions.
     pub max_capacity: u32,
-    /// Sessions from which it is soft saturated.
+    /// Number of sessions at which the host is soft saturated.
     pub soft_limit: u32,
-    /// Sessions in use as a share of those that fit.
+    /// Sessions in use as a fraction of the maximum.
     pub utilization: f64,
-    /// Sessions that still fit.
+    /// Free sessions.
     pub remaining: u32,
     /// At or above the soft limit.
     pub soft_saturated: bool,
-    /// Full.
+    /// No session is free.
     pub hard_saturated: bool,
 }
 
 impl Load {
-    /// The load of `capacity`.
+    /// Derives the load from `capacity`.
     #[must_use]
     #[inline]
     pub fn of(capacity: &Capacity) -> Self {

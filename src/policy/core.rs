@@ -1,4 +1,4 @@
-//! The policy core itself: one turn after the other, each input sent where it belongs.
+//! The policy core's state and its `step` function, which dispatches each input to its handler.
 
 use std::sync::Arc;
 
@@ -17,52 +17,51 @@ use crate::model::{Generation, Lease, Mover, PathId, Profile, RequestId, Workloa
 /// The policy's part of the configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Which rules decide.
+    /// The rule set.
     pub profile: Profile,
-    /// Their numbers.
+    /// The thresholds that the rules use.
     pub thresholds: Thresholds,
     /// The classes, by unique name.
     pub workloads: Vec<Arc<Workload>>,
     /// The fingerprint of the whole configuration; goes into every record.
     pub config_hash: Arc<str>,
-    /// Who moves the bytes.
+    /// Whether Seam or the engines move the KV bytes.
     pub mover: Mover,
     /// The largest request, in bytes (the arena's size where Seam moves the bytes).
     pub max_kv_bytes: u64,
     /// How long a lease may wait for its bytes, in milliseconds.
     pub lease_ttl_ms: u64,
-    /// How long a decode host may take to answer an ask, in milliseconds.
+    /// Timeout of a lease request, in milliseconds.
     pub lease_timeout_ms: u64,
-    /// Decode hosts asked for one decision at most, those asked at once included.
+    /// Maximum number of decode hosts asked per decision, including those asked concurrently.
     pub lease_rounds: u32,
-    /// How long a transfer may take, all attempts together, where the request does not say, in
-    /// milliseconds.
+    /// Default time limit for all attempts of a transfer together, in milliseconds.
     pub transfer_budget_ms: u64,
-    /// Attempts of one transfer at most.
+    /// Maximum number of attempts per transfer.
     pub transfer_attempts: u32,
     /// The share of a pool that may be excluded, in [0, 1].
     pub max_excluded_fraction: f64,
-    /// Requests remembered at most; of those that hold nothing, the oldest are forgotten first.
+    /// Maximum number of requests tracked. The oldest closed ones are evicted first.
     pub max_requests: usize,
-    /// How long a finished request is remembered at most, in milliseconds.
+    /// Maximum time for which a closed request is kept, in milliseconds.
     pub request_ttl_ms: u64,
-    /// Paths kept at most.
+    /// Maximum number of paths tracked.
     pub max_paths: usize,
 }
 
 /// The policy core: see the [module documentation](super).
 ///
-/// It is its own snapshot. What serde skips follows from the rest: [`restore`](Core::restore) makes it anew.
-/// All else stands in journals by its name, for ever: a new field is `#[serde(default)]`.
+/// The struct is its own snapshot. Fields that serde skips are derived, and [`restore`](Core::restore) rebuilds them.
+/// All others are journaled by name: never rename one, and mark a new one `#[serde(default)]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Policy {
-    /// This life.
+    /// This incarnation.
     pub(super) generation: Generation,
-    /// What this node is to its peers.
+    /// This node's identity and rails.
     pub(super) own: Own,
-    /// The settings that hold.
+    /// The settings in effect.
     pub(super) settings: Settings,
-    /// Counts the inputs.
+    /// Number of steps taken.
     pub(super) turn: u64,
     /// The number of the last decision.
     pub(super) decided: u64,
@@ -70,7 +69,7 @@ pub struct Policy {
     pub(super) view: View,
     /// Requests, and the leases that they hold.
     pub(super) routes: Routes,
-    /// Operators' words.
+    /// Operator overrides.
     pub(super) overrides: Overrides,
 }
 
@@ -99,7 +98,7 @@ impl Core for Policy {
 }
 
 impl Policy {
-    /// Takes one input. Only [`Input::Route`] and [`Input::Serve`] use `costs`.
+    /// Processes one input. Only [`Input::Route`] and [`Input::Serve`] use `costs`.
     pub(crate) fn step_with_costs(&mut self, now: Now, input: Input, costs: Costs, out: &mut Vec<Output>) {
         self.turn += 1;
         self.fire(now, out);
@@ -155,7 +154,7 @@ impl Policy {
         }
     }
 
-    /// The policy of one life of one node.
+    /// Creates the policy core for one incarnation of a node.
     #[must_use]
     pub fn new(generation: Generation, own: Own, settings: Settings) -> Self {
         let view = View::new(own.clone(), settings.max_paths);
@@ -180,57 +179,57 @@ impl Policy {
         }
     }
 
-    /// Whether the tokens of this host's own engine take so long that others of its pool are taken before it.
+    /// Whether this host's engine is so slow per token that the rest of its pool is preferred.
     #[must_use]
     pub fn own_engine_is_slow(&self) -> bool {
         self.own_slowness().is_some()
     }
 
-    /// How many times its pool's time they take then.
+    /// Returns this host's token time relative to its pool's median, if its engine counts as slow.
     #[must_use]
     pub fn own_slowness(&self) -> Option<f64> {
         let live = Rules::of(self.settings.profile, &self.settings.thresholds).live?;
         self.view.own_token_time_ratio().filter(|ratio| live.slowness(Some(*ratio)) > 0.0)
     }
 
-    /// Why nobody can vouch for a path, if so: it is unproven or stale.
+    /// Returns the reason if a path is unproven or stale.
     #[must_use]
     pub fn doubt(&self, path: &super::view::ViewedPath) -> Option<crate::model::Reason> {
         let live = Rules::of(self.settings.profile, &self.settings.thresholds).live?;
         live.doubt(path.evidence, path.age_ms, path.health.sample_count).map(|verdict| verdict.code)
     }
 
-    /// The settings that hold.
+    /// The settings in effect.
     #[must_use]
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Forgets every request, with what it holds and waits for; what is known of paths and hosts
-    /// stays. For whoever asks a recorded state what it would have chosen.
+    /// Drops all requests with their leases and pending lease requests, but keeps the view. Used for what-if queries on
+    /// a recorded state.
     pub fn forget_requests(&mut self) {
         self.routes = Routes::default();
         self.view.forget_asks();
     }
 
-    /// The operator's words that hold.
+    /// The overrides in effect.
     #[must_use]
     pub fn overrides(&self) -> &Overrides {
         &self.overrides
     }
 
-    /// What is known of paths and hosts.
+    /// The current view of paths and hosts.
     #[must_use]
     pub fn view(&self) -> &View {
         &self.view
     }
 
-    /// The paths on which this node asks for leases or holds some, and how many.
+    /// Returns the paths on which this node has or is requesting leases, with a count for each.
     pub fn paths_in_use(&self) -> impl Iterator<Item = (&PathId, u32)> {
         self.routes.requests.in_use()
     }
 
-    /// How many leases it holds, or has been offered; without a look at each.
+    /// Counts the leases held or offered, without iterating over requests.
     #[must_use]
     pub fn leases_held(&self) -> usize {
         self.routes.requests.leases()

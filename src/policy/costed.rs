@@ -1,4 +1,5 @@
-//! The policy core as an agent runs it: the released [`Input`] cannot grow, so the gateway's costs travel beside it.
+//! The policy core as an agent runs it. The released [`Input`] cannot gain fields, so the gateway's costs are passed
+//! alongside it.
 
 use std::fmt;
 use std::ops::Deref;
@@ -15,7 +16,7 @@ pub(crate) struct CostedInput {
     pub(crate) costs: Costs,
 }
 
-/// Replay quotes the beginning of an input, which has to name its kind.
+/// Replay prints only the start of an input, so the variant's name must come first.
 impl fmt::Debug for CostedInput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.input.fmt(f)?;

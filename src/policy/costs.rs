@@ -16,10 +16,10 @@ use crate::model::{Mover, NodeName, PathId};
 
 /// Costs of further hosts are dropped.
 const MAX_HOSTS: usize = 1_000;
-/// How a cost begins in a candidate's `detail`. The released record has no field for it.
+/// Prefix of a cost in a candidate's `detail`. The released record has no field for it.
 const LABEL: &str = "gateway cost ";
 
-/// What one request costs on each decode host, in milliseconds. Sorted by host.
+/// The cost of one request on each decode host, in milliseconds. Sorted by host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<(NodeName, u32)>")]
 pub(crate) struct Costs(Vec<(NodeName, u32)>);
@@ -127,7 +127,7 @@ fn describe(cost_ms: u32) -> Arc<str> {
     format!("{LABEL}{cost_ms} ms").into()
 }
 
-/// Why a host lost to a cheaper one.
+/// Describes why a host lost to a cheaper one. The text is journaled.
 pub(super) fn describe_loss(cost_ms: u32, best_ms: u32) -> String {
     format!("{LABEL}{cost_ms} ms > {best_ms} ms")
 }

@@ -1,4 +1,4 @@
-//! One decision: a slice of candidates and a workload in, an assessment of each and a choice out.
+//! One decision, as a pure function: scores, admits and ranks the candidates for a class, and chooses the best.
 
 use super::alternates::WaysOut;
 pub use super::assessment::Assessment;
@@ -11,10 +11,10 @@ use super::select::{Rank, SelectionPolicy, lexical};
 use super::{admit, exclude, late, score, slow};
 use crate::model::{Outcome, Reason};
 
-/// The share of a pool that may be excluded, unless configured otherwise.
+/// Default for the fraction of a pool that may be excluded.
 pub const MAX_EXCLUDED_FRACTION: f64 = 0.5;
 
-/// How a choice among candidates ended.
+/// The result of choosing among candidates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Choice {
     /// The outcome.
@@ -26,14 +26,14 @@ pub struct Choice {
 /// One decision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decision {
-    /// What was chosen.
+    /// The outcome and the chosen candidate.
     pub choice: Choice,
     /// One assessment per candidate, in their order.
     pub assessments: Vec<Assessment>,
 }
 
 impl Decision {
-    /// The indices of the admissible candidates, the chosen one first, the next best after it.
+    /// Returns the indices of the admissible candidates, best first.
     #[must_use]
     pub fn ranking(&self) -> Vec<usize> {
         let ranked = |(index, assessment): (usize, &Assessment)| Some((assessment.rank?, index));
@@ -43,7 +43,7 @@ impl Decision {
     }
 }
 
-/// Decides which of `candidates` should carry a workload now.
+/// Chooses one of `candidates` for the class in `terms`.
 ///
 /// The cost grows with the number of candidates and nothing else.
 #[must_use]
@@ -51,8 +51,8 @@ pub fn decide(terms: &Terms<'_>, candidates: &[Candidate]) -> Decision {
     decide_for(terms, Demand::of(terms), candidates)
 }
 
-/// The same where the chosen host will be asked for a lease, and so has the last word on its room: one that said
-/// `full_for_ms` ago or more that it has none is not refused for that.
+/// Like `decide`, for a request that will ask for a lease, so that the host itself confirms its capacity. A host is not
+/// refused as full if that report is at least `full_for_ms` old.
 pub(super) fn decide_to_ask(terms: &Terms<'_>, full_for_ms: Option<u64>, candidates: &[Candidate]) -> Decision {
     decide_for(terms, Demand { asks: true, full_for_ms, ..Demand::of(terms) }, candidates)
 }
@@ -74,7 +74,7 @@ fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> De
         Assessment { prs, fae, verdict, load, alternates, rank: None }
     };
     let mut assessments: Vec<Assessment> = candidates.iter().enumerate().map(assess).collect();
-    // A pass of its own: in the first, every score would be saved on the stack across the call of the hash.
+    // A separate pass: in the first, every score would be spilled to the stack around the hash call.
     for (candidate, assessment) in candidates.iter().zip(&mut assessments) {
         if assessment.verdict.admits() {
             assessment.rank = Some(Rank::of(policy, &rules, candidate, &assessment.load, terms.tie));
@@ -115,7 +115,8 @@ fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> De
 }
 
 impl Choice {
-    /// The best-ranked admissible candidate, the first of equals. It is an alternate if another one is healthier.
+    /// Chooses the best-ranked admissible candidate, the first one on a tie. The outcome is a reroute if another is
+    /// healthier.
     fn among(rules: &Rules<'_>, candidates: &[Candidate], assessments: &[Assessment]) -> Self {
         let ranks = assessments.iter().enumerate().filter_map(|(index, one)| Some((index, one.rank.as_ref()?)));
         let best = ranks.reduce(|best, next| if next.1.compare(best.1).is_lt() { next } else { best });
@@ -131,7 +132,7 @@ impl Choice {
         };
         let outcome = match assessment.verdict.code {
             Reason::AdmittedLeastBad => Outcome::AdmittedLeastBad,
-            // Nothing is healthier than what is sound and idle.
+            // No candidate can be healthier than a healthy, idle one.
             _ if own != [0.0; 3] && candidates.iter().zip(assessments).any(is_healthier) => {
                 Outcome::ReroutedToAlternate
             }
@@ -142,7 +143,7 @@ impl Choice {
     }
 }
 
-/// Severity, GFS, utilization, as far as a profile tells them apart: the smaller, the healthier.
+/// Returns severity, GFS and utilization at the profile's resolution. Lower is healthier.
 #[inline]
 fn wellness(rules: &Rules<'_>, candidate: &Candidate, load: &Load) -> [f64; 3] {
     let severity = candidate.health.state.severity();

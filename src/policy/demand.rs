@@ -1,26 +1,26 @@
-//! What is asked of one decision, and what that demands of a candidate.
+//! The parameters of one decision, and the limits that its class imposes on a candidate.
 
 use crate::health::Thresholds;
 use crate::model::{Mode, OnNoAdmissible, Profile, Workload};
 
-/// Milliseconds of jitter that a class without any tolerance bears.
+/// Jitter limit of a class with zero tolerance, in milliseconds.
 pub const JITTER_SCALE_MS: f64 = 5.0;
-/// From this tolerance on jitter is not judged.
+/// Jitter is limited only for classes whose tolerance is below this.
 pub const JITTER_JUDGED_BELOW: f64 = 0.4;
-/// What is asked, and by which rules.
+/// The parameters of one decision.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms<'a> {
     /// Which set of rules decides.
     pub profile: Profile,
-    /// Their numbers, validated.
+    /// The thresholds, already validated.
     pub thresholds: &'a Thresholds,
-    /// What asks, validated.
+    /// The request's class, already validated.
     pub workload: &'a Workload,
-    /// How long the transfer may take, in milliseconds, where that is judged.
+    /// Time limit for the transfer, in milliseconds; `None` skips that check.
     pub transfer_budget_ms: Option<f64>,
     /// The share of a pool that may be excluded, in [0, 1].
     pub max_excluded_fraction: f64,
-    /// What breaks ties among equals.
+    /// Seed of the tie-break hash.
     pub tie: u64,
 }
 
@@ -32,20 +32,20 @@ impl<'a> Terms<'a> {
     }
 }
 
-/// What a workload demands, derived once per decision.
+/// The limits of a class, derived once per decision.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Demand {
     pub(super) effective_criticality: f64,
     pub(super) latency_sla_ms: f64,
-    /// The largest jitter it bears; absent if it bears any.
+    /// The jitter limit; `None` if unlimited.
     pub(super) jitter_limit_ms: Option<f64>,
     pub(super) is_release_path: bool,
     pub(super) transfer_budget_ms: Option<f64>,
-    /// Where nothing is admissible the least bad is taken: asked for, or since the word is advice.
+    /// Use the least bad candidate if none is admissible. Set if the class asks for it or is in advise mode.
     pub(super) takes_least_bad: bool,
-    /// A lease is asked for.
+    /// The decision will be followed by a lease request.
     pub(super) asks: bool,
-    /// For how long a host's word that it is full holds; none for as long as it says no other.
+    /// How long a host's report that it is full is trusted; `None` means until its next report.
     pub(super) full_for_ms: Option<u64>,
 }
 

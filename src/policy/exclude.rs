@@ -1,7 +1,7 @@
-//! How much of a pool may be refused, and what is taken when everything is.
+//! Limits how much of a pool may be excluded, and picks the least bad candidate when all are refused.
 //!
-//! A pool that is refused beyond its share says more of the judge than of the paths: a threshold
-//! that is too tight, or a fault that all share. Beyond the share candidates are ranked, not refused.
+//! If much of a pool is refused, the likely cause is a threshold that is too tight or a fault that all paths share. So
+//! candidates beyond the limit are ranked instead of refused, as with Envoy's `max_ejection_percent`.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -13,8 +13,8 @@ use super::select::lexical;
 use super::tie;
 use crate::model::{PoolName, Reason};
 
-/// The candidates refused beyond `share` of their pool, the least bad of each pool. One candidate
-/// of a pool may always be excluded.
+/// Returns the candidates to readmit, least bad first, so that at most `share` of each pool is excluded. One candidate
+/// per pool may always be excluded.
 pub(super) fn beyond_the_share(share: f64, candidates: &[Candidate], assessments: &[Assessment]) -> Vec<usize> {
     let mut beyond = Vec::new();
     let excluded = |assessment: &Assessment| {
@@ -39,7 +39,7 @@ pub(super) fn beyond_the_share(share: f64, candidates: &[Candidate], assessments
         let badness = |index: &usize| candidates.get(*index).map_or([f64::INFINITY; 2], badness);
         refused.sort_by(|left, right| lexical(&badness(left), &badness(right)));
         let back = refused.len() - allowed;
-        // A path on which transfers failed is left to its canaries.
+        // A path on which transfers failed is not readmitted; canaries test it instead.
         let trusted =
             |index: &usize| candidates.get(*index).is_some_and(|candidate| candidate.health.failed_bytes == 0);
         beyond.extend(refused.into_iter().filter(trusted).take(back));
@@ -47,7 +47,7 @@ pub(super) fn beyond_the_share(share: f64, candidates: &[Candidate], assessments
     beyond
 }
 
-/// Whether it is its path's health that a candidate is refused for.
+/// Whether `code` is a refusal because of the path's health.
 pub(crate) fn is_of_health(code: Reason) -> bool {
     matches!(
         code,
@@ -63,8 +63,8 @@ pub(crate) fn is_of_health(code: Reason) -> bool {
     )
 }
 
-/// The least bad of candidates that are all refused, if it was its health that spoke against
-/// it: what is full, draining, incompatible or excluded by name stays refused.
+/// Returns the least bad of the candidates refused for their health. One that is full, draining, incompatible or
+/// excluded by name stays refused.
 pub(super) fn least_bad(
     live: &LiveRules<'_>,
     tie: u64,
@@ -74,7 +74,8 @@ pub(super) fn least_bad(
 ) -> Option<usize> {
     let order = |candidate: &Candidate, assessment: &Assessment| {
         let [severity, gfs] = badness(candidate);
-        // Jitter costs a request milliseconds, a fifth of the bandwidth five times its transfer.
+        // Bandwidth ranks before GFS: jitter costs milliseconds, but a fifth of the bandwidth means five times the
+        // transfer time.
         let step = candidate.health.bandwidth_ratio.and_then(|ratio| live.bandwidth_step(ratio));
         let narrow = step.map_or(0.0, |(state, _)| state.severity());
         [severity, narrow, gfs, live.ranked_load(&assessment.load), f64::from(tie::of_target(tie, &candidate.target))]
@@ -90,7 +91,7 @@ pub(super) fn least_bad(
     least.map(|(index, _)| index)
 }
 
-/// The next after the least bad, on another host and no worse: two are asked then too.
+/// Returns an equally bad candidate on another host than `first`, so that two hosts can be asked for a lease.
 pub(super) fn as_bad(
     live: &LiveRules<'_>,
     tie: u64,

@@ -1,4 +1,4 @@
-//! A decision in words: what was decided and why, and of every candidate the numbers compared.
+//! Renders a decision record as text for `seamctl explain`: the choice, its reason, and each candidate's numbers.
 
 use std::cmp::Ordering;
 use std::fmt::Write as _;
@@ -12,7 +12,7 @@ use crate::model::{Blame, Mode, Outcome, PathId, PathState, Profile, Reason, Wor
 pub use crate::page::MAX_COLUMNS;
 use crate::page::Page;
 
-/// Says `record` in words, line by line, each at most [`MAX_COLUMNS`] wide.
+/// Renders `record` as text, in lines at most [`MAX_COLUMNS`] wide.
 #[must_use]
 pub fn explain(record: &DecisionRecord) -> String {
     let mut page = Page::default();
@@ -23,7 +23,7 @@ pub fn explain(record: &DecisionRecord) -> String {
         page.line(2, ranking(record.profile, policy));
     }
     if record.candidates.iter().any(|candidate| costs::noted_ms(candidate).is_some()) {
-        page.line(2, "among those as healthy as the best, the gateway's cost decides instead of load and tie");
+        page.line(2, "among equally healthy candidates, the gateway's cost decides instead of load and tie-break");
     }
     if let Some(lease) = &record.lease {
         page.line(2, &format!("lease {} for {} bytes, {} ms to deliver", lease.id, lease.kv_bytes, lease.ttl_ms));
@@ -33,7 +33,7 @@ pub fn explain(record: &DecisionRecord) -> String {
         page.line(2, &format!("attempt {}{earlier}", record.attempt));
     }
     match record.candidates.len() {
-        0 => page.line(0, "no candidates: no path leads to any decode host that fits"),
+        0 => page.line(0, "no candidates: no path to any decode host is known"),
         1 => page.line(0, "1 candidate:"),
         many => page.line(0, &format!("{many} candidates:")),
     }
@@ -44,7 +44,7 @@ pub fn explain(record: &DecisionRecord) -> String {
     page.text()
 }
 
-/// What `record` says of the candidate on `path`, on one line; none if there is no such candidate.
+/// Renders the verdict on the candidate for `path` as one line. Returns `None` if there is no such candidate.
 #[must_use]
 pub fn explain_candidate(record: &DecisionRecord, path: &PathId) -> Option<String> {
     let on_path = |candidate: &&CandidateRecord| candidate.target.path.as_ref() == Some(path);
@@ -56,7 +56,7 @@ fn headline(record: &DecisionRecord) -> String {
     let node = record.node.as_ref().map_or_else(String::new, |node| format!(" by {node}"));
     let mode = match record.mode {
         Mode::Enforce => "",
-        Mode::Advise => ", as advice",
+        Mode::Advise => ", advisory",
         Mode::Observe => ", observed only",
     };
     format!(
@@ -65,29 +65,29 @@ fn headline(record: &DecisionRecord) -> String {
     )
 }
 
-/// What was chosen and why, in one line.
+/// Summarises the choice and its reason in one line.
 pub(crate) fn conclusion(record: &DecisionRecord) -> String {
     let Some(chosen) = record.candidates.iter().find(|candidate| candidate.chosen) else {
         return match record.candidates.len() {
-            0 => "nothing was chosen: there was nothing to choose from".to_owned(),
-            many => format!("nothing was chosen: none of {many} may carry {}", record.workload.name),
+            0 => "nothing was chosen: there were no candidates".to_owned(),
+            many => format!("nothing was chosen: none of {many} is admissible for class {}", record.workload.name),
         };
     };
     let name = name(record, chosen);
     let why = match record.outcome {
-        Outcome::Admitted => "it is healthy, and no admissible one is healthier".to_owned(),
+        Outcome::Admitted => "it is healthy, and no admissible candidate is healthier".to_owned(),
         Outcome::AdmittedDespiteDegradation if chosen.path_state == PathState::Healthy => {
-            format!("no path has fresh telemetry, and {} goes on without", record.workload.name)
+            format!("no path has fresh telemetry, and class {} does not require it", record.workload.name)
         }
         Outcome::AdmittedDespiteDegradation => {
             format!(
-                "it is {}, {} bears that, and no admissible one is healthier",
+                "it is {}, class {} tolerates that, and no admissible candidate is healthier",
                 chosen.path_state, record.workload.name
             )
         }
         Outcome::ReroutedToAlternate => rerouted(record, chosen),
         Outcome::AdmittedLeastBad if record.candidates.iter().any(is_left_for_its_engine) => {
-            "what is admissible has a slow engine, and of the others it is the least bad".to_owned()
+            "the admissible candidates have slow engines, and it is the least bad of the rest".to_owned()
         }
         Outcome::AdmittedLeastBad => "nothing was admissible, and it is the least bad".to_owned(),
         Outcome::NoAdmissiblePool => "although nothing was admissible".to_owned(),
@@ -95,7 +95,7 @@ pub(crate) fn conclusion(record: &DecisionRecord) -> String {
     format!("{name} was chosen: {why}")
 }
 
-/// Whether it is a last resort though neither its path nor this request speaks against it.
+/// Whether the candidate is a last resort only because its engine is slow.
 fn is_left_for_its_engine(candidate: &CandidateRecord) -> bool {
     candidate.skipped_reason == Some(Skipped::LastResort)
         && candidate.code != Reason::AdmittedLeastBad
@@ -104,8 +104,8 @@ fn is_left_for_its_engine(candidate: &CandidateRecord) -> bool {
 
 fn slower_tokens(candidate: &CandidateRecord) -> String {
     match candidate.capacity.token_time_ratio {
-        Some(ratio) => format!("its tokens take {ratio:.1} times as long as is usual in its pool"),
-        None => "its tokens take longer than is usual in its pool".to_owned(),
+        Some(ratio) => format!("its token time is {ratio:.1} times its pool's median"),
+        None => "its token time is above its pool's median".to_owned(),
     }
 }
 
@@ -123,7 +123,7 @@ fn rerouted(record: &DecisionRecord, chosen: &CandidateRecord) -> String {
                 .map_or_else(String::new, |skipped| format!(": {}", worse(skipped, healthiest, Some(chosen))));
             format!("{} is the healthiest, but ranks behind it{behind}", name(record, healthiest))
         }
-        _ => "another is healthier, but ranks behind it".to_owned(),
+        _ => "another candidate is healthier, but ranks behind it".to_owned(),
     }
 }
 
@@ -189,17 +189,17 @@ fn borne(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
         (Some(observed), Some(limit))
             if candidate.code == Reason::AdmittedDespiteDegradation && candidate.path_state == PathState::Healthy =>
         {
-            format!(": criticality {observed:.2} of {} ≤ {limit:.2} that needs no telemetry", record.workload.name)
+            format!(": criticality {observed:.2} of {} ≤ {limit:.2} allowed without telemetry", record.workload.name)
         }
         (Some(observed), Some(limit)) if candidate.code == Reason::AdmittedDespiteDegradation => format!(
-            ": criticality {observed:.2} of {} ≤ {limit:.2} that {} carries",
+            ": criticality {observed:.2} of {} ≤ {limit:.2} allowed on {}",
             record.workload.name, candidate.path_state
         ),
         _ => String::new(),
     }
 }
 
-/// What the candidate was worse in than `best`, with both numbers.
+/// Describes why the candidate ranks behind `best`, with the numbers compared.
 fn worse(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateRecord>) -> String {
     let Some(best) = best else { return skipped.to_string() };
     let (cost_ms, best_ms) = (costs::noted_ms(candidate), costs::noted_ms(best));
@@ -213,9 +213,9 @@ fn worse(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateR
         Skipped::HigherUtilization
             if best_ms.is_some() && candidate.capacity.utilization <= best.capacity.utilization =>
         {
-            format!("utilization {:.4} > that of a host as healthy as the chosen one", candidate.capacity.utilization)
+            format!("utilization {:.4} > that of an equally healthy host", candidate.capacity.utilization)
         }
-        Skipped::HealthySpared => format!("it is healthy, and is spared while {} will do", best.path_state),
+        Skipped::HealthySpared => format!("healthy paths are spared while {} is sufficient", best.path_state),
         Skipped::SoftSaturated => format!(
             "soft saturated, {} active ≥ soft limit {}",
             candidate.capacity.active_sessions, candidate.capacity.soft_limit
@@ -236,18 +236,18 @@ fn worse(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateR
         }
         Skipped::LastResort if is_left_for_its_engine(candidate) => slower_tokens(candidate),
         Skipped::LastResort => match &candidate.detail {
-            Some(detail) => format!("{detail}: it is taken only for want of better"),
-            None => format!("it is {}, and taken only for want of better", candidate.path_state),
+            Some(detail) => format!("{detail}: used only as a last resort"),
+            None => format!("it is {}, and used only as a last resort", candidate.path_state),
         },
         Skipped::SlowerTokens => slower_tokens(candidate),
         Skipped::SlowerQuote => match (&candidate.detail, candidate.predicted_ms, best.predicted_ms) {
             (Some(detail), ..) if cost_ms.is_none() => detail.to_string(),
             (_, Some(this), Some(that)) => format!("its quote promised {this:.2} ms > {that:.2} ms"),
-            _ => "its quote promised a later end".to_owned(),
+            _ => "its quote promised a later completion".to_owned(),
         },
-        Skipped::LaterBackend => "as good as the chosen one, whose backend is configured first".to_owned(),
-        Skipped::TieHash => "as good as the chosen one, and the tie fell to that".to_owned(),
-        Skipped::LaterInList => "as good as the chosen one, and later in the list".to_owned(),
+        Skipped::LaterBackend => "tied with the chosen candidate, whose backend is configured first".to_owned(),
+        Skipped::TieHash => "tied with the chosen candidate, and lost the tie-break".to_owned(),
+        Skipped::LaterInList => "tied with the chosen candidate, but later in the list".to_owned(),
     }
 }
 
@@ -257,23 +257,25 @@ fn refusal(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
         return in_words(candidate.code).to_owned();
     };
     match candidate.code {
-        Reason::RejectedCapacity if observed < limit => format!("{observed} KV bytes free < {limit} asked for"),
-        Reason::RejectedCapacity => format!("full: {observed} active ≥ {limit} that fit"),
+        Reason::RejectedCapacity if observed < limit => format!("{observed} KV bytes free < {limit} requested"),
+        Reason::RejectedCapacity => format!("full: {observed} active ≥ capacity {limit}"),
         Reason::RejectedPoolState => {
-            format!("state {} carries nothing, severity {observed:.2} > {limit:.2}", candidate.path_state)
+            format!("state {} admits no traffic, severity {observed:.2} > {limit:.2}", candidate.path_state)
         }
         Reason::RejectedPrsTooHigh => format!("propagation risk {observed:.4} > {limit:.4}"),
-        Reason::RejectedLatencySlaViolation => format!("p99 {observed:.2} ms > {limit:.2} ms that {class} bears"),
-        Reason::RejectedJitterIntolerance => format!("jitter {observed:.2} ms > {limit:.2} ms that {class} bears"),
+        Reason::RejectedLatencySlaViolation => format!("p99 {observed:.2} ms > {limit:.2} ms allowed for {class}"),
+        Reason::RejectedJitterIntolerance => format!("jitter {observed:.2} ms > {limit:.2} ms allowed for {class}"),
         Reason::RejectedCriticalityTooHighForState => {
-            format!("criticality {observed:.2} of {class} > {limit:.2} that {} carries", candidate.path_state)
+            format!("criticality {observed:.2} of {class} > {limit:.2} allowed on {}", candidate.path_state)
         }
-        Reason::RejectedUnproven => format!("{observed} fresh samples < {limit} that prove a path"),
-        Reason::RejectedStale => format!("silent for {observed} ms > {limit} ms"),
+        Reason::RejectedUnproven => format!("unproven: {observed} fresh samples < {limit} required"),
+        Reason::RejectedStale => format!("stale: no sample for {observed} ms > {limit} ms"),
         Reason::RejectedBandwidth => {
-            format!("{:.0} % of its bandwidth < {:.0} %", observed * 100.0, limit * 100.0)
+            format!("bandwidth {:.0} % of expected < {:.0} %", observed * 100.0, limit * 100.0)
         }
-        Reason::RejectedTransferBudget => format!("predicted {observed:.2} ms > {limit:.2} ms left to transfer"),
+        Reason::RejectedTransferBudget => {
+            format!("predicted {observed:.2} ms > {limit:.2} ms left in the transfer budget")
+        }
         Reason::Admitted
         | Reason::AdmittedDespiteDegradation
         | Reason::ReroutedToAlternate
@@ -292,21 +294,23 @@ fn refusal(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
 fn in_words(code: Reason) -> &'static str {
     match code {
         Reason::Admitted => "admitted",
-        Reason::AdmittedDespiteDegradation => "admitted despite its degradation",
-        Reason::RejectedPoolState => "its state carries nothing",
+        Reason::AdmittedDespiteDegradation => "admitted despite degradation",
+        Reason::RejectedPoolState => "its state admits no traffic",
         Reason::RejectedPrsTooHigh => "propagation risk too high",
         Reason::RejectedLatencySlaViolation => "p99 latency too high",
         Reason::RejectedJitterIntolerance => "jitter too high",
-        Reason::RejectedCriticalityTooHighForState => "too critical for its state",
-        Reason::RejectedCapacity => "no room",
+        Reason::RejectedCriticalityTooHighForState => "the class is too critical for the path's state",
+        Reason::RejectedCapacity => "no free capacity",
         Reason::ReroutedToAlternate => "admitted, though not the healthiest",
         Reason::NoAdmissiblePool => "nothing admissible",
         Reason::AdmittedLeastBad => "the least bad",
         Reason::RejectedUnproven => "too few fresh samples",
-        Reason::RejectedStale => "its telemetry went silent",
-        Reason::RejectedDraining => "takes no work: it was drained, or its engine is down",
-        Reason::RejectedRecovering => "recovering: it was restarted, and does not know yet what it had granted",
-        Reason::RejectedIncompatible => "another model or compatibility tag",
+        Reason::RejectedStale => "its telemetry is stale",
+        Reason::RejectedDraining => "not accepting requests: it is draining, or its engine is down",
+        Reason::RejectedRecovering => {
+            "recovering: it restarted, and leases from before the restart may still be in use"
+        }
+        Reason::RejectedIncompatible => "different model or compatibility tag",
         Reason::RejectedLeaseRefused => "it granted no lease",
         Reason::RejectedTransferBudget => "too slow for the transfer budget",
         Reason::RejectedOverride => {
@@ -332,9 +336,9 @@ fn evidence(candidate: &CandidateRecord) -> String {
             candidate.health.sample_count
         );
     }
-    // A host that recovers says that it is full, which is all that agents of the first release understand.
+    // A recovering host reports itself as full, because 0.1 agents understand nothing else.
     let sessions = match candidate.code {
-        Reason::RejectedRecovering => "free sessions not known".to_owned(),
+        Reason::RejectedRecovering => "free sessions unknown".to_owned(),
         _ => format!("{} of {} sessions", candidate.capacity.active_sessions, candidate.capacity.max_capacity),
     };
     let _ = write!(
@@ -357,16 +361,16 @@ fn evidence(candidate: &CandidateRecord) -> String {
     if let Some(blame) = candidate.blame {
         text.push_str(match blame {
             Blame::Source => "; blame on the source, several of whose paths are degraded",
-            Blame::Destination => "; blame on the destination, of which several observers complain",
+            Blame::Destination => "; blame on the destination, which several observers report as degraded",
             Blame::Between if candidate.path_state == PathState::Healthy => "; blame on its rail",
-            Blame::Between => "; blame on the path between: others reach both ends well",
+            Blame::Between => "; blame on the path itself: other paths to and from both ends are healthy",
         });
     }
     text
 }
 
-/// The shortest name that tells the candidate from the others: its host, with the rail where the
-/// host has several paths, or its pool where no host is named.
+/// Returns the shortest unambiguous name of the candidate: its host, plus rail and backend if the host has several
+/// paths, or its pool if there is no host.
 fn name(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
     let target = &candidate.target;
     let Some(node) = &target.node else { return target.pool.to_string() };

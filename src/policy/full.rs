@@ -1,19 +1,19 @@
-//! For how long a host is believed that it is full.
+//! Expires a host's report that it is full, when deciding whom to ask for a lease.
 //!
-//! Nobody asks a full host, so no quote corrects that word. Where gossip is late or lost, every host that was full once
-//! would stay so, until nothing is served.
+//! A full host gets no lease requests, so no quote corrects its report. If gossip is late or lost, every host that was
+//! once full would stay full, until nothing is served.
 
 use super::candidate::Candidate;
 use super::decide::{Decision, Terms, decide_to_ask};
 use super::demand::takes_least_bad;
 use crate::model::{Profile, Reason};
 
-/// Before work that is served in any case is refused, the word holds for so many milliseconds. It is older than that
-/// when gossip brings it: this only bounds how often a full host is asked.
+/// How long a report of being full is trusted, in milliseconds, if a least-bad request would otherwise be refused.
+/// Gossip takes longer than this, so it only limits how often a full host is asked.
 pub const FULL_FOR_MS: u64 = 20;
 
-/// Decides for a request that asks for a lease. Only its first asks go to hosts whose word is stale, so that others are
-/// left for those with room.
+/// Decides for a request that will ask for a lease. Only the first round goes to hosts with a stale report of being
+/// full, which leaves the later rounds for hosts with capacity.
 pub(super) fn decide(terms: &Terms<'_>, is_first: bool, candidates: &mut [Candidate]) -> Decision {
     let mut holding_for = |ms: Option<u64>| {
         let ms = ms.filter(|_| terms.profile == Profile::Mesh);
@@ -31,7 +31,7 @@ pub(super) fn decide(terms: &Terms<'_>, is_first: bool, candidates: &mut [Candid
     }
 }
 
-/// Whether a host's word on its room is too old to refuse it for.
+/// Whether a host's capacity report is too old to justify a refusal.
 pub(super) fn may_have_room(candidate: &Candidate, full_for_ms: Option<u64>) -> bool {
     matches!((candidate.capacity_age_ms, full_for_ms), (Some(age_ms), Some(holds_ms)) if age_ms >= holds_ms)
 }

@@ -1,7 +1,7 @@
-//! Candidates over which a request's bytes would be late, beside one over which they would not.
+//! Ranks a candidate last if the transfer would be much slower there than on a healthy path.
 //!
-//! Ranks know states, and tolerant work seeks degraded paths out. That is right for jitter, which costs milliseconds. A
-//! narrow or crowded link costs seconds, and keeps a session for as long.
+//! Ranking goes by state, and tolerant classes prefer degraded paths. That suits jitter, which costs milliseconds. But
+//! a slow or congested link costs seconds, and occupies a session for that long.
 
 use super::assessment::Assessment;
 use super::candidate::Candidate;
@@ -9,13 +9,13 @@ use super::rules::LiveRules;
 use super::slow::is_slow;
 use crate::model::PathState;
 
-/// Bytes are late if they take so many milliseconds longer than on the quickest sound candidate. What is inbound for
-/// less than that has landed by the time that gossip tells of it.
+/// A transfer is late if it takes this many milliseconds longer than on the fastest healthy candidate. A shorter
+/// backlog has drained by the time that gossip reports it.
 pub const LATE_BY_MS: f64 = 250.0;
-/// And so many times as long.
+/// To be late, a transfer must also take this many times as long.
 pub const LATE_TIMES: f64 = 1.5;
 
-/// Why bytes would be late.
+/// The reason that a transfer would be late.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Late {
     Predicted,
@@ -27,7 +27,7 @@ impl Late {
         if candidate.predicted_ms? > from_ms {
             return Some(Self::Predicted);
         }
-        // A degraded path has a blame of its own, which may be for jitter.
+        // A degraded path has its own blame, which may be due to jitter.
         let seems_well = matches!(candidate.health.state, PathState::Healthy | PathState::Restored);
         (seems_well && candidate.blame.is_some() && !candidate.overridden).then_some(Self::Neighbours)
     }
@@ -40,7 +40,7 @@ impl Late {
     }
 }
 
-/// Makes those a last resort.
+/// Marks the candidates whose transfer would be late as a last resort.
 pub(super) fn put_last(live: &LiveRules<'_>, candidates: &[Candidate], assessments: &mut [Assessment]) {
     let may_be_late = |one: &Candidate| one.blame.is_some() || one.predicted_ms.is_some_and(|ms| ms > LATE_BY_MS);
     if !candidates.iter().any(may_be_late) {

@@ -1,4 +1,4 @@
-//! What goes into the policy core and what comes out of it.
+//! The inputs, outputs and errors of the policy core. They are journaled, so their names and contents must stay stable.
 
 use std::sync::Arc;
 
@@ -14,197 +14,196 @@ use crate::model::{
     PathSpec, PathsRecord, RequestId,
 };
 
-/// What the shell tells the policy. `key` names a question, so that its answer finds the asker.
+/// An input from the shell. `key` correlates a call with the output that answers it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Input {
-    /// A peer lives and describes itself.
+    /// A peer is alive and has published its node record.
     Peer {
-        /// Its life.
+        /// The peer's incarnation.
         generation: Generation,
-        /// What it says.
+        /// The peer's node record.
         record: Arc<NodeRecord>,
     },
-    /// A peer is gone; everything that it said or granted is void.
+    /// A peer is gone; its records and leases are void.
     PeerGone {
-        /// Which.
+        /// The peer.
         node: NodeName,
-        /// Which life of it.
+        /// The incarnation that is gone.
         generation: Generation,
     },
     /// A decode host's headroom.
     Load {
-        /// Whose.
+        /// The decode host.
         node: NodeName,
-        /// In which life.
+        /// The host's incarnation.
         generation: Generation,
-        /// What it says.
+        /// The load record.
         record: LoadRecord,
     },
     /// An observer's paths that are not healthy.
     Paths {
-        /// Whose view.
+        /// The observing node.
         observer: NodeName,
-        /// What it says.
+        /// One chunk of its path reports.
         record: PathsRecord,
     },
-    /// This node's own word on one of its paths.
+    /// A report from this node's health core on one of its paths.
     Report(PathReport),
     /// A request asks for a path.
     Route {
-        /// The question's key.
+        /// Correlates the response.
         key: u64,
-        /// The caller's name of the request, or one made up for it.
+        /// The caller's request id, or a generated one.
         request_id: RequestId,
-        /// The question.
+        /// The routing request.
         request: RouteRequest,
         /// The caller's W3C trace context, carried into the record.
         traceparent: Option<Arc<str>>,
     },
-    /// A decode host answered an ask, or could not be asked.
+    /// A decode host responded to a lease request, or was unreachable.
     LeaseAnswer {
-        /// The ask's number.
+        /// The lease request's number.
         ask: u64,
-        /// What it says.
+        /// The grant or refusal.
         reply: LeaseReply,
     },
     /// The caller wants to move bytes into a lease.
     TransferStart {
-        /// The question's key.
+        /// Correlates the response.
         key: u64,
         /// The lease.
         lease: LeaseId,
-        /// How many bytes.
+        /// The size of the transfer.
         bytes: u64,
     },
-    /// An attempt failed; may another path be tried?
+    /// A transfer attempt failed, and the caller wants to retry on another path.
     TransferFailed {
-        /// The question's key.
+        /// Correlates the response.
         key: u64,
         /// The lease of the failed attempt.
         lease: LeaseId,
-        /// What went wrong, in words for the next record.
+        /// The error text, for the next decision record.
         detail: Arc<str>,
     },
     /// A transfer ended for good: delivered, or cancelled.
     TransferEnded {
         /// The lease of the last attempt.
         lease: LeaseId,
-        /// Whether the bytes landed.
+        /// Whether the bytes arrived.
         delivered: bool,
     },
-    /// The caller needs a lease no longer.
+    /// The caller releases a lease.
     Release {
-        /// The question's key.
+        /// Correlates the response.
         key: u64,
         /// The lease.
         lease: LeaseId,
     },
-    /// A decode host has agreed that a lease lives longer.
+    /// A decode host has renewed a lease.
     Renewed {
         /// The lease.
         lease: LeaseId,
-        /// How much longer, counted from now, in milliseconds.
+        /// The new TTL, in milliseconds from this input.
         ttl_ms: u64,
     },
-    /// The caller needs the whole request no longer.
+    /// The caller cancels a request.
     Cancel {
-        /// The question's key.
+        /// Correlates the response.
         key: u64,
         /// The request.
         request_id: RequestId,
     },
-    /// An operator's word on a path or a host; a later one on the same replaces it.
+    /// Sets an operator's override on a path or host, replacing any earlier one on that target.
     Override {
-        /// The question's key.
+        /// Correlates the response.
         key: u64,
-        /// What is said.
+        /// The override.
         said: Override,
-        /// How long it holds, in milliseconds.
+        /// The time until it expires, in milliseconds.
         ttl_ms: u64,
     },
-    /// An operator takes a word back.
+    /// Removes an operator's override.
     Withdraw {
-        /// The question's key.
+        /// Correlates the response.
         key: u64,
-        /// What it was about.
+        /// The override's target.
         target: OverrideTarget,
     },
-    /// The configuration has changed: from the next decision on, these hold.
+    /// New settings, in effect from the next decision.
     Configure(Box<Settings>),
     /// Time has passed.
     Tick,
-    /// A transfer has waited for its source, which is no transfer time.
+    /// A transfer has waited for its source data. That time does not count against its budget.
     TransferWaited {
         /// The lease of the attempt.
         lease: LeaseId,
-        /// How long, since it was last said, in milliseconds.
+        /// The wait since the previous report, in milliseconds.
         ms: u64,
     },
-    /// As [`Input::Route`], for a request that is to be served in any case: where nothing is admissible
-    /// the least bad path is taken, whatever its class says.
+    /// Like [`Input::Route`], but uses the least bad path if none is admissible, whatever the class specifies.
     Serve {
-        /// The question's key.
+        /// Correlates the response.
         key: u64,
-        /// The caller's name of the request.
+        /// The caller's request id.
         request_id: RequestId,
-        /// The question.
+        /// The routing request.
         request: RouteRequest,
         /// The caller's W3C trace context, carried into the record.
         traceparent: Option<Arc<str>>,
     },
-    /// Somebody who asked for a request's path was gone before the answer came.
+    /// A caller went away before it received the decision.
     Unheard {
-        /// The lease in that answer.
+        /// The lease in that decision.
         lease: LeaseId,
     },
-    /// What a host says of itself beyond its headroom.
+    /// A host's status other than its headroom.
     Host {
-        /// Whose.
+        /// The host.
         node: NodeName,
-        /// In which life.
+        /// The host's incarnation.
         generation: Generation,
-        /// What it says.
+        /// The host record.
         record: HostRecord,
     },
 }
 
-/// What the policy answers and wants done.
+/// A response or a command from the policy core to the shell.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Output {
     /// A decision was made; one for every attempt. A dry run is answered, and is no decision.
     Decided(Arc<DecisionRecord>),
-    /// To [`Input::Route`].
+    /// The response to [`Input::Route`].
     Answer {
-        /// The question's key.
+        /// The key of the input.
         key: u64,
         /// The decision, or why there is none.
         result: Result<Arc<DecisionRecord>, RouteProblem>,
     },
-    /// Ask a decode host for a lease and tell its answer.
+    /// Request a lease from a decode host, and feed the response back as an input.
     Ask {
-        /// Which host.
+        /// The decode host.
         node: NodeName,
-        /// What to ask; [`LeaseAsk::ask`] names the answer.
+        /// The lease request; [`LeaseAsk::ask`] correlates the response.
         ask: LeaseAsk,
-        /// How long to wait, in milliseconds.
+        /// The timeout, in milliseconds.
         timeout_ms: u64,
     },
-    /// Tell a decode host that a lease is needed for longer: its transfer starts late.
+    /// Ask a decode host to renew a lease, so that it outlasts its transfer.
     Renew {
         /// The lease.
         lease: LeaseId,
-        /// How much longer, counted from now, in milliseconds.
+        /// The new TTL, in milliseconds from this output.
         ttl_ms: u64,
     },
-    /// Tell a decode host that a lease is needed no longer, whatever has become of it.
+    /// Release a lease at its decode host, whatever its state.
     GiveBack(LeaseId),
-    /// Tell a decode host that this node has given a lease up, unless its bytes have landed.
+    /// Abandon a lease at its decode host, unless its bytes have arrived.
     GiveUp(LeaseId),
-    /// To [`Input::TransferStart`] and [`Input::TransferFailed`].
+    /// The response to [`Input::TransferStart`] and [`Input::TransferFailed`].
     Plan {
-        /// The question's key.
+        /// The key of the input.
         key: u64,
-        /// What to try, or why nothing may be tried.
+        /// The next attempt, or why there is none.
         result: Result<Plan, TransferProblem>,
     },
     /// Stop an attempt of a transfer.
@@ -216,11 +215,11 @@ pub enum Output {
         /// Whether the request is cancelled; otherwise the attempt has failed.
         cancelled: bool,
     },
-    /// An override's time is over.
+    /// An override has expired.
     OverrideEnded(OverrideTarget),
-    /// To [`Input::Release`], [`Input::Cancel`], [`Input::Override`] and [`Input::Withdraw`].
+    /// The response to [`Input::Release`], [`Input::Cancel`], [`Input::Override`] and [`Input::Withdraw`].
     Done {
-        /// The question's key.
+        /// The key of the input.
         key: u64,
         /// Whether anything changed.
         changed: bool,
@@ -242,61 +241,61 @@ pub struct Plan {
     pub deadline_ms: u64,
 }
 
-/// Why a request gets no decision.
+/// The reason that a request gets no decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RouteProblem {
     /// The class does not exist.
     #[error("found {found:?}, known are {known}")]
     UnknownWorkload {
-        /// What was asked for.
+        /// The requested class.
         found: String,
-        /// What exists.
+        /// The configured classes, separated by commas.
         known: String,
     },
     /// The size is out of range.
     #[error("found {found}, allowed 1 to {limit} bytes")]
     KvBytes {
-        /// What was asked for.
+        /// The requested size, in bytes.
         found: u64,
-        /// The largest.
+        /// The maximum, in bytes.
         limit: u64,
     },
     /// The transfer budget is out of range.
     #[error("found {found}, allowed 1 to {limit} ms")]
     TransferBudget {
-        /// What was asked for.
+        /// The requested budget, in milliseconds.
         found: u64,
-        /// The largest.
+        /// The maximum, in milliseconds.
         limit: u64,
     },
-    /// A lease can be asked for this node's own paths only.
+    /// A node can request leases only for its own paths.
     #[error("found {found}: this node can lease for itself only; another source needs \"dry_run\": true")]
     ForeignSource {
-        /// What was asked for.
+        /// The requested source.
         found: NodeName,
     },
     /// The source is not a member.
     #[error("found {found}: no such member is known here")]
     UnknownSource {
-        /// What was asked for.
+        /// The requested source.
         found: NodeName,
     },
     /// The request id was used for another request.
-    #[error("{0} was used before for a request with another body")]
+    #[error("{0} was already used for a request with a different body")]
     IdReused(RequestId),
     /// The request was cancelled.
     #[error("request {0} was cancelled")]
     Cancelled(RequestId),
-    /// Too many requests are remembered that still hold something.
-    #[error("{limit} requests are under way or hold leases")]
+    /// Too many requests are open, or too many callers are waiting for this one.
+    #[error("{limit} requests are in flight or hold leases")]
     Full {
-        /// How many.
+        /// The limit that was reached.
         limit: usize,
     },
 }
 
 impl RouteProblem {
-    /// The part of the question that is at fault; none if it is sound.
+    /// Returns the invalid field of the request, if the error is about one.
     #[must_use]
     pub fn field(&self) -> Option<&'static str> {
         match self {
@@ -309,31 +308,31 @@ impl RouteProblem {
     }
 }
 
-/// Why a transfer is not tried, or not tried again.
+/// The reason that a transfer is not started or not retried.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum TransferProblem {
     /// No such lease.
-    #[error("lease {0} is not held by this node: never granted to it, or long gone")]
+    #[error("lease {0} is not held by this node: it was never granted to this node, or ended long ago")]
     Unknown(LeaseId),
-    /// It was used, or is in use, or has ended.
+    /// The lease is in use, was used, or has ended.
     #[error("lease {lease} cannot be used: it {state}")]
     Ended {
         /// The lease.
         lease: LeaseId,
-        /// What became of it.
+        /// The lease's state, as a phrase that follows "it".
         state: String,
     },
-    /// More bytes than it was granted for.
-    #[error("blocks hold {found} bytes in sum, lease {lease} allows 1 to {limit}")]
+    /// The transfer is empty or larger than the lease.
+    #[error("blocks total {found} bytes, lease {lease} allows 1 to {limit}")]
     Size {
         /// The lease.
         lease: LeaseId,
-        /// What was asked for.
+        /// The requested size, in bytes.
         found: u64,
-        /// What was granted.
+        /// The granted size, in bytes.
         limit: u64,
     },
-    /// Nothing is left to try.
+    /// No attempt, budget or admissible path is left.
     #[error("{0}")]
     Exhausted(String),
     /// The request was cancelled meanwhile.

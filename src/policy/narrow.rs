@@ -1,7 +1,7 @@
-//! What two narrow paths have in common: the sender's card, the receiver's, or their rail.
+//! Finds what two *narrow* (low-bandwidth) paths share: the sender's NIC, the receiver's NIC, or their rail.
 //!
-//! Only large transfers show that a path is narrow. Waiting until most hosts say so, as [`blame`](super::blame) does,
-//! would cost a late request of each.
+//! Only large transfers reveal a narrow path. Waiting for a majority of hosts, as [`blame`](super::blame) does, would
+//! cost each of them a slow request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,16 +10,16 @@ use crate::model::{Blame, NodeName, PathHealth, PathId, RailName};
 /// A path is narrow below this share of its bandwidth.
 const NARROW_BELOW: f64 = 0.4;
 
-/// Whether large transfers crawl on a path, or fail.
+/// Whether large transfers on a path are very slow or fail.
 pub(super) fn is_narrow(health: &PathHealth) -> bool {
     health.failed_bytes > 0 || health.bandwidth_ratio.is_some_and(|ratio| ratio < NARROW_BELOW)
 }
 
-/// The narrow paths that anybody knows of, by rail.
+/// The narrow paths reported by any observer, by rail.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Narrow(BTreeMap<RailName, Ends>);
 
-/// For each host, those at the other ends.
+/// For each host, the hosts at the other end of its narrow paths.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Ends {
     sending: BTreeMap<NodeName, BTreeSet<NodeName>>,
@@ -37,11 +37,11 @@ impl Narrow {
         narrow
     }
 
-    /// What a path shares with two narrow ones, itself included, in a mesh with so many `receivers` and of a host with
-    /// so many `rails`.
+    /// Returns the component that `path` shares with at least two narrow paths, which may include itself. `rails`
+    /// counts this host's rails, and `receivers` the mesh's decode hosts.
     pub(super) fn blame(&self, path: &PathId, rails: usize, receivers: usize) -> Option<Blame> {
         let ends = self.0.get(&path.rail)?;
-        // Among many hosts a few bad paths say nothing of their rail.
+        // In a large mesh, a few bad paths do not implicate their rail.
         if rails > 1 && self.0.len() == 1 && ends.sending.len() >= 2 && ends.receiving.len() >= (receivers / 4).max(2) {
             return Some(Blame::Between);
         }
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_narrow_paths_speak_against_what_they_have_in_common() {
+    fn two_narrow_paths_blame_their_shared_nic_or_rail() {
         let health = PathHealth { bandwidth_ratio: Some(0.2), ..PathHealth::UNKNOWN };
         let path = |text: &str| format!("{text}/mock").parse::<PathId>().unwrap();
         let blame = |narrow: &[&str], rails, receivers| {

@@ -1,5 +1,5 @@
-//! An operator's word on a path, on all paths to a host, or on nothing any more: recorded, bounded,
-//! and expiring, so that no exception outlives its reason unseen.
+//! Operator overrides, which replace the measured state of a path, or of all paths to a host, in decisions. They are
+//! journaled, bounded in number, and expire, so that none is forgotten.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,12 +10,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::core::Mono;
 use crate::model::{InvalidName, NodeName, PathId, PathState};
 
-/// Overrides that hold at the same time at most.
+/// Maximum number of active overrides.
 pub const MAX_OVERRIDES: usize = 1_024;
-/// The longest life of one, in milliseconds: a week.
+/// Maximum TTL of an override, in milliseconds: one week.
 pub const MAX_OVERRIDE_TTL_MS: u64 = 7 * 24 * 3_600_000;
 
-/// What an override is about.
+/// The path or host that an override applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OverrideTarget {
     /// One path, written `source>destination/rail/backend`.
@@ -52,26 +52,26 @@ impl<'de> Deserialize<'de> for OverrideTarget {
     }
 }
 
-/// An operator's word.
+/// An operator's override of a path state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Override {
-    /// What it is about.
+    /// The path or host that it applies to.
     pub target: OverrideTarget,
     /// The state that decisions read instead of the measured one.
     pub state: PathState,
-    /// Why, in the operator's words.
+    /// The reason that the operator gave.
     pub reason: String,
 }
 
-/// The overrides that hold.
+/// The active overrides.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Overrides {
-    /// The state that is read instead of the measured one, why, and until when.
+    /// The state, reason and expiry for each target.
     held: BTreeMap<OverrideTarget, (PathState, String, Mono)>,
 }
 
 impl Overrides {
-    /// The overrides that hold at `now`, each with the milliseconds that it has left.
+    /// Lists the overrides, each with its remaining milliseconds at `now`.
     pub fn list(&self, now: Mono) -> impl Iterator<Item = (Override, u64)> {
         self.held.iter().map(move |(target, (state, reason, until))| {
             let said = Override { target: target.clone(), state: *state, reason: reason.clone() };
@@ -79,8 +79,7 @@ impl Overrides {
         })
     }
 
-    /// Takes an override; a later word on the same target replaces the earlier one. False if the
-    /// table is full.
+    /// Sets an override, replacing any earlier one on the same target. Returns false if the table is full.
     pub(super) fn set(&mut self, said: Override, until: Mono) -> bool {
         if self.held.len() >= MAX_OVERRIDES && !self.held.contains_key(&said.target) {
             return false;
@@ -94,7 +93,7 @@ impl Overrides {
         self.held.remove(target).is_some()
     }
 
-    /// What holds for a path, with the milliseconds that it has left.
+    /// Returns the override that applies to a path, with its remaining milliseconds.
     #[must_use]
     pub fn on(&self, path: &PathId, now: Mono) -> Option<(Override, u64)> {
         let (target, (state, reason, until)) = self.find(path)?;
@@ -106,7 +105,7 @@ impl Overrides {
         self.find(path).map(|(_, (state, ..))| *state)
     }
 
-    /// The word on a path, or else the one on its destination.
+    /// Finds the override on a path, or else the one on its destination.
     fn find(&self, path: &PathId) -> Option<(&OverrideTarget, &(PathState, String, Mono))> {
         if self.held.is_empty() {
             return None;
@@ -119,7 +118,7 @@ impl Overrides {
         self.held.values().map(|(_, _, until)| *until).min()
     }
 
-    /// Forgets those whose time has come, and says which.
+    /// Removes expired overrides and returns their targets.
     pub(super) fn expire(&mut self, now: Mono) -> Vec<OverrideTarget> {
         let over: Vec<_> =
             self.held.iter().filter(|(_, (_, _, until))| *until <= now).map(|(target, _)| target.clone()).collect();
@@ -139,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_word_on_a_path_goes_before_the_word_on_its_host_and_both_expire() {
+    fn path_override_beats_host_override_and_both_expire() {
         let mut overrides = Overrides::default();
         let path: PathId = "p0>d0/r0/quic".parse().unwrap();
         assert_eq!(overrides.of(&path), None);
@@ -165,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_reads_back_as_written_and_nonsense_is_refused() {
+    fn target_round_trips_and_invalid_text_is_rejected() {
         for text in ["d0", "p0>d0/r0/quic"] {
             assert_eq!(text.parse::<OverrideTarget>().unwrap().to_string(), text);
         }

@@ -1,5 +1,5 @@
-//! The decision record: everything that one routing outcome rests on, every refused candidate
-//! included. Its JSON is described by `docs/decision.schema.json`.
+//! The decision record: all inputs and results of one routing decision, including every refused candidate. Its JSON is
+//! described by `docs/decision.schema.json`.
 //!
 //! In memory every number is as computed and every name shared; gfs, prs and fae are rounded to 4
 //! decimals only when a record is written.
@@ -21,10 +21,10 @@ use crate::model::{
 };
 use written::Written;
 
-/// Why a candidate is taken only for want of better, though nothing speaks against its path.
+/// The `detail` of a candidate whose engine has stopped reporting its load. The text is journaled.
 const SILENT: &str = "its engine used to report its load, and has fallen silent";
 
-/// The version of the record's form.
+/// The record's schema version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Schema {
     /// The only one.
@@ -33,37 +33,37 @@ pub enum Schema {
     V1,
 }
 
-/// What a record says beside the decision itself.
+/// The metadata of a decision record.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Context {
-    /// The decision's name.
+    /// The decision's id.
     pub id: DecisionId,
-    /// When, in milliseconds since the Unix epoch; absent in a what-if.
+    /// The time, in milliseconds since the Unix epoch; absent in a what-if.
     pub ts: Option<u64>,
-    /// Who decided; absent in a what-if.
+    /// The deciding node; absent in a what-if.
     pub node: Option<NodeName>,
-    /// For which request; absent in a what-if.
+    /// The request's id; absent in a what-if.
     pub request_id: Option<RequestId>,
-    /// Which attempt of that request, from 1.
+    /// The attempt number, from 1.
     pub attempt: u32,
-    /// The attempt before it.
+    /// The previous attempt's decision.
     pub parent: Option<DecisionId>,
     /// The caller's trace context.
     pub traceparent: Option<Arc<str>>,
-    /// What was asked for.
+    /// The request's class.
     pub workload: Arc<Workload>,
     /// The rules that decided.
     pub profile: Profile,
-    /// The policy that decided: `seam`, or the name of one it is compared with.
+    /// The policy that decided: `seam`, or the name of a baseline.
     pub policy: Cow<'static, str>,
     /// The configuration's fingerprint, hexadecimal.
     pub config_hash: Option<Arc<str>>,
-    /// Who moves the bytes.
+    /// Whether Seam or the engines move the KV bytes.
     pub mover: Option<Mover>,
 }
 
 impl Context {
-    /// Of a decision that no agent made: nothing is known but what was asked, and by which rules.
+    /// Creates the context of a decision made outside an agent, where only the class and profile are known.
     #[must_use]
     pub fn offline(id: DecisionId, workload: Arc<Workload>, profile: Profile) -> Self {
         Self {
@@ -83,26 +83,26 @@ impl Context {
     }
 }
 
-/// One routing outcome and all it rests on.
+/// One routing decision with all the data that it was based on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DecisionRecord {
-    /// The version of this form.
+    /// The schema version.
     pub schema: Schema,
-    /// The decision's name: node, generation, input number.
+    /// The decision's id: node, generation and input number.
     pub id: DecisionId,
-    /// When, in milliseconds since the Unix epoch.
+    /// The time, in milliseconds since the Unix epoch.
     pub ts: Option<u64>,
-    /// Who decided.
+    /// The deciding node.
     pub node: Option<NodeName>,
-    /// For which request.
+    /// The request's id.
     pub request_id: Option<RequestId>,
-    /// Which attempt of that request, from 1.
+    /// The attempt number, from 1.
     pub attempt: u32,
-    /// The attempt before it.
+    /// The previous attempt's decision.
     pub parent: Option<DecisionId>,
     /// The caller's trace context.
     pub traceparent: Option<Arc<str>>,
-    /// What was asked for.
+    /// The request's class.
     pub workload: Arc<Workload>,
     /// The rules that decided.
     pub profile: Profile,
@@ -110,15 +110,15 @@ pub struct DecisionRecord {
     pub policy: Cow<'static, str>,
     /// The configuration's fingerprint, hexadecimal.
     pub config_hash: Option<Arc<str>>,
-    /// How far the decision binds.
+    /// Whether the decision is enforced, advisory or only observed.
     pub mode: Mode,
-    /// Who moves the bytes.
+    /// Whether Seam or the engines move the KV bytes.
     pub mover: Option<Mover>,
-    /// How it ended.
+    /// The outcome.
     pub outcome: Outcome,
-    /// Why: the outcome as a reason code.
+    /// The outcome as a reason code.
     pub reason: Reason,
-    /// What was chosen, if anything.
+    /// The chosen candidate, if any.
     pub chosen: Option<Chosen>,
     /// The lease that the chosen host granted.
     pub lease: Option<Lease>,
@@ -138,11 +138,11 @@ pub struct Chosen {
     pub path: Option<PathId>,
 }
 
-/// One candidate, the telemetry it was judged by and the judgement.
+/// One candidate with its telemetry and its verdict.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(from = "Written<'_>")]
 pub struct CandidateRecord {
-    /// Where it leads; written as its pool, node, path and backend.
+    /// The destination; serialised as pool, node, path and backend.
     pub target: Arc<Target>,
     /// The path's state.
     pub path_state: PathState,
@@ -152,91 +152,90 @@ pub struct CandidateRecord {
     pub prs: f64,
     /// Failure Amplification Estimate.
     pub fae: f64,
-    /// Whether it may carry the workload.
+    /// Whether the candidate may carry the class.
     pub admissible: bool,
-    /// Why, or why not.
+    /// The reason for admitting or refusing it.
     pub code: Reason,
-    /// What was observed, where a number was compared.
+    /// The observed value, if the rule compared numbers.
     pub observed: Option<f64>,
-    /// What it was compared with.
+    /// The limit that it was compared with.
     pub limit: Option<f64>,
-    /// How long the request's bytes would take, in milliseconds.
+    /// Predicted transfer time, in milliseconds.
     pub predicted_ms: Option<f64>,
-    /// Where its degradation is placed.
+    /// The cause of its degradation, if known.
     pub blame: Option<Blame>,
-    /// Its sessions.
+    /// The host's session capacity.
     pub capacity: CapacityRecord,
-    /// Where else the work could go.
+    /// The candidate's alternates.
     pub topology: TopologyRecord,
     /// The path's health.
     pub health: HealthRecord,
-    /// How the admissible were ranked; absent if it is not one of them.
+    /// The ranking policy; absent if the candidate is not admissible.
     pub selection_policy: Option<SelectionPolicy>,
-    /// Its rank: the smallest wins, number by number; empty if it is not admissible.
+    /// The rank, compared lexicographically, lowest first; empty if the candidate is not admissible.
     pub selection_vector: SelectionVector,
     /// Whether it was chosen.
     pub chosen: bool,
-    /// What this request has learned of it, in words: a refused lease, a failed attempt, a silent engine, the
-    /// gateway's cost.
+    /// Free text on this candidate: a refused lease, a failed attempt, a silent engine or the gateway's cost.
     pub detail: Option<Arc<str>>,
-    /// What it was worse in than the chosen one, where it was admissible and not chosen.
+    /// The reason that an admissible candidate ranked behind the chosen one.
     pub skipped_reason: Option<Skipped>,
 }
 
-/// The sessions of a candidate.
+/// The session capacity of a candidate's host.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CapacityRecord {
     /// Sessions in use.
     pub active_sessions: u32,
-    /// Sessions that fit.
+    /// Maximum number of sessions.
     pub max_capacity: u32,
-    /// Sessions from which it is soft saturated.
+    /// Number of sessions at which the host is soft saturated.
     pub soft_limit: u32,
-    /// Sessions in use as a share of those that fit.
+    /// Sessions in use as a fraction of the maximum.
     pub utilization: f64,
-    /// Sessions that still fit.
+    /// Free sessions.
     pub remaining: u32,
     /// At or above the soft limit.
     pub soft_saturated: bool,
-    /// Full.
+    /// No session is free.
     pub hard_saturated: bool,
     /// Its time per output token over its pool's median.
     pub token_time_ratio: Option<f64>,
-    /// How old that word is, in milliseconds.
+    /// Age of the capacity report, in milliseconds.
     pub age_ms: Option<u64>,
 }
 
-/// Where else the work could go.
+/// The alternates of a candidate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TopologyRecord {
-    /// Every other candidate.
+    /// Number of other candidates.
     pub alternates: u32,
-    /// Those of them that could take it.
+    /// Number of those that are available.
     pub available_alternates: u32,
-    /// None of them could.
+    /// No alternate is available.
     pub sole_route: bool,
-    /// Hosts that fail together with this one.
+    /// The host's failure domain.
     pub risk_group: Option<RiskGroup>,
 }
 
-/// The numbers of a path's window.
+/// The statistics of a path's sample window.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HealthRecord {
     /// 99th percentile of the latency, in milliseconds.
     pub p99_latency_ms: f64,
     /// Standard deviation of the latency, in milliseconds.
     pub jitter_ms: f64,
-    /// Mean share lost, in [0, 1].
+    /// Mean drop rate, in [0, 1].
     pub mean_drop_rate: f64,
-    /// Samples that these numbers rest on.
+    /// Number of samples behind these statistics.
     pub sample_count: u32,
     /// Achieved over expected bandwidth of the newest large samples.
     pub bandwidth_ratio: Option<f64>,
-    /// Bytes of the largest transfer that failed here while nothing of that size has worked since.
+    /// Size in bytes of the largest failed transfer, until one of that size succeeds.
     pub failed_bytes: u64,
-    /// How old the newest sample is, in milliseconds.
+    /// Age of the newest sample, in milliseconds.
     pub age_ms: Option<u64>,
-    /// Whose samples they are.
+    /// The origin of the samples.
     pub evidence: Evidence,
 }
 
@@ -280,14 +279,14 @@ impl DecisionRecord {
 }
 
 impl DecisionRecord {
-    /// What a candidate's host has promised with its quote, in milliseconds.
+    /// Records the transfer time predicted from a host's quote, in milliseconds.
     pub(super) fn predict(&mut self, path: &PathId, predicted_ms: f64) {
         if let Some(candidate) = self.on(path) {
             candidate.predicted_ms = Some(predicted_ms);
         }
     }
 
-    /// Says why the offer of `path` was handed back.
+    /// Records why the offer for `path` was released.
     pub(super) fn outbid(&mut self, path: &PathId, why: String) {
         if let Some(candidate) = self.on(path) {
             (candidate.skipped_reason, candidate.detail) = (Some(Skipped::SlowerQuote), Some(why.into()));
@@ -304,8 +303,7 @@ impl DecisionRecord {
         self.candidates.iter_mut().find(|candidate| candidate.target.path.as_ref() == Some(path))
     }
 
-    /// Chooses `path`, which ranked as well as the one chosen before it; that one carries `why` it
-    /// was not kept.
+    /// Changes the choice to `path`. The previously chosen candidate gets `why` as its skip reason.
     pub(super) fn choose(&mut self, path: &PathId, why: Skipped) {
         for candidate in &mut self.candidates {
             if candidate.target.path.as_ref() == Some(path) {
@@ -339,8 +337,8 @@ impl Chosen {
 }
 
 impl CandidateRecord {
-    // Nothing but copies, so that it is made where it stays: across a call every field would be saved on the stack, which
-    // is a tenth of a decision.
+    // Only copies, so that the record is built in place. A call would spill every field to the stack, which costs a
+    // tenth of a decision.
     #[inline]
     fn unranked(candidate: &Candidate, assessment: &Assessment) -> Self {
         let health = &candidate.health;
@@ -382,7 +380,7 @@ impl CandidateRecord {
         }
     }
 
-    /// Adds its rank, what it is worse in than the `best`, and why it is a last resort if it is one.
+    /// Adds the rank, the reason that it is behind `best`, and why it is a last resort if it is one.
     #[inline]
     fn rank(&mut self, candidate: &Candidate, rank: Option<&Rank>, best: Option<&Rank>) {
         if let Some(rank) = rank {
@@ -405,7 +403,7 @@ impl Serialize for CandidateRecord {
 }
 
 impl CapacityRecord {
-    /// The same as a decision reads it.
+    /// Converts back to the form that a decision reads.
     #[must_use]
     pub fn load(&self) -> Load {
         Load {

@@ -1,5 +1,5 @@
-//! The table of requests: one entry from the question until it is forgotten, with its single
-//! deadline, and the leases and asks that lead back to it.
+//! The policy core's request table: one entry and one deadline per request, indexed by lease and by lease request
+//! (`ask`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,56 +13,56 @@ use crate::api::RouteRequest;
 use crate::core::Mono;
 use crate::model::{DecisionId, Lease, LeaseId, NodeName, PathId, PathSpec, RequestId, Workload};
 
-/// Candidates in all remembered answers, as far as closed requests are concerned: some 100 MB.
+/// Closed requests are evicted once the stored records have this many candidates in total: about 100 MB.
 const MAX_CANDIDATES: usize = 262_144;
 
 /// One request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Entry {
-    /// What was asked, in which class, in whose trace.
+    /// The routing request, followed by its class and trace context.
     pub(super) request: RouteRequest,
     pub(super) workload: Arc<Workload>,
     pub(super) traceparent: Option<Arc<str>>,
     /// The gateway's costs, kept for deciding again until the request is closed. Empty in the reference profile.
     #[serde(default, skip_serializing_if = "Costs::is_empty")]
     pub(super) costs: Costs,
-    /// What the caller was told; the same question gets it again.
+    /// The decision returned to the caller, which a repeated request gets too.
     pub(super) answer: Option<Arc<DecisionRecord>>,
-    /// How many callers were told, as far as is known.
+    /// Number of callers known to have received the decision.
     #[serde(default)]
     pub(super) told: u32,
-    /// The newest decision, and how many attempts there were.
+    /// The newest decision, followed by the attempt number.
     pub(super) last: Option<DecisionId>,
     pub(super) attempt: u32,
     /// Decode hosts asked for this attempt.
     pub(super) rounds: u32,
-    /// What this request has learned to avoid.
+    /// The hosts and paths that this request must avoid.
     pub(super) bars: Vec<Bar>,
-    /// Every lease that it was ever granted, at most one an attempt.
+    /// Every lease that the request has used, at most one per attempt.
     pub(super) leases: Vec<LeaseId>,
-    /// Until when its newest lease lives, if nobody lets it live longer.
+    /// Expiry of the newest lease, unless it is renewed.
     pub(super) lease_until: Option<Mono>,
-    /// When its transfer must have ended, all attempts together; set when it starts.
+    /// Deadline for all transfer attempts together; set when the transfer starts.
     pub(super) budget_until: Option<Mono>,
-    /// Where it stands.
+    /// The request's state.
     pub(super) stage: Stage,
 }
 
-/// Where a request stands.
+/// The state of a request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Stage {
-    /// Decode hosts were asked; the draft becomes the answer with the best that is granted.
+    /// Lease requests are in flight; the draft is completed with the best grant.
     Asking(Box<Asking>),
     /// A lease is held and waits for its bytes.
     Leased { lease: Lease, path: PathSpec },
     /// A transfer writes into the lease; `stopping` once it was told to stop.
     Moving { lease: Lease, path: PathSpec, stopping: bool },
-    /// Nothing is held any more.
+    /// The request has ended.
     Closed(Ended),
 }
 
 impl Stage {
-    /// The paths that it keeps others from trying.
+    /// Returns the paths on which the request has, or is requesting, a lease.
     fn paths(&self) -> impl Iterator<Item = &PathId> {
         let (held, asking) = match self {
             Self::Leased { path, .. } | Self::Moving { path, .. } => (Some(&path.id), None),
@@ -73,56 +73,56 @@ impl Stage {
     }
 }
 
-/// What is known while decode hosts are asked.
+/// The state of a round of lease requests.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Asking {
-    /// The asks without an answer, the best-ranked first.
+    /// The lease requests in flight, best-ranked first.
     pub(super) open: Vec<OpenAsk>,
-    /// The best that was granted so far.
+    /// The best grant so far.
     pub(super) offer: Option<Offer>,
     /// The decision without its lease.
     pub(super) draft: DecisionRecord,
-    /// Who waits for it.
+    /// The callers waiting for the decision.
     pub(super) waiters: Vec<Waiter>,
 }
 
-/// An ask without an answer.
+/// A lease request in flight.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct OpenAsk {
-    /// Its number.
+    /// The lease request's number.
     pub(super) ask: u64,
     pub(super) path: PathId,
-    /// Its place among those asked at once, the best-ranked at 0.
+    /// Its position among the concurrent lease requests; 0 is the best-ranked.
     pub(super) place: u8,
 }
 
-/// A lease that was granted, and what it promises.
+/// A granted lease with the figures from its quote.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Offer {
     pub(super) lease: Lease,
     pub(super) path: PathId,
     /// As in [`OpenAsk`].
     pub(super) place: u8,
-    /// When its bytes would have landed, in milliseconds from now.
+    /// Predicted transfer time, in milliseconds.
     pub(super) predicted_ms: f64,
     /// Its host's sessions, this one included.
     #[serde(default)]
     pub(super) sessions: u32,
-    /// Its engine's time for a token, in milliseconds.
+    /// The engine's time per token, in milliseconds.
     #[serde(default)]
     pub(super) token_time_ms: Option<f64>,
 }
 
 impl Offer {
-    /// What it is compared with `other` by, in milliseconds: its bytes' time, and a token of each session there. Of two
-    /// sound paths one is always a little quicker, and its engine would get all the work. An engine that says no time is
-    /// taken to be like the other.
+    /// Returns the cost for comparison with `other`, in milliseconds: the transfer time plus one token time per
+    /// session. Without the second term, the slightly faster of two healthy paths would get all the work. An engine
+    /// that reports no token time is assumed to match the other.
     pub(super) fn cost_ms(&self, other: &Self) -> f64 {
         self.predicted_ms + f64::from(self.sessions) * self.token_time_ms.or(other.token_time_ms).unwrap_or(0.0)
     }
 }
 
-/// How a request ended.
+/// The reason that a request was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Ended {
     Refused,
@@ -135,7 +135,7 @@ pub(super) enum Ended {
 }
 
 impl Ended {
-    /// Whether the caller's name of the request is free again: its lease, if it ever had one, is nobody's.
+    /// Whether the request id may be reused, because no lease of it is in use.
     pub(super) fn frees_the_name(self) -> bool {
         match self {
             Self::Refused | Self::Failed | Self::Released | Self::Expired | Self::PeerGone => true,
@@ -143,7 +143,7 @@ impl Ended {
         }
     }
 
-    /// What became of the lease, to follow "it".
+    /// Describes the lease's state, as a phrase that follows "it". The text is journaled.
     pub(super) fn words(self) -> &'static str {
         match self {
             Self::Refused => "was never granted",
@@ -157,7 +157,7 @@ impl Ended {
     }
 }
 
-/// Who waits for an answer.
+/// A caller waiting for an output, with its correlation key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Waiter {
     /// A caller, for the decision.
@@ -166,37 +166,37 @@ pub(super) enum Waiter {
     Transfer(u64),
 }
 
-/// What a request has learned to avoid: a host, or one path to it.
+/// A host, or one path to it, that a request must avoid.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Bar {
     pub(super) node: NodeName,
     /// The path; none if it is the whole host.
     pub(super) path: Option<PathId>,
-    /// How such a candidate is judged, and why, in words.
+    /// The verdict for matching candidates, followed by its explanation.
     pub(super) verdict: Verdict,
     pub(super) why: Arc<str>,
 }
 
-/// All requests. What is not skipped stands in journals ([`Policy`](super::Policy)).
+/// All requests. Fields that serde does not skip are journaled (see [`Policy`](super::Policy)).
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Requests {
-    /// Each with the time at which it is due, or forgotten if it is closed. Boxed: a map moves its neighbours.
+    /// Each entry with its deadline, or its eviction time if closed. Boxed because a B-tree moves neighbouring values.
     entries: BTreeMap<RequestId, (Box<Entry>, Mono)>,
-    /// The request of each ask without an answer.
+    /// The request of each lease request in flight.
     #[serde(skip)]
     by_ask: BTreeMap<u64, RequestId>,
     /// The request that was granted each lease first.
     by_lease: BTreeMap<LeaseId, RequestId>,
-    /// Deadlines of entries that hold or wait for something.
+    /// Deadlines of open entries.
     #[serde(skip)]
     open: BTreeSet<(Mono, RequestId)>,
-    /// When closed entries are forgotten.
+    /// Eviction times of closed entries.
     #[serde(skip)]
     closed: BTreeSet<(Mono, RequestId)>,
     /// Open requests that ask for, hold or use a lease on a path.
     #[serde(skip)]
     by_path: BTreeMap<PathId, u32>,
-    /// Candidates in all answers: what the memory of the table grows with.
+    /// Total number of candidates in stored records, which dominates the table's memory.
     #[serde(skip)]
     candidates: usize,
 }
@@ -238,7 +238,7 @@ impl Requests {
         Some(*entry)
     }
 
-    /// Puts an entry in; at `at` it is due, or forgotten if it is closed.
+    /// Inserts an entry. `at` is its deadline, or its eviction time if it is closed.
     pub(super) fn put(&mut self, id: &RequestId, entry: Entry, at: Mono) {
         self.index(id, &entry, at);
         if let Some(newest) = entry.leases.last() {
@@ -247,7 +247,7 @@ impl Requests {
         self.entries.insert(id.clone(), (Box::new(entry), at));
     }
 
-    /// With all that follows from what a journal has of it.
+    /// Rebuilds the derived indices after deserialisation.
     pub(super) fn restored(self) -> Self {
         let mut restored = Self { by_lease: self.by_lease, ..Self::default() };
         self.entries.iter().for_each(|(id, (entry, at))| restored.index(id, entry, *at));
@@ -280,12 +280,12 @@ impl Requests {
         self.by_path.contains_key(path)
     }
 
-    /// Each such path, and how many do.
+    /// Returns each path in use, with its number of uses.
     pub(super) fn in_use(&self) -> impl Iterator<Item = (&PathId, u32)> {
         self.by_path.iter().map(|(path, uses)| (path, *uses))
     }
 
-    /// Leases that they hold, or have been offered.
+    /// Counts the leases held or offered.
     pub(super) fn leases(&self) -> usize {
         self.by_path.values().map(|uses| *uses as usize).sum::<usize>().saturating_sub(self.by_ask.len())
     }
@@ -299,17 +299,17 @@ impl Requests {
     }
 
     pub(super) fn deadline(&self) -> Option<Mono> {
-        // Closed entries are forgotten whenever a new one comes: no turn of their own.
+        // Closed entries are evicted during other steps, so they need no timer.
         self.open.first().map(|(at, _)| *at)
     }
 
-    /// The next entry that is overdue and still holds or waits for something.
+    /// Returns the next open entry whose deadline has passed.
     pub(super) fn due(&self, now: Mono) -> Option<RequestId> {
         self.open.first().filter(|(at, _)| *at <= now).map(|(_, id)| id.clone())
     }
 
-    /// Forgets closed entries whose time has come, and beyond those the oldest, until one more
-    /// fits below `limit` and the answers kept hold few enough candidates. False if none fits.
+    /// Evicts expired closed entries, then the oldest closed ones, until there are fewer than `limit` entries and few
+    /// enough stored candidates. Returns false if the table is still full.
     pub(super) fn make_room(&mut self, now: Mono, limit: usize) -> bool {
         while let Some((at, id)) = self.closed.first()
             && (*at <= now || self.entries.len() >= limit || self.candidates > MAX_CANDIDATES)
@@ -320,7 +320,7 @@ impl Requests {
         self.entries.len() < limit
     }
 
-    /// Forgets an entry, and the leases that led to it.
+    /// Removes an entry and its leases from the indices.
     pub(super) fn forget(&mut self, id: &RequestId) {
         for lease in self.take(id).iter().flat_map(|entry| &entry.leases) {
             self.by_lease.remove(lease);

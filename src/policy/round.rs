@@ -1,16 +1,16 @@
 //! Rounding to four decimals, as records and rankings use it.
 
-/// From here on neighbouring doubles are further apart than four decimals can tell.
+/// From this magnitude on, adjacent doubles are more than 0.0001 apart.
 const COARSE_FROM: f64 = (1_u64 << 39) as f64;
 /// Below this the product with 10,000 is off by less than [`CLEAR_OF_TIE`].
 const FAST_BELOW: f64 = 400_000.0;
-/// A fraction further than this from one half is on the side of it that it seems to be on.
+/// A fraction further than this from one half rounds correctly despite the error of the product.
 const CLEAR_OF_TIE: f64 = 1e-6;
-/// Doubles from here on have no fraction: adding it rounds, subtracting it leaves what was rounded.
+/// Doubles from here on have no fraction, so adding and then subtracting this rounds to an integer.
 const NO_FRACTION: f64 = (1_u64 << 52) as f64;
 
-/// `value` rounded to 4 decimals, ties of its exact decimal value to even: what
-/// `format!("{value:.4}")` shows, as a number. NaN and infinities stay.
+/// Rounds `value` to 4 decimals, half to even on its exact value, as `format!("{value:.4}")` does. NaN and infinities
+/// are unchanged.
 #[must_use]
 #[inline]
 pub fn round4(value: f64) -> f64 {
@@ -25,7 +25,7 @@ pub fn round4(value: f64) -> f64 {
     }
 }
 
-/// The same in exact arithmetic, for the few values that are close to a tie, or large.
+/// Rounds in exact arithmetic: the slow path for values that are close to a tie, or large.
 #[cold]
 fn exactly(value: f64) -> f64 {
     let magnitude = value.abs();

@@ -1,4 +1,4 @@
-//! A request's way from its question to its lease, and a transfer's way to its last attempt.
+//! The request state machine, from the routing call through the lease to the last transfer attempt.
 //!
 //! ```text
 //! Route ──▶ ASKING ──granted──▶ LEASED ──TransferStart──▶ MOVING ──delivered──▶ CLOSED
@@ -25,14 +25,14 @@ use crate::model::{
 
 /// The longest transfer budget that a request may ask for, in milliseconds.
 const MAX_BUDGET_MS: u64 = 3_600_000;
-/// Callers that may wait for the same request.
+/// Maximum number of callers waiting for the same request.
 const MAX_WAITERS: usize = 64;
 
-/// The requests and what numbers them.
+/// The request table and the counter of lease requests.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub(super) struct Routes {
     pub(super) requests: Requests,
-    /// The number of the next ask.
+    /// The number of the most recent lease request.
     pub(super) next_ask: u64,
 }
 
@@ -49,12 +49,12 @@ impl Routes {
     }
 }
 
-/// What a caller asks for.
+/// A routing call with its options.
 pub(super) struct Question {
     pub(super) request: RouteRequest,
     pub(super) traceparent: Option<Arc<str>>,
     pub(super) costs: Costs,
-    /// Where nothing is admissible the least bad is taken, whatever the class says.
+    /// Use the least bad candidate if none is admissible, whatever the class specifies.
     pub(super) in_any_case: bool,
 }
 
@@ -75,7 +75,7 @@ impl Policy {
         }
     }
 
-    /// The same request id again gets the same answer, or waits for it, while that answer holds something.
+    /// Handles a repeated request id idempotently: returns the same decision, or waits for it.
     fn ask_again(&mut self, key: u64, id: &RequestId, repeated: bool, out: &mut Vec<Output>) {
         let mut result = None;
         self.routes.requests.amend(id, |entry| {
@@ -169,7 +169,7 @@ impl Policy {
         Ok(())
     }
 
-    /// One decision on `candidates`, and the path that it chose.
+    /// Makes one decision on `candidates`. Returns its record and the paths whose hosts to ask for a lease.
     pub(super) fn decide(
         &mut self,
         now: Now,
@@ -240,7 +240,8 @@ impl Policy {
         (record, asked)
     }
 
-    /// A path on which a transfer failed is tried by one at a time until one of its size has worked.
+    /// Allows one request at a time on a path where a transfer failed, until one of that size succeeds (a half-open
+    /// circuit breaker).
     fn on_trial(&self, candidate: &Candidate) -> Option<Verdict> {
         if self.settings.profile == Profile::Reference || candidate.health.failed_bytes == 0 {
             return None;
@@ -249,7 +250,7 @@ impl Policy {
         self.routes.requests.uses(path).then(|| Verdict::compared(Reason::RejectedCapacity, 1.0, 1.0))
     }
 
-    /// A decision without a lease: the outcome says so, and the request is closed.
+    /// Emits a decision that has no lease, and closes the request.
     pub(super) fn settle(
         &mut self,
         now: Now,
@@ -285,8 +286,8 @@ impl Policy {
         }
     }
 
-    /// A lease that nobody was told of is handed back at once. Where the request was asked for again, its lease
-    /// is that caller's; so is a later lease of a request of the same name.
+    /// Releases a lease at once if no caller received it. It is kept if a repeated request received it, and so is a
+    /// later lease under the same request id.
     pub(super) fn unheard(&mut self, now: Now, lease: &LeaseId, out: &mut Vec<Output>) {
         let Some(id) = self.routes.requests.of_lease(lease) else { return };
         let mut is_nobodys = false;
@@ -304,7 +305,7 @@ impl Policy {
         self.end(now, id, Ended::Cancelled, out)
     }
 
-    /// Ends a request at its caller's word; true if there was anything to end.
+    /// Ends a request on the caller's behalf. Returns true if there was anything to end.
     fn end(&mut self, now: Now, id: &RequestId, how: Ended, out: &mut Vec<Output>) -> bool {
         let Some(entry) = self.routes.requests.get(id) else { return false };
         match &entry.stage {
@@ -318,7 +319,7 @@ impl Policy {
                 });
                 true
             }
-            // What was delivered belongs to the decode engine; its holder may still end it.
+            // A delivered lease belongs to the decode engine, but its holder may still release it.
             Stage::Closed(Ended::Delivered) if how == Ended::Released => self.drop_lease(now, id, how, out),
             Stage::Closed(_) => false,
             Stage::Asking(_) | Stage::Leased { .. } => self.drop_lease(now, id, how, out),
@@ -377,7 +378,7 @@ impl Policy {
         self.routes.requests.make_room(now.mono, usize::MAX);
     }
 
-    /// A decode host is gone: its leases are void, its transfers fail, its asks stay unanswered.
+    /// Handles the loss of a decode host: voids its leases, and fails its transfers and pending lease requests.
     pub(super) fn void_leases(&mut self, now: Now, node: &NodeName, generation: Generation, out: &mut Vec<Output>) {
         let granted_by = |lease: &Lease| lease.id.node == *node && lease.id.generation <= generation;
         let mut unanswered = Vec::new();
@@ -418,7 +419,7 @@ impl Policy {
         entry.bars = Vec::new();
         entry.costs = Costs::default();
         if how != Ended::Delivered {
-            // Nobody is given it again, and it is most of what a request takes.
+            // The record is never returned again, and accounts for most of an entry's memory.
             entry.answer = None;
         }
         self.routes.requests.put(id, entry, now.mono.plus_ms(self.settings.request_ttl_ms));

@@ -1,18 +1,18 @@
-//! What differs between profiles in a decision: a profile is one value of `Rules`. How leases are asked
-//! for and transfers tried differs too, and is said where it is done (`asking`, `routes`, `transfers`).
+//! The decision rules that differ between profiles; each profile is one value of `Rules`. Differences in lease requests
+//! and transfer attempts are in `asking`, `routes` and `transfers`.
 
 use super::candidate::{Candidate, Load, Verdict};
 use super::demand::Demand;
 use crate::health::{Thresholds, bandwidth_state};
 use crate::model::{Evidence, PathState, Profile, Reason};
 
-/// The reference refuses a candidate above this PRS.
+/// The reference profile refuses a candidate above this PRS.
 pub const PRS_LIMIT: f64 = 0.75;
 /// Work is ranked headroom first up to this effective criticality.
 pub const HEADROOM_FIRST_UP_TO: f64 = 0.35;
-/// The reference ranks health first from this effective criticality on.
+/// The reference profile ranks health first from this effective criticality on.
 pub const HEALTH_FIRST_FROM: f64 = 0.75;
-/// The mesh profile ranks GFS in bands of this width: less is noise of the measurement.
+/// The mesh profile ranks GFS in bands of this width; smaller differences are measurement noise.
 pub const GFS_BAND: f64 = 0.05;
 /// The mesh profile ranks utilization in bands of this width.
 pub const UTILIZATION_BAND: f64 = 0.125;
@@ -24,15 +24,15 @@ pub(super) struct Rules<'a> {
     pub(super) prs_limit: f64,
     /// From this effective criticality on work is ranked health first.
     pub(super) health_first_from: f64,
-    /// What the prototype does not know; absent in the reference profile.
+    /// The mesh profile's additional rules; `None` in the reference profile.
     pub(super) live: Option<LiveRules<'a>>,
 }
 
-/// What the mesh profile adds.
+/// The rules that only the mesh profile has.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct LiveRules<'a> {
     thresholds: &'a Thresholds,
-    /// The oldest that a sample may be, in whole milliseconds.
+    /// Maximum age of a fresh sample, in whole milliseconds.
     fresh_ms: u64,
 }
 
@@ -50,8 +50,8 @@ impl<'a> Rules<'a> {
 }
 
 impl LiveRules<'_> {
-    /// Why nobody can vouch for a candidate, if so. An operator's word needs no samples; another
-    /// observer's is as fresh as its record.
+    /// Returns a refusal if the candidate is unproven or stale. An override needs no samples, and another observer's
+    /// report is valid as long as its record.
     #[inline]
     pub(super) fn unknown(&self, candidate: &Candidate) -> Option<Verdict> {
         if candidate.overridden {
@@ -60,7 +60,7 @@ impl LiveRules<'_> {
         self.doubt(candidate.evidence, candidate.health_age_ms, candidate.health.sample_count)
     }
 
-    /// The same of a path with so many samples, whose newest is so many milliseconds old.
+    /// Like `unknown`, given a path's sample count and the age of its newest sample.
     #[inline]
     pub(super) fn doubt(&self, evidence: Evidence, age_ms: Option<u64>, samples: u32) -> Option<Verdict> {
         if evidence == Evidence::Observed {
@@ -74,18 +74,18 @@ impl LiveRules<'_> {
         })
     }
 
-    /// Whether nobody can vouch for any of `candidates` that this request may use: then what is
-    /// unknown says something of the telemetry, and nothing of the paths.
+    /// Whether every candidate that this request may use is unproven or stale. That indicates a telemetry outage, not
+    /// bad paths.
     pub(super) fn blackout(&self, candidates: &[Candidate]) -> bool {
         !candidates.iter().any(|candidate| candidate.barred.is_none() && self.unknown(candidate).is_none())
     }
 
-    /// The largest effective criticality that goes on in a blackout.
+    /// The highest effective criticality admitted during a blackout.
     pub(super) fn blackout_criticality(&self) -> f64 {
         self.thresholds.blackout_criticality
     }
 
-    /// Whether work so tolerant goes on in a blackout.
+    /// Whether the class is admitted during a blackout.
     pub(super) fn bears_blackout(&self, demand: &Demand) -> bool {
         demand.effective_criticality <= self.blackout_criticality()
     }
@@ -102,7 +102,7 @@ impl LiveRules<'_> {
         Some((state, below))
     }
 
-    /// A candidate's load as far as it ranks: below the limit health and quote decide.
+    /// Returns the utilization band used for ranking. It is 0 below `load_ranks_from`, where health and quotes decide.
     #[inline(always)]
     pub(super) fn ranked_load(&self, load: &Load) -> f64 {
         if load.utilization < self.thresholds.load_ranks_from {
@@ -112,7 +112,7 @@ impl LiveRules<'_> {
         }
     }
 
-    /// How far a host's token time is above its pool's median: 0 as usual, 1 slow, 2 very slow.
+    /// Grades a host's token time against its pool's median: 0 normal, 1 slow, 2 very slow.
     pub(super) fn slowness(&self, token_time_ratio: Option<f64>) -> f64 {
         match token_time_ratio {
             Some(ratio) if ratio >= self.thresholds.token_time_restricted => 2.0,
@@ -122,12 +122,12 @@ impl LiveRules<'_> {
     }
 }
 
-/// `value` cut down to whole bands of `width`, in multiples that four decimals can say.
+/// Rounds `value` down to a multiple of `width`, to four decimals.
 #[inline]
 pub(super) fn banded(value: f64, width: f64) -> f64 {
-    // Half a millionth lifts what rounding has put just below a whole band.
+    // The epsilon corrects values that floating-point error puts just below a band.
     let bands = value / width + 5e-7;
-    // Most paths are sound, and most hosts are not crowded.
+    // Fast path: most paths are healthy, and most hosts are lightly loaded.
     if (0.0..1.0).contains(&bands) { 0.0 } else { super::round4(libm::floor(bands) * width) }
 }
 

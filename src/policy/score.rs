@@ -1,4 +1,4 @@
-//! Propagation risk and failure amplification.
+//! Computes each candidate's Propagation Risk Score (PRS) and Failure Amplification Estimate (FAE).
 
 use super::alternates::Alternates;
 use super::candidate::Load;
@@ -6,9 +6,9 @@ use super::demand::Demand;
 use super::rules::Rules;
 use crate::health::Thresholds;
 
-/// How much of a candidate's load counts as depended on even when it is idle.
+/// The dependence term of PRS for an idle candidate.
 pub const DEPENDENCE_FLOOR: f64 = 0.25;
-/// Below this GFS nothing is failing that could be amplified.
+/// Below this GFS, FAE is 0.
 pub const FAE_GFS_FLOOR: f64 = 0.01;
 /// The smallest GFS that a loss is divided by.
 pub const FAE_GFS_DIVISOR: f64 = 0.05;
@@ -16,7 +16,7 @@ pub const FAE_GFS_DIVISOR: f64 = 0.05;
 pub const LOSS_PER_UTILIZATION: f64 = 0.25;
 /// How much worse a loss is without any alternate.
 pub const SOLE_ROUTE_SCARCITY: f64 = 2.5;
-/// How much worse a loss is with one alternate; shared among more.
+/// Extra loss with one alternate; divided by the number of alternates.
 pub const ALTERNATE_SCARCITY: f64 = 0.5;
 /// How much worse a loss is on a release path.
 pub const RELEASE_FACTOR: f64 = 2.0;
@@ -35,8 +35,8 @@ pub fn prs(effective_criticality: f64, severity: f64, load: &Load, alternates: &
 
 /// Failure Amplification Estimate in [0, `fae_max`].
 ///
-/// The reference says what would be lost per unit of visible fault, so it shrinks as the fault
-/// grows. The mesh profile says what is lost: it never shrinks with GFS, load or scarcity.
+/// The reference profile gives the loss per unit of visible fault, which shrinks as the fault grows. The mesh profile
+/// gives the loss itself, which never shrinks with GFS, load or scarcity.
 #[must_use]
 #[inline]
 pub(super) fn fae(
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sole_route_is_wholly_exposed_and_depended_on() {
+    fn sole_route_has_full_exposure_and_dependence() {
         let alone = Alternates { total: 3, available: 0 };
         assert_eq!(prs(0.7, 0.2, &load(0), &alone), 0.7 * 0.2);
         let one_more = Alternates { total: 3, available: 1 };

@@ -1,4 +1,4 @@
-//! The order among the admissible.
+//! Ranks the admissible candidates of a decision, by lexicographic comparison of a vector of keys.
 
 use std::cmp::Ordering;
 
@@ -13,29 +13,28 @@ use super::rules::{GFS_BAND, HEADROOM_FIRST_UP_TO, Rules, UTILIZATION_BAND, band
 use super::tie;
 use crate::model::{PathState, Profile, coded};
 
-/// The number that breaks ties is a hash of 32 bits, and the order of backends above it.
+/// The tie-break key is the backend order times this, plus a 32-bit hash.
 const TIES: f64 = 4_294_967_296.0;
 
-/// The most numbers that a rank has.
+/// Maximum number of keys in a rank.
 pub const MAX_VECTOR: usize = 7;
 
 coded!(
-    /// What counts first when admissible candidates are ranked.
+    /// The order of the keys by which admissible candidates are ranked.
     SelectionPolicy {
         /// Tolerant work: spare the healthy paths, then take the emptiest.
         HeadroomFirst = "headroom_first",
         /// Critical work: the healthiest path, then the emptiest.
         HealthFirst = "health_first",
-        /// The rest: not where it is crowded, then the healthier.
+        /// Other work: hosts below their soft limit first, then the healthier path.
         Balanced = "balanced",
     }
 );
 
 coded!(
-    /// What an admissible candidate was worse in than the chosen one: the first number in which
-    /// their ranks differ.
+    /// The reason that an admissible candidate lost to the chosen one: the first key in which their ranks differ.
     Skipped {
-        /// It is healthy, and the work can do without.
+        /// Its path is healthy, and the class tolerates a degraded one.
         HealthySpared = "healthy_spared",
         /// It is soft saturated.
         SoftSaturated = "soft_saturated",
@@ -47,17 +46,17 @@ coded!(
         HigherGfs = "higher_gfs",
         /// Fewer sessions remain.
         FewerRemaining = "fewer_remaining",
-        /// It was refused, its bytes would be late, or its engine is slow or silent: it is taken only for want of better.
+        /// It is a last resort: it was readmitted, its transfer would be late, or its engine is slow or silent.
         LastResort = "last_resort",
-        /// Its tokens take longer than is usual in its pool.
+        /// Its token time is well above its pool's median.
         SlowerTokens = "slower_tokens",
-        /// Its host granted a lease too, and its quote promised a later end; or the gateway's cost is higher there.
+        /// Its host also granted a lease, but quoted a later completion; or the gateway's cost is higher there.
         SlowerQuote = "slower_quote",
-        /// Nothing: the hash that breaks ties put it behind.
+        /// It tied, and lost on the tie-break hash.
         TieHash = "tie_hash",
-        /// Nothing: it only comes later in the list.
+        /// It tied, and comes later in the list.
         LaterInList = "later_in_list",
-        /// Nothing, but its backend comes later in the configuration of the source's rails.
+        /// It tied, and its backend comes later in the source's rail configuration.
         LaterBackend = "later_backend",
     }
 );
@@ -73,7 +72,7 @@ impl SelectionPolicy {
         }
     }
 
-    /// What each number of this policy's ranks compares under `profile`, most important first.
+    /// Returns the meaning of each key of this policy's ranks under `profile`, most significant first.
     #[must_use]
     pub fn keys(self, profile: Profile) -> &'static [Skipped] {
         use Skipped::{
@@ -103,29 +102,27 @@ impl SelectionPolicy {
     }
 }
 
-/// A candidate's place in the order: the smaller vector is the better one. Ranks of one decision
-/// are of one policy.
+/// A candidate's rank; the smaller vector is better. All ranks of one decision use the same policy.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Rank {
-    /// What the numbers mean.
+    /// The policy, which defines the order of the keys.
     pub policy: SelectionPolicy,
-    /// By whose rules.
+    /// The profile, which defines the set of keys.
     pub profile: Profile,
-    /// It is taken for want of better, since it was refused, its bytes would be late, or its engine is slow or has
-    /// fallen silent: behind whatever is not.
+    /// Ranks behind all others, because it was readmitted, its transfer would be late, or its engine is slow or silent.
     pub last_resort: bool,
-    /// The numbers.
+    /// The keys.
     pub vector: SelectionVector,
-    /// Why it is a last resort, where that is for its bytes.
+    /// Set if it is a last resort because its transfer would be late.
     pub(super) late: Option<Late>,
 }
 
 impl Rank {
     /// The rank of an admissible candidate; `tie` breaks ties where the profile breaks them so.
-    // Made where it stays: as a call it is made elsewhere and copied twice.
+    // Inlined so that it is built in place; a call would copy it twice.
     #[inline(always)]
     pub(super) fn of(policy: SelectionPolicy, rules: &Rules<'_>, candidate: &Candidate, load: &Load, tie: u64) -> Self {
-        // Before all else, so that no number has to be saved across the call.
+        // Hash first, so that no value is spilled around the call.
         let hash = if rules.live.is_some() { tie::of_target(tie, &candidate.target) } else { 0 };
         // Severities have two decimals: there is nothing to round.
         let state = candidate.health.state;
@@ -147,7 +144,7 @@ impl Rank {
             }
             Some(live) => {
                 let utilization = match policy {
-                    // To spare headroom is what this policy is for, however much there is.
+                    // This policy exists to preserve headroom, so utilization counts at any level.
                     SelectionPolicy::HeadroomFirst => banded(load.utilization, UTILIZATION_BAND),
                     SelectionPolicy::HealthFirst | SelectionPolicy::Balanced => live.ranked_load(load),
                 };
@@ -166,7 +163,7 @@ impl Rank {
         Self { policy, profile, last_resort, vector: SelectionVector { values, len }, late: None }
     }
 
-    /// What this rank is worse in than `chosen`.
+    /// Returns the first key in which this rank is worse than `chosen`.
     #[must_use]
     #[inline]
     pub fn behind(&self, chosen: &Self) -> Skipped {
@@ -177,7 +174,7 @@ impl Rank {
             return Skipped::LaterInList;
         };
         match self.policy.keys(self.profile).get(at) {
-            // Most are of the first backend, which one comparison tells.
+            // Fast path: most candidates use the first backend.
             Some(Skipped::TieHash) if mine >= TIES && (mine / TIES) as u32 > (theirs / TIES) as u32 => {
                 Skipped::LaterBackend
             }
@@ -185,17 +182,17 @@ impl Rank {
         }
     }
 
-    /// Whether only the tie tells this rank from `other`: both are as good, as far as is known.
+    /// Whether this rank equals `other` except for the tie-break.
     pub(super) fn ties_with(&self, other: &Self) -> bool {
         self.last_resort == other.last_resort && matches!(self.behind(other), Skipped::TieHash | Skipped::LaterInList)
     }
 
-    /// The same as if its path's GFS were 0.
+    /// Returns this rank as if the path's GFS were 0.
     pub(super) fn without_gfs(self) -> Self {
         self.without(&[Skipped::HigherGfs])
     }
 
-    /// The same as if its host were idle.
+    /// Returns this rank as if the host were idle.
     pub(super) fn without_load(self) -> Self {
         self.without(&[Skipped::SoftSaturated, Skipped::HigherUtilization])
     }
@@ -219,13 +216,13 @@ impl Rank {
     }
 }
 
-/// Where two ranks' numbers differ first, and what each has there.
+/// Returns the index of the first differing key, and both values.
 #[inline]
 fn first_difference(left: &[f64; MAX_VECTOR], right: &[f64; MAX_VECTOR]) -> Option<(usize, f64, f64)> {
     (0..MAX_VECTOR).find_map(|at| Some((at, *left.get(at)?, *right.get(at)?)).filter(|(_, left, right)| left != right))
 }
 
-/// Compares number by number.
+/// Compares lexicographically.
 pub(super) fn lexical<const N: usize>(left: &[f64; N], right: &[f64; N]) -> Ordering {
     for (left, right) in left.iter().zip(right) {
         if left != right {
@@ -235,7 +232,7 @@ pub(super) fn lexical<const N: usize>(left: &[f64; N], right: &[f64; N]) -> Orde
     Ordering::Equal
 }
 
-/// At most [`MAX_VECTOR`] numbers, without a heap.
+/// Up to [`MAX_VECTOR`] keys, stored inline.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct SelectionVector {
     values: [f64; MAX_VECTOR],
@@ -245,7 +242,7 @@ pub struct SelectionVector {
 impl SelectionVector {
     pub(super) const EMPTY: Self = Self { values: [0.0; MAX_VECTOR], len: 0 };
 
-    /// The numbers.
+    /// Returns the keys.
     #[must_use]
     pub fn as_slice(&self) -> &[f64] {
         self.values.get(..usize::from(self.len)).unwrap_or(&self.values)

@@ -1,6 +1,6 @@
-//! A slow engine against an unsteady path, for work that is served in any case.
+//! Prefers a jittery path to a slow engine, for classes that accept the least bad candidate.
 //!
-//! Jitter costs a request milliseconds, once. An engine at half its pace costs it seconds, token by token.
+//! Jitter costs a request milliseconds, once. An engine at half speed costs it seconds over all its tokens.
 
 use super::assessment::Assessment;
 use super::candidate::Candidate;
@@ -8,13 +8,13 @@ use super::exclude::least_bad;
 use super::rules::LiveRules;
 use crate::model::Reason;
 
-/// Whether its engine's tokens take far longer than is usual in its pool.
+/// Whether the candidate's token time is well above its pool's median.
 pub(super) fn is_slow(live: &LiveRules<'_>, candidate: &Candidate) -> bool {
     live.slowness(candidate.token_time_ratio) > 0.0
 }
 
-/// A candidate to take before the `chosen` one, if that has a slow engine: one that is admissible, or else the least
-/// bad of those whose paths are known to carry, at their usual bandwidth.
+/// If `chosen` has a slow engine, returns a candidate to prefer: an admissible one, or else the least bad of those
+/// whose paths are proven, usable and at normal bandwidth.
 pub(super) fn way_around(
     live: &LiveRules<'_>,
     tie: u64,

@@ -211,7 +211,7 @@ fn gives_up(out: &[Output], lease: &LeaseId) -> bool {
 }
 
 #[test]
-fn a_granted_lease_makes_the_decision_the_answer() {
+fn decision_is_returned_once_the_lease_is_granted() {
     let mut desk = Desk::new();
     let (record, lease) = desk.leased("a");
     assert_eq!(record.outcome, Outcome::Admitted);
@@ -221,7 +221,7 @@ fn a_granted_lease_makes_the_decision_the_answer() {
 }
 
 #[test]
-fn the_same_request_again_gets_the_same_answer_and_another_body_is_refused() {
+fn repeated_request_is_idempotent_and_a_different_body_is_rejected() {
     let mut desk = Desk::new();
     let asked = desk.route(1, "a", request("batch"));
     assert_eq!(desk.route(2, "a", request("batch")), [], "waits for the first");
@@ -267,7 +267,7 @@ fn hosts_are_asked_for_a_bounded_number_of_rounds() {
 }
 
 #[test]
-fn a_silent_host_is_passed_over_and_its_late_grant_is_given_back() {
+fn host_that_times_out_is_skipped_and_its_late_grant_is_abandoned() {
     let mut desk = Desk::new();
     let first = desk.route(1, "a", request("batch"));
     assert_eq!(desk.policy.deadline(), Some(desk.now.mono.plus_ms(250)));
@@ -280,7 +280,7 @@ fn a_silent_host_is_passed_over_and_its_late_grant_is_given_back() {
 }
 
 #[test]
-fn unanswered_asks_count_as_sessions() {
+fn pending_lease_requests_count_as_sessions() {
     let mut desk = Desk::with(settings(), &["d0"]);
     desk.load("d0", 1, 2, 7);
     desk.route(1, "a", request("batch"));
@@ -290,7 +290,7 @@ fn unanswered_asks_count_as_sessions() {
 }
 
 #[test]
-fn older_words_on_headroom_do_not_replace_newer_ones() {
+fn older_load_reports_do_not_replace_newer_ones() {
     let mut desk = Desk::with(settings(), &["d0"]);
     desk.load("d0", 1, 9, 8);
     desk.load("d0", 1, 3, 0);
@@ -300,7 +300,7 @@ fn older_words_on_headroom_do_not_replace_newer_ones() {
 }
 
 #[test]
-fn among_equals_the_backend_that_is_configured_first_is_taken_and_another_one_when_it_is_not_as_good() {
+fn first_configured_backend_wins_ties_but_not_against_a_better_path() {
     let rails = |backends: [BackendKind; 2]| {
         let names = backends.into_iter().zip(["r1", "r2"]);
         names.map(|(backend, name)| RailRecord { name: name.parse().unwrap(), backend, ..rail() }).collect()
@@ -310,7 +310,7 @@ fn among_equals_the_backend_that_is_configured_first_is_taken_and_another_one_wh
         let settings = Settings { profile: Profile::Mesh, max_requests: 64, ..settings() };
         let mut desk = Desk { policy: Policy::new(5, own, settings), now: Now { mono: Mono(1), wall_ms: 1_000 } };
         for host in ["d0", "d1"] {
-            // What a peer prefers says nothing of what this host does.
+            // A peer's order of backends does not affect this host's.
             desk.peer_with(host, 1, rails([BackendKind::Mock, BackendKind::Nixl]));
         }
         let seen = |desk: &mut Desk, backend: BackendKind, gfs: f64| {
@@ -354,7 +354,7 @@ fn a_jittery_path_keeps_batch_and_loses_interactive_and_release() {
 }
 
 #[test]
-fn a_dry_run_asks_nobody_and_is_not_remembered() {
+fn a_dry_run_requests_no_lease_and_is_not_stored() {
     let mut desk = Desk::new();
     let out = desk.route(1, "a", RouteRequest { dry_run: true, ..request("batch") });
     assert!(ask_of(&out).is_none());
@@ -363,7 +363,7 @@ fn a_dry_run_asks_nobody_and_is_not_remembered() {
 }
 
 #[test]
-fn what_a_host_cannot_serve_is_refused_with_its_reason() {
+fn host_that_cannot_serve_a_request_is_refused_with_the_reason() {
     let mut desk = Desk::with(settings(), &["d0"]);
     let code = |desk: &mut Desk, request: RouteRequest| {
         let out = desk.route(1, "x", RouteRequest { dry_run: true, ..request });
@@ -393,7 +393,7 @@ fn what_a_host_cannot_serve_is_refused_with_its_reason() {
 }
 
 #[test]
-fn bad_questions_are_answered_with_what_is_allowed() {
+fn invalid_requests_report_the_allowed_values() {
     let mut desk = Desk::new();
     let mut ask = |request: RouteRequest| answer(&desk.route(1, "x", request), 1).unwrap_err().to_string();
     assert!(ask(request("nope")).contains("batch, interactive, release"));
@@ -407,7 +407,7 @@ fn bad_questions_are_answered_with_what_is_allowed() {
 }
 
 #[test]
-fn requests_that_hold_something_are_never_forgotten_for_new_ones() {
+fn open_requests_are_never_evicted() {
     let mut desk = Desk::new();
     let held: Vec<_> = ["a", "b", "c", "d"].map(|id| desk.leased(id)).into();
     let out = desk.route(1, "e", request("batch"));
@@ -434,7 +434,7 @@ fn every_decision_has_a_number_of_its_own() {
 }
 
 #[test]
-fn a_cancelled_request_frees_what_it_holds_and_stops_what_it_moves() {
+fn cancel_releases_the_lease_and_stops_the_transfer() {
     let mut desk = Desk::new();
     let cancel =
         |desk: &mut Desk, id: &str| desk.step(Input::Cancel { key: 7, request_id: RequestId::new(id).unwrap() });
@@ -471,7 +471,7 @@ fn a_dead_host_voids_its_leases_and_fails_its_asks_and_transfers() {
 }
 
 #[test]
-fn a_restarted_host_is_used_again_and_nothing_old_is_believed() {
+fn a_restarted_host_is_used_again_and_its_old_records_are_ignored() {
     let mut desk = Desk::with(settings(), &["d0"]);
     desk.report("d0", PathState::QuarantineCandidate, 0.9, 20.0);
     desk.peer("d0", 2);
@@ -481,7 +481,7 @@ fn a_restarted_host_is_used_again_and_nothing_old_is_believed() {
 }
 
 #[test]
-fn the_same_tape_gives_the_same_decisions_from_any_snapshot() {
+fn the_same_inputs_give_the_same_decisions_from_any_snapshot() {
     let mut desk = Desk::new();
     let mut tape = Vec::new();
     let mut snapshots = Vec::new();
@@ -528,7 +528,7 @@ fn the_same_tape_gives_the_same_decisions_from_any_snapshot() {
 }
 
 #[test]
-fn a_request_that_is_to_be_served_in_any_case_takes_the_least_bad_path_whatever_its_class_says() {
+fn serve_takes_the_least_bad_path_for_any_class() {
     let mut desk = Desk::with(Settings { profile: Profile::Mesh, ..settings() }, &["d0", "d1"]);
     for (host, gfs) in [("d0", 0.6), ("d1", 0.5)] {
         desk.report(host, PathState::DegradedRestricted, gfs, 9.0);

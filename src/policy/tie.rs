@@ -1,7 +1,6 @@
-//! Ties fall by a hash, so that many prefill hosts that know the same do not all take the same
-//! decode host: FNV-1a over the names, then the finalizer of SplitMix64, which spreads neighbouring
-//! sums. Both are public algorithms, and fixed here for good: a replay must break ties as the
-//! recorded run did.
+//! The tie-break hash, which keeps prefill hosts with the same view from all choosing the same decode host: FNV-1a over
+//! the names, then the SplitMix64 finalizer. It must never change, because a replay has to break ties as the recorded
+//! run did.
 
 use super::candidate::Target;
 use crate::model::{NodeName, PathId, RequestId};
@@ -9,13 +8,13 @@ use crate::model::{NodeName, PathId, RequestId};
 const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 
-/// What a node brings to the ties of one request.
+/// Returns the tie-break seed for one request on one node.
 pub(super) fn of_request(seed: u64, node: &NodeName, request: &RequestId) -> u64 {
     let hash = feed(FNV_OFFSET ^ spread(seed), node.as_str().as_bytes());
     feed(hash, request.as_str().as_bytes())
 }
 
-/// Where `target` stands among equals, for whoever brings `tie`.
+/// Returns the tie-break key of `target` under the seed `tie`.
 pub(super) fn of_target(tie: u64, target: &Target) -> u32 {
     let mut hash = feed(FNV_OFFSET ^ tie, target.pool.as_str().as_bytes());
     if let Some(node) = &target.node {
@@ -28,7 +27,7 @@ pub(super) fn of_target(tie: u64, target: &Target) -> u32 {
     (spread(hash) >> 32) as u32
 }
 
-/// Where a path stands among all that a host could probe, for a host of this seed.
+/// Returns a path's position in the probe order of a host with this seed.
 pub(crate) fn of_path(seed: u64, path: &PathId) -> u64 {
     let mut hash = FNV_OFFSET ^ spread(seed);
     for name in [path.source.as_str(), path.destination.as_str(), path.rail.as_str(), path.backend.as_str()] {
@@ -41,7 +40,7 @@ pub(crate) fn of_path(seed: u64, path: &PathId) -> u64 {
 #[inline]
 fn feed(mut hash: u64, mut bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);
-    // Names are short: a loop over single bytes takes as many instructions as their hash.
+    // Unrolled: names are short, and a bytewise loop would cost as much as the hashing.
     while let [a, b, c, d, rest @ ..] = bytes {
         (hash, bytes) = (step(step(step(step(hash, a), b), c), d), rest);
     }
@@ -69,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn equals_are_taken_evenly_by_many_nodes_and_requests() {
+    fn ties_spread_evenly_over_nodes_and_requests() {
         let hosts: Vec<Target> = (0..8).map(|index| target(&format!("d{index}"))).collect();
         let mut taken = [0_u32; 8];
         for node in 0..16 {
@@ -85,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_fixed_for_good() {
+    fn the_hash_is_pinned() {
         let node = NodeName::new("p0").unwrap();
         let tie = of_request(1, &node, &RequestId::new("r0").unwrap());
         assert_eq!((tie, of_target(tie, &target("d0"))), (7_053_758_304_347_549_544, 3_009_371_273));

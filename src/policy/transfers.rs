@@ -1,5 +1,5 @@
-//! A transfer's way from its lease to its last attempt: what [`routes`](super::routes) leads to once
-//! the caller wants its bytes moved.
+//! Plans the attempts of a transfer, with their deadlines and retries, once [`routes`](super::routes) has obtained a
+//! lease and the caller starts the transfer.
 
 use std::sync::Arc;
 
@@ -12,13 +12,13 @@ use crate::model::{Lease, LeaseId, Mover, PathId, PathSpec, Profile, RequestId};
 /// A transfer that has not reported this long after its budget is given up, in milliseconds.
 const REPORT_GRACE_MS: u64 = 5_000;
 
-/// On a path on which a transfer failed, the next has this many times its predicted time, and at
-/// least so many milliseconds: enough if the path is well again, and short if it is not.
+/// After a failed transfer on a path, the next one's deadline is this multiple of its predicted time, and at least
+/// `TRIAL_DEADLINE_MS`: enough if the path has recovered, and short if it has not.
 const TRIAL_DEADLINE_FACTOR: f64 = 4.0;
 const TRIAL_DEADLINE_MS: u64 = 250;
 
-/// A lease is kept for this long beyond the deadline of its transfer, in milliseconds: the receiver's
-/// grace, and the way of its last word.
+/// A lease outlasts its transfer's deadline by this many milliseconds, to cover the receiver's grace period and its
+/// final message.
 const RENEW_SLACK_MS: u64 = 1_000;
 
 impl Policy {
@@ -37,7 +37,7 @@ impl Policy {
                 entry.budget_until = Some(now.mono.plus_ms(budget_ms));
                 self.start(now, key, id, entry, lease, path, out);
             }
-            // The check has seen to it that it is leased.
+            // Unreachable: `check_start` has verified that the request is leased.
             stage @ (Stage::Asking(_) | Stage::Moving { .. } | Stage::Closed(_)) => {
                 entry.stage = stage;
                 self.routes.requests.put(&id, entry, now.mono);
@@ -85,7 +85,7 @@ impl Policy {
         let left_ms = until.ms_since(now.mono);
         let decision = entry.last.clone();
         let (Some(decision), 1..) = (decision, left_ms) else {
-            // What is left is no time to move anything in: it would only make the path look slow.
+            // No time is left, and an attempt would only make the path look slow.
             out.push(Output::GiveUp(lease.id));
             let problem = TransferProblem::Exhausted("the transfer budget is spent".to_owned());
             out.push(Output::Plan { key, result: Err(problem) });
@@ -100,7 +100,7 @@ impl Policy {
             // The conversion saturates; a deadline is at least the trial's shortest.
             deadline_ms = deadline_ms.min(((predicted_ms * TRIAL_DEADLINE_FACTOR) as u64).max(TRIAL_DEADLINE_MS));
         }
-        // A lease that ends first would take the transfer with it.
+        // Renew the lease if it would expire before the transfer's deadline.
         let renewed_ms = deadline_ms.saturating_add(RENEW_SLACK_MS);
         if entry.lease_until.is_none_or(|until| until < now.mono.plus_ms(renewed_ms)) {
             entry.lease_until = Some(now.mono.plus_ms(renewed_ms));
@@ -112,7 +112,7 @@ impl Policy {
         self.routes.requests.put(&id, entry, until.plus_ms(REPORT_GRACE_MS));
     }
 
-    /// The budget lasts longer by what a source was waited for, and with it the lease.
+    /// Extends the budget and the lease by the time spent waiting for the source.
     pub(super) fn transfer_waited(&mut self, now: Now, lease: &LeaseId, ms: u64, out: &mut Vec<Output>) {
         let Some((id, mut entry, _)) = self.take_moving(lease) else { return };
         let until = entry.budget_until.unwrap_or(now.mono).plus_ms(ms);
@@ -137,7 +137,7 @@ impl Policy {
             out.push(Output::Plan { key, result: Err(TransferProblem::Unknown(lease.clone())) });
             return;
         };
-        // Its bytes may have landed after all, and only the answer was lost.
+        // The bytes may have arrived after all, with only the response lost.
         out.push(Output::GiveUp(lease.clone()));
         entry.bars.push(Bar::failed(path, entry.attempt, self.settings.transfer_attempts, detail));
         let spent = entry.budget_until.is_none_or(|until| until <= now.mono);

@@ -1,9 +1,7 @@
-//! The view: one merged table of what is known of every path and every decode host, which is the
-//! value that a decision reads.
+//! The view: the merged table of paths and decode hosts from which each decision takes its candidates.
 //!
-//! Own evidence comes first, another observer's fills in where own is missing. A host's headroom is
-//! its newest word, by the host's own count, whether it came by gossip or with a lease's quote,
-//! plus this node's own asks that it has not answered yet.
+//! This node's own samples take precedence, and other observers' reports fill the gaps. A host's headroom is its report
+//! with the highest revision, from gossip or a lease quote, plus this node's pending lease requests to it.
 
 mod peer;
 mod said;
@@ -26,14 +24,14 @@ pub(super) use peer::Demand;
 use peer::{Load, Peer};
 use said::Said;
 
-/// Hosts of a pool that must say their token time for its median to mean anything.
+/// Minimum number of hosts that must report a token time for a pool to have a median.
 const MEDIAN_HOSTS: usize = 2;
-/// Below this share of its bandwidth a path's prediction says only that it is very slow.
+/// Lower bound of the bandwidth ratio used in predictions.
 const MIN_BANDWIDTH_LEFT: f64 = 0.01;
 
 type Observed = BTreeMap<(NodeName, u16), Vec<ObservedPath>>;
 
-/// What this node is to its peers; fixed for one life.
+/// This node's identity and rails; fixed for one incarnation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Own {
     /// This node.
@@ -42,36 +40,36 @@ pub struct Own {
     pub rails: Vec<RailRecord>,
     /// The model that it serves.
     pub model: Option<ModelName>,
-    /// Nodes of unequal tags never pair.
+    /// The compatibility tag. Nodes with different tags never pair.
     pub compat: Option<ModelName>,
 }
 
-/// The merged table. What is not skipped stands in journals ([`Policy`](super::Policy)).
+/// The merged table. Fields that serde does not skip are journaled (see [`Policy`](super::Policy)).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct View {
     /// This node.
     own: Own,
-    /// Paths kept at most.
+    /// Maximum number of paths tracked.
     max_paths: usize,
-    /// The hosts that are alive, as they describe themselves.
+    /// The live hosts and their records.
     peers: BTreeMap<NodeName, Peer>,
     /// The paths from this node, in order of first appearance.
     rows: Vec<Row>,
-    /// Where each path is among them.
+    /// The index of each path in `rows`.
     #[serde(skip)]
     index: BTreeMap<PathId, usize>,
-    /// What each observer says of paths that are not healthy, by the number of its chunk.
+    /// Each observer's reports of unhealthy paths, by chunk number.
     observed: Observed,
-    /// Who says of which paths that they are degraded.
+    /// Cached blame data, derived from the degraded paths.
     #[serde(skip)]
     said: Said,
-    /// How many hosts send, and how many receive.
+    /// The numbers of sending and of receiving hosts.
     #[serde(skip)]
     witnesses: (usize, usize),
-    /// The median token time of each pool of which enough hosts say theirs.
+    /// The median token time of each pool in which enough hosts report one.
     #[serde(skip)]
     token_medians: BTreeMap<PoolName, f64>,
-    /// They are to be taken anew.
+    /// The medians must be recomputed.
     #[serde(skip)]
     medians_are_old: bool,
     /// Paths that were left out because the table was full.
@@ -81,13 +79,13 @@ pub struct View {
 /// One path from this node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Row {
-    /// The path and where it leads.
+    /// The path, followed by its destination.
     spec: PathSpec,
     target: Arc<Target>,
-    /// What is known of it, and whose word that is.
+    /// The path's health, followed by the origin of that data.
     health: PathHealth,
     evidence: Evidence,
-    /// When the newest sample was taken, where this node took it.
+    /// The time of the newest sample, if this node took it.
     heard: Option<Now>,
 }
 
@@ -96,18 +94,18 @@ struct Row {
 pub struct ViewedPath {
     /// The path.
     pub spec: PathSpec,
-    /// Where it leads.
+    /// The path's destination.
     pub target: Arc<Target>,
-    /// What is known of it.
+    /// The path's health.
     pub health: PathHealth,
-    /// Whose samples they are.
+    /// The origin of the samples.
     pub evidence: Evidence,
-    /// How old the newest word is, in milliseconds.
+    /// Age of the newest sample, in milliseconds.
     pub age_ms: Option<u64>,
 }
 
 impl View {
-    /// An empty view of a node; of more than `max_paths` paths the later ones are left out.
+    /// Creates an empty view. Paths beyond `max_paths` are dropped.
     #[must_use]
     pub fn new(own: Own, max_paths: usize) -> Self {
         Self {
@@ -125,22 +123,21 @@ impl View {
         }
     }
 
-    /// With all that follows from what a journal has of it.
+    /// Rebuilds the derived fields after deserialisation.
     pub(super) fn restored(mut self) -> Self {
         self.reindex();
         self.peers_changed();
         self
     }
 
-    /// A node lives and describes itself. This one too: no path of its own leads to it, but others'
-    /// do.
+    /// Adds or updates a live node. That includes this node, which is a destination for other nodes' paths.
     pub fn peer(&mut self, generation: Generation, record: &NodeRecord) {
         if let Some(peer) = self.peers.get_mut(&record.node) {
             if generation < peer.generation {
                 return;
             }
             if generation > peer.generation {
-                // Nothing that an earlier life said is believed of this one.
+                // Discard all state from the earlier incarnation.
                 peer.load = None;
                 peer.host = HostRecord::default();
                 peer.unanswered = 0;
@@ -161,7 +158,7 @@ impl View {
         self.peers_changed();
     }
 
-    /// A peer is gone, unless it lives again meanwhile. True if it was known.
+    /// Removes a peer, unless a newer incarnation is known. Returns true if it was removed.
     pub fn peer_gone(&mut self, node: &NodeName, generation: Generation) -> bool {
         if self.peers.get(node).is_none_or(|peer| peer.generation > generation) {
             return false;
@@ -174,7 +171,7 @@ impl View {
         true
     }
 
-    /// A host's headroom, by gossip.
+    /// Updates a host's headroom from gossip.
     pub fn load(&mut self, now: Now, node: &NodeName, generation: Generation, record: LoadRecord) {
         if let Some(peer) = self.peers.get_mut(node)
             && peer.generation == generation
@@ -185,14 +182,14 @@ impl View {
         }
     }
 
-    /// What a host says beyond that.
+    /// Updates a host's status other than its headroom.
     pub fn host(&mut self, node: &NodeName, generation: Generation, record: HostRecord) {
         if let Some(peer) = self.peers.get_mut(node).filter(|peer| peer.generation == generation) {
             peer.host = record;
         }
     }
 
-    /// A host's headroom, with the answer to an ask.
+    /// Updates a host's headroom from the quote in a lease response.
     pub fn quoted(&mut self, now: Now, node: &NodeName, quote: Quote) {
         let Some(peer) = self.peers.get_mut(node) else { return };
         peer.silence = None;
@@ -213,7 +210,7 @@ impl View {
         }
     }
 
-    /// This node asked a host; `answered` takes it back.
+    /// Counts a lease request in flight to a host, until `answered` is called.
     pub(super) fn asked(&mut self, node: &NodeName) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.unanswered = peer.unanswered.saturating_add(1);
@@ -226,26 +223,26 @@ impl View {
         }
     }
 
-    /// Nobody waits for an answer any more.
+    /// Resets the counts of lease requests in flight.
     pub(super) fn forget_asks(&mut self) {
         self.peers.values_mut().for_each(|peer| peer.unanswered = 0);
     }
 
-    /// A host let an ask go unanswered: it is not asked for a while, longer each time.
+    /// Starts or extends a host's backoff after a lease timeout.
     pub(super) fn silent(&mut self, now: Now, node: &NodeName, mover: Mover) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.silent(now, mover);
         }
     }
 
-    /// This node's own health report of one of its paths.
+    /// Updates one of this node's paths from its own health report.
     pub fn report(&mut self, now: Now, report: &PathReport) {
         if let Some(row) = self.index.get(&report.path).and_then(|&at| self.rows.get_mut(at)) {
             let says = |health: &PathHealth| (health.state, is_narrow(health));
             let changed = (row.evidence, says(&row.health)) != (Evidence::Own, says(&report.health));
             row.health = report.health;
             row.evidence = Evidence::Own;
-            // Its age then, and what has passed since, is its age at a decision.
+            // Backdate the sample, so that a decision sees its true age.
             let taken = Mono(now.mono.0.saturating_sub(report.age_ms.saturating_mul(1_000_000)));
             row.heard = Some(Now { mono: taken, ..now });
             if changed {
@@ -254,7 +251,7 @@ impl View {
         }
     }
 
-    /// An observer's paths that are not healthy.
+    /// Stores one chunk of an observer's unhealthy paths.
     pub fn observed(&mut self, observer: &NodeName, record: &PathsRecord) {
         let key = (observer.clone(), record.chunk);
         let before = match record.paths.is_empty() {
@@ -279,8 +276,8 @@ impl View {
         self.index.get(path).and_then(|&at| self.rows.get(at)).map(|row| &row.spec)
     }
 
-    /// How long `bytes` would take on one of this node's paths, in milliseconds, with what its host
-    /// says is on the way to it already. A quote counts the lease that it comes with.
+    /// Predicts the transfer time of `bytes` on one of this node's paths, in milliseconds, including the host's other
+    /// inbound bytes. A quote already includes its own lease.
     pub(super) fn predict(&self, path: &PathId, bytes: u64, quote: Option<&Quote>) -> Option<f64> {
         let row = self.index.get(path).and_then(|&at| self.rows.get(at))?;
         let all_bytes = match quote {
@@ -293,8 +290,8 @@ impl View {
         Some(predicted_ms(&row.spec, &row.health, all_bytes))
     }
 
-    /// Bytes of the largest transfer that failed on a path while nothing of that size has worked
-    /// since; 0 if there is none.
+    /// Returns the size in bytes of the largest failed transfer on a path, until one of that size succeeds; otherwise
+    /// 0.
     pub(super) fn failed_bytes(&self, path: &PathId) -> u64 {
         self.index.get(path).and_then(|&at| self.rows.get(at)).map_or(0, |row| row.health.failed_bytes)
     }
@@ -305,7 +302,7 @@ impl View {
         self.refused_paths
     }
 
-    /// How many paths there are from this node.
+    /// Returns the number of paths from this node.
     #[must_use]
     pub fn path_count(&self) -> usize {
         self.rows.len()
@@ -329,8 +326,7 @@ impl View {
         })
     }
 
-    /// What each sender that is alive says of its paths to `node`: the worst GFS, 0 if it does not
-    /// complain.
+    /// Returns each live sender's worst GFS for its paths to `node`, or 0 if it reports none as unhealthy.
     #[must_use]
     pub fn observers_of(&self, node: &NodeName) -> Vec<f64> {
         let says = |observer: &NodeName| {
@@ -342,7 +338,7 @@ impl View {
         self.peers.values().filter(|peer| peer.record.sends()).map(|peer| says(&peer.record.node)).collect()
     }
 
-    /// The hosts on which, as senders, the degradation of a path is placed.
+    /// Returns the senders that are blamed for a degraded path.
     #[must_use]
     pub fn blamed_sources(&self) -> Vec<NodeName> {
         let (sources, destinations) = self.witnesses;
@@ -359,14 +355,14 @@ impl View {
         found
     }
 
-    /// The candidates of another source, from what this node knows: observers' words, and health
-    /// taken for granted where nobody complains. None if the source is not known.
+    /// Returns the candidates of another source, from observers' reports; unreported paths are assumed healthy. Returns
+    /// `None` if the source is unknown.
     pub(super) fn candidates_of(&self, now: Now, source: &NodeName, demand: Demand<'_>) -> Option<Vec<Candidate>> {
         let rails = &self.peers.get(source)?.record.rails;
         let (mut found, observed) = (Vec::new(), worst(&self.observed, source));
         for peer in self.peers.values().filter(|peer| peer.record.has_role(Role::Decode)) {
             for spec in paths_between(source, rails, &peer.record).into_iter().take(self.max_paths - found.len()) {
-                // A source says which of its paths are not healthy: its silence says that one is.
+                // A source reports only its unhealthy paths.
                 let health = observed.get(&spec.id).copied().unwrap_or(PathHealth::UNKNOWN);
                 let Some(target) = target(&spec, &peer.record) else { continue };
                 found.push(self.candidate(now, &demand, peer, &spec, &target, health, Evidence::Observed, None));
@@ -415,7 +411,7 @@ impl View {
         u16::try_from(first.unwrap_or_default()).unwrap_or(u16::MAX)
     }
 
-    /// Whose fault it is that a path is in this state, where that can be said.
+    /// Returns the component to blame for a path's state, if that can be determined.
     #[must_use]
     pub fn blame(&self, path: &PathId, state: PathState) -> Option<Blame> {
         let ((complaints, narrow), (sources, destinations)) = (self.said(), self.witnesses);
@@ -441,7 +437,7 @@ impl View {
         self.said.forget();
     }
 
-    /// Takes the median token time of every pool anew, if anything has changed since.
+    /// Recomputes each pool's median token time if anything has changed.
     pub(super) fn take_medians(&mut self) {
         if std::mem::take(&mut self.medians_are_old) {
             self.token_medians = self.medians();
@@ -466,7 +462,7 @@ impl View {
         }
         let median = |(pool, mut times): (&PoolName, Vec<f64>)| {
             times.sort_by(f64::total_cmp);
-            // Of two the faster: what it can do, the other could.
+            // With two hosts use the faster, since the other should be able to match it.
             let middle = if times.len() == 2 { 0 } else { times.len() / 2 };
             let median = times.get(middle).copied().filter(|_| times.len() >= MEDIAN_HOSTS)?;
             Some((pool.clone(), median))
@@ -515,7 +511,7 @@ impl View {
         self.index = self.rows.iter().enumerate().map(|(at, row)| (row.spec.id.clone(), at)).collect();
     }
 
-    /// Others' words count where this node has none of its own.
+    /// Uses other observers' reports for paths on which this node has no samples.
     fn fill_from_observers(&mut self) {
         let observed = worst(&self.observed, &self.own.node);
         for row in self.rows.iter_mut().filter(|row| row.evidence != Evidence::Own) {
@@ -527,7 +523,7 @@ impl View {
     }
 }
 
-/// The worst that any observer says of each path from `source`, of equals the last.
+/// Returns the worst report on each path from `source`; the last one wins a tie.
 fn worst<'a>(observed: &'a Observed, source: &NodeName) -> BTreeMap<&'a PathId, PathHealth> {
     let mut worst = BTreeMap::new();
     for seen in observed.values().flatten().filter(|seen| seen.path.source == *source) {
@@ -539,14 +535,13 @@ fn worst<'a>(observed: &'a Observed, source: &NodeName) -> BTreeMap<&'a PathId, 
     worst
 }
 
-/// How long `bytes` take on a path, in milliseconds: its latency, and their time on what is left of
-/// its bandwidth.
+/// Predicts the transfer time of `bytes` in milliseconds: p99 latency plus the time at the path's remaining bandwidth.
 fn predicted_ms(spec: &PathSpec, health: &PathHealth, bytes: u64) -> f64 {
     let left = health.bandwidth_ratio.unwrap_or(1.0).clamp(MIN_BANDWIDTH_LEFT, 1.0);
     health.p99_latency_ms + bytes as f64 * 8.0 / (spec.bandwidth_gbps * left * 1e6)
 }
 
-/// Where a path leads, if its host decodes for a pool at all.
+/// Returns the path's target, or `None` if its host has no pool.
 fn target(spec: &PathSpec, record: &NodeRecord) -> Option<Arc<Target>> {
     Some(Arc::new(Target { pool: record.pool.clone()?, node: Some(record.node.clone()), path: Some(spec.id.clone()) }))
 }

@@ -37,7 +37,7 @@ fn without_candidates_nothing_is_admissible() {
 }
 
 #[test]
-fn each_rule_refuses_with_the_numbers_that_it_compared() {
+fn each_refusal_reports_observed_value_and_limit() {
     use PathState::{DegradedRestricted, DegradedUsable, Healthy, QuarantineCandidate, Quarantined, Restored};
     let slow = |p99_latency_ms| {
         let base = candidate("a", Healthy, 0.1, 0);
@@ -73,7 +73,7 @@ fn each_rule_refuses_with_the_numbers_that_it_compared() {
 }
 
 #[test]
-fn a_barred_candidate_is_refused_as_barred_and_is_nobodys_alternate() {
+fn barred_candidate_is_refused_and_is_not_an_alternate() {
     let barred = Verdict::compared(Reason::RejectedLeaseRefused, 0.0, 1.0);
     let mut candidates =
         [candidate("a", PathState::Healthy, 0.0, 0), candidate("b", PathState::DegradedUsable, 0.3, 0)];
@@ -88,7 +88,7 @@ fn a_barred_candidate_is_refused_as_barred_and_is_nobodys_alternate() {
 }
 
 #[test]
-fn each_class_ranks_by_what_counts_first_for_it() {
+fn each_class_ranks_by_its_own_first_key() {
     let candidates = [
         candidate("healthy", PathState::Healthy, 0.05, 1),
         candidate("degraded", PathState::DegradedUsable, 0.25, 2),
@@ -105,7 +105,7 @@ fn each_class_ranks_by_what_counts_first_for_it() {
 }
 
 #[test]
-fn equals_are_taken_in_their_order() {
+fn ties_go_to_the_first_candidate() {
     let candidates = [candidate("a", PathState::Healthy, 0.100_01, 0), candidate("b", PathState::Healthy, 0.1, 0)];
     let decision = decide_for("release", &candidates);
     assert_eq!(decision.choice, Choice { outcome: Outcome::Admitted, chosen: Some(0) });
@@ -126,7 +126,7 @@ fn any_candidate() -> impl Strategy<Value = Candidate> {
 
 proptest! {
     #[test]
-    fn whoever_walks_down_the_ranking_barring_each_choice_meets_every_admissible_candidate_once(
+    fn barring_each_choice_in_turn_visits_every_admissible_candidate_once(
         mut candidates in prop::collection::vec(any_candidate(), 0..12),
         class in prop::sample::select(vec!["batch", "interactive", "release"]),
     ) {

@@ -1,5 +1,5 @@
-//! A record as JSON, for a third of what serde_json takes: that looks for characters to escape in each of a candidate's
-//! fifty names, and in words that have none. The bytes are the same.
+//! Serialises a record to the same bytes as serde_json, in a third of the time. It skips the escape scan of each
+//! candidate's fifty field names, and of values that never need escaping.
 
 use serde::Serialize;
 
@@ -7,13 +7,13 @@ use super::{CandidateRecord, CapacityRecord, DecisionRecord, HealthRecord, Topol
 use crate::policy::decide::Target;
 use crate::policy::round::round4;
 
-/// Bytes of a record without its candidates, about.
+/// Approximate size of a record without its candidates.
 const RECORD_BYTES: usize = 1_024;
-/// Bytes that each candidate adds, about.
+/// Approximate size of each candidate.
 const CANDIDATE_BYTES: usize = 896;
 
 impl DecisionRecord {
-    /// What `serde_json::to_vec` gives.
+    /// Returns the same bytes as `serde_json::to_vec`.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
         let mut json = Json(Vec::with_capacity(RECORD_BYTES + CANDIDATE_BYTES * self.candidates.len()));
@@ -27,7 +27,7 @@ impl DecisionRecord {
         json.0
     }
 
-    /// The same with an empty list of candidates.
+    /// Returns a copy with an empty list of candidates.
     #[must_use]
     pub fn without_candidates(&self) -> Self {
         Self {
@@ -47,7 +47,7 @@ impl DecisionRecord {
     }
 }
 
-/// Each method writes what stands `before` a value, and then the value.
+/// A JSON buffer. Each method writes the literal text `before`, and then a value.
 struct Json(Vec<u8>);
 
 impl Json {
@@ -119,7 +119,7 @@ impl Json {
             .put("}")
     }
 
-    /// A code, or a name whose letters need no escape.
+    /// Writes a code or name that needs no escaping.
     #[inline]
     fn word(&mut self, before: &str, word: Option<&str>) -> &mut Self {
         match word {
@@ -128,7 +128,7 @@ impl Json {
         }
     }
 
-    /// One that is often 0.
+    /// Writes a number, with a fast path for 0.
     #[inline]
     fn number(&mut self, before: &str, number: f64) -> &mut Self {
         if number.to_bits() == 0 { self.put(before).put("0.0") } else { self.any(before, &number) }
@@ -136,7 +136,7 @@ impl Json {
 
     #[inline]
     fn any(&mut self, before: &str, value: &impl Serialize) -> &mut Self {
-        // Memory takes whatever is written, and a record has no map whose keys could be refused.
+        // Cannot fail: the writer is a `Vec`, and a record has no map keys that JSON would reject.
         let _ = serde_json::to_writer(&mut self.put(before).0, value);
         self
     }

@@ -1,4 +1,4 @@
-//! A path as one line of text, which is how people name it.
+//! Serialises an optional path id as `source>destination/rail/backend`.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

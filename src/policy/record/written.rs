@@ -1,5 +1,5 @@
-//! A candidate's record as it is written: flat, its numbers rounded where people read them. Tapes
-//! and snapshots keep every number as it was computed.
+//! The serialised form of a candidate's record: flat, with scores rounded in human-readable formats. Input logs and
+//! snapshots keep full precision.
 
 use std::borrow::Cow;
 use std::sync::Arc;

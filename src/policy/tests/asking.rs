@@ -1,5 +1,4 @@
-//! Asking two hosts at once, silent hosts, trials, modes and overrides: the mesh profile's ways of a
-//! request.
+//! Tests of the mesh profile: concurrent lease requests, backoff, trial transfers, modes and overrides.
 
 use super::*;
 use crate::model::{Blame, Mode, ObservedPath, OnNoAdmissible, PathsRecord, Workload};
@@ -88,7 +87,7 @@ fn equal_quotes_keep_the_better_ranked_host_whoever_answers_first() {
 }
 
 #[test]
-fn a_second_host_has_little_time_to_offer_better_and_its_late_grant_is_given_up() {
+fn second_offer_times_out_quickly_and_its_late_grant_is_abandoned() {
     let mut desk = desk(&["d0", "d1"]);
     let asked = asks(&desk.route(1, "a", request("interactive")));
     desk.pass(30);
@@ -99,7 +98,7 @@ fn a_second_host_has_little_time_to_offer_better_and_its_late_grant_is_given_up(
     assert_eq!(chosen(&answer(&out, 1).unwrap()), Some(asked[1].0.as_str()));
     let late = desk.answer_ask(&asked[0].0, &asked[0].1, 100);
     assert!(gives_up(&late, &lease_of(&asked[0].0, &asked[0].1)), "{late:?}");
-    // Being slower than an offer is no silence: both are asked again.
+    // Being slower than another offer causes no backoff: both are asked again.
     assert_eq!(asks(&desk.route(2, "b", request("interactive"))).len(), 2);
 }
 
@@ -128,7 +127,7 @@ fn only_a_host_that_is_as_good_is_asked_beside_the_chosen_one() {
 }
 
 #[test]
-fn cancelling_while_one_offer_waits_hands_it_back_and_the_other_is_given_up() {
+fn cancel_releases_the_waiting_offer_and_abandons_the_other() {
     let mut desk = desk(&["d0", "d1"]);
     let asked = asks(&desk.route(1, "a", request("interactive")));
     desk.answer_ask(&asked[0].0, &asked[0].1, 100);
@@ -151,7 +150,7 @@ fn an_offer_whose_host_dies_is_void_and_the_other_host_still_counts() {
 }
 
 #[test]
-fn a_host_that_does_not_answer_is_not_asked_for_a_while_longer_each_time() {
+fn unresponsive_host_gets_exponential_backoff() {
     let mut desk = desk(&["d0"]);
     for hold_ms in [1_000, 2_000, 4_000] {
         desk.healthy("d0");
@@ -173,7 +172,7 @@ fn a_host_that_does_not_answer_is_not_asked_for_a_while_longer_each_time() {
 }
 
 #[test]
-fn behind_a_gateway_requests_that_time_out_together_count_as_one_silence() {
+fn behind_a_gateway_concurrent_timeouts_count_once_for_backoff() {
     let mut desk = desk(&["d0"]);
     desk.step(Input::Configure(Box::new(Settings { mover: Mover::Engine, ..desk.policy.settings().clone() })));
     for key in 0..4 {
@@ -187,7 +186,7 @@ fn behind_a_gateway_requests_that_time_out_together_count_as_one_silence() {
 }
 
 #[test]
-fn a_path_on_which_a_transfer_failed_is_tried_by_one_at_a_time_with_a_short_deadline() {
+fn failed_path_allows_one_trial_at_a_time_with_a_short_deadline() {
     let mut desk = desk(&["d0"]);
     let health = PathHealth {
         state: PathState::Restored,
@@ -208,7 +207,7 @@ fn a_path_on_which_a_transfer_failed_is_tried_by_one_at_a_time_with_a_short_dead
 }
 
 #[test]
-fn a_transfer_that_starts_late_asks_for_its_lease_to_live_longer() {
+fn a_transfer_that_starts_late_renews_its_lease() {
     let mut desk = desk(&["d0"]);
     let renews = |out: &[Output]| {
         out.iter().find_map(|output| match output {
@@ -249,7 +248,7 @@ fn an_observed_class_is_decided_and_recorded_but_never_leased() {
 }
 
 #[test]
-fn an_operators_word_replaces_the_measured_state_until_its_time_is_over() {
+fn override_replaces_the_measured_state_until_it_expires() {
     let mut desk = desk(&["d0", "d1"]);
     let say =
         |target: &str, state| Override { target: target.parse().unwrap(), state, reason: "maintenance".to_owned() };
@@ -278,7 +277,7 @@ fn an_operators_word_replaces_the_measured_state_until_its_time_is_over() {
 }
 
 #[test]
-fn blame_is_placed_by_what_other_observers_say() {
+fn blame_uses_other_observers_reports() {
     let mut desk = desk(&["d0", "d1", "d2"]);
     for (source, generation) in [("p1", 1), ("p2", 1)] {
         let record = NodeRecord {
@@ -331,7 +330,7 @@ fn a_hosts_token_time_is_compared_with_its_pools_median() {
 }
 
 #[test]
-fn a_grant_of_something_else_is_no_grant_and_none_lasts_longer_than_was_asked() {
+fn mismatched_grant_is_rejected_and_ttl_is_capped() {
     let granted = |asked: &(NodeName, LeaseAsk), change: &dyn Fn(&mut Lease)| {
         let (node, ask) = asked;
         let id = lease_of(node, ask);
@@ -359,7 +358,7 @@ fn a_grant_of_something_else_is_no_grant_and_none_lasts_longer_than_was_asked() 
 }
 
 #[test]
-fn a_path_on_trial_is_taken_while_its_hosts_offer_waits_for_a_better_one() {
+fn path_on_trial_counts_as_in_use_while_its_offer_is_pending() {
     let mut desk = desk(&["d0", "d1"]);
     for host in ["d0", "d1"] {
         let health = PathHealth { failed_bytes: 100, sample_count: 10, p99_latency_ms: 3.0, ..PathHealth::UNKNOWN };
@@ -379,7 +378,7 @@ fn a_path_on_trial_is_taken_while_its_hosts_offer_waits_for_a_better_one() {
 }
 
 #[test]
-fn no_more_hosts_are_asked_at_once_than_may_be_asked_at_all() {
+fn concurrent_lease_requests_respect_lease_rounds() {
     let mut desk = Desk::with(Settings { lease_rounds: 3, ..mesh() }, &["d0", "d1", "d2", "d3"]);
     ["d0", "d1", "d2", "d3"].iter().for_each(|host| desk.healthy(host));
     let asked = asks(&desk.route(1, "a", request("batch")));
@@ -408,7 +407,7 @@ fn a_pools_median_follows_the_hosts_that_are_left() {
 }
 
 #[test]
-fn of_two_engines_behind_sound_paths_the_one_with_less_to_do_is_kept() {
+fn less_loaded_engine_wins_between_healthy_paths() {
     for (engines, kept) in [
         ([(5, Some(20.0)), (2, Some(20.0))], 1),
         ([(3, Some(20.0)), (2, Some(35.0))], 0),

@@ -1,4 +1,5 @@
-//! What keeps requests from waiting: old words on headroom, narrow neighbours, and who else is asked.
+//! Tests of the rules that avoid delays: stale capacity reports, narrow neighbouring paths, and the second lease
+//! request.
 
 use super::asking::{asks, desk};
 use super::*;
@@ -14,7 +15,7 @@ fn serve(desk: &mut Desk, id: &str) -> Vec<Output> {
 }
 
 #[test]
-fn a_host_that_said_long_ago_that_it_is_full_is_asked_and_has_the_last_word() {
+fn host_with_a_stale_full_report_is_asked_for_a_lease() {
     for full in [load_record(2, 8), LoadRecord { kv_bytes_free: 0, ..load_record(2, 0) }] {
         let mut desk = desk(&["d0"]);
         desk.step(Input::Load { node: name("d0"), generation: 1, record: full });
@@ -34,7 +35,7 @@ fn a_host_that_said_long_ago_that_it_is_full_is_asked_and_has_the_last_word() {
 }
 
 #[test]
-fn no_full_host_is_asked_while_a_degraded_one_has_room() {
+fn no_full_host_is_asked_while_a_degraded_one_has_capacity() {
     let mut desk = desk(&["room", "full"]);
     desk.report("room", PathState::DegradedRestricted, 0.5, 0.1);
     desk.load("full", 1, 2, 8);
@@ -67,7 +68,7 @@ fn a_second_host_is_asked_that_is_as_bad_as_the_least_bad() {
 }
 
 #[test]
-fn a_host_that_two_others_find_narrow_is_taken_last_though_the_own_path_seems_well() {
+fn host_that_two_observers_find_narrow_ranks_last_despite_a_healthy_path() {
     let mut desk = desk(&["d0", "d1"]);
     desk.load("d1", 1, 2, 4);
     let [one, two] = ["p1", "p2"].map(|source| {

@@ -1,4 +1,4 @@
-//! A request's name that is used again, and callers that are gone before their answer.
+//! Tests of reused request ids, and of callers that go away before the response.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn unheard(desk: &mut Desk, lease: &LeaseId) -> Vec<Output> {
 }
 
 #[test]
-fn a_name_whose_earlier_answer_holds_nothing_any_more_is_decided_anew_whatever_is_asked() {
+fn request_id_can_be_reused_once_its_lease_has_ended() {
     let mut desk = Desk::new();
     let asked = desk.route(1, "refused", request("batch"));
     let asked = desk.refuse(&asked);
@@ -29,7 +29,7 @@ fn a_name_whose_earlier_answer_holds_nothing_any_more_is_decided_anew_whatever_i
 }
 
 #[test]
-fn a_request_that_is_over_keeps_no_record_and_counts_on_no_path() {
+fn closed_request_keeps_no_record_and_uses_no_path() {
     let mut desk = Desk::with(settings(), &["d0"]);
     let counts = |desk: &Desk| (desk.policy.leases_held(), desk.policy.paths_in_use().map(|(_, n)| n).sum::<u32>());
     let (record, lease) = desk.leased("a");
@@ -40,7 +40,7 @@ fn a_request_that_is_over_keeps_no_record_and_counts_on_no_path() {
 }
 
 #[test]
-fn a_lease_that_nobody_heard_of_goes_back_at_once() {
+fn lease_that_no_caller_received_is_released_at_once() {
     let mut desk = Desk::new();
     let (_, lease) = desk.leased("a");
     assert!(gives_back(&unheard(&mut desk, &lease), &lease));
@@ -53,7 +53,7 @@ fn a_lease_that_nobody_heard_of_goes_back_at_once() {
 }
 
 #[test]
-fn a_lease_that_somebody_else_heard_of_or_uses_stays() {
+fn lease_that_another_caller_received_or_uses_is_kept() {
     let mut desk = Desk::new();
     let (first, lease) = desk.leased("a");
     assert_eq!(answer(&desk.route(2, "a", request("batch")), 2).unwrap(), first);
@@ -66,7 +66,7 @@ fn a_lease_that_somebody_else_heard_of_or_uses_stays() {
 }
 
 #[test]
-fn a_host_whose_engine_has_fallen_silent_is_taken_for_want_of_better() {
+fn host_with_a_silent_engine_is_a_last_resort() {
     for profile in [Profile::Mesh, Profile::Reference] {
         let mut desk = Desk::with(Settings { profile, ..settings() }, &["d0", "d1"]);
         for host in ["d0", "d1"] {

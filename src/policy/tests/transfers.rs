@@ -28,7 +28,7 @@ fn an_expired_lease_cannot_be_used() {
 }
 
 #[test]
-fn a_failed_attempt_goes_on_elsewhere_within_the_budget_and_the_records_are_linked() {
+fn failed_attempt_is_retried_elsewhere_with_linked_records() {
     let mut desk = Desk::new();
     let (record, lease) = desk.leased("a");
     desk.step(Input::TransferStart { key: 2, lease: lease.clone(), bytes: 100 });
@@ -49,7 +49,7 @@ fn a_failed_attempt_goes_on_elsewhere_within_the_budget_and_the_records_are_link
 }
 
 #[test]
-fn what_a_source_is_waited_for_is_not_taken_from_the_budget_and_the_lease_lives_on() {
+fn waiting_for_the_source_extends_the_budget_and_the_lease() {
     let mut desk = Desk::new();
     let (_, lease) = desk.leased("a");
     let waited = |ms| Input::TransferWaited { lease: lease.clone(), ms };
@@ -91,7 +91,7 @@ fn a_second_attempt_is_stopped_by_the_name_of_its_transfer() {
 }
 
 #[test]
-fn a_lease_that_comes_after_the_budget_is_given_up_and_tried_on_nothing() {
+fn lease_granted_after_the_budget_is_abandoned_unused() {
     let mut desk = Desk::new();
     let (_, first) = desk.leased("a");
     desk.step(Input::TransferStart { key: 2, lease: first.clone(), bytes: 100 });

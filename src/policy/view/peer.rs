@@ -1,4 +1,4 @@
-//! A decode host as its peers know it: what it says of itself, its headroom, and whether it answers.
+//! The view's entry for one peer: its records, its headroom, and the backoff after lease timeouts.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,11 @@ use crate::core::{Mono, Now};
 use crate::model::{Capacity, Generation, HostRecord, LoadRecord, ModelName, Mover, NodeName, NodeRecord, Reason};
 use crate::policy::decide::Verdict;
 
-/// How long a host that let an ask go unanswered is not asked again, in milliseconds; doubles each
-/// time, up to the maximum.
+/// Initial backoff after a lease request times out, in milliseconds. It doubles each time, up to the maximum.
 const SILENCE_MS: u64 = 1_000;
 const MAX_SILENCE_MS: u64 = 30_000;
 
-/// What one request demands of a host, whatever its path.
+/// A request's requirements on a host, whatever the path.
 #[derive(Clone, Debug)]
 pub(in crate::policy) struct Demand<'a> {
     pub(in crate::policy) kv_bytes: u64,
@@ -29,37 +28,37 @@ impl<'a> Demand<'a> {
     }
 }
 
-/// A peer, as it describes itself.
+/// A live peer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Peer {
-    /// In which life.
+    /// The peer's incarnation.
     pub(super) generation: Generation,
     pub(super) record: NodeRecord,
-    /// Its headroom, once it has said something of it.
+    /// The peer's headroom, once it has reported any.
     pub(super) load: Option<Load>,
-    /// What it says beyond that.
+    /// The peer's other status.
     #[serde(default)]
     pub(super) host: HostRecord,
-    /// Asks of this node that the peer has not answered.
+    /// Number of this node's lease requests in flight to the peer.
     pub(super) unanswered: u32,
-    /// Set while it leaves asks unanswered.
+    /// The backoff state, set while lease requests time out.
     pub(super) silence: Option<Silence>,
 }
 
-/// A host that let asks go unanswered, one after the other.
+/// Backoff after consecutive lease timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Silence {
-    /// How many.
+    /// Number of consecutive timeouts.
     times: u32,
-    /// Until when it is not asked again.
+    /// The end of the backoff.
     until: Mono,
 }
 
-/// A host's newest word on its headroom.
+/// A host's newest headroom report.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Load {
     pub(super) record: LoadRecord,
-    /// When it was heard.
+    /// The time at which it was received.
     pub(super) heard: Now,
 }
 
@@ -68,7 +67,7 @@ impl Peer {
         Self { generation, record, load: None, host: HostRecord::default(), unanswered: 0, silence: None }
     }
 
-    /// It let an ask go unanswered: it is not asked for a while, longer each time.
+    /// Starts or extends the exponential backoff after a lease timeout.
     pub(super) fn silent(&mut self, now: Now, mover: Mover) {
         // A gateway asks for all choices of a request at once, and one stall makes them time out together.
         if mover == Mover::Engine && self.silence.is_some_and(|silence| silence.until > now.mono) {
@@ -90,7 +89,7 @@ impl Peer {
         }
     }
 
-    /// Why this host cannot serve a request whatever its path's health.
+    /// Returns a refusal if this host cannot serve the request, whatever its path's health.
     pub(super) fn bar(&self, now: Now, own: &Own, demand: &Demand<'_>) -> Option<Verdict> {
         let plain = |code| Some(Verdict { code, observed: None, limit: None });
         let record = &self.record;

@@ -1,5 +1,5 @@
-//! What follows from all that is said of degraded paths. It is worked out when a decision needs it: where a host is
-//! bad for everybody, everybody says so several times a second.
+//! Caches the blame data derived from all degraded paths. It is computed lazily, because a host that is bad for
+//! everyone causes reports from every observer several times a second.
 
 use std::sync::OnceLock;
 
@@ -11,7 +11,8 @@ use crate::policy::narrow::Narrow;
 pub(super) struct Said(OnceLock<(Complaints, Narrow)>);
 
 impl Said {
-    /// What follows from the `degraded` paths, which are the same since the last [`forget`](Self::forget).
+    /// Returns the blame data for the `degraded` paths, which must not have changed since the last
+    /// [`forget`](Self::forget).
     pub(super) fn of<'a, I>(&self, degraded: impl FnOnce() -> I) -> &(Complaints, Narrow)
     where
         I: Iterator<Item = (&'a PathId, &'a PathHealth)> + Clone,
@@ -27,7 +28,7 @@ impl Said {
     }
 }
 
-/// Whether it has been worked out is no difference between two views.
+/// A cache does not affect the equality of two views.
 impl PartialEq for Said {
     fn eq(&self, _: &Self) -> bool {
         true

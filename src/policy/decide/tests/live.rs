@@ -1,4 +1,4 @@
-//! Each rule of the mesh profile, by a decision that it alone changes.
+//! Tests each rule of the mesh profile with a decision that only that rule changes.
 
 use std::sync::Arc;
 
@@ -59,7 +59,7 @@ fn a_path_with_too_few_fresh_samples_is_unproven_never_healthy() {
 }
 
 #[test]
-fn a_path_whose_telemetry_went_silent_is_stale() {
+fn a_path_without_recent_samples_is_stale() {
     let known = candidate("b", Healthy, 0.0, 0);
     let at = |age| aged(candidate("a", Healthy, 0.0, 0), age);
     let stale = (Reason::RejectedStale, Some(5_001.0), Some(5_000.0));
@@ -79,7 +79,7 @@ fn a_total_blackout_does_not_stop_tolerant_traffic() {
     assert_eq!(interactive.choice.outcome, Outcome::NoAdmissiblePool);
     let codes: Vec<Reason> = interactive.assessments.iter().map(|found| found.verdict.code).collect();
     assert_eq!(codes, [Reason::RejectedStale, Reason::RejectedUnproven]);
-    // What was known to be bad before the lights went out stays refused.
+    // A path that was known to be bad before the blackout stays refused.
     let bad = [aged(candidate("a", Quarantined, 0.9, 0), 60_000), aged(candidate("b", Healthy, 0.0, 0), 60_000)];
     assert_eq!(in_mesh("batch", &bad).choice.chosen, Some(1));
 }
@@ -117,7 +117,7 @@ fn alternates_count_only_in_another_risk_group() {
     assert_eq!(available(&same_rack), [1, 1, 2]);
     let sole = in_mesh("batch", &same_rack[..2]);
     assert!(sole.assessments[0].alternates.sole_route(), "what fails together is no way out");
-    // Without a group a host fails alone, and all its paths with it.
+    // Without a risk group, a host and all its paths form one failure domain.
     let rails = [candidate("a", Healthy, 0.0, 0), candidate("a", Healthy, 0.0, 0), candidate("b", Healthy, 0.0, 0)];
     assert_eq!(available(&rails), [1, 1, 2]);
     let reference = decide_as(Profile::Reference, &workload("batch"), &same_rack);
@@ -125,7 +125,7 @@ fn alternates_count_only_in_another_risk_group() {
 }
 
 #[test]
-fn collapsed_bandwidth_is_named_where_it_alone_makes_the_state() {
+fn bandwidth_is_the_reason_if_it_alone_explains_the_state() {
     let at = |ratio, state| {
         let base = candidate("a", state, 0.05, 0);
         let slow = Candidate { health: PathHealth { bandwidth_ratio: Some(ratio), ..base.health }, ..base };
@@ -152,7 +152,7 @@ fn a_slow_decode_host_ranks_behind_its_pool() {
 }
 
 #[test]
-fn work_that_is_served_in_any_case_takes_an_unsteady_path_before_a_slow_engine() {
+fn least_bad_class_prefers_a_jittery_path_to_a_slow_engine() {
     let slow = Candidate { token_time_ratio: Some(3.0), ..candidate("slow", Healthy, 0.0, 0) };
     let served = Workload { on_no_admissible: OnNoAdmissible::LeastBad, ..workload("interactive") };
     let mut narrow = candidate("other", DegradedRestricted, 0.0, 0);
@@ -172,7 +172,7 @@ fn work_that_is_served_in_any_case_takes_an_unsteady_path_before_a_slow_engine()
 }
 
 #[test]
-fn session_load_ranks_in_bands_and_below_three_quarters_only_for_work_that_spares_headroom() {
+fn load_ranks_in_bands_and_below_75_percent_only_for_headroom_first() {
     let open = |name: &str, active| {
         let base = candidate(name, Healthy, 0.0, active);
         Candidate { capacity: Capacity { soft_fraction: 1.0, ..base.capacity }, ..base }
@@ -192,7 +192,7 @@ fn session_load_ranks_in_bands_and_below_three_quarters_only_for_work_that_spare
 }
 
 #[test]
-fn among_equals_each_request_takes_its_own_so_that_many_do_not_herd() {
+fn ties_are_spread_across_requests() {
     let candidates: Vec<Candidate> = (0..8).map(|at| candidate(&format!("d{at}"), Healthy, 0.0, at % 5)).collect();
     let mut taken = [0_u32; 8];
     let (thresholds, class) = (mesh(), workload("interactive"));
@@ -260,7 +260,7 @@ fn beyond_the_excluded_share_of_a_pool_candidates_are_ranked_not_refused() {
     assert_eq!(codes, [out, back, back, out]);
     assert_eq!(decide(&with(1.0), &pool).choice.outcome, Outcome::NoAdmissiblePool);
     assert_eq!(decide(&with(0.5), &pool[..1]).choice.outcome, Outcome::NoAdmissiblePool, "one may always be out");
-    // What is taken back ranks behind whatever was not refused, for every class and from every pool.
+    // A readmitted candidate ranks behind all that were never refused, in every class and pool.
     let spared = [pool[0].clone(), pool[1].clone(), pool[2].clone(), candidate("e", Healthy, 0.0, 6)];
     let other = Target { pool: "other".parse().unwrap(), node: Some("f".parse().unwrap()), path: None };
     let elsewhere = [
@@ -285,7 +285,7 @@ fn beyond_the_excluded_share_of_a_pool_candidates_are_ranked_not_refused() {
 }
 
 #[test]
-fn an_operators_word_is_the_state_and_needs_no_samples() {
+fn an_override_sets_the_state_and_needs_no_samples() {
     let said = |state| [Candidate { overridden: true, ..samples(candidate("a", state, 0.0, 0), 0) }];
     assert_eq!(verdict("release", &said(Healthy)).0, Reason::Admitted);
     assert_eq!(verdict("batch", &said(Quarantined)), (Reason::RejectedOverride, Some(1.0), Some(0.55)));
@@ -326,7 +326,7 @@ proptest! {
 }
 
 #[test]
-fn tolerant_work_seeks_out_a_degraded_path_unless_its_bytes_would_be_late_there() {
+fn tolerant_class_prefers_a_degraded_path_unless_the_transfer_would_be_late() {
     let chosen = |degraded_ms, healthy_ms, sessions| {
         let degraded = Candidate { predicted_ms: Some(degraded_ms), ..candidate("a", DegradedUsable, 0.2, 0) };
         let healthy = Candidate { predicted_ms: Some(healthy_ms), ..candidate("b", Healthy, 0.0, sessions) };
