@@ -1,11 +1,12 @@
-//! The health core: samples in, path states out.
+//! The health core: turns probe and transfer samples into path states. It runs off the request path, and its reports
+//! feed the policy core.
 //!
 //! ```text
 //! Sample ──▶ plausible? late? ──▶ size-free latency ──▶ profile's rules ──▶ state ──▶ PathReport
 //! ```
 //!
-//! The reference profile's rules are [`Track`], the mesh profile's [`MeshTrack`]; [`ProfileTrack`] is
-//! where they part.
+//! [`Track`] has the reference profile's rules and [`MeshTrack`] the mesh profile's; [`ProfileTrack`] dispatches
+//! between them.
 
 mod core;
 mod history;
@@ -34,29 +35,29 @@ pub use sample::{MAX_ELAPSED_MS, MIN_WIRE_MS, RAIL_QUEUE_BYTES};
 pub use score::Thresholds;
 pub use track::Track;
 
-/// Who took a sample.
+/// The source of a sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SampleKind {
-    /// A small probe of Seam's own.
+    /// A small probe sent by Seam.
     Probe,
     /// A transfer that Seam made.
     Transfer,
     /// An engine's report of a transfer that it made.
     Reported,
-    /// A large probe of Seam's own, on a schedule or as a canary.
+    /// A large probe sent by Seam, on a schedule or as a canary.
     Bulk,
 }
 
-/// How an attempt to use a path ended, as far as the path is to blame.
+/// The result of a probe or transfer, counting only failures caused by the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SampleOutcome {
-    /// It worked.
+    /// Success.
     Ok,
-    /// Nothing came back in time.
+    /// Timeout.
     Lost,
-    /// The path or its far end refused or broke.
+    /// The path or the peer refused or broke the connection.
     Failed,
 }
 
@@ -65,116 +66,114 @@ pub enum SampleOutcome {
 pub struct Sample {
     /// The path.
     pub path: PathId,
-    /// Who took it.
+    /// The source of the sample.
     pub kind: SampleKind,
-    /// How it ended.
+    /// The result.
     pub outcome: SampleOutcome,
-    /// From the first byte sent to the answer, in milliseconds, at least 0.
+    /// Time from the first byte sent to the response, in milliseconds, at least 0.
     pub elapsed_ms: f64,
     /// Bytes moved; 0 if none arrived.
     pub bytes: u64,
-    /// Bytes that were to be moved: as many as `bytes` where it worked.
+    /// Bytes attempted; equal to `bytes` on success.
     pub attempted_bytes: u64,
-    /// Bytes that shared the rail meanwhile at that end at which they were more, the sample's own not
-    /// counted.
+    /// Other bytes in flight on the rail at the same time, at the busier end.
     pub inflight_bytes: u64,
-    /// How late this host itself was while it measured, in milliseconds.
+    /// This host's own scheduling delay during the measurement, in milliseconds.
     pub late_ms: f64,
-    /// When it ended, by the clock that the core is told; the time of the turn if absent.
+    /// The end time on the core's clock; defaults to the time of the step.
     pub taken: Option<Mono>,
 }
 
 impl Sample {
-    /// When it ended, for a core whose time is `now`: no later than that.
+    /// Returns the end time, capped at `now`.
     fn ended(&self, now: Mono) -> Mono {
         self.taken.map_or(now, |taken| taken.min(now))
     }
 
-    /// When it began, for a core whose time is `now`.
+    /// Returns the start time, given the core's time `now`.
     pub(crate) fn began(&self, now: Mono) -> Mono {
         let elapsed_ns = if self.elapsed_ms >= 0.0 { self.elapsed_ms * 1e6 } else { 0.0 };
-        // The conversion saturates: what took longer than the clock runs began at its origin.
+        // Saturates: a sample older than the clock began at its origin.
         Mono(self.taken.unwrap_or(now).0.saturating_sub(elapsed_ns as u64))
     }
 }
 
-/// KV that one engine fetched from another, as a gateway saw it. Neither its time nor its size is known exactly.
+/// A KV transfer between two engines, as observed by a gateway. Its duration and size are known only within bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Handover {
-    /// What the path took at least, in milliseconds, at least 0.
+    /// Lower bound of the time on the path, in milliseconds, at least 0.
     pub least_ms: f64,
-    /// And at most: from `least_ms` to [`MAX_ELAPSED_MS`].
+    /// Upper bound, from `least_ms` to [`MAX_ELAPSED_MS`].
     pub most_ms: f64,
     /// KV bytes of the whole prompt.
     pub bytes: u64,
-    /// Those of them that no engine is known to have cached, and that had to move.
+    /// The part of `bytes` that no engine is known to have cached, and that had to move.
     pub new_bytes: u64,
-    /// Bytes of other handovers meanwhile, at that end at which they were more.
+    /// Bytes of concurrent handovers, at the busier end.
     pub beside_bytes: u64,
 }
 
-/// What the shell tells the health core.
+/// An input from the shell to the health core.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Input {
-    /// The rules, at start and after a change. Paths already known stay, even above a smaller limit.
+    /// New settings, at start or on reload. Known paths are kept, even beyond a lowered limit.
     Configure(Settings),
-    /// A path exists, or its bandwidth changed; its samples stay.
+    /// Adds a path or changes its bandwidth, keeping its samples.
     PathUp(PathSpec),
-    /// A path exists no longer; what was known of it is forgotten.
+    /// Removes a path and its samples.
     PathGone(PathId),
     /// A measurement.
     Sample(Sample),
     /// Time has passed.
     Tick,
-    /// Engines have used a path. The reference profile makes nothing of it.
+    /// A KV transfer between engines. The reference profile ignores it.
     Handover {
         /// The path.
         path: PathId,
-        /// What it took.
+        /// The bounds of its duration and size.
         handover: Handover,
     },
 }
 
-/// What the health core says.
+/// An output of the health core.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum Output {
-    /// A path's health after a sample that counted.
+    /// A path's health after an accepted sample.
     Report(PathReport),
     /// A path changed its state.
     Transition {
         /// The path.
         path: PathId,
-        /// Before.
+        /// The previous state.
         from: PathState,
-        /// After.
+        /// The new state.
         to: PathState,
     },
-    /// A path is known no longer; no report of it follows.
+    /// A path was removed; no further reports follow.
     Gone(PathId),
-    /// A sample or a path was not used.
+    /// A sample or a path was discarded.
     Discarded {
-        /// The path that it named.
+        /// The path concerned.
         path: PathId,
-        /// Why.
+        /// The reason.
         reason: Discard,
     },
-    /// A configuration was not used; the earlier one holds.
+    /// New settings were rejected; the previous ones stay in effect.
     Refused(InvalidSettings),
-    /// Transfers failed on a path and its hold is over: whether it works again is to be found out
-    /// with one large probe.
+    /// Send a large probe: transfers failed on this path, and its hold time has expired.
     Canary(Canary),
-    /// This host itself is late most of the time, or no longer: while it is, it times no path.
+    /// This host has started (true) or stopped (false) stalling. While frozen, it measures no latency.
     Frozen(bool),
 }
 
-/// One large probe that decides whether a path carries transfers again.
+/// A large probe that decides whether a path may carry transfers again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Canary {
     /// The path.
     pub path: PathId,
-    /// How many bytes.
+    /// The probe's size.
     pub bytes: u64,
-    /// How long it may take, in milliseconds: far shorter than a transfer may, since it is alone.
+    /// The timeout, in milliseconds. It is far shorter than a transfer's, since the path is otherwise idle.
     pub deadline_ms: u64,
 }
 
@@ -183,28 +182,28 @@ pub struct Canary {
 pub struct PathReport {
     /// The path.
     pub path: PathId,
-    /// Counts the reports of this core: of two reports of a path, the later has the larger number.
+    /// Increases with every report of this core, so the higher number is the newer report.
     pub version: u64,
-    /// How old its newest sample was when the report was made, in milliseconds.
+    /// Age of the path's newest sample at the time of the report, in milliseconds.
     pub age_ms: u64,
-    /// What is known.
+    /// The path's health.
     pub health: PathHealth,
 }
 
 crate::model::coded!(
-    /// Why a sample or a path was not used.
+    /// The reason that a sample or a path was discarded.
     Discard {
         /// A number is NaN, infinite or negative.
         Invalid = "invalid",
         /// Faster than the wire, or longer than a day.
         Implausible = "implausible",
-        /// This host itself was late while it measured.
+        /// This host itself was delayed during the measurement.
         Late = "late",
-        /// On time, while this host is late most of the time.
+        /// Taken on time, but while this host is frozen.
         Frozen = "frozen",
-        /// Older than what its track has heard since, or too old for any.
+        /// Older than its track's newest sample, or too old for any track.
         Reordered = "reordered",
-        /// Begun before its path was there: it measured an earlier life of the far end.
+        /// Started before the path was added, so it measured an earlier incarnation of the peer.
         EarlierLife = "earlier_life",
         /// The path is not known.
         UnknownPath = "unknown_path",
@@ -216,16 +215,15 @@ crate::model::coded!(
 /// The health core's part of the configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Which set of rules leads from samples to states.
+    /// The rule set that turns samples into states.
     pub profile: Profile,
     /// Weights and limits of GFS and of the path state.
     pub thresholds: Thresholds,
-    /// A sample taken while this host was later than this is discarded, in milliseconds, at least 0.
+    /// A sample is discarded if this host was delayed by more than this, in milliseconds, at least 0.
     pub max_late_ms: f64,
-    /// Paths kept at most, 1 to [`MAX_PATHS`].
+    /// Maximum number of paths, 1 to [`MAX_PATHS`].
     pub max_paths: usize,
-    /// The largest probe that the shell sends, in bytes, at least 1: what failed with more than this
-    /// counts as working again once this many have arrived.
+    /// Maximum probe size, in bytes, at least 1. A success of this size also clears the failure of a larger transfer.
     pub canary_bytes: u64,
 }
 

@@ -1,4 +1,5 @@
-//! The health core itself.
+//! The health core's state and its `step` function: validates each sample, feeds it to its path's track, and schedules
+//! canaries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,10 +14,10 @@ use super::{
 use crate::core::{Core, Mono, Now};
 use crate::model::{BackendKind, PathHealth, PathId, PathSpec, RailName};
 
-/// A canary may take this many times what its bytes and the path's latency explain: enough for a
-/// path that is only slow, far less than a transfer may.
+/// A canary's timeout, as a multiple of its wire time plus the path's latency: enough for a path that is merely slow,
+/// and far less than a transfer gets.
 pub const CANARY_SLACK: f64 = 4.0;
-/// No canary has a shorter deadline, in milliseconds: it may have to set up a connection first.
+/// Minimum timeout of a canary, in milliseconds, since it may have to connect first.
 pub const MIN_CANARY_DEADLINE_MS: u64 = 250;
 
 /// Turns samples into path states. Its deadlines are the canaries of paths on which transfers failed.
@@ -25,17 +26,17 @@ pub struct HealthCore {
     settings: Settings,
     reports: u64,
     paths: BTreeMap<PathId, Known>,
-    /// What each rail of this host has achieved; as many as its paths have rails.
+    /// The bandwidth that each of this host's rails has achieved; one entry per rail and backend.
     rails: BTreeMap<(RailName, BackendKind), Proven>,
     stall: Stall,
-    /// When each path's canary is due.
+    /// The due time of each path's canary.
     canaries: BTreeSet<(Mono, PathId)>,
 }
 
 #[derive(Clone, Debug)]
 struct Known {
     bandwidth_gbps: f64,
-    /// Since when the path is there.
+    /// The time at which the path was added.
     up: Mono,
     track: ProfileTrack,
 }
@@ -43,15 +44,15 @@ struct Known {
 /// The whole state of a [`HealthCore`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// The rules that hold.
+    /// The settings in effect.
     pub settings: Settings,
     /// Reports made so far.
     pub reports: u64,
     /// Every known path.
     pub paths: Vec<PathSnapshot>,
-    /// What each rail has achieved.
+    /// The bandwidth that each rail has achieved.
     pub rails: Vec<(RailName, BackendKind, Proven)>,
-    /// Whether this host stalls.
+    /// The state of this host's stall detector.
     pub stall: Stall,
 }
 
@@ -62,7 +63,7 @@ pub struct PathSnapshot {
     pub path: PathId,
     /// Its bandwidth in gigabits per second.
     pub bandwidth_gbps: f64,
-    /// Since when it is there.
+    /// The time at which the path was added.
     pub up: Mono,
     /// Its samples and state.
     pub track: ProfileTrack,
@@ -84,7 +85,7 @@ impl HealthCore {
         }
     }
 
-    /// Whether this host itself is late most of the time, so that it times no path.
+    /// Whether this host stalls so often that it measures no latency.
     #[must_use]
     pub fn frozen(&self) -> bool {
         self.stall.frozen()
@@ -142,7 +143,7 @@ impl HealthCore {
             out.push(Output::Discarded { path: sample.path, reason: Discard::EarlierLife });
             return;
         }
-        // An engine does not say how late it was, so its reports are no word on that.
+        // Engines do not report their own delay, so their samples bypass stall detection.
         let doubts = self.settings.doubts() && sample.kind != SampleKind::Reported;
         let own_late_ms = sample.late_ms;
         if doubts {
@@ -166,7 +167,8 @@ impl HealthCore {
             Err(reason) => Err(reason),
         };
         if sample.kind == SampleKind::Probe {
-            // Long waits overlap: held to each other's lateness, those for several silent paths would never add up.
+            // Use the probe's own delay. Long waits overlap, and with each other's delays subtracted, those for several
+            // silent paths would never reach the limit.
             sample.late_ms = own_late_ms;
             taken = known.track.heed_silence(&self.settings, now, &sample, self.stall.frozen(), taken);
         }
@@ -174,11 +176,11 @@ impl HealthCore {
             Ok(health) => health,
             Err(reason) => {
                 out.push(Output::Discarded { path: sample.path.clone(), reason });
-                // While this host is to blame, what was known of its paths stays, as if it were new.
+                // While this host is frozen, keep reporting the last known health as fresh.
                 let to_blame = matches!(reason, Discard::Late | Discard::Frozen)
                     && self.stall.frozen()
                     && known.track.newest().is_some();
-                // Bytes whose time is doubted came all the same, and may have answered a failure.
+                // Even with unreliable timing the bytes arrived, which may have cleared a failure.
                 if !to_blame && known.track.canary_due() == due {
                     return;
                 }
@@ -211,7 +213,7 @@ impl HealthCore {
             Ok(track) => track,
             Err(reason) => return out.push(Output::Discarded { path, reason }),
         };
-        // Others have measured it: it counts however late this host is.
+        // The gateway measured it, so it counts even if this host is delayed.
         let from = track.state();
         let Some(health) = track.hand_over(&self.settings.thresholds, now, handover) else { return };
         if health.state != from {
@@ -222,7 +224,7 @@ impl HealthCore {
         out.push(Output::Report(PathReport { path, version: self.reports, age_ms, health }));
     }
 
-    /// Asks for every canary that is due.
+    /// Emits every canary that is due.
     fn fire(&mut self, now: Mono, out: &mut Vec<Output>) {
         while let Some((at, _)) = self.canaries.first()
             && *at <= now
@@ -331,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_that_counts_is_reported_and_a_change_of_state_announced() {
+    fn accepted_sample_emits_a_report_and_any_transition() {
         let mut core = HealthCore::default();
         assert_eq!(step(&mut core, Input::PathUp(spec("p0>d0/r0/quic"))), []);
         let out = step(&mut core, sample("p0>d0/r0/quic", 1.0));
@@ -363,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_out_of_range_are_refused_and_the_earlier_ones_hold() {
+    fn settings_out_of_range_are_refused_and_the_previous_ones_are_kept() {
         let mut core = HealthCore::default();
         let before = core.snapshot();
         let thresholds = Thresholds { drop_quarantine: 0.0, ..Thresholds::default() };
@@ -374,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_comes_back_starts_anew_under_a_larger_number() {
+    fn readded_path_starts_empty_with_a_higher_version() {
         let mut core = HealthCore::default();
         let path = "p0>d0/r0/quic";
         step(&mut core, Input::PathUp(spec(path)));

@@ -1,19 +1,19 @@
-//! A path's health from its samples alone, without a core: what a what-if and a scenario know.
+//! Computes a path's health from a list of samples, without a core. Used by what-ifs and scenarios.
 
 use super::window::Point;
 use super::{ProfileTrack, Settings, Thresholds};
 use crate::core::Mono;
 use crate::model::{PathHealth, Profile};
 
-/// What is now: the largest age that is told apart, a day, and a second for each of 100,000 samples.
+/// The nominal current time: large enough for an age of a day, plus a second for each of 100,000 samples.
 const NOW: Mono = Mono(200_000_000_000_000);
-/// How far apart samples lie whose times are not known, in milliseconds: agents probe once a second.
+/// Assumed interval between samples that have no times, in milliseconds; agents probe once a second.
 pub const SAMPLES_APART_MS: u64 = 1_000;
 
 /// The health that follows from `samples`, fed in order under the rules of `profile`.
 ///
-/// The mesh profile needs times: `ages_ms` are those of the samples, none of them larger than the one
-/// before it. A sample without an age lies a second before the next one, the last one now.
+/// The mesh profile needs times. `ages_ms` gives the samples' ages, which must not increase. Samples without an age are
+/// placed a second apart, the last one at the current time.
 #[must_use]
 pub fn health_of(profile: Profile, thresholds: &Thresholds, samples: &[Point], ages_ms: Option<&[u64]>) -> PathHealth {
     let settings = Settings { profile, thresholds: thresholds.clone(), ..Settings::default() };

@@ -1,4 +1,4 @@
-//! One path under the mesh profile: four tracks, of which the worst is the path's state.
+//! Tracks one path's health under the mesh profile. There are four tracks, and the worst gives the path's state.
 //!
 //! ```text
 //! small samples ──▶ fresh window ──▶ GFS ─────────▶ latency track ─┐
@@ -7,8 +7,8 @@
 //! what failed, and what worked of its size ────────▶ transfer track ─┘
 //! ```
 //!
-//! Samples come late, engines' reports above all. Each track has an order of its own, so that a probe
-//! every second does not make every later word on a transfer void.
+//! Samples can arrive late, especially engines' reports. Each track orders its own samples, so that the probes sent
+//! every second do not make every delayed transfer report look out of order.
 
 mod bandwidth;
 mod flaps;
@@ -47,9 +47,9 @@ pub struct MeshTrack {
     latency: LatencyTrack,
     bandwidth: BandwidthTrack,
     transfers: TransferTrack,
-    /// When the newest sample of any kind was taken.
+    /// The time of the newest sample of any kind.
     newest: Option<Mono>,
-    /// Apart from `bandwidth`: engines may move their bytes over another network than probes take.
+    /// Separate from `bandwidth`, because engines may use a different network than probes do.
     #[serde(default)]
     handovers: BandwidthTrack,
     #[serde(default)]
@@ -59,21 +59,20 @@ pub struct MeshTrack {
 }
 
 impl MeshTrack {
-    /// A path of which nothing is known but its state.
+    /// Creates a track in `state`, without samples.
     pub(super) fn in_state(state: PathState) -> Self {
         Self { latency: LatencyTrack::in_state(state), ..Self::default() }
     }
 
-    /// Takes one small, size-free sample and returns the health that follows. One that is older than
-    /// the one before it changes nothing.
+    /// Adds a small, size-normalised sample and returns the resulting health. An out-of-order sample is ignored.
     pub fn feed(&mut self, settings: &Settings, taken: Mono, point: Point) -> PathHealth {
         self.newest = self.newest.max(Some(taken));
         self.small(settings, taken, point, false);
         self.settled(&settings.thresholds)
     }
 
-    /// Takes one sample that was found good, for what its kind and its size say. One whose time is doubted
-    /// says only that its bytes arrived.
+    /// Adds a validated sample to the track for its kind and size. A sample with unreliable timing only shows that its
+    /// bytes arrived.
     pub(super) fn take(
         &mut self,
         settings: &Settings,
@@ -90,7 +89,7 @@ impl MeshTrack {
         if let Some(reason) = measured.doubt {
             return Err(reason);
         }
-        // What is refused below is older than what is there, so that this stays true.
+        // Safe even if the sample is discarded below, since it is then older than a stored one.
         self.newest = self.newest.max(Some(taken));
         let large = measured.alone_ms >= MIN_BULK_WIRE_MS;
         let counts = match (sample.kind, sample.outcome) {
@@ -101,7 +100,7 @@ impl MeshTrack {
                 let base_ms = self.stats(&settings.thresholds).base_latency_ms;
                 let moving_ms = (sample.elapsed_ms - base_ms).max(measured.explained_ms);
                 let share = measured.explained_ms / moving_ms;
-                // An engine need not say what else it moved meanwhile.
+                // Only Seam's own transfers: an engine need not report its concurrent traffic.
                 if sample.kind == SampleKind::Transfer && measured.alone_ms >= LONG_WIRE_MS {
                     if sample.inflight_bytes == 0 && rail.share(now).is_none() {
                         rail.note(now, share);
@@ -138,8 +137,8 @@ impl MeshTrack {
         Ok(self.settled(&settings.thresholds))
     }
 
-    /// Notes whether a small probe was answered, after `judged` has been made of it. A frozen host takes it after all
-    /// where it tells of a silence, or of the way back from one.
+    /// Notes whether a small probe was answered; `judged` is the result of `take`. Even a frozen host accepts a probe
+    /// that shows a silence or the recovery from one.
     pub(super) fn heed_silence(
         &mut self,
         settings: &Settings,
@@ -177,7 +176,7 @@ impl MeshTrack {
         judged
     }
 
-    /// Takes a handover between engines; the health that follows, where it says anything.
+    /// Adds a handover between engines. Returns the resulting health, or `None` if it is inconclusive.
     pub(crate) fn hand_over(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<PathHealth> {
         self.handovers.add(now, self.usual.judge(thresholds, now, handover)?);
         self.handovers.expect(Some(1.0));
@@ -222,17 +221,17 @@ impl MeshTrack {
         &self.latency
     }
 
-    /// When the newest sample was taken.
+    /// The time of the newest sample.
     pub(super) fn newest(&self) -> Option<Mono> {
         self.newest
     }
 
-    /// When a canary is due.
+    /// The time at which a canary is due, if any.
     pub(super) fn canary_due(&self) -> Option<Mono> {
         self.transfers.due()
     }
 
-    /// A canary is due now: how many bytes it has, and the path's latency without them.
+    /// Starts a due canary. Returns its size in bytes and the path's base latency in milliseconds.
     pub(super) fn canary(&mut self, settings: &Settings, now: Mono) -> Option<(u64, f64)> {
         let bytes = self.transfers.canary(settings, now)?;
         Some((bytes, self.stats(&settings.thresholds).base_latency_ms))
@@ -243,12 +242,12 @@ impl MeshTrack {
         self.window.points()
     }
 
-    /// What the small samples say that are fresh beside the newest of any kind.
+    /// Returns the statistics of the small samples that were fresh at the newest sample of any kind.
     fn stats(&self, thresholds: &Thresholds) -> FreshStats {
         self.window.stats(thresholds, self.newest.unwrap_or_default())
     }
 
-    /// Takes a small sample; says whether it counts, which it does not if a newer one has.
+    /// Adds a small sample. Returns false if it is out of order.
     fn small(&mut self, settings: &Settings, taken: Mono, point: Point, failed: bool) -> bool {
         if self.window.newest().is_some_and(|newest| taken < newest) {
             return false;

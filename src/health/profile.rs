@@ -1,5 +1,4 @@
-//! The one place of health where the profiles part: which samples count, and which rules they go
-//! through.
+//! The health core's differences between profiles: which samples count, and which track evaluates them.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +11,7 @@ use crate::core::Mono;
 use crate::model::{PathHealth, PathState, Profile};
 
 impl Settings {
-    /// Whether a sample is doubted for what its observer and its path were when it was taken: a host
-    /// that stalls, an earlier life of the far end.
+    /// Whether samples are discarded if taken during a stall of this host, or for an earlier incarnation of the peer.
     pub(super) fn doubts(&self) -> bool {
         match self.profile {
             Profile::Reference => false,
@@ -21,7 +19,7 @@ impl Settings {
         }
     }
 
-    /// This host's other bytes that explain a part of what `sample` took.
+    /// Returns the other bytes in flight that account for part of the sample's time.
     pub(super) fn beside_bytes(&self, sample: &Sample) -> u64 {
         match (self.profile, sample.kind) {
             (Profile::Mesh, SampleKind::Probe) => sample.inflight_bytes.min(RAIL_QUEUE_BYTES),
@@ -38,14 +36,14 @@ impl Settings {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProfileTrack {
-    /// Under those of the published prototype.
+    /// The rules of the published prototype.
     Reference(Track),
-    /// Under those of the mesh profile.
+    /// The rules of the mesh profile.
     Mesh(Box<MeshTrack>),
 }
 
 impl ProfileTrack {
-    /// A path that nobody has sampled yet.
+    /// Creates a track without samples.
     #[must_use]
     pub fn new(profile: Profile) -> Self {
         match profile {
@@ -54,8 +52,8 @@ impl ProfileTrack {
         }
     }
 
-    /// The same path under the rules of `profile`. Its state stays. Towards the reference its samples
-    /// stay too; towards the mesh profile, which needs their times, it is proven anew.
+    /// Converts the track to `profile`, keeping its state. The reference profile also keeps the samples. The mesh
+    /// profile needs their times, so the path becomes unproven.
     pub(super) fn under(self, profile: Profile) -> Self {
         match (self, profile) {
             (Self::Mesh(track), Profile::Reference) => {
@@ -67,7 +65,7 @@ impl ProfileTrack {
         }
     }
 
-    /// Takes one small, size-free sample of which nothing is doubted, as a history or a what-if has it.
+    /// Adds a small, size-normalised sample without validation, as from a history or a what-if.
     pub fn feed(&mut self, settings: &Settings, taken: Mono, point: Point) -> PathHealth {
         match self {
             Self::Reference(track) => track.feed(&settings.thresholds, point),
@@ -75,7 +73,7 @@ impl ProfileTrack {
         }
     }
 
-    /// Takes one sample that was found good, or of which only the time is doubted.
+    /// Adds a validated sample, whose timing may be marked unreliable.
     pub(super) fn take(
         &mut self,
         settings: &Settings,
@@ -93,7 +91,7 @@ impl ProfileTrack {
         }
     }
 
-    /// What is made of a small probe in the end, where a path's silence counts: `judged` is what was made of it so far.
+    /// Applies silence detection to a small probe; `judged` is the result of `take`.
     pub(super) fn heed_silence(
         &mut self,
         settings: &Settings,
@@ -108,7 +106,7 @@ impl ProfileTrack {
         }
     }
 
-    /// Takes a handover between engines; the health that follows, where it says anything.
+    /// Adds a handover between engines. Returns the resulting health, or `None` if it is ignored or inconclusive.
     pub(super) fn hand_over(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<PathHealth> {
         match self {
             Self::Reference(_) => None,
@@ -134,7 +132,7 @@ impl ProfileTrack {
         }
     }
 
-    /// When its newest sample was taken, as far as its rules care.
+    /// The time of the newest sample; `None` in the reference profile.
     pub(super) fn newest(&self) -> Option<Mono> {
         match self {
             Self::Reference(_) => None,
@@ -142,7 +140,7 @@ impl ProfileTrack {
         }
     }
 
-    /// When a canary is due.
+    /// The time at which a canary is due, if any.
     pub(super) fn canary_due(&self) -> Option<Mono> {
         match self {
             Self::Reference(_) => None,
@@ -150,7 +148,7 @@ impl ProfileTrack {
         }
     }
 
-    /// A canary is due now: how many bytes it has, and the path's latency without them.
+    /// Starts a due canary. Returns its size in bytes and the path's base latency in milliseconds.
     pub(super) fn canary(&mut self, settings: &Settings, now: Mono) -> Option<(u64, f64)> {
         match self {
             Self::Reference(_) => None,

@@ -1,41 +1,39 @@
-//! From a raw measurement to a sample that counts, or a reason why it does not.
+//! Validates a raw sample and normalises its latency for size, before it reaches a track.
 
 use super::window::Point;
 use super::{Discard, Sample, SampleKind, SampleOutcome, Settings};
 use crate::model::BackendKind;
 
-/// What one QUIC connection carries at most, in Gb/s, however fast its wire is: a processor bounds it. Held to a faster
-/// wire, the time of its bytes would pass for latency.
+/// Maximum throughput of one QUIC connection, in Gb/s, which is CPU-bound on any link. Assuming a faster link would
+/// count its transfer time as latency.
 const QUIC_GBPS: f64 = 10.0;
-/// Nothing on a path takes longer than a day, in milliseconds: a larger number is a broken clock.
+/// Maximum plausible duration of a sample, in milliseconds (one day). More means a broken clock.
 pub const MAX_ELAPSED_MS: f64 = 86_400_000.0;
 
-/// From this wire time on, in milliseconds, a sample's speed is judged: below, the noise of the
-/// measurement is as large as what is measured.
+/// Minimum wire time for checking a sample's speed, in milliseconds. Below it, measurement noise dominates.
 pub const MIN_WIRE_MS: f64 = 0.1;
 
-/// This host's other bytes that can stand before a small probe at most: what the sockets and the
-/// network card hold. A probe goes over a connection of its own, so it waits for their queues, not
-/// for the end of a transfer that is under way.
+/// Maximum bytes that can be queued ahead of a small probe, in the sockets and the NIC. A probe has its own connection,
+/// so it waits for those queues but not for the end of a transfer in flight.
 pub const RAIL_QUEUE_BYTES: u64 = 4 * 1024 * 1024;
 
-/// A sample that counts, and what its bytes explain.
+/// A validated sample with its expected wire times.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Measured {
-    /// The sample without what its bytes, and this host's other bytes, explain.
+    /// The sample, less the wire time of its own and concurrent bytes.
     pub(super) point: Point,
-    /// How many bytes it moved, or was to move, without an echo.
+    /// The bytes moved or attempted, without an echo.
     pub(super) size_bytes: u64,
-    /// How long those alone take at best, in milliseconds.
+    /// Their minimum wire time on an idle rail, in milliseconds.
     pub(super) alone_ms: f64,
-    /// How long its bytes take beside this host's other bytes in flight, in milliseconds.
+    /// Their wire time when sharing the rail with the other bytes in flight, in milliseconds.
     pub(super) explained_ms: f64,
-    /// It worked, and why the time that it took is not to be believed: all that it says then is that its bytes arrived.
+    /// Set if the sample succeeded but its timing is unreliable. It then shows only that its bytes arrived.
     pub(super) doubt: Option<Discard>,
 }
 
-/// Checks `sample` and takes out of its latency what its own bytes, and this host's other bytes in
-/// flight, explain on a rail of `bandwidth_gbps`.
+/// Validates `sample`, and subtracts from its latency the wire time of its own and concurrent bytes at
+/// `bandwidth_gbps`.
 pub(super) fn admit(settings: &Settings, bandwidth_gbps: f64, sample: &Sample) -> Result<Measured, Discard> {
     let valid = |number: f64| number.is_finite() && number >= 0.0;
     if !valid(sample.elapsed_ms) || !valid(sample.late_ms) {
@@ -49,8 +47,8 @@ pub(super) fn admit(settings: &Settings, bandwidth_gbps: f64, sample: &Sample) -
         return Err(Discard::Late);
     }
     let moved_ms = wire_ms(sample.bytes as f64, bandwidth_gbps);
-    // What failed may have failed sooner than the bytes could move; what worked cannot. Half the
-    // wire time leaves room for a bandwidth that is configured too low.
+    // A failure can be faster than the wire, but a success cannot. Half the wire time allows for a bandwidth that is
+    // configured too low.
     let too_fast = sample.outcome == SampleOutcome::Ok && moved_ms >= MIN_WIRE_MS && sample.elapsed_ms < moved_ms / 2.0;
     // bytes / (bandwidth * bytes / (bytes + inflight)): at its fair share the sample takes as long
     // as all bytes together take alone.
@@ -73,9 +71,8 @@ pub(super) fn admit(settings: &Settings, bandwidth_gbps: f64, sample: &Sample) -
     })
 }
 
-/// Whether this host itself was late while it measured. Where nothing came for a whole deadline, it is
-/// to blame only if it stalled for most of that: else a busy host, which stalls for a few milliseconds
-/// in any second, would never learn of a path that is dead.
+/// Whether this host's own delay invalidates the sample. A timeout is blamed on the host only if it stalled for most of
+/// it. Otherwise a busy host, which stalls for a few milliseconds every second, would never detect a dead path.
 pub(super) fn is_late(settings: &Settings, sample: &Sample) -> bool {
     let borne_ms = match sample.outcome {
         SampleOutcome::Ok => settings.max_late_ms,
@@ -84,7 +81,7 @@ pub(super) fn is_late(settings: &Settings, sample: &Sample) -> bool {
     sample.late_ms > borne_ms
 }
 
-/// How long bytes take alone, in milliseconds.
+/// Returns the wire time of `bytes` on an idle rail, in milliseconds.
 pub(super) fn wire_ms(bytes: f64, bandwidth_gbps: f64) -> f64 {
     bytes * 8.0 / (bandwidth_gbps * 1e6)
 }
@@ -115,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_own_time_on_the_wire_is_no_latency() {
+    fn wire_time_is_not_counted_as_latency() {
         // 8 Gb/s is a megabyte a millisecond.
         assert_eq!(point(&sample(12.0, 10_000_000)).unwrap().latency_ms, 2.0);
         assert_eq!(point(&sample(12.0, 0)).unwrap().latency_ms, 12.0);
@@ -123,13 +120,13 @@ mod tests {
     }
 
     #[test]
-    fn delay_that_other_bytes_in_flight_explain_is_no_latency() {
+    fn delay_from_other_bytes_in_flight_is_not_counted_as_latency() {
         let shared = Sample { inflight_bytes: 10_000_000, ..sample(22.0, 10_000_000) };
         assert_eq!(point(&shared).unwrap().latency_ms, 2.0);
     }
 
     #[test]
-    fn before_a_small_probe_stand_the_queues_at_most_and_only_the_mesh_profile_knows() {
+    fn only_the_mesh_profile_caps_the_bytes_ahead_of_a_small_probe() {
         let mesh = Settings { profile: Profile::Mesh, ..Settings::default() };
         let probe = Sample { inflight_bytes: 1 << 30, ..sample(40.0, 64) };
         let latency = |settings: &Settings, sample: &Sample| admit(settings, 8.0, sample).unwrap().point.latency_ms;
@@ -142,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_lost_or_failed_counts_as_dropped_with_the_latency_as_measured() {
+    fn lost_or_failed_sample_counts_as_dropped_with_the_latency_as_measured() {
         for outcome in [SampleOutcome::Lost, SampleOutcome::Failed] {
             let found = point(&Sample { outcome, ..sample(250.0, 0) }).unwrap();
             assert_eq!((found.latency_ms, found.drop_rate), (250.0, 1.0));

@@ -1,15 +1,15 @@
-//! GFS and the thresholds.
+//! The Gray Failure Score (GFS) of a sample window, and the thresholds of the health and policy rules.
 
 use serde::{Deserialize, Serialize};
 
 use super::window::WindowStats;
 use crate::model::Profile;
 
-/// What a path that is both slow and lossy costs on top of each alone.
+/// Weight of the extra GFS term for a path that is both slow and lossy.
 pub const LATENCY_DROP_INTERACTION: f64 = 0.15;
 
-/// Gray Failure Score in [0, 1]: how far the window's latency, jitter and drops are on their way to
-/// quarantine, weighted; 0 with no sample.
+/// Gray Failure Score in [0, 1]: the weighted sum of latency, jitter and drop rate, each relative to its limit; 0
+/// without samples.
 #[must_use]
 pub fn gfs(thresholds: &Thresholds, stats: &WindowStats) -> f64 {
     if stats.sample_count == 0 {
@@ -26,8 +26,8 @@ pub fn gfs(thresholds: &Thresholds, stats: &WindowStats) -> f64 {
 /// most 0.55 on a path that carries work, so the prototype's 0.75 is never reached.
 const MESH_PRS_LIMIT: f64 = 0.25;
 
-/// Every number of the reference policy, under the names that the published prototype uses, and
-/// after them those that only the mesh profile reads.
+/// The thresholds of the reference policy, named as in the published prototype, followed by those that only the mesh
+/// profile reads.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Thresholds {
@@ -53,13 +53,13 @@ pub struct Thresholds {
     pub clean_to_restore: u32,
     /// Clean windows in a row from RESTORED to HEALTHY.
     pub clean_to_healthy: u32,
-    /// Samples that health is computed on.
+    /// Number of samples in the window that health is computed on.
     pub candidate_window: u32,
     /// The PRS above which the mesh profile refuses; the reference compares with the constant 0.75.
     pub prs_reject_threshold: f64,
-    /// Sessions of a pool that does not say.
+    /// Session capacity of a pool that specifies none.
     pub default_pool_capacity: u32,
-    /// Soft share of a pool that does not say.
+    /// Soft capacity fraction of a pool that specifies none.
     pub default_soft_capacity_fraction: f64,
     /// Weight of the latency term of GFS.
     pub w_latency: f64,
@@ -73,16 +73,15 @@ pub struct Thresholds {
     pub fae_max: f64,
     /// Mesh: fresh samples below which a path is unproven.
     pub min_samples: u32,
-    /// Mesh: the age from which a sample counts no longer, in milliseconds.
+    /// Mesh: the age at which a sample expires, in milliseconds.
     pub fresh_ms: f64,
     /// Mesh: the age of the newest sample from which a path is stale, in milliseconds.
     pub stale_after_ms: f64,
     /// Mesh: the largest effective criticality that still flows when no path has fresh telemetry.
     pub blackout_criticality: f64,
-    /// Mesh: how long the first quarantine of a path lasts at least, in milliseconds.
+    /// Mesh: minimum duration of a path's first quarantine, in milliseconds.
     pub quarantine_hold_ms: f64,
-    /// Mesh: how long any quarantine lasts at least, however often the path has flapped, in
-    /// milliseconds.
+    /// Mesh: upper limit of the hold time, however often the path has flapped, in milliseconds.
     pub quarantine_hold_max_ms: f64,
     /// Mesh: how long a path must have been out of quarantine for one flap to be forgotten, in
     /// milliseconds.
@@ -102,7 +101,7 @@ pub struct Thresholds {
     pub token_time_restricted: f64,
     /// Mesh: effective criticality from which work is ranked by health first.
     pub health_first_from: f64,
-    /// Mesh: utilization from which session load ranks for work that does not spare headroom.
+    /// Mesh: utilization from which load affects the rank, for classes that are not ranked headroom first.
     pub load_ranks_from: f64,
 }
 
@@ -149,8 +148,8 @@ impl Default for Thresholds {
 }
 
 impl Thresholds {
-    /// What `profile` starts from: the published numbers, which the mesh profile changes in one
-    /// place, for its PRS threshold can be reached.
+    /// Returns the defaults of `profile`: the published numbers, except that the mesh profile lowers the PRS threshold
+    /// to one that can be reached.
     #[must_use]
     pub fn of(profile: Profile) -> Self {
         match profile {
@@ -191,7 +190,7 @@ impl ThresholdField {
     /// Sets the value in `thresholds`.
     ///
     /// # Errors
-    /// Names the field, what was found and what is allowed; `thresholds` is as before.
+    /// Names the field, the value and the allowed range; `thresholds` is unchanged.
     pub fn set(&self, thresholds: &mut Thresholds, value: f64) -> Result<(), ThresholdError> {
         self.check(value)?;
         (self.write)(thresholds, value);
@@ -221,9 +220,9 @@ impl ThresholdField {
 pub struct ThresholdError {
     /// The field.
     pub field: &'static str,
-    /// What was found.
+    /// The rejected value.
     pub found: f64,
-    /// What is allowed.
+    /// The allowed range.
     pub allowed: String,
 }
 
@@ -332,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_in_range_and_what_is_not_is_named() {
+    fn defaults_are_valid_and_errors_name_the_field() {
         Thresholds::default().validate().unwrap();
         let bad = Thresholds { latency_quarantine_ms: f64::NAN, ..Thresholds::default() };
         let error = bad.validate().unwrap_err().to_string();

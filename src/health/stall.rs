@@ -1,5 +1,5 @@
-//! Whether this host itself stalls, or works off what waited while it did: then the times that it measures say
-//! nothing about its paths. Only samples that Seam took itself are asked: an engine does not say how late it was.
+//! Detects when this host itself stalls, or is catching up after a stall, which makes its latency measurements
+//! meaningless. Only Seam's own samples are used, because engines do not report their delay.
 
 use std::collections::VecDeque;
 
@@ -8,44 +8,44 @@ use serde::{Deserialize, Serialize};
 use super::Sample;
 use crate::core::Mono;
 
-/// Samples that the judgement rests on at most, of all paths together.
+/// Maximum number of samples considered, over all paths.
 pub const STALL_SAMPLES: usize = 20;
-/// Samples below which there is none.
+/// Minimum number of samples for the host to count as frozen.
 pub const MIN_STALL_SAMPLES: usize = 3;
-/// The age from which a sample says nothing about now, in milliseconds.
+/// Age at which a sample is no longer considered, in milliseconds.
 pub const STALL_WINDOW_MS: u64 = 3_000;
 
-/// What waited while a host stood still takes as long again, and at most so long, in milliseconds.
+/// Catching up is assumed to take as long as the stall did, up to this many milliseconds.
 pub const CATCH_UP_MS: f64 = 1_000.0;
 
-/// Which of the newest samples were late.
+/// The stall detector: records which recent samples were delayed by this host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stall {
     newest: VecDeque<(Mono, bool)>,
     frozen: bool,
-    /// Until when it works off what waited.
+    /// The end of the catch-up period.
     #[serde(default)]
     behind: Mono,
-    /// Since when it has stood still or done so, without a break.
+    /// The start of the current unbroken period of stalling or catching up.
     #[serde(default)]
     behind_since: Mono,
 }
 
 impl Stall {
-    /// How old a path's newest sample counts as, in milliseconds: nothing ages while this host is to blame.
+    /// Returns the reported age of a path's newest sample, in milliseconds: 0 while this host is frozen.
     pub(super) fn age_ms(&self, now: Mono, newest: Option<Mono>) -> u64 {
         newest.filter(|_| !self.frozen()).map_or(0, |newest| now.ms_since(newest))
     }
 
-    /// Whether most of the newest samples were late, and most have not been on time since.
+    /// Whether the host is frozen: set when most recent samples are late, and cleared when most are on time.
     #[must_use]
     pub fn frozen(&self) -> bool {
         self.frozen
     }
 
-    /// How late this host was while it took a sample, in milliseconds: the time in which it worked off what had
-    /// waited before counts. `borne_ms`: nothing worth a word waits after less, nor after the many short moments
-    /// that a long sample has in it, such as a probe that was lost.
+    /// Returns this host's delay during a sample, in milliseconds, including catch-up time. A delay starts a catch-up
+    /// period only if it exceeds `borne_ms` and is at least half of the sample, so the many short delays within a long
+    /// sample, such as a lost probe, do not.
     pub(super) fn late_ms(&mut self, now: Mono, sample: &Sample, borne_ms: f64) -> f64 {
         let (began, taken) = (sample.began(now), sample.ended(now));
         let behind_ms = self.behind.min(taken).0.saturating_sub(began.max(self.behind_since).0) as f64 / 1e6;
@@ -54,11 +54,11 @@ impl Stall {
             self.behind_since = if began > self.behind { began } else { self.behind_since.min(began) };
             self.behind = self.behind.max(Mono(taken.0.saturating_add((sample.late_ms.min(CATCH_UP_MS) * 1e6) as u64)));
         }
-        // One that is no number is refused as it is.
+        // A NaN passes through, to be rejected by validation.
         if sample.late_ms < behind_ms { behind_ms } else { sample.late_ms }
     }
 
-    /// Notes one sample; says what changed, if anything did.
+    /// Records one sample. Returns the new frozen state if it changed.
     pub(super) fn note(&mut self, now: Mono, late: bool) -> Option<bool> {
         while self.newest.len() >= STALL_SAMPLES {
             self.newest.pop_front();

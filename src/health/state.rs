@@ -1,4 +1,4 @@
-//! The state of one path: fast to escalate, slow and staged to restore.
+//! The reference profile's path state machine, which escalates fast and recovers in stages.
 //!
 //! ```text
 //!            gfs > 0.18                  gfs > 0.40, persisting           gfs > 0.65, persisting
@@ -8,8 +8,8 @@
 //!    └───────────────  RESTORED ◀───────────────────────┴────────────────────────────────┘
 //! ```
 //!
-//! Above 0.40 and 0.65 the first bad windows lead one step less far. The reference never enters
-//! QUARANTINED; who is there leaves it as from QUARANTINE_CANDIDATE.
+//! Above 0.40 and 0.65, a path goes one stage less far until the bad windows persist. The reference profile never
+//! enters QUARANTINED, and treats a path in that state like QUARANTINE_CANDIDATE.
 
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +43,7 @@ impl Default for StateTrack {
 }
 
 impl StateTrack {
-    /// Counts one window of this GFS and moves to the state that follows.
+    /// Counts one window with this GFS and updates the state.
     pub fn observe(&mut self, thresholds: &Thresholds, gfs: f64) {
         let band = Band::of(gfs);
         match band {
@@ -98,7 +98,7 @@ impl StateTrack {
     }
 }
 
-/// Where a GFS lies among the limits.
+/// The range between two limits in which a GFS lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Band {
     /// Above [`QUARANTINE_ABOVE`].
@@ -178,7 +178,7 @@ mod tests {
     ];
 
     #[test]
-    fn every_state_answers_every_band_as_the_table_says() {
+    fn transitions_match_the_table() {
         let thresholds = Thresholds::default();
         for (from, gfs, first, persisting) in TABLE {
             let bad = gfs > BAD_ABOVE;
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limits_themselves_count_to_the_milder_side() {
+    fn gfs_exactly_at_a_limit_counts_as_the_milder_band() {
         assert_eq!(Band::of(QUARANTINE_ABOVE), Band::High);
         assert_eq!(Band::of(RESTRICTED_ABOVE), Band::Mild);
         assert_eq!(Band::of(BAD_ABOVE), Band::Edge);

@@ -1,4 +1,4 @@
-//! One path's samples and the health that follows from them.
+//! Tracks one path's health under the reference profile: a sample window and a state machine.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ pub struct Track {
 }
 
 impl Track {
-    /// A path in this state that has these samples, the oldest first.
+    /// Creates a track from a state and its samples, oldest first.
     pub(super) fn resumed(points: Vec<Point>, state: StateTrack) -> Self {
         Self { window: points.into(), state }
     }
@@ -25,7 +25,7 @@ impl Track {
         self.window.clone().into()
     }
 
-    /// Takes one valid sample and returns the health that follows.
+    /// Adds one valid sample and returns the resulting health.
     pub fn feed(&mut self, thresholds: &Thresholds, point: Point) -> PathHealth {
         self.window.push(point);
         let health = self.health(thresholds);

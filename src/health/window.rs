@@ -1,4 +1,4 @@
-//! The last samples of one path, and the numbers drawn from them.
+//! A sliding window of one path's samples, and its latency, jitter and drop statistics.
 
 use std::collections::VecDeque;
 
@@ -10,10 +10,10 @@ pub const WINDOW_SAMPLES: usize = 60;
 // With so few samples the 99th percentile lies between the two largest, which saves a sort.
 const _: () = assert!(WINDOW_SAMPLES <= 100);
 
-/// One sample as it counts: valid, size-free.
+/// A validated sample, normalised for size.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Point {
-    /// Latency without the time that the bytes themselves explain, in milliseconds, finite, at least 0.
+    /// Latency less the wire time of the bytes, in milliseconds, finite, at least 0.
     pub latency_ms: f64,
     /// Share lost, in [0, 1].
     pub drop_rate: f64,
@@ -21,7 +21,7 @@ pub struct Point {
     pub bytes: u64,
 }
 
-/// What a window says.
+/// The statistics of a window.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct WindowStats {
     /// 99th percentile of the latency, interpolated, in milliseconds; 0 with no sample.
@@ -30,7 +30,7 @@ pub struct WindowStats {
     pub jitter_ms: f64,
     /// Mean drop rate in [0, 1]; 0 with no sample.
     pub mean_drop_rate: f64,
-    /// Samples that these numbers rest on.
+    /// Number of samples behind these statistics.
     pub sample_count: u32,
 }
 
@@ -50,7 +50,7 @@ impl Window {
         self.points.push_back(point);
     }
 
-    /// The numbers of the newest `window` samples.
+    /// Returns the statistics of the newest `window` samples.
     #[must_use]
     pub fn stats(&self, window: u32) -> WindowStats {
         let newest = usize::try_from(window).unwrap_or(WINDOW_SAMPLES);
@@ -60,7 +60,7 @@ impl Window {
 }
 
 impl WindowStats {
-    /// The numbers of samples of a latency and a drop rate each, at most [`WINDOW_SAMPLES`] of them.
+    /// Computes the statistics of at most [`WINDOW_SAMPLES`] (latency, drop rate) pairs.
     pub(super) fn of(samples: impl Iterator<Item = (f64, f64)> + Clone) -> Self {
         let (mut largest, mut second) = (f64::NEG_INFINITY, f64::NEG_INFINITY);
         let (mut latency_sum, mut drop_sum) = (0.0, 0.0);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_window_says_nothing_and_one_sample_has_no_jitter() {
+    fn an_empty_window_has_zero_stats_and_one_sample_has_no_jitter() {
         assert_eq!(window(&[]).stats(10), WindowStats::default());
         let stats = window(&[7.5]).stats(10);
         assert_eq!((stats.p99_latency_ms, stats.jitter_ms, stats.sample_count), (7.5, 0.0, 1));

@@ -1,5 +1,5 @@
-//! The state that a path's achieved bandwidth leads to. A path that fell back from RDMA to TCP
-//! answers small probes as fast as ever; only large samples show it.
+//! Derives a path state from achieved bandwidth. A path that fell back from RDMA to TCP answers small probes as fast as
+//! ever; only large samples reveal it.
 //!
 //! ```text
 //!              ratio < 0.6                  < 0.4                       < 0.15
@@ -17,29 +17,27 @@ use crate::core::Mono;
 use crate::health::Thresholds;
 use crate::model::PathState;
 
-/// From this time on the wire on, in milliseconds, a sample measures bandwidth: below, what a host's
-/// own scheduling adds (up to 5 ms before a sample counts as late) is more than what is measured.
+/// Minimum wire time for a sample to measure bandwidth, in milliseconds. Below it, the host's own scheduling delay
+/// dominates.
 pub const MIN_BULK_WIRE_MS: f64 = 4.0;
-/// Large samples that the ratio rests on at most: a median of five bears two that are off.
+/// Number of large samples kept: a median of five tolerates two outliers.
 pub const BULK_SAMPLES: usize = 5;
-/// Large samples below which no state follows from them.
+/// Minimum number of large samples for a state change.
 pub const MIN_BULK_SAMPLES: usize = 2;
-/// Large samples whose median proves what a rail achieves: more than half of those kept.
+/// Minimum number of large samples for their median to set a rail's baseline: more than half of those kept.
 pub const PROOF_SAMPLES: usize = 3;
-/// From this time on the wire on, in milliseconds, one transfer can prove a rail first or tell a collapse: where
-/// transfers are few and paths many, no path has three at once.
+/// Minimum wire time, in milliseconds, for a single transfer to set a rail's first baseline or show a collapse. With
+/// few transfers and many paths, no path has three fresh samples.
 pub const LONG_WIRE_MS: f64 = 50.0;
-/// The age from which a large sample counts no longer, in milliseconds. They are rarer than small
-/// ones, so that they must live longer.
+/// Age at which a large sample expires, in milliseconds. They are rarer than small ones, so they are kept longer.
 pub const BULK_FRESH_MS: u64 = 60_000;
-/// A ratio must be this many times the step before it counts as back above it: the medians of a
-/// path that just about keeps a step scatter by some percent.
+/// Hysteresis: to recover, the ratio must be this multiple of the threshold, because medians scatter by a few percent.
 pub const BANDWIDTH_HYSTERESIS: f64 = 1.1;
 
-/// To tell a collapse it has crawled for so many milliseconds.
+/// Minimum duration of a slow transfer to count as a collapse, in milliseconds.
 pub const COLLAPSE_MS: f64 = 500.0;
 
-/// The state that achieved over expected bandwidth stands for, without memory.
+/// Maps achieved over expected bandwidth to a state, without hysteresis.
 #[must_use]
 pub fn bandwidth_state(thresholds: &Thresholds, ratio: f64) -> PathState {
     stage(thresholds, ratio, 1.0)
@@ -69,7 +67,7 @@ struct Bulk {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BandwidthTrack {
     newest: VecDeque<Bulk>,
-    /// The share of the configured bandwidth that the path is held to, once its rail has proven one.
+    /// The baseline: the fraction of the configured bandwidth that the rail has achieved, once known.
     proven: Option<f64>,
     state: PathState,
     hold_ms: u64,
@@ -91,25 +89,25 @@ impl Default for BandwidthTrack {
 }
 
 impl BandwidthTrack {
-    /// The state after the last turn.
+    /// The current state.
     #[must_use]
     pub fn state(&self) -> PathState {
         self.state
     }
 
-    /// Achieved over expected bandwidth in [0, 1]: the median of the newest large samples over what
-    /// the rail has proven. None if there are none, or nothing is proven.
+    /// Returns achieved over expected bandwidth in [0, 1]: the median of the newest large samples over the rail's
+    /// baseline. `None` without samples or a baseline.
     #[must_use]
     pub fn ratio(&self) -> Option<f64> {
         Some((self.median()? / self.proven?).min(1.0))
     }
 
-    /// The share of its configured bandwidth that the path achieves, once that is more than chance.
+    /// Returns the fraction of the configured bandwidth that the path achieves, given enough samples.
     pub(super) fn achieved(&self) -> Option<f64> {
         self.median().filter(|_| self.newest.len() >= PROOF_SAMPLES)
     }
 
-    /// Holds the path to what its rail has proven.
+    /// Sets the baseline.
     pub(super) fn expect(&mut self, proven: Option<f64>) {
         self.proven = proven;
     }
@@ -123,8 +121,7 @@ impl BandwidthTrack {
         Some(if odd { upper } else { (shares.get(middle.checked_sub(1)?)? + upper) / 2.0 })
     }
 
-    /// Adds a large sample among those that are there, by the time it was taken; says whether it is
-    /// one of the newest.
+    /// Inserts a large sample in time order. Returns false if it is too old to be kept.
     pub(super) fn add(&mut self, taken: Mono, share: f64) -> bool {
         let at = self.newest.partition_point(|bulk| bulk.taken <= taken);
         if at == 0 && self.newest.len() >= BULK_SAMPLES {
@@ -137,8 +134,8 @@ impl BandwidthTrack {
         true
     }
 
-    /// Forgets what spoke for a healthy path if its newest sample crawled. That leads one stage down and no further: the
-    /// far end may have stood still.
+    /// Degrades a healthy path and drops its earlier samples if the newest one was very slow. It goes down only one
+    /// stage, because the peer may have stalled.
     pub(super) fn collapse(&mut self, thresholds: &Thresholds, taken: Mono, share: f64, moving_ms: f64) {
         if self.state == PathState::Healthy
             && moving_ms >= COLLAPSE_MS
@@ -158,27 +155,26 @@ impl BandwidthTrack {
         self.hold_until = now.plus_ms(self.hold_ms);
     }
 
-    /// Drops what never arrived: something of its size has worked since.
+    /// Drops the samples of lost transfers, after one of their size has succeeded.
     pub(super) fn forgive(&mut self) {
         self.newest.retain(|bulk| bulk.share > 0.0);
     }
 
-    /// Moves to the state that follows at `now`.
+    /// Expires old samples and updates the state for `now`.
     pub(super) fn settle(&mut self, thresholds: &Thresholds, now: Mono) {
         self.newest.retain(|bulk| now.ms_since(bulk.taken) < BULK_FRESH_MS);
         if self.state == PathState::Healthy {
             self.flaps.forget(thresholds, now);
         }
         let ratio = self.ratio();
-        // One that is fine makes no path worse, whatever was slow before it: the far end may have stood still then.
+        // A good newest sample never degrades the path: the earlier ones may have been slow because the peer stalled.
         let newest = self.newest.back().zip(self.proven).map_or(0.0, |(bulk, proven)| bulk.share / proven);
         let judged = ratio.map(|ratio| ratio.max(newest)).filter(|_| self.newest.len() >= MIN_BULK_SAMPLES);
         let asked = judged.map_or(PathState::Healthy, |ratio| bandwidth_state(thresholds, ratio));
         if worse(self.state, asked) != self.state {
             return self.escalate(thresholds, now, asked);
         }
-        // Without large samples nothing speaks against the path any more, and without work it would
-        // never get one.
+        // A path without large samples recovers, since it would get none while it carries no traffic.
         let left = ratio.map_or(PathState::Healthy, |ratio| stage(thresholds, ratio, BANDWIDTH_HYSTERESIS));
         if now >= self.hold_until && worse(self.state, left) != left {
             self.state = one_milder(self.state);
@@ -209,7 +205,7 @@ mod tests {
         Mono(0).plus_ms(s * 1000)
     }
 
-    /// Held to the whole of the configured bandwidth.
+    /// A track whose baseline is the full configured bandwidth.
     fn held_to_all() -> BandwidthTrack {
         BandwidthTrack { proven: Some(1.0), ..BandwidthTrack::default() }
     }
@@ -221,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn each_step_has_its_state() {
+    fn each_threshold_maps_to_its_state() {
         let thresholds = Thresholds::default();
         for (ratio, state) in [
             (1.0, Healthy),
@@ -246,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_that_comes_late_stands_where_it_was_taken() {
+    fn late_sample_is_inserted_in_time_order() {
         let mut track = held_to_all();
         for s in [10, 12, 14, 16] {
             assert!(track.add(at(s), 1.0));
@@ -260,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn it_returns_one_stage_a_hold_and_only_well_above_the_step() {
+    fn recovery_is_one_stage_per_hold_with_hysteresis() {
         let mut track = held_to_all();
         feed(&mut track, 0, 0.1);
         assert_eq!(feed(&mut track, 1, 0.1), QuarantineCandidate);
@@ -278,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_without_large_samples_is_let_go_stage_by_stage() {
+    fn a_path_without_large_samples_recovers_stage_by_stage() {
         let mut track = held_to_all();
         feed(&mut track, 0, 0.3);
         assert_eq!(feed(&mut track, 1, 0.3), DegradedRestricted);

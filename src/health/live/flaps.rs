@@ -1,32 +1,31 @@
-//! How often a path has been put aside, and what that costs it: longer holds, and more clean windows
-//! before it is trusted again.
+//! Flap damping: each time that a path is taken out of service, its hold time doubles and it needs more clean windows
+//! to recover.
 
 use serde::{Deserialize, Serialize};
 
 use crate::core::Mono;
 use crate::health::Thresholds;
 
-/// A path that flaps needs at most this many times the clean windows of one that does not: the hold
-/// grows on, so that more would only make its return a matter of luck.
+/// Maximum multiplier on the clean windows that a flapping path needs. The hold time keeps growing; more windows would
+/// only make recovery a matter of luck.
 pub const MAX_SLOWDOWN: u32 = 4;
 
-/// The flaps of one path that are not forgotten yet.
+/// The number of a path's recent flaps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flaps {
     count: u32,
-    /// When the path came back last, or when a flap was forgotten last.
+    /// The time of the last recovery, or of the last flap's expiry.
     since: Mono,
 }
 
 impl Flaps {
-    /// How many are remembered.
+    /// Returns the number of recent flaps.
     #[must_use]
     pub fn count(self) -> u32 {
         self.count
     }
 
-    /// Forgets one flap for every `flap_forget_ms` since the path came back. Not to be called while
-    /// it is held.
+    /// Expires one flap for every `flap_forget_ms` since the path recovered. Must not be called during a hold.
     pub(super) fn forget(&mut self, thresholds: &Thresholds, now: Mono) {
         let forget_ms = whole_ms(thresholds.flap_forget_ms).max(1);
         let forgotten = now.ms_since(self.since) / forget_ms;
@@ -34,31 +33,31 @@ impl Flaps {
         self.since = self.since.plus_ms(forgotten.saturating_mul(forget_ms));
     }
 
-    /// How long a path is held that is put aside now, in milliseconds: twice as long for every flap.
+    /// Returns the next hold time, in milliseconds: `base_ms` doubled for every flap, up to the maximum.
     #[must_use]
     pub(super) fn hold_ms(self, thresholds: &Thresholds, base_ms: f64) -> u64 {
         let doubled = base_ms * f64::from(1u32 << self.count.min(31));
         whole_ms(doubled.min(thresholds.quarantine_hold_max_ms))
     }
 
-    /// The path is put aside.
+    /// Counts a flap.
     pub(super) fn add(&mut self) {
         self.count = self.count.saturating_add(1);
     }
 
-    /// The path is back.
+    /// Records the path's recovery.
     pub(super) fn back(&mut self, now: Mono) {
         self.since = now;
     }
 
-    /// Clean windows in a row that a path with these flaps needs where one without needs `windows`.
+    /// Scales the required number of consecutive clean windows by the flap count.
     #[must_use]
     pub(super) fn slowed(self, windows: u32) -> u32 {
         windows.saturating_mul(self.count.clamp(1, MAX_SLOWDOWN))
     }
 }
 
-/// Milliseconds of a threshold; its range is far within what is exact.
+/// Rounds a threshold up to whole milliseconds; its range converts exactly.
 pub(super) fn whole_ms(ms: f64) -> u64 {
     libm::ceil(ms) as u64
 }
@@ -97,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn more_clean_windows_are_asked_of_a_path_that_flaps_within_a_bound() {
+    fn flapping_path_needs_more_clean_windows_up_to_a_limit() {
         let mut flaps = Flaps::default();
         let needed: Vec<u32> = (0..7)
             .map(|_| {

@@ -1,7 +1,7 @@
-//! What a path usually takes to hand KV from one engine to another, and how one handover compares.
+//! Compares each KV transfer between engines (a *handover*) with the path's own baseline.
 //!
-//! Engines never come near the wire: they copy, schedule and poll, and four transfers at once take each of them several
-//! times as long. So a path is held to what it gave itself, at a like size and load.
+//! Engines never reach line rate: they copy, schedule and poll, and four concurrent transfers each take several times
+//! as long. So the baseline is the path's own history at a similar size and load (k nearest neighbours).
 
 use std::collections::VecDeque;
 
@@ -11,34 +11,34 @@ use super::PROVEN_FOR_MS;
 use crate::core::Mono;
 use crate::health::{Handover, Thresholds};
 
-/// Earlier handovers that are kept of a path.
+/// Number of baseline handovers kept per path.
 const KEPT: usize = 32;
-/// Once they are there one is replaced in so long, in milliseconds: congestion that builds up must not become usual.
+/// A full baseline replaces one entry per this many milliseconds, so that growing congestion does not become normal.
 const RENEW_MS: u64 = 10_000;
-/// So many of them, the nearest in bytes, say what is usual; with fewer nothing is judged.
+/// Number of nearest neighbours, by bytes, that give the expected time. With fewer, nothing is judged.
 const LIKE: usize = 8;
-/// A handover may take this many times what is usual: sizes are guessed from the length of a text.
+/// Tolerated multiple of the expected time, because sizes are estimated from text length.
 const MARGIN: f64 = 1.5;
-/// And so much longer, in milliseconds: an engine looks for arrived KV once a step.
+/// Additional tolerance, in milliseconds, because an engine polls for arrived KV once per step.
 const SLACK_MS: f64 = 25.0;
 
-/// A handover that was fine, by the most that it took for the least that it moved.
+/// A normal handover, stored conservatively: the upper bound of its time with the lower bound of its size.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct Earlier {
     taken: Mono,
     bytes: f64,
-    /// Its own, and those beside it.
+    /// Its own bytes plus concurrent ones.
     all_bytes: f64,
     ms: f64,
 }
 
-/// The newest handovers of one path that were fine.
+/// A path's baseline: its most recent normal handovers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Usual(VecDeque<Earlier>);
 
 impl Usual {
-    /// The share of its usual speed that the path gave, in (0, 1]. None while too little is known, and where the
-    /// handover may have been fine as well as slow.
+    /// Returns the handover's speed as a fraction of the baseline, in (0, 1]. Returns `None` if the baseline is too
+    /// small, or if the bounds allow both normal and slow.
     pub(super) fn judge(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<f64> {
         self.0.retain(|earlier| now.ms_since(earlier.taken) < PROVEN_FOR_MS);
         let allowed_ms = self.allowed_ms(handover);

@@ -1,5 +1,5 @@
-//! The state that a path's latency, jitter and losses lead to: fast to escalate, slow and staged to
-//! restore, slower again for a path that flaps.
+//! Derives a path state from latency, jitter and losses. It escalates fast and recovers in stages, more slowly for a
+//! path that flaps.
 //!
 //! ```text
 //!            gfs > 0.18                 gfs > 0.40,             gfs > 0.65,               severe for 2 × persistence by
@@ -11,9 +11,9 @@
 //!    └──── RESTORED ◀─────┴────────────────────────┴───────────────────────────────────┴────────────────────┘
 //! ```
 //!
-//! Above 0.40 and 0.65 the first bad windows lead one step less far. *Eased*: windows in a row that
-//! are milder than what the state stands for; as many as persist lead one stage down, never two.
-//! Clean windows are multiplied by the flaps that are remembered.
+//! Above 0.40 and 0.65, a path goes one stage less far until the bad windows persist. *Eased* windows are milder than
+//! the current state; `persistence_to_escalate` of them in a row lower it by one stage. The required clean windows are
+//! multiplied by the flap count.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,16 +25,16 @@ use crate::health::score::gfs;
 use crate::health::state::Band;
 use crate::model::PathState;
 
-/// The state and what led to it.
+/// The latency state machine of one path, with its counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LatencyTrack {
     state: PathState,
     bad_windows: u32,
-    /// Of windows that outliers alone do not make severe.
+    /// Consecutive windows that are severe even without their outliers.
     severe_windows: u32,
     clean_windows: u32,
     eased_windows: u32,
-    /// Samples in a row that the transport refused.
+    /// Consecutive samples that the transport refused.
     failures: u32,
     hold_ms: u64,
     hold_until: Mono,
@@ -47,7 +47,7 @@ impl Default for LatencyTrack {
     }
 }
 
-/// What one turn rests on.
+/// The conditions that select the next state.
 struct Facts {
     persists: bool,
     lasts: bool,
@@ -58,7 +58,7 @@ struct Facts {
 }
 
 impl LatencyTrack {
-    /// A path of which nothing is known but its state.
+    /// Creates a track in `state`, with all counters at zero.
     pub(super) fn in_state(state: PathState) -> Self {
         Self {
             state,
@@ -79,14 +79,13 @@ impl LatencyTrack {
         self.state
     }
 
-    /// Until when the path is held at least; meaningless unless it is QUARANTINED.
+    /// The earliest end of the quarantine; meaningless in other states.
     #[must_use]
     pub fn hold_until(&self) -> Mono {
         self.hold_until
     }
 
-    /// Counts one window and moves to the state that follows. `failed`: the transport refused the
-    /// newest sample.
+    /// Counts one window and updates the state. `failed` is set if the transport refused the newest sample.
     pub(super) fn observe(&mut self, thresholds: &Thresholds, now: Mono, window: &FreshStats, failed: bool) {
         if self.state != PathState::Quarantined {
             self.flaps.forget(thresholds, now);
@@ -162,7 +161,7 @@ impl LatencyTrack {
                 self.hold_until = now.plus_ms(self.hold_ms);
                 self.flaps.add();
             }
-            // It never came back, so this is no flap: the same hold again.
+            // The path never recovered, so this is not a flap: repeat the same hold.
             (true, true) if bad && now >= self.hold_until => self.hold_until = now.plus_ms(self.hold_ms),
             (true, false) => self.flaps.back(now),
             (true, true) | (false, false) => {}
@@ -177,7 +176,7 @@ fn bad(band: Band) -> bool {
     }
 }
 
-/// Whether a window is milder than what the state stands for.
+/// Whether a window is milder than the current state.
 fn milder(state: PathState, band: Band) -> bool {
     match state {
         PathState::QuarantineCandidate => band != Band::Severe,

@@ -1,12 +1,12 @@
-//! What a rail has been seen to achieve, which is what its paths are held to. What is configured says
-//! what the card could; a backend may never come near it, and that is no fault of a path.
+//! A rail's bandwidth baseline: the best that any of its paths has achieved recently. The configured bandwidth is the
+//! NIC's limit; a backend may never approach it, which is no fault of a path.
 
 use serde::{Deserialize, Serialize};
 
 use crate::core::Mono;
 
-/// What a rail achieved is remembered for one to two times this long, in milliseconds: an hour, so
-/// that a rail that has become slower for good is judged by what it is now.
+/// A baseline lasts one to two times this long, in milliseconds (one hour), so that it adapts to a rail that has become
+/// permanently slower.
 pub const PROVEN_FOR_MS: u64 = 3_600_000;
 
 /// The best share of its configured bandwidth that any path of a rail has achieved lately.
@@ -18,13 +18,13 @@ pub struct Proven {
 }
 
 impl Proven {
-    /// A path of the rail achieves this share.
+    /// Records that a path of the rail achieved this fraction.
     pub(in crate::health) fn note(&mut self, now: Mono, share: f64) {
         self.pass(now);
         self.best = self.best.max(share.min(1.0));
     }
 
-    /// The share that paths are held to at `now`; none while nothing is proven.
+    /// Returns the baseline at `now`, if there is one.
     pub(in crate::health) fn share(&mut self, now: Mono) -> Option<f64> {
         self.pass(now);
         let share = self.best.max(self.before);

@@ -1,4 +1,4 @@
-//! A host that is too late to time its paths can still tell one that answers from one that does not.
+//! Detects a path that stops answering probes, even on a host that stalls too much to measure latency.
 
 use std::collections::VecDeque;
 
@@ -8,36 +8,36 @@ use super::window::FreshWindow;
 use crate::core::Mono;
 use crate::health::{Sample, SampleOutcome, Thresholds};
 
-/// A path is silent once this host has waited so long in vain for its small probes, in milliseconds, the time in which
-/// it was late itself not counted. A late host misses shorter deadlines by its own fault.
+/// A path is silent once its small probes have gone unanswered for this many milliseconds, excluding this host's own
+/// stalls. A stalling host misses shorter deadlines through its own fault.
 pub const SILENCE_MS: f64 = 1_000.0;
 
-/// Whether a path answers its small probes.
+/// The state of silence detection for one path.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Silence {
-    /// When the newest ended.
+    /// The end time of the newest probe.
     newest: Mono,
-    /// Since the last answer, in milliseconds.
+    /// Time waited since the last response, in milliseconds.
     waited_ms: f64,
-    /// From a silence until the path is healthy again: the latencies of its last answers that were timed, in
-    /// milliseconds, as many as a window has at most. Several, so that a path that was unsteady stays so.
+    /// From a silence until the path is healthy again: its last measured latencies, in milliseconds, at most one window
+    /// of them. There are several so that a jittery path stays jittery.
     timed_ms: VecDeque<f64>,
-    /// Answers still to come before they count again. If the good ones counted while the bad ones do not, a lossy or
-    /// slow path would seem sound.
+    /// Number of responses to skip before they count again. If good ones counted while bad ones do not, a lossy or slow
+    /// path would look healthy.
     doubted: u32,
 }
 
 impl Silence {
-    /// Notes that a probe ended then; says whether it is the newest.
+    /// Records a probe's end time. Returns true if it is the newest.
     pub(super) fn is_news(&mut self, ended: Mono) -> bool {
         self.newest = self.newest.max(ended);
         self.newest == ended
     }
 
-    /// A probe was lost or refused; says whether that counts however late this host is. It does not where the path has
-    /// never been timed, and so could not come back.
+    /// Records a lost or refused probe. Returns true if it counts even on a frozen host. It does not on a path without
+    /// a measured latency, which could then not recover.
     pub(super) fn unanswered(&mut self, thresholds: &Thresholds, probe: &Sample, window: &FreshWindow) -> bool {
-        // One refusal may be that of a connection which ran out while this host stood still.
+        // A single refusal may come from a connection that timed out while this host stalled.
         let is_refused = probe.outcome == SampleOutcome::Failed && probe.late_ms < SILENCE_MS;
         self.waited_ms += (probe.elapsed_ms - probe.late_ms).max(if is_refused { SILENCE_MS / 2.0 } else { 0.0 });
         let is_silent = self.waited_ms >= SILENCE_MS;
@@ -48,8 +48,8 @@ impl Silence {
         is_silent && !self.timed_ms.is_empty()
     }
 
-    /// A probe was answered, with this latency in milliseconds if it was timed. Where it counts towards the end of a
-    /// silence: that latency, or else the next in rotation of those that were timed.
+    /// Records an answered probe, with its latency in milliseconds if that is reliable. If it counts towards recovery,
+    /// returns that latency, or else the next stored one in rotation.
     pub(super) fn answered(&mut self, thresholds: &Thresholds, probe: &Sample, timed_ms: Option<f64>) -> Option<f64> {
         self.waited_ms = 0.0;
         let oldest_ms = self.timed_ms.pop_front()?;
@@ -60,7 +60,7 @@ impl Silence {
         (self.doubted == 0).then_some(latency_ms)
     }
 
-    /// The path answers and is healthy.
+    /// Resets the state once the path is healthy.
     pub(super) fn end(&mut self) {
         *self = Self { newest: self.newest, ..Self::default() };
     }

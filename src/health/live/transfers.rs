@@ -1,5 +1,5 @@
-//! The state that transfers which failed lead to. Small probes succeed on a path on which transfers
-//! hang, so no small probe rehabilitates it: only bytes of the size that failed do.
+//! Derives a path state from failed transfers: a circuit breaker whose half-open test is a canary. Small probes can
+//! succeed on a path where transfers hang, so only a success of the size that failed restores it.
 //!
 //! ```text
 //!        failed                 again, or a missed deadline         hold over: canary
@@ -13,8 +13,8 @@
 //!
 //! DOUBTED restricts the path, HELD and TRIAL quarantine it.
 //!
-//! What happened counts in the order in which it ended, however late this host hears of it: what worked
-//! answers only what had failed before, and what failed was answered if its size has worked since.
+//! Events count in order of their end times, however late they are reported. A success clears only earlier failures,
+//! and a failure is ignored if its size has succeeded since.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,63 +23,63 @@ use crate::core::Mono;
 use crate::health::Settings;
 use crate::model::PathState;
 
-/// Where a path stands.
+/// The state of the circuit breaker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
     /// Nothing failed.
     #[default]
     Clear,
-    /// Something failed at once.
+    /// One transfer failed with an error, not a timeout.
     Doubted,
-    /// It is left alone until its hold is over.
+    /// Open: the path is unused until its hold time expires.
     Held,
-    /// The hold is over; one canary decides.
+    /// Half-open: one canary decides.
     Trial,
-    /// It worked again.
+    /// A transfer or canary has succeeded again.
     Restored,
 }
 
 /// An attempt that failed.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Failure {
-    /// When it began and when it was known to have failed.
+    /// The start time, followed by the time at which the failure was known.
     pub(super) began: Mono,
     pub(super) ended: Mono,
-    /// How many bytes it was to move, at least 1.
+    /// The attempted size, at least 1.
     pub(super) bytes: u64,
-    /// It missed its deadline, rather than being told so.
+    /// The failure was a timeout, not an error.
     pub(super) lost: bool,
 }
 
-/// What failed on a path, and whether it has worked since.
+/// The circuit breaker for one path's transfers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransferTrack {
     stage: Stage,
     failed_bytes: u64,
-    /// When the path was put aside last.
+    /// The start of the latest hold.
     held_since: Mono,
     hold_ms: u64,
-    /// When the hold is over and a canary is due.
+    /// The end of the hold, when a canary is due.
     hold_until: Mono,
     clean_windows: u32,
     flaps: Flaps,
-    /// When its trial began last.
+    /// The start of the latest trial.
     trial_since: Mono,
-    /// When the newest failure ended.
+    /// The end time of the newest failure.
     failed_at: Mono,
     worked: Worked,
 }
 
-/// What worked last.
+/// The latest success of the largest size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Worked {
     at: Mono,
-    /// At most as many as a canary: what worked with more than that says no more.
+    /// Capped at the canary size, since a larger success proves no more.
     bytes: u64,
 }
 
 impl TransferTrack {
-    /// The state that follows.
+    /// Returns the path state for the current stage.
     #[must_use]
     pub fn state(&self) -> PathState {
         match self.stage {
@@ -90,14 +90,13 @@ impl TransferTrack {
         }
     }
 
-    /// Bytes of the largest attempt that failed while nothing of that size has worked since; 0 if
-    /// there is none.
+    /// Returns the size in bytes of the largest failed attempt, until one of that size succeeds; otherwise 0.
     #[must_use]
     pub fn failed_bytes(&self) -> u64 {
         self.failed_bytes
     }
 
-    /// When a canary is due.
+    /// The time at which a canary is due, if any.
     pub(super) fn due(&self) -> Option<Mono> {
         match self.stage {
             Stage::Doubted | Stage::Held | Stage::Trial => Some(self.hold_until),
@@ -105,7 +104,7 @@ impl TransferTrack {
         }
     }
 
-    /// An attempt failed; says whether that counts, which it does not if its size has worked since.
+    /// Records a failed attempt. Returns false, ignoring it, if its size has succeeded since.
     pub(super) fn failed(&mut self, settings: &Settings, failure: Failure) -> bool {
         let now = failure.ended;
         if now < self.worked.at && self.worked.bytes >= failure.bytes.min(settings.canary_bytes) {
@@ -121,21 +120,21 @@ impl TransferTrack {
                 self.hold_ms = self.flaps.hold_ms(&settings.thresholds, settings.thresholds.quarantine_hold_ms);
                 self.hold_until = now.plus_ms(self.hold_ms);
             }
-            // Of what hung once, the next would hang as long.
+            // One timeout is enough: the next transfer would hang for as long.
             (Stage::Clear | Stage::Restored, true) | (Stage::Doubted, true | false) => self.hold(settings, now),
             (Stage::Trial, true | false) if failure.began >= self.held_since && now >= self.trial_since => {
                 self.hold(settings, now);
             }
-            // It was under way before the path was put aside, or ended while it was: nothing new.
+            // The attempt began before the hold or ended during it, so it adds no information.
             (Stage::Held | Stage::Trial, true | false) => {}
         }
         true
     }
 
-    /// An attempt of this many bytes worked; says whether it answers what failed.
+    /// Records a successful attempt of `bytes`. Returns true if it clears the failure.
     pub(super) fn worked(&mut self, settings: &Settings, now: Mono, bytes: u64) -> bool {
         let bytes = bytes.min(settings.canary_bytes);
-        // A smaller one after it takes nothing from what a larger one showed.
+        // A later, smaller success does not replace a larger one.
         if bytes >= self.worked.bytes {
             let at = if bytes > self.worked.bytes { now } else { self.worked.at.max(now) };
             self.worked = Worked { at, bytes };
@@ -151,12 +150,12 @@ impl TransferTrack {
                 self.clean_windows = 0;
                 true
             }
-            // While it is held nothing counts: the canary after it does.
+            // Successes during the hold are ignored; the canary after it decides.
             Stage::Clear | Stage::Doubted | Stage::Held | Stage::Trial | Stage::Restored => false,
         }
     }
 
-    /// A window of small samples was clean or not.
+    /// Counts a window of small samples towards recovery.
     pub(super) fn window(&mut self, settings: &Settings, now: Mono, clean: bool) {
         match self.stage {
             Stage::Restored => {
@@ -170,7 +169,7 @@ impl TransferTrack {
         }
     }
 
-    /// The hold is over: how many bytes the canary has. The next is due a hold later.
+    /// Starts a canary at the end of the hold, and returns its size in bytes. The next is due one hold later.
     pub(super) fn canary(&mut self, settings: &Settings, now: Mono) -> Option<u64> {
         self.stage = match self.stage {
             Stage::Clear | Stage::Restored => return None,
@@ -181,7 +180,7 @@ impl TransferTrack {
             }
             Stage::Trial => Stage::Trial,
         };
-        // At least a millisecond, so that a hold of 0 does not make canaries without end.
+        // At least a millisecond, so that a hold of 0 cannot loop forever.
         self.hold_until = now.plus_ms(self.hold_ms.max(1));
         Some(self.failed_bytes.min(settings.canary_bytes).max(1))
     }

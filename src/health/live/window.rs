@@ -1,4 +1,4 @@
-//! The samples of one path that are fresh, each with the time it was taken.
+//! The mesh profile's sliding window of timestamped samples, of which only the fresh ones count.
 
 use std::collections::VecDeque;
 
@@ -18,14 +18,14 @@ struct Timed {
     point: Point,
 }
 
-/// What the fresh samples say.
+/// The statistics of the fresh samples.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct FreshStats {
-    /// Their numbers.
+    /// Latency, jitter and drop rate.
     pub(super) stats: WindowStats,
-    /// They are severe, and would be without the worst of them: one fewer than persist.
+    /// The window is severe even without its outliers.
     pub(super) severe_without_worst: bool,
-    /// The smallest latency of those that worked, in milliseconds; 0 if none did.
+    /// The lowest latency among successful samples, in milliseconds; 0 if there are none.
     pub(super) base_latency_ms: f64,
 }
 
@@ -50,8 +50,8 @@ impl FreshWindow {
         self.samples.back().map(|sample| sample.taken)
     }
 
-    /// What the newest `candidate_window` samples say, as far as they were fresh at `at`: when the
-    /// path's newest sample of any kind was taken, since that is how young the path is said to be.
+    /// Returns the statistics of those of the newest `candidate_window` samples that were fresh at `at`. That is the
+    /// time of the path's newest sample of any kind, which the path's reported age refers to.
     pub(super) fn stats(&self, thresholds: &Thresholds, at: Mono) -> FreshStats {
         let fresh_ms = whole_ms(thresholds.fresh_ms);
         let window = usize::try_from(thresholds.candidate_window).unwrap_or(WINDOW_SAMPLES);
@@ -68,8 +68,8 @@ impl FreshWindow {
         }
     }
 
-    /// The latencies of the newest `candidate_window` samples that worked, however old, in milliseconds, without the
-    /// outliers: the slowest of them, one fewer than persist. At least one, unless none worked.
+    /// Returns the latencies of the newest `candidate_window` successful samples of any age, in milliseconds, without
+    /// the slowest `outliers`. Empty only if none succeeded.
     pub(super) fn usual_ms(&self, thresholds: &Thresholds) -> Vec<f64> {
         let worked = self.points().rev().filter(|point| point.drop_rate < 1.0);
         let mut usual: Vec<f64> =
@@ -85,7 +85,7 @@ impl FreshWindow {
     }
 }
 
-/// How many bad samples are no trend yet.
+/// Returns the number of bad samples that count as outliers, not as a trend.
 fn outliers(thresholds: &Thresholds) -> usize {
     usize::try_from(thresholds.persistence_to_escalate).unwrap_or(usize::MAX).saturating_sub(1)
 }
@@ -94,8 +94,8 @@ fn severe(thresholds: &Thresholds, stats: &WindowStats) -> bool {
     Band::of(gfs(thresholds, stats)) == Band::Severe
 }
 
-/// Whether samples of a latency and a drop rate each are severe without the worst of them, one fewer
-/// than persist. An outlier makes every window severe that it stands in; this asks for more than that.
+/// Whether the (latency, drop rate) samples are severe without their worst `outliers`. One outlier makes every window
+/// that contains it severe, so persistence alone is not enough.
 fn severe_without_worst(thresholds: &Thresholds, mut samples: Vec<(f64, f64)>) -> bool {
     let alone = |sample: &(f64, f64)| gfs(thresholds, &WindowStats::of(std::iter::once(*sample)));
     samples.sort_by(|left, right| alone(right).total_cmp(&alone(left)));
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn only_fresh_samples_count_and_a_gap_starts_anew() {
+    fn only_fresh_samples_count_and_a_gap_empties_the_window() {
         let thresholds = Thresholds { fresh_ms: 3000.0, ..Thresholds::default() };
         let count_at = |samples: &[(u64, f64, f64)], ms| window(samples).stats(&thresholds, at(ms)).stats.sample_count;
         let count = |samples: &[(u64, f64, f64)]| count_at(samples, samples.last().map_or(0, |sample| sample.0));

@@ -51,7 +51,7 @@ fn at(s: u64) -> Mono {
     Mono(0).plus_ms(s * 1000)
 }
 
-/// A window of this GFS, by latency alone, which outliers made so or not.
+/// Builds a window with this GFS from latency alone; `outliers` says whether outliers caused it.
 fn window(thresholds: &Thresholds, score: f64, outliers: bool) -> FreshStats {
     let alone = Thresholds { w_latency: 1.0, w_jitter: 0.0, w_drop: 0.0, ..thresholds.clone() };
     let stats =
@@ -65,7 +65,7 @@ fn thresholds() -> Thresholds {
 }
 
 #[test]
-fn every_state_answers_every_band_as_the_table_says() {
+fn transitions_match_the_table() {
     let thresholds = thresholds();
     for (from, score, first, persisting) in TABLE {
         let mut track = LatencyTrack::in_state(from);
@@ -132,7 +132,7 @@ fn a_transport_that_refuses_is_quarantined_at_once_from_every_state() {
 }
 
 #[test]
-fn nothing_ends_a_quarantine_before_its_hold_and_what_is_bad_then_begins_it_anew() {
+fn quarantine_lasts_its_hold_and_restarts_if_still_bad() {
     let thresholds = thresholds();
     let refused = |track: &mut LatencyTrack| {
         for _ in 0..3 {

@@ -74,7 +74,7 @@ fn happen(track: &mut TransferTrack, s: u64, event: Event) {
 }
 
 #[test]
-fn every_stage_answers_every_event_as_the_table_says() {
+fn transitions_match_the_table() {
     for (from, event, to) in TABLE {
         let failed_bytes = if matches!(from, Stage::Clear | Stage::Restored) { 0 } else { 64 * MIB };
         let mut track = TransferTrack { stage: from, failed_bytes, hold_ms: 10_000, ..TransferTrack::default() };
@@ -121,7 +121,7 @@ fn one_canary_that_arrives_restores_and_clean_windows_do_the_rest() {
 }
 
 #[test]
-fn what_was_under_way_when_a_path_was_put_aside_says_nothing_new() {
+fn attempts_in_flight_at_the_start_of_a_hold_are_ignored() {
     let mut track = TransferTrack::default();
     fail(&mut track, 10, MIB, true);
     track.canary(&settings(), at(20));
@@ -132,7 +132,7 @@ fn what_was_under_way_when_a_path_was_put_aside_says_nothing_new() {
 }
 
 #[test]
-fn what_is_heard_of_late_counts_in_the_order_in_which_it_ended() {
+fn late_reports_count_in_order_of_their_end_times() {
     let late = |ended, bytes| Failure { began: at(ended - 1), ended: at(ended), bytes, lost: true };
     let mut track = TransferTrack::default();
     track.worked(&settings(), at(20), 4 * MIB);
@@ -154,7 +154,7 @@ fn what_is_heard_of_late_counts_in_the_order_in_which_it_ended() {
 }
 
 #[test]
-fn what_ended_in_the_hold_decides_no_trial() {
+fn attempt_that_ended_during_the_hold_does_not_decide_the_trial() {
     let mut track = TransferTrack::default();
     fail(&mut track, 0, MIB, true);
     track.canary(&settings(), at(10));
