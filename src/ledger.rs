@@ -1,24 +1,23 @@
-//! The ledger core: the only authority on a decode host's sessions and arena extents.
+//! The ledger core: grants leases on a decode host, and is the only authority on its sessions and arena extents. A
+//! request needs a lease before its KV cache is sent there.
 //!
 //! ```text
 //!            Ask                    Delivered                 Release (decode engine),
-//!                                                              or its word that it runs none
+//!                                                              or its report that it is idle
 //!  (free) ─────────▶ GRANTED ──────────────────▶ DELIVERED ──────────────────────────▶ (free)
-//!                     │   │ Release by its holder, nothing under way
+//!                     │   │ Release by its holder, nothing in flight
 //!                     │   └───────────────────────────────────────────────────────────▶ (free)
 //!                     │ expired · given up · holder down
 //!                     ├─ no write can still land ─────────────────────────────────────▶ (free)
 //!                     └─ a write may still land ──▶ FENCED ── quiet · fence_max ───────▶ (free)
 //! ```
 //!
-//! A lease that expires while a stream writes into it takes the transfer with it. A fenced lease counts as used
-//! and its pages are handed to nobody; while a stream of Seam's own still writes, no time limit ends the fence,
-//! only that stream's end. Sessions in use are the engine's own word plus the leases that this word does not
-//! contain yet.
+//! If a lease expires while a stream writes into it, the transfer fails. A fenced lease counts as used, and its pages
+//! are not reallocated. While one of Seam's own streams still writes, the fence has no time limit and ends only with
+//! that stream. Sessions in use are the engine's reported count plus the leases that the report does not include yet.
 //!
-//! A ledger whose earlier life ended without a word does not know what that granted. It is told so
-//! with [`Input::Recover`] and then counts everything as used until its engine has reported, or
-//! until the longest lease of that life and its fence are over.
+//! After a crash, the ledger does not know which leases its previous incarnation granted. On [`Input::Recover`] it
+//! counts everything as used until its engine reports, or until the longest possible lease and its fence have expired.
 
 mod ending;
 mod engine;
@@ -52,88 +51,88 @@ pub use terms::{EngineWord, Settings};
 pub struct Held {
     /// The grant.
     pub lease: Lease,
-    /// What was asked.
+    /// The lease request.
     pub ask: LeaseAsk,
-    /// Where it stands.
+    /// The lease's state.
     pub stage: Stage,
-    /// When that ends by itself, if it does.
+    /// The time at which this stage expires, if it does.
     pub until: Option<Mono>,
     /// Whether a stream writes into it.
     open: bool,
-    /// When it was delivered, in milliseconds since the Unix epoch.
+    /// The delivery time, in milliseconds since the Unix epoch.
     delivered_ms: u64,
-    /// Whether the engine's word contains it.
+    /// Whether the engine's report includes this lease.
     absorbed: bool,
-    /// What has landed, where that was Seam's to move.
+    /// The size and hash of the delivered bytes, if Seam moved them.
     #[serde(default)]
     landed: Option<Landed>,
-    /// Whether the engine has said that it has taken this very lease up.
+    /// Whether the engine has reported this lease by name as adopted.
     #[serde(default)]
     taken_up: bool,
-    /// Since when the engine has said that it runs nothing, though this had landed.
+    /// The time since which the engine has reported being idle although this lease was delivered.
     #[serde(default)]
     idle_since: Option<Mono>,
-    /// Whether the engine has once run as many sessions as had landed, this among them.
+    /// Whether the engine once ran at least as many sessions as there were delivered leases, including this one.
     #[serde(default)]
     has_run: bool,
 }
 
 /// The ledger: see the [module documentation](self).
 ///
-/// It is its own snapshot. What serde skips follows from the rest: [`restore`](Core::restore) makes it anew.
-/// All else stands in journals by its name, for ever: a new field is `#[serde(default)]`.
+/// The struct is its own snapshot. Fields that serde skips are derived, and [`restore`](Core::restore) rebuilds them.
+/// All others are journaled by name: never rename one, and mark a new one `#[serde(default)]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Ledger {
-    /// This host, in this life.
+    /// This host, followed by its incarnation.
     node: NodeName,
     generation: Generation,
-    /// The wall time at the monotonic clock's zero, as the first turn found it: see [`Ledger::evenly`].
+    /// The wall time at the monotonic clock's zero, as of the first step: see [`Ledger::evenly`].
     #[serde(default)]
     epoch_ms: Option<u64>,
-    /// The settings that hold.
+    /// The settings in effect.
     settings: Settings,
-    /// What the engine said last.
+    /// The engine's latest report.
     engine: EngineWord,
-    /// How it reports.
+    /// The engine's reporting pattern.
     #[serde(default)]
     habit: Habit,
-    /// When the engine's life before this one began, as it said.
+    /// The start time that the engine's previous incarnation reported.
     #[serde(default)]
     earlier_started_ms: Option<u64>,
     /// The host takes no new work.
     draining: bool,
-    /// Set while what an earlier life granted is not known.
+    /// Set while the leases of an earlier incarnation are unknown.
     recovery: Option<Recovery>,
-    /// The longest lease that the shell was told to note.
+    /// The longest lease that the shell was told to persist.
     noted: LongestLease,
     /// The number of the next lease.
     next_number: u64,
     /// Every lease that is not free, by its number.
     held: BTreeMap<u64, Held>,
-    /// The last lease of each ask, while that is held: an ask that is repeated gets the same lease
-    /// while bytes may come into it, and another one afterwards.
+    /// The latest lease for each lease request, for idempotency: a repeated request gets the same lease while that is
+    /// still granted, and a new one afterwards.
     asks: BTreeMap<(NodeName, Generation, u64), u64>,
-    /// One entry a lease that ends by itself.
+    /// One entry for each lease that can expire.
     #[serde(skip)]
     deadlines: BTreeSet<(Mono, u64)>,
-    /// The pages that no lease has.
+    /// The free pages.
     #[serde(skip)]
     pages: Pages,
-    /// Sums over `held`, kept so that a question costs no walk over the leases.
+    /// Running sums over `held`, so that a quote need not iterate over the leases.
     #[serde(skip)]
     unabsorbed_sessions: u32,
     #[serde(skip)]
     unabsorbed_bytes: u64,
     #[serde(skip)]
     inbound_bytes: u64,
-    /// Counts the inputs: every change of the headroom has a number of its own.
+    /// Counts the inputs, so that every change of headroom has its own revision.
     revision: u64,
-    /// What the mesh was told last, and when.
+    /// The load record last published to the mesh, with its time.
     told: Option<(Mono, LoadRecord)>,
-    /// Somebody was quoted something newer than what the mesh was told, or the engine fell silent or spoke
-    /// again: the mesh must hear of what came after, even if all is as before.
+    /// Forces the next publication even if the load is unchanged. Set when a caller got a newer quote than the
+    /// published record, or the engine went silent or resumed.
     quoted: bool,
-    /// When it is told next, if something has changed.
+    /// The time of the next publication, if one is pending.
     tell_at: Option<Mono>,
 }
 
@@ -209,7 +208,7 @@ impl Core for Ledger {
 }
 
 impl Ledger {
-    /// An empty ledger of one life of one node.
+    /// Creates an empty ledger for one incarnation of a node.
     #[must_use]
     pub fn new(node: NodeName, generation: Generation, settings: Settings) -> Self {
         Self {
@@ -238,21 +237,21 @@ impl Ledger {
         }
     }
 
-    /// Takes what may change while the host runs; the arena, the model and who gates writes stay.
-    /// Leases beyond a smaller limit stay too: the limit holds for what is asked from now on.
+    /// Applies the reloadable settings; the arena, the model and write gating are fixed. A lower limit applies only to
+    /// new leases.
     fn configure(&mut self, settings: Settings, out: &mut Vec<Output>) {
         let Settings { max_sessions, soft_fraction, kv_bytes, fence_max_ms, .. } = settings;
         self.settings = Settings { max_sessions, soft_fraction, kv_bytes, fence_max_ms, ..self.settings.clone() };
         if self.noted != LongestLease::default() {
-            // A longer fence holds for what is granted already, too.
+            // A longer fence also applies to existing leases.
             self.note(0, out);
         }
     }
 
-    /// The time of a turn, its wall time going on evenly whatever the host's clock does: what landed and what
-    /// the engine read are compared by it. A reading is as old as the clock of its turn says, and none is of the
-    /// future: a clock that runs ahead, here or there, must neither absorb what the engine has not seen nor shut
-    /// out what it says next.
+    /// Returns `now` with a wall time derived from the monotonic clock, so that clock steps cannot affect the
+    /// comparison of deliveries with engine reports. Rebases a report's timestamp too, keeping its age and capping it
+    /// at the present. Otherwise a clock that runs ahead would absorb leases that the engine has not seen, or block its
+    /// later reports.
     fn evenly(&mut self, now: Now, input: &mut Input) -> Now {
         let passed_ms = now.mono.ms_since(Mono(0));
         let epoch_ms = *self.epoch_ms.get_or_insert(now.wall_ms.saturating_sub(passed_ms));
@@ -360,7 +359,7 @@ impl Ledger {
         Ok(lease)
     }
 
-    /// The lease of that name, if it is of this life.
+    /// Finds a lease, if this incarnation granted it.
     fn find(&self, lease: &LeaseId) -> Option<&Held> {
         let ours = lease.node == self.node && lease.generation == self.generation;
         self.held.get(&lease.number).filter(|_| ours)

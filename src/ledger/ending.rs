@@ -1,18 +1,18 @@
-//! The ends of leases: at somebody's word, or when their time is over.
+//! Ends leases: by release, by expiry, or because their holder is down.
 
 use super::{Ledger, Output, Stage};
 use crate::core::Now;
 use crate::model::{Generation, LeaseId, NodeName};
 
 impl Ledger {
-    /// Ends a lease at its holder's or its engine's word; true if it was there to be ended.
+    /// Releases a lease for its holder or the engine. Returns true if anything changed.
     pub(super) fn release(&mut self, now: Now, lease: &LeaseId, out: &mut Vec<Output>) -> bool {
         let Some(held) = self.find(lease) else { return false };
         match held.stage {
             Stage::Granted if held.open => self.fence(now, lease.number, out),
             Stage::Granted | Stage::Delivered => self.free(lease.number, out),
             Stage::Fenced if held.open => return false,
-            // The holder says that it is quiet.
+            // The release confirms that no more writes will come.
             Stage::Fenced => self.free(lease.number, out),
         }
         true
@@ -50,8 +50,8 @@ impl Ledger {
         }
     }
 
-    /// A granted lease ended without its holder's release: fenced while a write may still land.
-    /// Delivered ones stay: they are the engine's. True if it was granted.
+    /// Voids a granted lease that its holder did not release, fencing it if a write may still arrive. Delivered leases
+    /// belong to the engine and are kept. Returns true if the lease was in the granted stage.
     pub(super) fn void(&mut self, now: Now, number: u64, out: &mut Vec<Output>) -> bool {
         let Some(held) = self.held.get(&number) else { return false };
         match held.stage {

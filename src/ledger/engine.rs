@@ -1,4 +1,4 @@
-//! The engine's own word on its sessions, and which leases it contains already.
+//! Reconciles the engine's status reports with the leases, so that each session is counted once.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +6,12 @@ use super::{EngineWord, Held, Ledger, Output, Stage};
 use crate::core::Now;
 use crate::model::LeaseId;
 
-/// For so long after an engine's word its earlier life is not heard, in milliseconds. Not for ever: first words can
-/// overtake each other, and then it is the one that lives.
+/// Reports from the engine's previous incarnation are ignored for this many milliseconds after the latest accepted
+/// report. Not forever: the first reports can be reordered, and the "previous" one may be the live one.
 const OVERLAP_MS: u64 = 10_000;
 
 impl Ledger {
-    /// Takes the engine's word, unless a later reading, or one of a later life, was taken already.
+    /// Applies an engine's report. Returns false if a newer report, or one of a later incarnation, was already applied.
     pub(super) fn engine_said(&mut self, now: Now, mut word: EngineWord, out: &mut Vec<Output>) -> bool {
         if let (Some(known), Some(said)) = (self.engine.as_of_ms, word.as_of_ms)
             && said < known
@@ -33,8 +33,8 @@ impl Ledger {
         let takes_up = |number: &u64| self.held.get(number).is_some_and(|held| !held.taken_up);
         let has_more = named.iter().flatten().any(takes_up);
         match &named {
-            // An engine that names its leases is believed by name alone: a delivered lease that it has
-            // not taken up yet would otherwise count nowhere.
+            // If the engine names its leases, only those are absorbed. Otherwise a delivered lease that it has not
+            // adopted yet would be counted nowhere.
             Some(named) => named.iter().for_each(|&number| self.take_up(number)),
             None => seen.iter().for_each(|&number| self.absorb(number)),
         }
@@ -51,8 +51,8 @@ impl Ledger {
                 if word.started_ms.is_some() {
                     self.unclaimed(now, number, out);
                 } else if named.is_some() && self.held.get(&number).is_some_and(|held| held.has_run && !held.taken_up) {
-                    // Such an engine may count no sessions at all, or keep what no session runs on. But it ran this
-                    // one, runs nothing now, and has never called it its own.
+                    // An engine without a start time may not count sessions, or may keep leases without a session. But
+                    // it ran this one, is idle now, and never adopted it.
                     self.free(number, out);
                 }
             }
@@ -63,7 +63,7 @@ impl Ledger {
         true
     }
 
-    /// The engine names this lease as one of its own.
+    /// Marks a lease as adopted by the engine.
     fn take_up(&mut self, number: u64) {
         self.absorb(number);
         if let Some(held) = self.held.get_mut(&number) {
@@ -71,7 +71,7 @@ impl Ledger {
         }
     }
 
-    /// The engine runs sessions. Any lease may be one of them, or wait behind them, unless it names its own.
+    /// Handles a report with active sessions. Unless the engine names its leases, any lease may be running or queued.
     fn runs(&mut self, word: &EngineWord, names_them: bool) {
         let is_landed = |held: &Held| held.stage == Stage::Delivered;
         let runs_all =
@@ -82,8 +82,8 @@ impl Ledger {
         }
     }
 
-    /// The engine is another one than before: what had landed until the last word of the earlier one is nobody's. What
-    /// came later may have found no engine at all, and this one hears of it.
+    /// Handles an engine restart: frees the leases delivered up to the previous incarnation's last report. Later
+    /// deliveries may have found no engine, so they are kept for the new one.
     fn started_anew(&mut self, now: Now, is_named: impl Fn(&u64) -> bool, out: &mut Vec<Output>) {
         let until_ms = now.wall_ms.saturating_sub(self.habit.quiet_ms(now.mono));
         let lost = |held: &Held| held.stage == Stage::Delivered && held.delivered_ms <= until_ms;
@@ -93,9 +93,8 @@ impl Ledger {
         }
     }
 
-    /// The engine runs nothing, though this lease had landed already. It may be about to take it up, and then says
-    /// so; or it knows nothing of it. It has as long as the bytes had to come. Its word alone ends the lease, no
-    /// clock: an engine that stands still may have it.
+    /// Handles a delivered lease while the engine reports being idle. The engine gets one lease TTL to adopt it. Only a
+    /// further report frees the lease, never a timer, because a stalled engine may still be using it.
     fn unclaimed(&mut self, now: Now, number: u64, out: &mut Vec<Output>) {
         let Some(held) = self.held.get_mut(&number) else { return };
         if held.idle_since.get_or_insert(now.mono).plus_ms(held.lease.ttl_ms) <= now.mono {
@@ -103,8 +102,8 @@ impl Ledger {
         }
     }
 
-    /// The request of a lease is with the engine. It counts until a reading contains it, and no write of
-    /// Seam's is to come.
+    /// Marks a lease whose request has reached the engine. It counts until a status reading includes it, and Seam will
+    /// not write to it.
     pub(super) fn begun(&mut self, now: Now, lease: &LeaseId, out: &mut Vec<Output>) {
         let waits = |held: &&Held| held.stage == Stage::Granted && !held.open;
         if self.find(lease).filter(waits).is_some() {
@@ -112,14 +111,14 @@ impl Ledger {
         }
     }
 
-    /// The engine's own numbers contain the request of a lease: it has done its work.
+    /// Frees a lease whose request is included in the engine's own counts.
     pub(super) fn contained(&mut self, lease: &LeaseId, out: &mut Vec<Output>) {
         if self.find(lease).is_some_and(|held| held.stage == Stage::Delivered) {
             self.free(lease.number, out);
         }
     }
 
-    /// The engine's own numbers contain this lease from now on.
+    /// Stops counting a lease separately, because the engine's counts include it.
     fn absorb(&mut self, number: u64) {
         if let Some(held) = self.held.get_mut(&number)
             && !held.absorbed

@@ -1,14 +1,14 @@
-//! What is free, as askers are quoted it and as the mesh is told of it.
+//! Computes the host's free capacity, for lease quotes and for the load record that is gossiped to the mesh.
 
 use super::{Ledger, Output};
 use crate::core::Now;
 use crate::model::{LoadRecord, Quote};
 
-/// Bytes on their way are rounded up by less than one part in so many: others work out a time from them.
+/// Inbound bytes are rounded up by less than one part in this many, because peers predict transfer times from them.
 const INBOUND_PARTS: u64 = 8;
 
 impl Ledger {
-    /// The headroom as an asker is told of it. What is not known counts as used.
+    /// Returns the headroom for a lease response. During recovery, everything counts as used.
     #[must_use]
     pub fn quote(&self) -> Quote {
         let max_sessions = self.max_sessions();
@@ -26,7 +26,7 @@ impl Ledger {
         }
     }
 
-    /// The share of its KV bytes that is not free, in [0, 1]; none where it has none.
+    /// Returns the fraction of KV bytes in use, in [0, 1]; `None` if the host has none.
     #[must_use]
     pub fn kv_used(&self) -> Option<f64> {
         let all = self.settings.kv_bytes;
@@ -46,7 +46,7 @@ impl Ledger {
         if self.settings.arena_bytes.is_some() { engine.min(self.pages.free_bytes()) } else { engine }
     }
 
-    /// The most bytes that one lease could ever have.
+    /// Returns the maximum size of a lease, in bytes.
     pub(super) fn kv_bytes_total(&self) -> u64 {
         match self.settings.arena_bytes {
             Some(_) => self.settings.kv_bytes.min(self.pages.total_bytes()),
@@ -54,7 +54,7 @@ impl Ledger {
         }
     }
 
-    /// Tells the mesh of a changed headroom, at most once per interval.
+    /// Publishes a changed headroom to the mesh, at most once per interval.
     pub(super) fn tell(&mut self, now: Now, out: &mut Vec<Output>) {
         let quantum = (self.kv_bytes_total() / 64).max(1);
         let quote = self.quote();

@@ -1,4 +1,4 @@
-//! Bytes that come: who may write into a lease, and what is known once they are there.
+//! The receiving side of a transfer: authorises writes into a lease, and records the delivery.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,12 +6,12 @@ use super::{Arrived, Held, Ledger, OpenRefusal, Output, Stage};
 use crate::core::Now;
 use crate::model::{Extent, LeaseId, NodeName};
 
-/// Bytes that have landed in a lease.
+/// The bytes delivered into a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Landed {
-    /// How many.
+    /// The number of bytes.
     pub bytes: u64,
-    /// Their BLAKE3.
+    /// Their BLAKE3 hash.
     pub hash: [u8; 32],
 }
 
@@ -26,7 +26,7 @@ impl Held {
 }
 
 impl Ledger {
-    /// What has landed and waits for the engine to say that it has taken it up, the earliest first.
+    /// Returns the deliveries that the engine has not adopted yet, oldest first.
     pub fn landed(&self) -> impl Iterator<Item = (&LeaseId, Arrived, Landed)> {
         let waits = |held: &&Held| held.stage == Stage::Delivered && !held.taken_up;
         let mut landed: Vec<&Held> = self.held.values().filter(waits).collect();
@@ -34,14 +34,14 @@ impl Ledger {
         landed.into_iter().filter_map(|held| Some((&held.lease.id, held.arrived(), held.landed?)))
     }
 
-    /// Whether the engine says when it began. Any other may not know that it hears of a lease again, and run it
-    /// twice.
+    /// Whether the engine reports its start time. One that does not may fail to recognise a repeated notification of a
+    /// lease, and run it twice.
     #[must_use]
     pub fn engine_tells_its_lives(&self) -> bool {
         self.engine.started_ms.is_some()
     }
 
-    /// Who holds a lease that waits for its bytes.
+    /// Returns the holder of a lease that is waiting for its bytes.
     #[must_use]
     pub fn holder_of(&self, lease: &LeaseId) -> Option<&NodeName> {
         self.find(lease).filter(|held| held.stage == Stage::Granted).map(|held| &held.ask.holder)
@@ -95,7 +95,7 @@ impl Ledger {
         Ok(arrived)
     }
 
-    /// A granted lease is its engine's from now on.
+    /// Marks a granted lease as delivered, which passes it to the engine.
     pub(super) fn land(&mut self, now: Now, number: u64, landed: Option<Landed>, out: &mut Vec<Output>) {
         let Some(held) = self.held.get_mut(&number) else { return };
         held.stage = Stage::Delivered;

@@ -1,174 +1,172 @@
-//! What goes into the ledger and what comes out of it.
+//! The inputs, outputs and errors of the ledger core. They are journaled, so their names and contents must stay stable.
 
 use serde::{Deserialize, Serialize};
 
 use super::{EngineWord, Settings};
 use crate::model::{Extent, Generation, LeaseCall, LeaseCallReply, LeaseId, LoadRecord, NodeName, RequestId, coded};
 
-/// What the shell tells the ledger. `key` names a question, so that its answer finds the asker.
+/// An input from the shell. `key` correlates a call with the output that answers it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Input {
-    /// Another agent calls; the network layer has checked that it is `from`.
+    /// An RPC from another agent; the network layer has authenticated `from`.
     Call {
-        /// The question's key.
+        /// Correlates the response.
         key: u64,
-        /// Who calls.
+        /// The caller.
         from: NodeName,
-        /// What it wants.
+        /// The RPC.
         call: LeaseCall,
     },
     /// A backend wants to write `bytes` of `sender` into a lease.
     Open {
-        /// The question's key.
+        /// Correlates the response.
         key: u64,
         /// The lease.
         lease: LeaseId,
-        /// Whose bytes.
+        /// The sending node.
         sender: NodeName,
-        /// How many.
+        /// The size of the write.
         bytes: u64,
     },
-    /// All bytes landed and were verified.
+    /// All bytes arrived and were verified.
     Delivered {
-        /// The question's key.
+        /// Correlates the response.
         key: u64,
         /// The lease.
         lease: LeaseId,
-        /// How many bytes.
+        /// The number of bytes.
         bytes: u64,
-        /// Their BLAKE3.
+        /// Their BLAKE3 hash.
         hash: [u8; 32],
     },
-    /// The stream that wrote into a lease is closed: no later write of it can land.
+    /// The stream that wrote into a lease is closed, so no more of its writes can arrive.
     Quiet {
         /// The lease.
         lease: LeaseId,
     },
     /// This host's own engine or operator ends a lease.
     EngineRelease {
-        /// The question's key.
+        /// Correlates the response.
         key: u64,
         /// The lease.
         lease: LeaseId,
     },
     /// This host's own engine reports.
     Engine {
-        /// The question's key.
+        /// Correlates the response.
         key: u64,
-        /// What it says.
+        /// The engine's status.
         word: EngineWord,
     },
-    /// Take new work, or none.
+    /// Starts (true) or stops (false) draining.
     Drain(bool),
-    /// The configuration has changed. Only the sessions, the soft share, the KV bytes and the
-    /// longest fence are taken.
+    /// New settings. Only `max_sessions`, `soft_fraction`, `kv_bytes` and `fence_max_ms` are applied.
     Configure(Box<Settings>),
-    /// An earlier life of this host ended without handing back what it had granted. Comes first,
-    /// if at all.
+    /// An earlier incarnation of this host exited with leases outstanding. If sent, this must be the first input.
     Recover(LongestLease),
-    /// A holder is down or lives again: what it held in lives up to `generation` is void.
+    /// A holder is down or has restarted: the leases of its incarnations up to `generation` are void.
     HolderDown {
         /// The holder.
         node: NodeName,
-        /// Its last life.
+        /// The last incarnation that is gone.
         generation: Generation,
     },
     /// Time has passed.
     Tick,
-    /// The requests of these leases are with this host's engine, which fetches their bytes itself: they no
-    /// longer end by themselves.
+    /// The requests of these leases have reached this host's engine, which fetches their bytes itself. The leases stop
+    /// expiring.
     Begun(Vec<LeaseId>),
-    /// This host's engine was read. What it says contains the requests of these leases, which had begun
-    /// before the reading did: they end.
+    /// A polled engine status. It includes the requests of these leases, which began before the poll, so the leases are
+    /// freed.
     Read {
-        /// What it says.
+        /// The engine's status.
         word: EngineWord,
         /// The leases.
         contained: Vec<LeaseId>,
     },
 }
 
-/// What the ledger answers and reports.
+/// A response or an event from the ledger.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Output {
-    /// To [`Input::Call`], [`Input::EngineRelease`] and [`Input::Engine`].
+    /// The response to [`Input::Call`], [`Input::EngineRelease`] and [`Input::Engine`].
     Reply {
-        /// The question's key.
+        /// The key of the input.
         key: u64,
-        /// The answer.
+        /// The response.
         reply: LeaseCallReply,
     },
-    /// To [`Input::Open`]: where the bytes may go.
+    /// The response to [`Input::Open`]: the extents to write to.
     Opened {
-        /// The question's key.
+        /// The key of the input.
         key: u64,
         /// The lease.
         lease: LeaseId,
         /// The extents, or why not.
         result: Result<Vec<Extent>, OpenRefusal>,
     },
-    /// To [`Input::Delivered`].
+    /// The response to [`Input::Delivered`].
     Accepted {
-        /// The question's key.
+        /// The key of the input.
         key: u64,
-        /// What arrived, or why it no longer counts.
+        /// The delivery, or why it was rejected.
         result: Result<Arrived, OpenRefusal>,
     },
     /// A lease changed its stage.
     Staged {
         /// The lease.
         lease: LeaseId,
-        /// Before; none for a new lease.
+        /// The previous stage; `None` for a new lease.
         from: Option<Stage>,
-        /// After; none for a freed one.
+        /// The new stage; `None` for a freed lease.
         to: Option<Stage>,
     },
-    /// A lease that may last longer than any before is about to be told, or those that are held now
-    /// may: to be noted, before anything that follows, for the life after this one.
+    /// The maximum lease duration has grown. The shell must persist it for the next incarnation before it handles any
+    /// later output.
     Longest(LongestLease),
-    /// The headroom changed enough to be told to the mesh.
+    /// A load record to publish to the mesh.
     Load(LoadRecord),
 }
 
-/// How long the leases of one life last at most.
+/// The maximum duration of one incarnation's leases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LongestLease {
-    /// Their time to live, or more, in milliseconds.
+    /// An upper bound of their TTL, in milliseconds.
     pub ttl_ms: u64,
-    /// How long they are fenced after it, in milliseconds; 0 if that is not known.
+    /// The fence time after the TTL, in milliseconds; 0 if unknown.
     pub fence_max_ms: u64,
 }
 
-/// A delivered transfer, as the decode engine is told of it.
+/// A delivered transfer, as reported to the decode engine.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Arrived {
     /// The request.
     pub request_id: RequestId,
-    /// Who sent it.
+    /// The sending node.
     pub source: NodeName,
-    /// Where it lies, in order.
+    /// The location of the bytes in the arena, in order.
     pub extents: Vec<Extent>,
 }
 
 coded!(
-    /// Where a lease stands.
+    /// The state of a lease.
     Stage {
-        /// Bytes may come.
+        /// Waiting for its bytes.
         Granted = "granted",
-        /// Bytes have come; the engine holds the session.
+        /// The bytes have arrived; the engine owns the session.
         Delivered = "delivered",
-        /// Void, but a late write could still land.
+        /// Void, but a late write could still arrive.
         Fenced = "fenced",
     }
 );
 
-/// Why nothing may be written into a lease.
+/// The reason that a write into a lease is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum OpenRefusal {
     /// Never granted, or long freed.
     #[error("lease {0} is not known here: never granted, released or expired")]
     Unknown(LeaseId),
-    /// Held by another.
+    /// Held by another node.
     #[error("lease {0} is held by another node")]
     NotHolder(LeaseId),
     /// Not waiting for bytes.
@@ -176,20 +174,20 @@ pub enum OpenRefusal {
     Stage {
         /// The lease.
         lease: LeaseId,
-        /// Where it stands.
+        /// The lease's state.
         stage: Stage,
     },
     /// Another stream writes into it.
     #[error("lease {0} is being written already")]
     Busy(LeaseId),
-    /// More, or other, bytes than it was granted for.
+    /// The write is empty or larger than the lease.
     #[error("lease {lease} holds {granted} bytes: found {found}, allowed 1 to {granted}")]
     Size {
         /// The lease.
         lease: LeaseId,
-        /// How many bytes it was granted for.
+        /// The granted size, in bytes.
         granted: u64,
-        /// How many came.
+        /// The size of the write, in bytes.
         found: u64,
     },
 }

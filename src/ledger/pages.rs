@@ -1,13 +1,13 @@
-//! Which pages of the arena are free.
+//! The arena's page allocator: a first-fit free list that coalesces adjacent runs.
 
 use std::collections::BTreeMap;
 
 use crate::model::{Extent, PAGE_BYTES};
 
-/// A lease is spread over at most this many extents; a more broken free space counts as full.
+/// Maximum number of extents per lease. Free space that is more fragmented counts as full.
 pub const MAX_EXTENTS: usize = 64;
 
-/// Free runs of pages, keyed by their first page; no two touch.
+/// Free runs of pages, keyed by their first page; no two are adjacent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Pages {
     free: BTreeMap<u64, u64>,
@@ -16,14 +16,14 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// All whole pages of an arena of `bytes`, free.
+    /// Creates an arena of `bytes` with all its whole pages free.
     pub(super) fn new(bytes: u64) -> Self {
         let total_pages = bytes / PAGE_BYTES;
         let free = if total_pages > 0 { BTreeMap::from([(0, total_pages)]) } else { BTreeMap::new() };
         Self { free, free_pages: total_pages, total_pages }
     }
 
-    /// The same arena while these extents are taken.
+    /// Creates an arena of `bytes` in which the `taken` extents are allocated.
     pub(super) fn without<'a>(bytes: u64, taken: impl Iterator<Item = &'a Extent>) -> Self {
         let mut runs: Vec<(u64, u64)> =
             taken.map(|extent| (extent.offset / PAGE_BYTES, extent.bytes / PAGE_BYTES)).collect();
@@ -48,7 +48,7 @@ impl Pages {
         self.total_pages * PAGE_BYTES
     }
 
-    /// Takes pages for `bytes`: the first run that holds them all, else the largest runs together.
+    /// Allocates `bytes` from the first run that is large enough, or else from the largest runs.
     pub(super) fn take(&mut self, bytes: u64) -> Option<Vec<Extent>> {
         let wanted = bytes.div_ceil(PAGE_BYTES);
         if wanted == 0 || wanted > self.free_pages {
@@ -65,7 +65,7 @@ impl Pages {
         )
     }
 
-    /// Gives back what [`take`](Self::take) gave.
+    /// Frees extents returned by [`take`](Self::take).
     pub(super) fn give(&mut self, extents: &[Extent]) {
         for extent in extents {
             self.insert(extent.offset / PAGE_BYTES, extent.bytes / PAGE_BYTES);

@@ -1,12 +1,9 @@
-//! After a life that ended without a word: nothing is granted until what it left behind is known,
-//! or over.
+//! Crash recovery: the ledger grants nothing until the previous incarnation's leases are accounted for or have expired.
 //!
-//! What may be left behind depends on who moves the bytes. Where every write asks the ledger first,
-//! the streams of the earlier life died with it and none of its writes can land any more; unknown
-//! are the sessions that the engine runs, and the pages that it still reads. Where the engine moves
-//! the bytes, writes under the earlier grants may still come. The engine's own report tells its
-//! sessions either way. A report that names leases of an earlier life says that the engine still
-//! uses their memory, whose place in the arena nobody knows any more: it counts the wait anew.
+//! The risk depends on who moves the bytes. If every write asks the ledger first, the old streams died with the
+//! process; only the engine's sessions, and the pages that it still reads, are unknown. If the engine moves the bytes,
+//! writes under the old leases may still arrive. Either way, the engine's report gives its sessions. A report that
+//! names an old lease means that the engine still uses arena pages whose location is lost, so it restarts the wait.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,37 +11,37 @@ use super::{EngineWord, Ledger, LongestLease, Output, Stage};
 use crate::core::{Mono, Now};
 use crate::model::LeaseId;
 
-/// No life has fenced a lease for longer than this.
+/// Upper bound of any incarnation's fence time, in milliseconds.
 const MAX_FENCE_MS: u64 = 3_600_000;
 
-/// What a ledger knows of the life before it.
+/// The state of a crash recovery.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Recovery {
-    /// When everything of that life is over by itself.
+    /// The time by which all leases of the previous incarnation have expired.
     until: Mono,
-    /// How long that takes, in milliseconds.
+    /// The length of the wait, in milliseconds.
     wait_ms: u64,
-    /// When this life began to wait; a reading taken before says nothing of it.
+    /// The wall time at which the wait began; older engine reports do not end it.
     since_ms: u64,
 }
 
 impl Ledger {
-    /// Whether nothing is granted because what an earlier life granted is not known.
+    /// Whether the ledger refuses leases because those of an earlier incarnation are unknown.
     #[must_use]
     pub fn is_recovering(&self) -> bool {
         self.recovery.is_some()
     }
 
-    /// Whether the next life may grant at once if this one ends now, no stream writing any more:
-    /// nothing is delivered, and no write can come that this ledger did not let in.
+    /// Whether the next incarnation may skip recovery if this one exits now with all streams closed: no lease is
+    /// delivered, and no ungated write can arrive.
     #[must_use]
     pub fn leaves_nothing(&self) -> bool {
         let gone = |stage| stage != Stage::Delivered && self.settings.writes_are_gated;
         self.recovery.is_none() && self.held().all(|held| gone(held.stage))
     }
 
-    /// The fence may have been set shorter since the earlier life granted, or longer because its
-    /// engine needs more: the longer one counts.
+    /// Starts the recovery wait. It uses the longer of the old and the current fence time, since the setting may have
+    /// changed either way.
     pub(super) fn recover(&mut self, now: Now, longest: LongestLease) {
         let ttl_ms = longest.ttl_ms.min(self.settings.max_ttl_ms.next_power_of_two());
         let wait_ms = ttl_ms + longest.fence_max_ms.min(MAX_FENCE_MS).max(self.settings.fence_max_ms);
@@ -59,7 +56,7 @@ impl Ledger {
         self.recovery.take_if(|recovery| recovery.until <= now.mono);
     }
 
-    /// The engine has reported; `word` was taken.
+    /// Ends or restarts the recovery wait on an accepted engine report.
     pub(super) fn recover_by(&mut self, now: Now, word: &EngineWord) {
         let Some(recovery) = &mut self.recovery else { return };
         if word.as_of_ms.is_some_and(|as_of_ms| as_of_ms < recovery.since_ms) {
@@ -73,9 +70,8 @@ impl Ledger {
         }
     }
 
-    /// Has the longest lease noted before it is told: it lives for `ttl_ms`, and is fenced as it is
-    /// set now. The time to live is rounded up to a power of two, so that a life notes a few times
-    /// at most.
+    /// Asks the shell to persist a longer TTL or fence time before the lease is returned. The TTL is rounded up to a
+    /// power of two, so that an incarnation writes only a few times.
     pub(super) fn note(&mut self, ttl_ms: u64, out: &mut Vec<Output>) {
         let noted = self.noted;
         if ttl_ms > noted.ttl_ms {

@@ -1,50 +1,52 @@
-//! Whether the engine still speaks.
+//! Detects an engine that has stopped reporting its status.
 //!
-//! Some engines report by the clock, others when something has changed. Only of the first kind silence says
-//! something, and they are known by repeating themselves, or by their beat. Their last word does not hold for ever: a
-//! host whose engine died idle would look like the best one there is.
+//! Some engines report periodically, others only on change. Silence is meaningful only for the first kind, which is
+//! recognised by repeated reports or by a regular interval. Their last report must expire, or a host whose engine died
+//! idle would look like the best one.
 
 use serde::{Deserialize, Serialize};
 
 use super::{EngineWord, Ledger};
 use crate::core::{Mono, Now};
 
-/// So many words in a row that said nothing new make an engine one that reports by the clock. Now and then one that
-/// reports changes says the same again, too.
+/// Number of consecutive identical reports that mark an engine as periodic. One that reports on change also repeats
+/// itself occasionally.
 const REPEATS: u32 = 3;
-/// So do so many pauses in a row that are alike to within a quarter: a busy engine never says the same twice.
+/// Number of intervals, each within a quarter of the previous one, that also mark it as periodic. A busy engine never
+/// repeats a report.
 const BEATS: u32 = 8;
-/// Shorter pauses, in milliseconds, are those of a burst of changes.
+/// Shorter intervals, in milliseconds, are treated as a burst of changes.
 const MIN_BEAT_MS: u64 = 50;
-/// So many times its longest pause must pass before it has fallen silent, and at least so many milliseconds.
+/// An engine is silent after this multiple of its longest interval, and at least `SILENT_MS` milliseconds.
 const PAUSES: u64 = 5;
 const SILENT_MS: u64 = 10_000;
 
-/// How the engine reports.
+/// The engine's reporting pattern.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Habit {
-    /// Its last word.
+    /// The time of its last report.
     last: Option<Mono>,
-    /// How many words in a row repeated the one before; once they were enough, they stay so.
+    /// Number of consecutive identical reports; latches at `REPEATS`.
     repeats: u32,
-    /// Its last pause, in milliseconds, and how many of late were like the one before: a stutter does not undo them.
+    /// Its last interval, in milliseconds, followed by a score of recent regular intervals that survives one irregular
+    /// one.
     beat_ms: u64,
     beats: u32,
-    /// Its longest pause of late, in milliseconds.
+    /// Its longest recent interval, in milliseconds.
     pause_ms: u64,
-    /// It has fallen silent, and others know.
+    /// The engine counts as silent.
     silent: bool,
 }
 
 impl Habit {
-    /// Milliseconds since its last word.
+    /// Returns the milliseconds since the last report.
     pub(super) fn quiet_ms(&self, now: Mono) -> u64 {
         self.last.map_or(0, |last| now.ms_since(last))
     }
 
-    /// When it counts as silent, if it does not speak before. Changes may come in a beat as well: that counts only while
-    /// sessions run, whose end would make such an engine speak again.
+    /// Returns the time at which the engine will count as silent. Changes can be regular too, so a regular interval
+    /// counts only while sessions run, whose end would trigger another report.
     fn silent_at(&self, runs: bool) -> Option<Mono> {
         let last = self.last.filter(|_| self.repeats >= REPEATS || (runs && self.beats >= BEATS))?;
         Some(last.plus_ms(self.pause_ms.saturating_mul(PAUSES).max(SILENT_MS)))
@@ -52,7 +54,7 @@ impl Habit {
 }
 
 impl EngineWord {
-    /// Whether it says the same as the word before it, some time later.
+    /// Whether this report equals `before` except for its timestamp.
     pub(super) fn repeats(&self, before: &Self) -> bool {
         let untimed = |word: &Self| Self { as_of_ms: None, ..word.clone() };
         untimed(self) == untimed(before)
@@ -60,28 +62,27 @@ impl EngineWord {
 }
 
 impl Ledger {
-    /// Whether the engine used to report by the clock and has fallen silent.
+    /// Whether a periodically reporting engine has stopped reporting.
     #[must_use]
     pub fn engine_is_silent(&self) -> bool {
         self.habit.silent
     }
 
-    /// For how long the engine has said nothing, in milliseconds, if it used to report by the clock and has
-    /// fallen silent.
+    /// Returns the milliseconds since the engine's last report, if it counts as silent.
     #[must_use]
     pub fn engine_silent_ms(&self, now: Now) -> Option<u64> {
         let last = self.habit.last.filter(|_| self.habit.silent)?;
         Some(now.mono.ms_since(last))
     }
 
-    /// The engine speaks, and maybe only repeats itself.
+    /// Updates the reporting pattern with a new report; `repeats` is set if it equals the previous one.
     pub(super) fn spoke(&mut self, now: Now, repeats: bool) {
         let habit = &mut self.habit;
         let silent = std::mem::take(&mut habit.silent);
         if let Some(last) = habit.last.replace(now.mono)
             && !silent
         {
-            // One long pause is forgotten after some words.
+            // Decay, so that one long interval is forgotten after a few reports.
             let faded = habit.pause_ms - habit.pause_ms / 8;
             let pause_ms = now.mono.ms_since(last);
             habit.pause_ms = faded.max(pause_ms);
@@ -102,7 +103,7 @@ impl Ledger {
         self.habit.silent_at(self.engine.active_sessions > 0).filter(|_| !self.habit.silent)
     }
 
-    /// Others hear of a silence as soon as it is one.
+    /// Marks the engine as silent once its deadline has passed, and forces a publication.
     pub(super) fn listen(&mut self, now: Now) {
         if self.silence_at().is_some_and(|at| at <= now.mono) {
             self.habit.silent = true;

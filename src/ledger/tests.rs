@@ -130,7 +130,7 @@ fn the_last_session_is_granted_once_and_the_refusal_carries_the_quote() {
 }
 
 #[test]
-fn a_repeated_ask_gets_the_same_lease() {
+fn a_repeated_request_gets_the_same_lease() {
     let mut desk = Desk::new(settings());
     let granted = |reply| match reply {
         LeaseReply::Granted { lease, .. } => lease,
@@ -142,7 +142,7 @@ fn a_repeated_ask_gets_the_same_lease() {
 }
 
 #[test]
-fn an_ask_repeated_after_its_lease_was_used_gets_another_which_ends_with_its_holder() {
+fn request_repeated_after_delivery_gets_a_new_lease_that_ends_with_its_holder() {
     let moves_itself = Settings { arena_bytes: None, writes_are_gated: false, ..settings() };
     for (settings, delivered) in [(settings(), true), (moves_itself, false)] {
         let mut desk = Desk::new(settings);
@@ -168,7 +168,7 @@ fn an_ask_repeated_after_its_lease_was_used_gets_another_which_ends_with_its_hol
 }
 
 #[test]
-fn sizes_of_nothing_and_beyond_the_arena_are_refused() {
+fn zero_and_oversized_leases_are_refused() {
     let mut desk = Desk::new(settings());
     assert_eq!(desk.refusal(0), LeaseRefusal::Size);
     assert_eq!(desk.refusal(8 * PAGE_BYTES + 1), LeaseRefusal::Size);
@@ -231,7 +231,7 @@ fn a_holder_that_gives_up_voids_what_was_granted_but_not_what_was_delivered() {
 }
 
 #[test]
-fn a_reading_of_the_future_absorbs_nothing_and_shuts_nothing_out() {
+fn future_dated_report_absorbs_nothing_and_blocks_no_later_report() {
     let mut desk = Desk::new(settings());
     let early = EngineWord { as_of_ms: Some(desk.now.wall_ms + 60_000), ..EngineWord::default() };
     assert!(desk.engine(early));
@@ -247,7 +247,7 @@ fn a_reading_of_the_future_absorbs_nothing_and_shuts_nothing_out() {
 }
 
 #[test]
-fn a_fence_falls_after_its_longest_time() {
+fn fence_expires_after_fence_max() {
     let mut desk = Desk::new(Settings { writes_are_gated: false, ..settings() });
     let lease = desk.grant(1);
     desk.pass(1_000);
@@ -262,7 +262,7 @@ fn a_fence_falls_after_its_longest_time() {
 }
 
 #[test]
-fn an_overdue_deadline_fires_before_the_input_of_its_turn() {
+fn an_overdue_deadline_fires_before_the_input_of_its_step() {
     let mut desk = Desk::new(settings());
     let first = desk.grant(1);
     desk.grant(1);
@@ -273,7 +273,7 @@ fn an_overdue_deadline_fires_before_the_input_of_its_turn() {
 }
 
 #[test]
-fn a_lease_counts_until_the_engine_has_taken_it_up() {
+fn a_lease_counts_until_the_engine_adopts_it() {
     let mut desk = Desk::new(settings());
     let lease = desk.grant(1);
     desk.deliver(&lease).unwrap();
@@ -308,7 +308,7 @@ fn a_delivered_lease_that_the_engine_does_not_name_keeps_its_session() {
 }
 
 #[test]
-fn what_a_dead_holder_held_comes_back_but_not_what_was_delivered() {
+fn dead_holders_leases_are_freed_unless_delivered() {
     let mut desk = Desk::new(settings());
     let granted = desk.grant(1);
     let delivered = desk.grant(1);
@@ -320,7 +320,7 @@ fn what_a_dead_holder_held_comes_back_but_not_what_was_delivered() {
 }
 
 #[test]
-fn strangers_can_neither_release_nor_renew() {
+fn only_the_holder_can_release_or_renew() {
     let mut desk = Desk::new(settings());
     let lease = desk.grant(1);
     let id = lease.id.clone();
@@ -345,7 +345,7 @@ fn a_draining_host_grants_nothing_and_says_so_to_the_mesh() {
 }
 
 #[test]
-fn the_mesh_hears_of_changes_once_an_interval() {
+fn load_is_published_at_most_once_per_interval() {
     let mut desk = Desk::new(settings());
     let loads = |out: &[Output]| out.iter().filter(|o| matches!(o, Output::Load(_))).count();
     assert_eq!(loads(&desk.step(Input::Tick)), 1);
@@ -359,7 +359,7 @@ fn the_mesh_hears_of_changes_once_an_interval() {
 }
 
 #[test]
-fn the_mesh_hears_that_all_is_as_before_once_somebody_was_quoted_otherwise() {
+fn unchanged_load_is_republished_after_a_different_quote() {
     let mut desk = Desk::new(settings());
     desk.step(Input::Tick);
     let lease = desk.grant(1);
@@ -372,7 +372,7 @@ fn the_mesh_hears_that_all_is_as_before_once_somebody_was_quoted_otherwise() {
 }
 
 #[test]
-fn one_byte_on_its_way_to_a_very_large_host_is_not_told_as_a_terabyte() {
+fn rounding_of_inbound_bytes_does_not_grow_with_host_size() {
     let mut desk = Desk::new(Settings { kv_bytes: 64 << 40, arena_bytes: None, ..settings() });
     desk.grant(1);
     desk.ledger.tell(Now { mono: Mono(u64::MAX / 2), wall_ms: 0 }, &mut Vec::new());

@@ -1,8 +1,8 @@
-//! Leases whose holder, or whose host, stops in the middle.
+//! Tests of leases whose holder or host stops partway.
 
 use super::*;
 
-/// Leases of an engine that moves its bytes itself: a write may land whatever the ledger says.
+/// Settings for an engine that moves its bytes itself, so that writes are not gated.
 fn moves_itself() -> Settings {
     Settings { arena_bytes: None, writes_are_gated: false, ..settings() }
 }
@@ -24,14 +24,14 @@ fn gone_after_ms(desk: &mut Desk, lease: &Lease) -> u64 {
 }
 
 #[test]
-fn a_dead_holders_session_is_back_at_its_time_to_live_if_nobody_says_that_it_is_down() {
+fn dead_holders_session_is_freed_at_its_ttl_if_the_death_goes_unreported() {
     let mut desk = Desk::new(settings());
     let lease = desk.grant(1);
     assert_eq!(gone_after_ms(&mut desk, &lease), 1_000);
 }
 
 #[test]
-fn a_dead_holders_session_is_back_as_soon_as_it_is_said_to_be_down() {
+fn dead_holders_session_is_freed_as_soon_as_it_is_reported_down() {
     let mut desk = Desk::new(settings());
     let lease = desk.grant(1);
     desk.pass(300);
@@ -58,7 +58,7 @@ fn where_its_engine_may_still_write_the_fence_counts_from_whichever_came_first()
 }
 
 #[test]
-fn a_fenced_session_is_granted_to_nobody_until_the_fence_falls() {
+fn a_fenced_session_is_not_granted_until_the_fence_expires() {
     let mut desk = Desk::new(Settings { max_sessions: 1, ..moves_itself() });
     desk.grant(1);
     desk.step(down());
@@ -93,7 +93,7 @@ fn bytes_that_are_complete_after_their_lease_ended_never_count_as_arrived() {
 }
 
 #[test]
-fn bytes_that_come_after_their_lease_expired_are_let_in_nowhere() {
+fn bytes_that_come_after_their_lease_expired_are_refused() {
     let mut desk = Desk::new(settings());
     let lease = desk.grant(1);
     desk.pass(1_000);
@@ -102,7 +102,7 @@ fn bytes_that_come_after_their_lease_expired_are_let_in_nowhere() {
 }
 
 #[test]
-fn a_host_that_stood_still_for_ten_seconds_first_ends_what_is_overdue() {
+fn after_a_ten_second_stall_overdue_leases_end_first() {
     let mut desk = Desk::new(settings());
     let overdue = desk.grant(8 * PAGE_BYTES);
     desk.pass(10_000);
@@ -114,7 +114,7 @@ fn a_host_that_stood_still_for_ten_seconds_first_ends_what_is_overdue() {
 }
 
 #[test]
-fn a_lease_that_is_renewed_while_its_bytes_come_lives_on() {
+fn lease_can_be_renewed_during_its_transfer() {
     let mut desk = Desk::new(settings());
     let lease = desk.grant(1);
     desk.open(&lease, "p0", 1).unwrap();
@@ -135,7 +135,7 @@ fn a_renewal_that_comes_too_late_revives_nothing() {
 }
 
 #[test]
-fn a_smaller_limit_holds_for_what_is_asked_from_then_on() {
+fn lower_limit_applies_only_to_new_leases() {
     let mut desk = Desk::new(settings());
     let kept = [desk.grant(1), desk.grant(1)];
     desk.step(Input::Configure(Box::new(Settings { max_sessions: 1, ..settings() })));

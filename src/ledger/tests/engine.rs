@@ -1,4 +1,4 @@
-//! What an engine's word does to what has landed for it, and what follows from its silence.
+//! Tests of how engine reports affect delivered leases, and of silence detection.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn word(active_sessions: u32, adopted: Option<&[&Lease]>, as_of_ms: u64) -> Engi
     EngineWord { active_sessions, adopted, as_of_ms: Some(as_of_ms), ..EngineWord::default() }
 }
 
-/// Of an engine that says when it began.
+/// Adds the engine's start time to a report.
 fn of_life(started_ms: u64, word: EngineWord) -> EngineWord {
     EngineWord { started_ms: Some(started_ms), ..word }
 }
@@ -20,7 +20,7 @@ fn delivered(desk: &mut Desk) -> Lease {
 }
 
 #[test]
-fn what_an_idle_engine_does_not_take_up_in_time_ends_at_its_word() {
+fn idle_report_frees_a_lease_not_adopted_in_time() {
     for adopted in [Some(&[][..]), None] {
         let mut desk = Desk::new(settings());
         let lease = delivered(&mut desk);
@@ -38,7 +38,7 @@ fn what_an_idle_engine_does_not_take_up_in_time_ends_at_its_word() {
 }
 
 #[test]
-fn what_the_engine_takes_up_after_an_idle_word_or_may_have_waiting_stays() {
+fn lease_adopted_after_an_idle_report_or_possibly_queued_is_kept() {
     let mut desk = Desk::new(settings());
     let (first, next) = (delivered(&mut desk), delivered(&mut desk));
     desk.engine(of_life(5, word(0, Some(&[]), desk.now.wall_ms)));
@@ -55,9 +55,9 @@ fn what_the_engine_takes_up_after_an_idle_word_or_may_have_waiting_stays() {
     assert_eq!(desk.stage(&next), Some(Stage::Delivered));
 }
 
-/// The first release did not know `started`: such an engine's leases are its own until it ends them.
+/// Engines written for 0.1 do not send `started`, and keep their leases until they release them.
 #[test]
-fn an_engine_that_does_not_say_both_when_it_began_and_when_it_read_loses_nothing() {
+fn engine_that_omits_start_or_reading_time_keeps_its_leases() {
     let idle = |as_of_ms| EngineWord { as_of_ms, ..word(0, Some(&[]), 0) };
     for says_when_it_read in [false, true] {
         let mut desk = Desk::new(settings());
@@ -72,7 +72,7 @@ fn an_engine_that_does_not_say_both_when_it_began_and_when_it_read_loses_nothing
 }
 
 #[test]
-fn a_new_life_of_the_engine_has_nothing_of_what_had_landed_before_but_what_it_names() {
+fn engine_restart_frees_earlier_deliveries_unless_it_names_them() {
     let mut desk = Desk::new(settings());
     desk.engine(of_life(5, word(0, Some(&[]), desk.now.wall_ms)));
     let (lost, taken) = (delivered(&mut desk), delivered(&mut desk));
@@ -86,7 +86,7 @@ fn a_new_life_of_the_engine_has_nothing_of_what_had_landed_before_but_what_it_na
 }
 
 #[test]
-fn a_clock_that_is_set_neither_shuts_the_engine_out_nor_counts_its_sessions_twice() {
+fn clock_step_neither_blocks_reports_nor_counts_sessions_twice() {
     for step_ms in [-900_000_i64, 3_600_000] {
         let mut desk = Desk::new(settings());
         desk.engine(word(0, None, desk.now.wall_ms));
@@ -101,7 +101,7 @@ fn a_clock_that_is_set_neither_shuts_the_engine_out_nor_counts_its_sessions_twic
 }
 
 #[test]
-fn what_waits_for_the_engine_is_told_until_it_is_taken_up() {
+fn delivery_is_listed_until_it_is_adopted() {
     let mut desk = Desk::new(settings());
     let waiting = |desk: &Desk| desk.ledger.landed().map(|(lease, ..)| lease.number).collect::<Vec<_>>();
     let (later, first) = (desk.grant(1), desk.grant(1));
@@ -120,9 +120,9 @@ fn what_waits_for_the_engine_is_told_until_it_is_taken_up() {
     assert_eq!(waiting(&desk), [0; 0]);
 }
 
-/// A second without a word is silence to one that spoke twice a second, and nothing to one that speaks at changes.
+/// A gap is silence for an engine that reported twice a second, but not for one that reports on change.
 #[test]
-fn an_engine_that_reported_by_the_clock_and_stops_has_fallen_silent() {
+fn periodic_engine_that_stops_reporting_is_silent() {
     let speaks = |desk: &mut Desk, sessions: &[u32]| {
         for &sessions in sessions {
             desk.pass(500);
@@ -157,7 +157,7 @@ fn an_engine_that_reported_by_the_clock_and_stops_has_fallen_silent() {
 }
 
 #[test]
-fn a_busy_engine_is_known_by_its_beat_and_missed_while_it_has_sessions() {
+fn regular_interval_detects_silence_only_while_sessions_run() {
     for (last, is_missed) in [(3, true), (0, false)] {
         let mut desk = Desk::new(settings());
         for (sessions, pause_ms) in (1..12).chain([last]).zip([480, 520].into_iter().cycle()) {
@@ -171,7 +171,7 @@ fn a_busy_engine_is_known_by_its_beat_and_missed_while_it_has_sessions() {
 }
 
 #[test]
-fn what_an_engine_ran_ends_when_it_runs_nothing_and_has_taken_up_none_of_it() {
+fn lease_that_ran_but_was_never_adopted_is_freed_when_the_engine_is_idle() {
     for (ran, has_named, left) in [(2, false, 0), (1, false, 2), (2, true, 2)] {
         let mut desk = Desk::new(settings());
         let both = [&delivered(&mut desk), &delivered(&mut desk)];
@@ -183,7 +183,7 @@ fn what_an_engine_ran_ends_when_it_runs_nothing_and_has_taken_up_none_of_it() {
 }
 
 #[test]
-fn what_lands_between_two_lives_is_the_later_ones_whatever_the_earlier_still_says() {
+fn delivery_during_an_engine_restart_belongs_to_the_new_incarnation() {
     let mut desk = Desk::new(settings());
     desk.engine(of_life(5, word(0, Some(&[]), desk.now.wall_ms)));
     desk.pass(10);
@@ -198,7 +198,7 @@ fn what_lands_between_two_lives_is_the_later_ones_whatever_the_earlier_still_say
 }
 
 #[test]
-fn what_landed_after_a_reading_is_none_of_the_sessions_in_it() {
+fn delivery_after_a_reading_is_not_included_in_it() {
     let mut desk = Desk::new(settings());
     let reading = word(1, None, desk.now.wall_ms);
     let lease = delivered(&mut desk);

@@ -1,4 +1,4 @@
-//! Whatever comes in whatever order, with whatever pauses between.
+//! Property tests: random operations in random order, with random pauses.
 
 use std::collections::BTreeSet;
 
@@ -20,9 +20,9 @@ enum Op {
     Down,
     Drain(bool),
     Sessions(u32),
-    /// Time passes and the ledger has its turns.
+    /// Time passes, and the ledger's deadlines fire.
     Pass(u64),
-    /// The host stands still: what is overdue is so at the next input.
+    /// The host stalls, so deadlines fire only at the next input.
     Stall(u64),
 }
 
@@ -130,7 +130,7 @@ proptest! {
     }
 
     #[test]
-    fn the_same_tape_gives_the_same_answers(ops in ops()) {
+    fn the_same_inputs_give_the_same_outputs(ops in ops()) {
         let mut desk = Desk::new(settings());
         let mut tape = Vec::new();
         let mut spoken = Vec::new();

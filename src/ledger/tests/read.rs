@@ -1,4 +1,4 @@
-//! A host whose engine is read, and moves the bytes itself.
+//! Tests of a host whose engine is polled, and moves the bytes itself.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn sessions(desk: &Desk) -> u32 {
     desk.ledger.quote().active_sessions
 }
 
-/// What the engine says, and the requests that had begun before it was asked.
+/// Feeds a polled status, with the leases whose requests began before the poll.
 fn read(desk: &mut Desk, active_sessions: u32, contained: &[&Lease]) {
     let word = EngineWord { active_sessions, ..EngineWord::default() };
     desk.step(Input::Read { word, contained: contained.iter().map(|lease| lease.id.clone()).collect() });
@@ -37,7 +37,7 @@ fn a_request_counts_once_from_its_lease_to_the_first_reading_that_contains_it() 
 }
 
 #[test]
-fn what_a_dead_gateway_had_asked_for_is_free_after_its_time_without_a_fence() {
+fn dead_gateways_lease_is_freed_at_its_ttl_without_a_fence() {
     let mut desk = desk();
     let lease = desk.grant(PAGE_BYTES);
     desk.pass(1_000);

@@ -1,8 +1,8 @@
-//! A ledger that does not know what its earlier life granted.
+//! Tests of crash recovery.
 
 use super::*;
 
-/// A ledger told of an earlier life whose longest lease was this.
+/// Creates a recovering ledger whose previous incarnation had this longest TTL.
 fn restarted(settings: Settings, longest_ttl_ms: u64) -> Desk {
     let mut desk = Desk::new(settings);
     desk.step(Input::Recover(LongestLease { ttl_ms: longest_ttl_ms, fence_max_ms: 0 }));
@@ -24,14 +24,14 @@ fn nothing_is_granted_until_the_longest_lease_and_its_fence_are_over() {
 }
 
 #[test]
-fn a_time_that_no_life_could_have_granted_is_not_waited_for() {
+fn implausibly_long_recovery_wait_is_capped() {
     let mut desk = restarted(settings(), u64::MAX);
     desk.pass(65_536 + 5_000);
     desk.grant(1);
 }
 
 #[test]
-fn the_fence_of_the_life_that_granted_is_waited_for_and_never_less_than_that_of_this_one() {
+fn recovery_waits_for_the_longer_of_the_old_and_new_fence() {
     for (noted_ms, waited_ms) in [(0, 5_000), (4_000, 5_000), (30_000, 30_000), (u64::MAX, 3_600_000)] {
         let mut desk = Desk::new(Settings { arena_bytes: None, writes_are_gated: false, ..settings() });
         desk.step(Input::Recover(LongestLease { ttl_ms: 1_024, fence_max_ms: noted_ms }));
@@ -43,7 +43,7 @@ fn the_fence_of_the_life_that_granted_is_waited_for_and_never_less_than_that_of_
 }
 
 #[test]
-fn a_fence_that_is_set_longer_is_noted_for_what_is_granted_already_and_a_shorter_one_is_not() {
+fn longer_fence_is_persisted_for_existing_leases_but_a_shorter_one_is_not() {
     let mut desk = Desk::new(settings());
     let set = |fence_max_ms| Input::Configure(Box::new(Settings { fence_max_ms, ..settings() }));
     let noted =
@@ -57,7 +57,7 @@ fn a_fence_that_is_set_longer_is_noted_for_what_is_granted_already_and_a_shorter
 }
 
 #[test]
-fn what_is_not_known_counts_as_used_and_so_attracts_nobody() {
+fn recovering_host_reports_itself_full() {
     let mut desk = Desk::new(settings());
     let told =
         |out: Vec<Output>| out.into_iter().find_map(|o| if let Output::Load(load) = o { Some(load) } else { None });
@@ -90,7 +90,7 @@ fn a_reading_that_the_engine_took_before_the_restart_does_not_end_the_wait() {
 }
 
 #[test]
-fn pages_of_an_earlier_life_that_the_engine_still_names_are_not_handed_out() {
+fn pages_of_old_leases_that_the_engine_still_names_are_not_reallocated() {
     let mut desk = restarted(settings(), 1_024);
     let names =
         |leases: Vec<LeaseId>| EngineWord { active_sessions: 1, adopted: Some(leases), ..EngineWord::default() };
@@ -113,7 +113,7 @@ fn an_engine_with_memory_of_its_own_may_name_what_it_still_runs() {
 }
 
 #[test]
-fn the_longest_time_to_live_is_noted_before_its_lease_is_told() {
+fn longest_ttl_is_persisted_before_its_lease_is_returned() {
     let mut desk = Desk::new(settings());
     let ask = |ask, ttl_ms| LeaseAsk {
         holder: name("p0"),
@@ -140,7 +140,7 @@ fn the_longest_time_to_live_is_noted_before_its_lease_is_told() {
 }
 
 #[test]
-fn a_life_leaves_nothing_unless_something_is_delivered_or_may_still_be_written() {
+fn recovery_is_needed_only_after_deliveries_or_possible_writes() {
     let mut desk = Desk::new(settings());
     let lease = desk.grant(1);
     assert!(desk.ledger.leaves_nothing(), "with the agent gone, nothing can be written into it");
