@@ -1,5 +1,4 @@
-//! The daemon: actors that own the cores, and everything that does I/O. The only code that knows
-//! ractor.
+//! The daemon: the actors that own the cores, and all I/O. No other module depends on ractor.
 //!
 //! ```text
 //!              HTTP ── api ── service
@@ -12,8 +11,8 @@
 //!   └────── directory ◀── mesh events
 //! ```
 //!
-//! What passes between these parts stands in [`host`](crate::host): here it is done. `cores` owns the cores, `traffic`
-//! measures and moves, `serve` answers others.
+//! [`host`](crate::host) decides what passes between these parts, and this module performs it. `cores` owns the cores,
+//! `traffic` runs probes and transfers, and `serve` has the HTTP API and the gateway.
 
 pub(crate) mod addresses;
 mod clock;
@@ -71,68 +70,68 @@ use start::{
 use traffic::transfer::Transfers;
 use traffic::{probe, rails, transfer};
 
-/// The target of the line that a gateway logs for each request.
+/// The tracing target of the gateway's per-request log line.
 pub const REQUEST_LOG: &str = "seam::agent::serve::gateway::account";
 
-/// Messages that may wait for one core, open questions included.
+/// Mailbox capacity of one core, including requests that await a response.
 const MAX_WAITING: usize = 16_384;
-/// How long it may take to hand back leases then.
+/// Timeout for releasing leases during shutdown.
 const HAND_BACK_LIMIT: Duration = Duration::from_secs(2);
-/// How long transfers from here, and those that this host has granted a place for, may go on after a stop was asked for.
+/// How long shutdown waits for outgoing transfers, and for incoming ones that have a lease.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long it may take to bring the journal to the disk at the end.
+/// Timeout for flushing the journal during shutdown.
 const JOURNAL_LIMIT: Duration = Duration::from_secs(5);
 
-/// Why an agent did not start.
+/// An error that prevents an agent from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Its certificate cannot be used.
+    /// The certificate is unusable.
     #[error("tls: {0}")]
     Tls(#[from] TlsError),
-    /// A folder of it cannot be had: another agent has it, or it cannot be written.
+    /// A directory is locked by another agent, or is not writable.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// Its arena cannot be had.
+    /// The arena could not be opened.
     #[error("arena: {0}")]
     Arena(#[from] ArenaError),
-    /// Others could not be told where it is.
+    /// An advertised name does not resolve.
     #[error(transparent)]
     Address(#[from] NoAddress),
-    /// It cannot join.
+    /// The mesh failed to start.
     #[error("mesh: {0}")]
     Mesh(#[from] MeshStartError),
-    /// A rail cannot be had.
+    /// A rail's endpoint could not be opened.
     #[error("rails.{rail}: {source}")]
     Rail {
-        /// Which.
+        /// The rail's name.
         rail: String,
-        /// Why.
+        /// The cause.
         source: NetError,
     },
-    /// A rail's faults make no sense.
+    /// A rail's fault injection settings are invalid.
     #[error("rails.{rail}: {source}")]
     Faults {
-        /// Which.
+        /// The rail's name.
         rail: String,
-        /// Why.
+        /// The cause.
         source: InvalidFaults,
     },
-    /// No rail's backend starts.
+    /// Every rail's backend failed to start.
     #[error("rails.{rail}.backend: {detail}; no other rail started")]
     Backend {
-        /// Which rail, of several the last.
+        /// The last rail that failed.
         rail: String,
-        /// Why.
+        /// The cause.
         detail: String,
     },
-    /// The HTTP API cannot be served.
+    /// The HTTP API failed to start.
     #[error("{0}")]
     Api(#[from] ApiError),
     /// An actor did not start.
     #[error("actor: {0}")]
     Actor(#[from] ractor::SpawnErr),
-    /// The system gives no random numbers.
+    /// The system's random number source failed.
     #[error("random numbers: {0}")]
     Random(getrandom::Error),
 }
@@ -150,14 +149,13 @@ pub struct Agent {
     watch: AbortHandle,
     config: watch::Sender<Arc<AgentConfig>>,
     reloads: Arc<AtomicU64>,
-    /// Held until the agent has ended.
+    /// Locked until the agent is dropped.
     _data_dir: Option<Folder>,
     _arena: Option<HeldFile>,
 }
 
 impl Agent {
-    /// Starts everything; when this returns, the agent is a member or waits to be joined, and
-    /// answers on its API.
+    /// Starts the agent. On return, it serves its API and has joined the mesh or is waiting for peers.
     ///
     /// # Errors
     /// [`StartError`] names the part of the configuration that is at fault.
@@ -199,7 +197,7 @@ impl Agent {
         let held_arena = config.arena.as_ref().map(held).transpose()?;
         let arena = match &config.arena {
             Some(configured) => Arc::new(Arena::open(&configured.path, configured.size)?),
-            // An engine moves the bytes: probes alone need no memory to land in.
+            // An engine transfers the data, and probes need no arena.
             None => Arc::new(Arena::anonymous(PAGE_BYTES)?),
         };
         let (running, current) = watch::channel(config.clone());
@@ -238,7 +236,7 @@ impl Agent {
         if let Some(mesh) = links.mesh.get() {
             mesh.publish_node(own_record.clone());
             if links.ledger.get().is_none() {
-                // A ledger's first word says it, and whether the host recovers.
+                // With a ledger, its first output publishes the host record, including the recovery state.
                 mesh.publish_host(host_record(&links));
             }
         }
@@ -257,7 +255,7 @@ impl Agent {
             config: current.clone(),
             reloads: reloads.clone(),
         });
-        // Weak: what the use cases work with has the links in it.
+        // Weak, to avoid a cycle: `Agency` holds the links.
         let answering: Weak<dyn Answering> = Arc::downgrade(&agency) as Weak<dyn Answering>;
         let _ = links.answering.set(answering);
         links.console.memory.note(&node, Kind::Start, format!("{node} started"));
@@ -308,55 +306,55 @@ impl Agent {
         })
     }
 
-    /// Its name.
+    /// The node's name.
     #[must_use]
     pub fn node(&self) -> &NodeName {
         &self.node
     }
 
-    /// Where its API listens.
+    /// The API's listen address.
     #[must_use]
     pub fn api_addr(&self) -> SocketAddr {
         self.api.address()
     }
 
-    /// Where its gateway listens, if it is one.
+    /// The gateway's listen address, if a gateway is configured.
     #[must_use]
     pub fn gateway_addr(&self) -> Option<SocketAddr> {
         self.gateway.as_ref().map(ApiServer::address)
     }
 
-    /// Where its metrics are read without a token, if anywhere.
+    /// The address of the unauthenticated metrics listener, if one is configured.
     #[must_use]
     pub fn metrics_addr(&self) -> Option<SocketAddr> {
         self.metrics.as_ref().map(ApiServer::address)
     }
 
-    /// Where its mesh endpoint listens.
+    /// The address at which peers reach the mesh endpoint.
     #[must_use]
     pub fn mesh_addr(&self) -> Option<SocketAddr> {
         self.links.mesh.get().map(MeshHandle::addr)
     }
 
-    /// Its metrics.
+    /// The agent's metrics.
     #[must_use]
     pub fn metrics(&self) -> &Metrics {
         &self.links.metrics
     }
 
-    /// Its use cases, without HTTP.
+    /// The API's operations, callable without HTTP.
     #[must_use]
     pub fn service(&self) -> &Service {
         &self.service
     }
 
-    /// Takes no new work, lets transfers end, hands back leases, leaves the mesh and stops.
+    /// Shuts down gracefully: refuses new work, waits for transfers, releases leases and leaves the mesh.
     pub async fn shutdown(mut self) {
         if let Some(gateway) = self.gateway.take() {
             if let Some(link) = self.links.gateway.get() {
                 link.mark_stopping();
             }
-            // It serves for as long as whoever sends requests may need to hear of it.
+            // Keep serving for the notice period, so that load balancers see the shutdown first.
             let notice = self.config.borrow().gateway.as_ref().map(|gateway| gateway.notice);
             tokio::time::sleep(notice.unwrap_or_default()).await;
             gateway.shutdown().await;
@@ -371,7 +369,7 @@ impl Agent {
         if let Some(metrics) = self.metrics.take() {
             metrics.shutdown().await;
         }
-        // What is not handed back within the limit ends by its time to live.
+        // Leases that are not released in time expire by their TTL.
         let _ = tokio::time::timeout(HAND_BACK_LIMIT, hand_back(&self.links, &self.service, &self.node)).await;
         self.watch.abort();
         if let Some(rails) = self.links.rails.get() {
@@ -383,7 +381,7 @@ impl Agent {
         take_down(&self.links, &self.supervisor).await;
     }
 
-    /// Whether every core still takes its turns. Waits for them; whoever asks sets a limit.
+    /// Liveness check: whether every core still takes steps. The caller must apply a timeout.
     pub async fn alive(&self) -> bool {
         let Links { health, policy, ledger, .. } = &*self.links;
         let health = async { OptionFuture::from(health.get().map(Owner::turn)).await != Some(false) };
@@ -394,7 +392,7 @@ impl Agent {
     }
 }
 
-/// Whether a transfer from here is under way, or one to here is or may begin at any moment.
+/// Whether an outgoing transfer is in flight, or an incoming one is in flight or may start.
 async fn awaits_bytes(links: &Links) -> bool {
     if links.transfers.get().is_some_and(|transfers| transfers.running() > 0) {
         return true;
@@ -404,7 +402,7 @@ async fn awaits_bytes(links: &Links) -> bool {
     matches!(granted, Ok(Some(true)))
 }
 
-/// Notes, once no stream writes any more, that this life leaves no lease behind, if it is so.
+/// Removes the lease marker if no lease outlives this incarnation. Call it after all streams have stopped writing.
 async fn end_life(links: &Links, past: &Past) {
     let Some(ledger) = links.ledger.get() else { return };
     if let Ok(Some(true)) = ledger.read(|ledger, _| ledger.leaves_nothing()).await {
@@ -412,7 +410,7 @@ async fn end_life(links: &Links, past: &Past) {
     }
 }
 
-/// Ends whatever has been started.
+/// Stops whatever has been started.
 async fn take_down(links: &Links, supervisor: &ActorRef<supervisor::Message>) {
     if let Some(rails) = links.rails.get() {
         rails.close().await;
@@ -424,7 +422,7 @@ async fn take_down(links: &Links, supervisor: &ActorRef<supervisor::Message>) {
     if let Some(journal) = links.journal.get().cloned() {
         let closed = tokio::task::spawn_blocking(move || journal.close(JOURNAL_LIMIT)).await;
         if !matches!(closed, Ok(true)) {
-            tracing::error!("the journal is not closed in time");
+            tracing::error!("journal close failed: timeout");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Where others are told to reach this host. Agents tell each other addresses, so names are looked up here; and again
-//! while the agent runs, for a name may lead elsewhere one day.
+//! Resolves this host's advertised addresses. Agents exchange IP addresses, so names are resolved here: at startup, and
+//! then periodically, because DNS records change.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -12,23 +12,23 @@ use crate::config::Config;
 use crate::model::RailName;
 use crate::net::{Advertised, reaches};
 
-/// How long one look-up may take.
+/// Timeout of one lookup.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// An agent that starts waits so long until its names lead somewhere.
+/// How long a starting agent waits for its names to resolve.
 const START_PATIENCE: Duration = Duration::from_secs(30);
-/// Between two tries then.
+/// Pause between attempts at startup.
 const RETRY: Duration = Duration::from_secs(1);
-/// Between two look-ups of a running agent.
+/// Interval between lookups in a running agent.
 const EVERY: Duration = Duration::from_secs(30);
 
-/// What others are told, where that is not where this host listens. Port 0 stands for the one that is listened on.
+/// The advertised addresses, where they differ from the listen addresses. Port 0 means the bound port.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Addresses {
     pub(crate) mesh: Option<SocketAddr>,
     pub(crate) rails: BTreeMap<RailName, SocketAddr>,
 }
 
-/// A name that others are told leads nowhere.
+/// An advertised name does not resolve.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {host} has no address: {detail}")]
 pub struct NoAddress {
@@ -37,12 +37,12 @@ pub struct NoAddress {
     detail: String,
 }
 
-/// Looks names up, in the order of the system's preference.
+/// Resolves a name to its addresses, in the system's order of preference.
 pub(crate) trait Resolver {
     async fn look_up(&self, host: &str) -> Result<Vec<IpAddr>, String>;
 }
 
-/// This host's own.
+/// The system resolver.
 pub(crate) struct System;
 
 impl Resolver for System {
@@ -50,23 +50,23 @@ impl Resolver for System {
         match timeout(PATIENCE, tokio::net::lookup_host((host, 0))).await {
             Ok(Ok(found)) => Ok(found.map(|found| found.ip().to_canonical()).collect()),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("no answer within {} s", PATIENCE.as_secs())),
+            Err(_) => Err(format!("timeout after {} s", PATIENCE.as_secs())),
         }
     }
 }
 
 impl Addresses {
-    /// What a starting agent tells.
+    /// Resolves the advertised addresses at startup.
     ///
     /// # Errors
-    /// A name leads nowhere, however long this waits.
+    /// A name still does not resolve after `START_PATIENCE`.
     pub(crate) async fn of(config: &Config, resolver: &impl Resolver) -> Result<Self, NoAddress> {
         let (started, mut warned) = (Instant::now(), false);
         loop {
             match Self::look_up(config, &Self::default(), resolver).await {
                 Err(error) if started.elapsed() < START_PATIENCE => {
                     if !std::mem::replace(&mut warned, true) {
-                        tracing::warn!("{error}; it is looked up for {} s", START_PATIENCE.as_secs());
+                        tracing::warn!("DNS lookup failed: {error}; retrying for {} s", START_PATIENCE.as_secs());
                     }
                     sleep(RETRY).await;
                 }
@@ -83,7 +83,7 @@ impl Addresses {
         }
         for (index, rail) in config.rails.iter().enumerate() {
             let Some(told) = config.rail_advertise(rail) else { continue };
-            // Without a name of its own it is where the mesh is.
+            // A rail without its own `advertise` prefers the mesh's address.
             let before = if rail.advertise.is_some() { before.rails.get(&rail.name) } else { found.mesh.as_ref() };
             let (key, before) = (format!("rails[{index}].advertise"), before.map(SocketAddr::ip));
             found.rails.insert(rail.name.clone(), address(&key, &told, rail.bind.ip(), before, resolver).await?);
@@ -105,23 +105,23 @@ async fn address(
     }
     let no_address = |detail| NoAddress { key: key.to_owned(), host: told.host.clone(), detail };
     let found = resolver.look_up(&told.host).await.map_err(no_address)?;
-    let ip = choose(&found, bind, before).ok_or_else(|| no_address("the answer is empty".to_owned()))?;
+    let ip = choose(&found, bind, before).ok_or_else(|| no_address("the DNS response is empty".to_owned()))?;
     if before.is_none() && ip.is_loopback() && !bind.is_loopback() {
-        tracing::warn!("{key}: on this host {} is {ip}, where no other host finds it: see /etc/hosts", told.host);
+        tracing::warn!("{key}: {} resolves to {ip}, which other hosts cannot reach; check /etc/hosts", told.host);
     }
     Ok(at(ip))
 }
 
-/// Which of a name's addresses others are told. The one that they were told `before` stays while it is among them:
-/// name servers change the order with every answer.
+/// Picks the address to advertise. The one advertised `before` is kept while the name still resolves to it, because
+/// name servers rotate their records.
 pub(crate) fn choose(found: &[IpAddr], bind: IpAddr, before: Option<IpAddr>) -> Option<IpAddr> {
-    // Many systems know their own name as a loopback address, at which others would find themselves.
+    // Many systems resolve their own name to a loopback address, which peers cannot use.
     let is_astray = |ip: &IpAddr| ip.is_loopback() != bind.is_loopback();
     let kept = before.filter(|before| found.contains(before));
     kept.or_else(|| found.iter().copied().min_by_key(|ip| (is_astray(ip), !reaches(bind, *ip))))
 }
 
-/// Looks the names up again, for as long as anybody may follow them, and calls `tell` when one leads elsewhere.
+/// Resolves the names periodically, and calls `tell` when an address changes. Returns at once if there are no names.
 pub(crate) async fn follow(
     config: Arc<Config>,
     mut told: Addresses,
@@ -140,13 +140,13 @@ pub(crate) async fn follow(
             Ok(found) => {
                 warned = false;
                 if found != told {
-                    tracing::info!(before = ?told, now = ?found, "this host's names lead elsewhere: others are told");
+                    tracing::info!(before = ?told, now = ?found, "advertised addresses changed; notifying peers");
                     tell(&found);
                     told = found;
                 }
             }
             Err(error) if !std::mem::replace(&mut warned, true) => {
-                tracing::warn!("{error}; others are still told where it led before");
+                tracing::warn!("DNS lookup failed: {error}; still advertising the previous address");
             }
             Err(_) => {}
         }

@@ -1,4 +1,4 @@
-//! The only place of an agent that reads clocks.
+//! The clock that supplies the time of the agent's cores.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -17,12 +17,12 @@ impl Clock {
         Self { origin: Instant::now() }
     }
 
-    /// The time of one turn.
+    /// The timestamp for one step.
     pub(crate) fn now(&self) -> Now {
         Now { mono: Mono(nanos(self.origin.elapsed())), wall_ms: wall_ms() }
     }
 
-    /// When a core's deadline comes, on the runtime's clock.
+    /// Converts a core's deadline to the runtime's clock.
     pub(crate) fn instant(&self, at: Mono) -> Instant {
         self.origin + Duration::from_nanos(at.0)
     }

@@ -1,5 +1,5 @@
-//! What owns cores: one actor each, what follows from their words, and their tapes. An actor that owns a core is the
-//! only caller of its `step`, and is never restarted.
+//! The actors that own the cores, the effects of their outputs, and their journals. An owning actor is the only caller
+//! of its core's `step`, and is never restarted.
 
 pub(in crate::agent) mod doors;
 pub(in crate::agent) mod health;

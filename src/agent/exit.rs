@@ -1,13 +1,12 @@
-//! How the agent's process ends.
+//! Process exit for the agent.
 
-/// Ends the process with this status. With NIXL or UCX in it that is without what their libraries want to do at the
-/// end: Debian's driver for libibverbs brings the process down when the libibverbs of NIXL's wheel lets go of it, and
-/// the status would be that of the crash.
+/// Exits with this status. A build with NIXL or UCX skips the exit handlers: Debian's libibverbs driver crashes when
+/// the libibverbs in NIXL's wheel unloads it, and the crash would replace the status.
 ///
-/// What must not be lost has to be on the disk: nothing is dropped.
+/// No destructors run, so flush important data first.
 pub fn exit(status: i32) -> ! {
     #[cfg(any(feature = "nixl", feature = "ucx"))]
-    // SAFETY: `_exit` only ends the process. Standard error holds nothing back.
+    // SAFETY: `_exit` only ends the process. Standard error is unbuffered.
     unsafe {
         libc::_exit(status)
     }

@@ -1,5 +1,4 @@
-//! What one agent has for itself, and locks for as long as it lives: a folder, made where it is missing, or the
-//! file of an arena.
+//! Exclusive `flock` locks that keep two agents from sharing a directory or an arena file.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -12,47 +11,47 @@ use rustix::io::Errno;
 
 use crate::model::NodeName;
 
-/// The file that is locked; it says who holds the folder.
+/// The lock file, which names the holder.
 const FILE: &str = "lock";
-/// So many bytes of it are shown.
+/// Maximum bytes of the lock file shown in an error.
 const MAX_SHOWN: u64 = 120;
 
-/// Why an agent cannot have a folder.
+/// A failure to create or lock a directory or file.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// Another agent has it.
-    #[error("{key}: {} is in use by {holder}; allowed a folder that no other agent uses", dir.display())]
+    /// Another agent holds the directory.
+    #[error("{key}: {} is in use by {holder}; allowed a directory that no other agent uses", dir.display())]
     Held {
-        /// The key that names it.
+        /// The config key.
         key: &'static str,
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
-        /// Who has it, in its own words.
+        /// The holder, as the lock file names it.
         holder: String,
     },
-    /// Another agent has the file.
+    /// Another agent holds the file.
     #[error("{key}: {} is in use by {holder}; allowed a file that no other agent uses", path.display())]
     HeldFile {
-        /// The key that names it.
+        /// The config key.
         key: &'static str,
         /// The file.
         path: PathBuf,
-        /// Who has it, in its own words.
+        /// The holder, as the lock file names it.
         holder: String,
     },
-    /// It cannot be used.
+    /// An I/O error.
     #[error("{key}: {}: {source}", path.display())]
     Io {
-        /// The key that names it.
+        /// The config key.
         key: &'static str,
-        /// The folder, or the file in it that cannot be written.
+        /// The directory, or the lock file that cannot be written.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
 }
 
-/// A folder, held until this is dropped.
+/// A directory, locked until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Folder {
     key: &'static str,
@@ -62,8 +61,7 @@ pub(crate) struct Folder {
 }
 
 impl Folder {
-    /// Makes the folder where it is missing, for this user alone, and locks it. `key` is what
-    /// errors call it by.
+    /// Creates the directory with mode 0700 if it is missing, and locks it. `key` is the config key, for errors.
     pub(crate) fn hold(key: &'static str, dir: &Path, node: &NodeName) -> Result<Self, FolderError> {
         make(dir).map_err(|source| FolderError::Io { key, path: dir.to_owned(), source })?;
         let path = dir.join(FILE);
@@ -73,7 +71,7 @@ impl Folder {
         }
     }
 
-    /// As [`hold`](Self::hold), for another purpose of the same agent: the folder may be this one.
+    /// As [`hold`](Self::hold), but shares this lock if `dir` is the same directory.
     pub(crate) fn hold_also(&self, key: &'static str, dir: &Path) -> Result<Self, FolderError> {
         match self.is_locked_in(dir) {
             true => Ok(Self { key, dir: dir.to_owned(), node: self.node.clone(), lock: Arc::clone(&self.lock) }),
@@ -81,8 +79,7 @@ impl Folder {
         }
     }
 
-    /// Makes sure that the folder is still there and still held: it may have been removed or
-    /// replaced.
+    /// Creates and locks the directory again if it was removed or replaced.
     pub(crate) fn renew(&mut self) -> Result<(), FolderError> {
         if !self.is_locked_in(&self.dir) {
             *self = Self::hold(self.key, &self.dir, &self.node)?;
@@ -90,7 +87,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Whether the file that is locked is the one in `dir`, by whatever name that goes.
+    /// Whether the held lock file is the one in `dir`, compared by inode.
     fn is_locked_in(&self, dir: &Path) -> bool {
         let held = self.lock.metadata().map(|held| (held.dev(), held.ino())).ok();
         let found = dir.join(FILE).metadata().map(|found| (found.dev(), found.ino())).ok();
@@ -102,12 +99,12 @@ impl Folder {
     }
 }
 
-/// A file that other programs use too, held among agents until this is dropped. What is locked lies beside it.
+/// An agent's claim on a file that other programs also use, held until dropped. The lock file is beside it.
 #[derive(Debug)]
-pub(crate) struct HeldFile(#[expect(dead_code, reason = "its end unlocks it")] File);
+pub(crate) struct HeldFile(#[expect(dead_code, reason = "dropping it releases the lock")] File);
 
 impl HeldFile {
-    /// Holds the file at `path`, which need not be there yet. `key` is what errors call it by.
+    /// Claims the file at `path`, which need not exist. `key` is the config key, for errors.
     pub(crate) fn hold(key: &'static str, path: &Path, node: &NodeName) -> Result<Self, FolderError> {
         let beside = beside(path);
         match lock(&beside, node).map_err(|source| FolderError::Io { key, path: beside, source })? {
@@ -116,7 +113,7 @@ impl HeldFile {
         }
     }
 
-    /// Which agent has the file at `path`, in its own words, if one has.
+    /// The agent that holds the file at `path`, if any.
     pub(crate) fn holder(path: &Path) -> Option<String> {
         let mut file = File::open(beside(path)).ok()?;
         let held = flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK);
@@ -124,9 +121,9 @@ impl HeldFile {
     }
 }
 
-/// The file that is locked for another one, by whatever name that goes.
+/// The path of the lock file for `path`, with symlinks resolved.
 fn beside(path: &Path) -> PathBuf {
-    // One that is not there yet has the name that it will have.
+    // For a file that does not exist yet, resolve its directory.
     let folder =
         || path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new(".")).canonicalize();
     let whole =
@@ -136,7 +133,7 @@ fn beside(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// Locks a file, made where it is missing, and signs it; the words of whoever has it if that is another.
+/// Creates and locks a file, and writes this process's name to it. The inner error names the current holder.
 fn lock(path: &Path, node: &NodeName) -> io::Result<Result<File, String>> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
@@ -150,7 +147,7 @@ fn lock(path: &Path, node: &NodeName) -> io::Result<Result<File, String>> {
     Ok(Ok(lock))
 }
 
-/// Makes a folder for this user alone, unless it is there.
+/// Creates a directory with mode 0700, unless it exists.
 pub(crate) fn make(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
@@ -163,7 +160,7 @@ fn sign(lock: &mut File, node: &NodeName) -> io::Result<()> {
 
 fn holder(lock: &mut File) -> String {
     let mut text = String::new();
-    // Whoever cannot be read is still there.
+    // The lock is held even if the holder's name is unreadable.
     let _ = lock.take(MAX_SHOWN).read_to_string(&mut text);
     match text.trim() {
         "" => "another process".to_owned(),
@@ -180,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_made_for_this_user_alone_and_belongs_to_one_agent_until_it_lets_go() {
+    fn directory_is_private_and_locked_until_dropped() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("a/b");
         let held = Folder::hold("journal.dir", &dir, &node("p0")).unwrap();
@@ -190,7 +187,7 @@ mod tests {
         assert_eq!(
             error,
             format!(
-                "journal.dir: {} is in use by p0, process {own}; allowed a folder that no other agent uses",
+                "journal.dir: {} is in use by p0, process {own}; allowed a directory that no other agent uses",
                 dir.display()
             )
         );
@@ -203,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn one_agent_may_have_a_folder_for_two_purposes_and_it_is_free_when_both_have_let_go() {
+    fn shared_lock_is_released_when_both_holders_are_dropped() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("a");
         let data = Folder::hold("node.data_dir", &dir, &node("p0")).unwrap();
@@ -222,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_was_removed_is_held_anew() {
+    fn removed_directory_is_locked_again() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("a");
         let mut held = Folder::hold("journal.dir", &dir, &node("p0")).unwrap();
@@ -236,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn an_arena_has_one_agent_by_whatever_name_it_goes() {
+    fn arena_lock_follows_symlinks() {
         let root = tempfile::tempdir().unwrap();
         let (path, link) = (root.path().join("arena"), root.path().join("link"));
         std::fs::write(&path, "").unwrap();

@@ -1,4 +1,4 @@
-//! How Seam's own programs run an agent: from an [`AgentConfig`], which the released methods of [`Agent`] cannot take.
+//! Entry points for Seam's own binaries. They take an [`AgentConfig`], which the stable methods of [`Agent`] cannot.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! How the actors of one agent reach each other: each link is set once, when its end has started.
-//! What arrives for an end that has not started, or whose mailbox is full, is counted as dropped.
+//! The handles through which an agent's actors reach each other. Each is set once, when its actor has started. A
+//! message to an actor that has not started, or whose mailbox is full, is counted as dropped.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -37,49 +37,49 @@ use crate::model::{Generation, NodeName, NodeRecord, PathId, PoolName};
 use crate::policy::CostedPolicy;
 use crate::{health, ledger, policy};
 
-/// Lease calls that are made again after a pause, at once; of more only the first tries are made.
+/// Maximum lease calls in backoff at once. Further calls get only their immediate attempts.
 const MAX_LATER: usize = 1_024;
 
 /// The owner of a core, once it has started.
 type Link<C, A> = OnceLock<Owner<C, A>>;
 
-/// Answers what other agents ask in JSON.
+/// Handles JSON requests from other agents.
 pub(crate) trait Answering: Send + Sync {
-    /// Answers a question, once or for as long as there is something to say.
+    /// Handles one request, with one response or a stream of them.
     fn answer(self: Arc<Self>, question: Vec<u8>, answers: mpsc::Sender<Vec<u8>>) -> BoxFuture<'static, ()>;
 }
 
 /// Everything that the actors of one agent share.
 pub(crate) struct Links {
-    /// What the agent runs on. The mesh has a thread of its own, for nothing but the mesh.
+    /// The agent's main runtime. The mesh has its own.
     pub(crate) runtime: Handle,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) store: Store,
     pub(crate) console: Console,
     pub(crate) lateness: Lateness,
-    /// What the prober should know.
+    /// Hints for the prober.
     pub(crate) hints: Mutex<Hints>,
     pub(crate) closed_ports: ClosedPorts,
     pub(crate) arrivals: Arrivals,
     /// The other members that are alive, and the paths to them.
     pub(crate) directory: OnceLock<RwLock<Directory>>,
-    /// What this node tells the mesh about itself.
+    /// This node's published record.
     pub(crate) own_record: OnceLock<Mutex<NodeRecord>>,
     pub(crate) doors: Doors,
     /// The engines that this agent reports to the mesh, if it has any.
     pub(crate) hosted: OnceLock<Arc<HostedEngines>>,
-    /// The engines that its gateway watches itself.
+    /// The engines that the gateway polls itself.
     pub(crate) direct: DirectEngines,
-    /// Knows no engine unless this agent has a gateway or the role router.
+    /// Empty unless this agent has a gateway or the role `router`.
     pub(crate) router: RouterHandle,
     pub(crate) gateway: OnceLock<Arc<GatewayHandle>>,
     pub(crate) gateway_log: Log,
-    /// Who answers the questions of other agents.
+    /// The handler for other agents' requests.
     pub(crate) answering: OnceLock<Weak<dyn Answering>>,
-    /// How to stop a write into a lease of this host that is void; kept by the landing.
+    /// Cancels writes to voided leases of this host. `LedgerLanding` maintains it.
     pub(crate) landings: Landings,
-    /// One permit a lease call that is made again after a pause.
+    /// One permit per lease call in backoff.
     pub(crate) later_calls: Semaphore,
     pub(crate) journal: OnceLock<Journal>,
     pub(crate) mesh: OnceLock<MeshHandle>,
@@ -124,7 +124,7 @@ impl Links {
         }
     }
 
-    /// The tape of one core, if one is kept.
+    /// The input log for one core, if the journal is enabled.
     pub(crate) fn tape<C: Recorded>(&self) -> TapeOf<C> {
         self.journal.get().and_then(Journal::tape)
     }
@@ -151,7 +151,7 @@ impl Links {
         Some(changed)
     }
 
-    /// The other members that are like this, with their lives.
+    /// The other members that match `like`, with their generations.
     pub(crate) fn hosts(&self, like: impl Fn(&NodeRecord) -> bool) -> BTreeMap<NodeName, Generation> {
         self.known(|directory| {
             let peers = directory.peers().iter().filter(|(_, peer)| like(&peer.record));
@@ -159,32 +159,32 @@ impl Links {
         })
     }
 
-    /// Something of what the directory knows; nothing before it is there.
+    /// Reads the directory, or returns the default before it exists.
     pub(crate) fn known<T: Default>(&self, read: impl FnOnce(&Directory) -> T) -> T {
         let directory = self.directory.get().map(|known| known.read().unwrap_or_else(PoisonError::into_inner));
         directory.map_or_else(T::default, |directory| read(&directory))
     }
 
-    /// Puts what came from outside on the host's tape, if one is kept.
+    /// Records an external event, if the journal is enabled.
     pub(crate) fn heard(&self, heard: impl FnOnce() -> Heard) {
         if let Some(journal) = self.journal.get() {
             journal.heard(self.clock.now(), heard);
         }
     }
 
-    /// What is known here of requests, by their clients' names of them or by those of their tries.
+    /// Finds this node's request records and decisions, by client request ID or attempt ID.
     pub(crate) fn find_requests(&self, names: &[String]) -> Found {
         let requests = self.gateway_log.find(names);
         let decisions = self.store.named(names);
         Found { requests, decisions, not_asked: Vec::new() }
     }
 
-    /// Tells health what it must know.
+    /// Sends the health core an input that must not be dropped.
     pub(crate) fn tell_health(&self, input: health::Input) {
         tell("health", &self.metrics, &self.health, input);
     }
 
-    /// Offers health a sample, say: one of many, so one that does not fit is counted and gone.
+    /// Sends the health core an input such as a sample, which is dropped and counted if the mailbox is full.
     pub(crate) fn offer_health(&self, input: health::Input) {
         offer("health", &self.metrics, &self.health, input);
     }
@@ -194,19 +194,19 @@ impl Links {
         self.hint(|hints, now| hints.used(path, now));
     }
 
-    /// Tells the prober something, if there is room.
+    /// Gives the prober a hint, or counts it as dropped if there are too many.
     pub(crate) fn hint(&self, note: impl FnOnce(&mut Hints, Mono) -> bool) {
         if !note(&mut self.hints.lock().unwrap_or_else(PoisonError::into_inner), self.clock.now().mono) {
             self.metrics.dropped("probe_hints");
         }
     }
 
-    /// Tells the policy what it must know.
+    /// Sends the policy an input that must not be dropped.
     pub(crate) fn tell_policy(&self, input: policy::Input) {
         tell("policy", &self.metrics, &self.policy, input.into());
     }
 
-    /// Offers the policy a report: the next one says it again.
+    /// Sends the policy a report, which may be dropped because the next one repeats it.
     pub(crate) fn offer_policy(&self, input: policy::Input) {
         offer("policy", &self.metrics, &self.policy, input.into());
     }
@@ -218,7 +218,7 @@ impl Links {
         }
     }
 
-    /// Tells the ledger what it must know.
+    /// Sends the ledger an input that must not be dropped.
     pub(crate) fn tell_ledger(&self, input: ledger::Input) {
         tell("ledger", &self.metrics, &self.ledger, input);
     }

@@ -1,5 +1,4 @@
-//! A configuration file that is read anew while the agent runs: what of it holds from then on, what
-//! only the next start takes, and how every actor is told.
+//! Configuration reload: which keys take effect at once, which need a restart, and how the new values reach each actor.
 
 pub(crate) mod files;
 
@@ -17,26 +16,25 @@ use crate::console::{Kind, names};
 use crate::net::{NodeIdentity, RenewError, TlsError};
 use crate::{health, ledger, policy};
 
-/// What came of reading the file anew. Keys are written as in the file, `section.key`.
+/// The result of a reload. Keys are written as in the file, `section.key`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reloaded {
-    /// Keys whose new value holds now.
+    /// Keys whose new value is in effect.
     pub changed: Vec<String>,
-    /// Keys whose new value the next start takes; the old one holds.
+    /// Keys whose new value needs a restart; the old value stays in effect.
     pub at_next_start: Vec<String>,
 }
 
-/// Why a file was not taken. Everything is as it was.
+/// A failed reload. The previous configuration stays in effect.
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {
-    /// The file cannot be read, or something is wrong with it; or what of it can be taken now does
-    /// not go together with what cannot.
+    /// The file is unreadable or invalid, or its reloadable values conflict with values that need a restart.
     #[error("{0}")]
     Config(#[from] ConfigError),
-    /// The certificate of the node cannot be used.
+    /// The node's certificate is unusable.
     #[error("tls: {0}")]
     Tls(#[from] TlsError),
-    /// The running node cannot go on as the one that the certificate names.
+    /// The running node cannot switch to the new certificate.
     #[error("tls: {0}")]
     Renew(#[from] RenewError),
     /// The API's token or certificate cannot be used.
@@ -45,11 +43,11 @@ pub enum ReloadError {
 }
 
 impl Agent {
-    /// Reads the configuration and every file that it names anew, all or nothing. What came of it
-    /// is logged and counted (`seam_config_reloads_total`).
+    /// Reloads the configuration and every file that it names, all or nothing. The result is logged and counted
+    /// (`seam_config_reloads_total`).
     ///
     /// # Errors
-    /// [`ReloadError`]; everything is as it was.
+    /// [`ReloadError`]; nothing has changed.
     pub async fn reload(&self, file: &Path) -> Result<Reloaded, ReloadError> {
         self.reload_from(ConfigSource::file(file)).await
     }
@@ -90,12 +88,12 @@ impl Agent {
             let access = Access::load(&config.api)?;
             let clients = gateway::ClientAccess::load(&config)?;
             let engines = (engine::credentials::load_all(&config.hosted_engines())?, engine::direct::load(&config)?);
-            // A throw-away identity is made at the start and kept.
+            // A development identity is generated at startup and kept.
             let identity = (!config.tls.dev).then(|| load_identity(&config, presented.as_ref())).transpose()?;
             Ok::<_, ReloadError>((new, config, access, clients, engines, identity))
         });
         let (new, config, access, clients, (hosted_credentials, direct), identity) = read.await?;
-        // An order that is carried out meanwhile would tell the policy the old configuration.
+        // An order applied concurrently would send the policy the old configuration.
         let _paused = self.links.console.orders.paused().await;
         if let Some(identity) = identity {
             self.set_identity(&identity)?;
@@ -153,7 +151,7 @@ async fn read_files<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static
     tokio::task::spawn_blocking(read).await.unwrap_or_else(|ended| std::panic::resume_unwind(ended.into_panic()))
 }
 
-/// What holds in an agent that was started with `old` once it has read `new`.
+/// The configuration in effect after reloading `new` over `old`.
 fn running(old: &AgentConfig, new: &AgentConfig) -> AgentConfig {
     let mut whole = old.clone();
     whole.reload_added(new);
@@ -194,7 +192,7 @@ fn differences(one: &AgentConfig, other: &AgentConfig) -> Vec<String> {
     keys.into_iter().filter(|key| one.get(*key) != other.get(*key)).cloned().collect()
 }
 
-/// Every value of a configuration by its key; entries of a list by their place.
+/// Every value of a configuration by its key; list entries are keyed by index.
 fn leaves(config: &AgentConfig) -> BTreeMap<String, toml::Value> {
     fn walk(key: String, value: toml::Value, found: &mut BTreeMap<String, toml::Value>) {
         let below = |name: &str| if key.is_empty() { name.to_owned() } else { format!("{key}.{name}") };
@@ -242,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_change_does_and_is_named() {
+    fn reloadable_keys_change_and_are_reported() {
         for (from, to, key) in [
             ("max_sessions = 4", "max_sessions = 5", "decode.max_sessions"),
             ("max_sessions = 4", "max_sessions = 4\nsoft_fraction = 0.5", "decode.soft_fraction"),
@@ -263,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_change_stays_and_is_named() {
+    fn other_keys_keep_their_value_and_are_reported() {
         for (from, to, key) in [
             ("name = \"d0\"", "name = \"d1\"", "node.name"),
             ("pool = \"a\"", "pool = \"b\"", "decode.pool"),
@@ -308,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_fits_only_together_with_one_that_cannot_change_is_refused() {
+    fn value_that_depends_on_a_restart_only_key_is_refused() {
         let (old, _) = read("name", "name ");
         let grown =
             OLD.replace("kv_bytes = \"1MiB\"", "kv_bytes = \"2MiB\"").replace("size = \"1MiB\"", "size = \"2MiB\"");

@@ -1,4 +1,4 @@
-//! From the configuration to each core's own settings.
+//! Derives each core's settings from the agent's configuration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use crate::{health, ledger, policy};
 
 /// The longest time to live of a lease, in milliseconds.
 pub(crate) const MAX_LEASE_TTL_MS: u64 = 3_600_000;
-/// Sessions that any engine may claim to have.
+/// The largest session count that an engine may report.
 pub(crate) const MAX_SESSIONS: u32 = 1_000_000;
 /// A reading may be dated this far ahead of this host's clock, in milliseconds.
 pub(crate) const MAX_AHEAD_MS: u64 = 60_000;
 
-/// A sample taken while this host was later than this is discarded, in milliseconds.
+/// A sample is discarded if this host's scheduling delay during it exceeded this, in milliseconds.
 const MAX_LATE_MS: f64 = 5.0;
-/// A canary has at least this many bytes, unless what failed had fewer, however small bulk probes are
-/// and where none are sent: twice the largest `probe.payload`, so that no small probe passes for one.
+/// The minimum canary size, unless the failed transfer was smaller. It applies even if bulk probes are small or
+/// disabled, and is twice the largest `probe.payload`, so that no small probe counts as a canary.
 const MIN_CANARY_BYTES: u64 = 2 << 20;
 const MAX_PATHS: usize = 4_096;
 const MAX_LEASES: usize = 65_536;
@@ -42,7 +42,7 @@ pub(crate) fn health(config: &Config) -> health::Settings {
 pub(crate) fn probe(config: &Config, seed: u64) -> Rates {
     let bytes = |size: u64| u32::try_from(size).unwrap_or(u32::MAX);
     let (min_samples, bulk) = match config.policy.profile {
-        // It knows no unproven paths, and takes large samples for slow ones.
+        // This profile has no unproven paths, and would treat large samples as slow ones.
         Profile::Reference => (0, 0),
         Profile::Mesh => (config.policy.thresholds.min_samples, config.probe.bulk),
     };
@@ -58,7 +58,7 @@ pub(crate) fn probe(config: &Config, seed: u64) -> Rates {
     }
 }
 
-/// The rails that paths of this node start on: none unless it sends.
+/// This node as the policy sees it. It has rails only if it is a sender.
 pub(crate) fn own(config: &Config, rails: &[RailRecord]) -> Own {
     let sends = config.has_role(Role::Prefill) || config.has_role(Role::Router);
     Own {
@@ -92,8 +92,8 @@ pub(crate) fn policy(config: &AgentConfig) -> policy::Settings {
     }
 }
 
-/// What the ledger of a decode host is told; none for other nodes. `engine_bytes` is what its engine holds,
-/// once that is known.
+/// The ledger's settings, or `None` unless this is a decode host. `engine_bytes` is its engine's KV capacity, once
+/// known.
 pub(crate) fn ledger(config: &Config, engine_bytes: Option<u64>) -> Option<ledger::Settings> {
     let decode = config.decode.as_ref().filter(|_| config.has_role(Role::Decode))?;
     let moves = config.transfer.mover == Mover::Seam;
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_canary_is_larger_than_any_small_probe_even_where_no_bulk_probes_are_sent() {
+    fn canary_exceeds_any_small_probe_even_without_bulk_probes() {
         let text = r#"
             [node]
             name = "p0"

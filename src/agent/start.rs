@@ -134,7 +134,7 @@ pub(super) fn node_record(config: &Config, identity: &NodeIdentity, rails: Vec<R
     }
 }
 
-/// Tells the others where this host is from now on.
+/// Returns a callback that publishes changed addresses.
 pub(super) fn moved(links: Arc<Links>, config: Arc<AgentConfig>) -> impl Fn(&Addresses) {
     move |told| {
         let (Some(mesh), Some(rails)) = (links.mesh.get(), links.rails.get()) else { return };
@@ -145,7 +145,7 @@ pub(super) fn moved(links: Arc<Links>, config: Arc<AgentConfig>) -> impl Fn(&Add
     }
 }
 
-/// What this host says of itself beyond its record as a node.
+/// This host's record: its build and its engine.
 pub(super) fn host_record(links: &Links) -> HostRecord {
     let engine = links.hosted.get().map(|hosted| {
         let status = &hosted.report().status;
@@ -154,7 +154,7 @@ pub(super) fn host_record(links: &Links) -> HostRecord {
     HostRecord { build: crate::BUILD.to_owned(), engine, ..HostRecord::default() }
 }
 
-/// Where the ledger notes its leases for the next run.
+/// The lease marker, which the next incarnation reads.
 pub(super) fn past(config: &AgentConfig) -> Past {
     if config.fallbacks.no_data_dir { Past::default() } else { Past::of(&config.node.data_dir) }
 }
@@ -183,14 +183,14 @@ pub(super) async fn start_cores(
         let ledger = Owner::spawn(cell.clone(), clock, (ledger, links.tape()), effects, MAX_WAITING).await?;
         if let Some(longest) = lost {
             tracing::warn!(
-                "the last run did not end cleanly: no lease is granted until its engine reports or its leases are over"
+                "the last run did not end cleanly; granting no leases until the engine reports or the old leases expire"
             );
             ledger.tell(crate::ledger::Input::Recover(longest));
         }
-        // The first turn tells the mesh what there is.
+        // The first step publishes the load to the mesh.
         ledger.tell(crate::ledger::Input::Tick);
         let _ = links.ledger.set(ledger);
-        // Nothing is taken in before its engine has said that it can.
+        // Drain until the engine reports that it is ready.
         links.doors.engine(config.engine.is_some(), |word| links.tell_own_ledger(word));
     }
     let mut health = HealthCore::default();

@@ -1,5 +1,5 @@
-//! Who watches the actors. An actor that owns a core is not restarted: what it knew can no longer
-//! be trusted, so the process ends. One that only does I/O is started anew.
+//! Actor supervision. If an actor that owns a core fails, its state cannot be trusted, so the process exits. An actor
+//! that only does I/O is restarted.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,26 +15,26 @@ use crate::transport::BoxFuture;
 
 /// The exit status of a process whose core has failed.
 const CORE_FAILED: i32 = 70;
-/// The process ends with this status when an older one of the same name takes part.
+/// The exit status when an older process with the same node name is a mesh member.
 const NOT_WANTED: i32 = 1;
 
-/// How long it may take to bring the journal to the disk before the process ends.
+/// Timeout for flushing the journal before a fatal exit.
 const FLUSH_LIMIT: Duration = Duration::from_secs(2);
 
-/// An actor that fails at once does not keep a processor busy with its restarts.
+/// Delay before a restart, so that a crash loop does not saturate a CPU.
 const RESTART_PAUSE: Duration = Duration::from_millis(100);
 
-/// How often its start is tried, each pause twice as long as the one before; then the process ends.
+/// Attempts to start an actor, with exponential backoff, before the process exits.
 const START_ATTEMPTS: u32 = 6;
 
 /// Starts an I/O actor under a supervisor.
 pub(crate) type Starter = Arc<dyn Fn(ActorCell) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> + Send + Sync>;
 
-/// What the supervisor is sent.
+/// A message to the supervisor.
 pub(crate) enum Message {
-    /// Start this actor, and start it anew whenever it fails.
+    /// Start this actor, and restart it whenever it fails.
     Keep(&'static str, Starter),
-    /// The same, after so many attempts that failed.
+    /// The same, after this many failed attempts.
     Retry(&'static str, Starter, u32),
 }
 
@@ -71,11 +71,11 @@ impl Actor for Supervisor {
             }
             Err(error) => match retry_pause(failures + 1) {
                 Some(pause) => {
-                    tracing::error!(actor = name, %error, "an I/O actor cannot be started: it is tried again");
+                    tracing::error!(actor = name, %error, "I/O actor failed to start; retrying");
                     myself.send_after(pause, move || Message::Retry(name, starter, failures + 1));
                 }
                 None => {
-                    tracing::error!(actor = name, %error, "an I/O actor cannot be started: this process ends");
+                    tracing::error!(actor = name, %error, "I/O actor failed to start; exiting");
                     end_process();
                 }
             },
@@ -92,17 +92,17 @@ impl Actor for Supervisor {
         match event {
             SupervisionEvent::ActorFailed(actor, reason) => match kept.remove(&actor.get_id()) {
                 Some((name, starter)) => {
-                    tracing::error!(actor = name, %reason, "an I/O actor failed and is started anew");
+                    tracing::error!(actor = name, %reason, "I/O actor failed; restarting it");
                     myself.send_after(RESTART_PAUSE, move || Message::Keep(name, starter));
                 }
                 None => {
                     core_failed(&reason.to_string());
                 }
             },
-            // Whoever takes the agent down stops the supervisor first: nobody asked for this one.
+            // Shutdown stops the supervisor first, so this stop is unexpected.
             SupervisionEvent::ActorTerminated(actor, _, reason) => {
                 let name = kept.remove(&actor.get_id()).map(|(name, _)| name);
-                tracing::error!(actor = name, id = %actor.get_id(), reason, "an actor ended and is not started anew");
+                tracing::error!(actor = name, id = %actor.get_id(), reason, "actor failed: it stopped unexpectedly and will not be restarted");
             }
             _ => {}
         }
@@ -110,15 +110,14 @@ impl Actor for Supervisor {
     }
 }
 
-/// Waits until something ends that must live as long as the agent: the supervisor, or the mesh, which
-/// has a thread of its own.
+/// Exits the process if the supervisor or the mesh's thread stops. Both must live as long as the agent.
 pub(crate) async fn watch(supervisor: JoinHandle<()>, links: Arc<Links>) {
     let Some(mesh) = links.mesh.get() else { return };
     tokio::select! {
         _ = supervisor => core_failed("the supervisor ended"),
         () = mesh.ended() => match mesh.fault() {
             Some(reason) => {
-                tracing::error!(%reason, "this process ends");
+                tracing::error!(%reason, "mesh failed; exiting");
                 journal::flush_all(FLUSH_LIMIT);
                 exit(NOT_WANTED);
             }
@@ -127,7 +126,7 @@ pub(crate) async fn watch(supervisor: JoinHandle<()>, links: Arc<Links>) {
     }
 }
 
-/// A task without which the agent is not one: if it panics, this process ends.
+/// Runs an essential task. If it panics, the process exits.
 pub(crate) async fn vital(name: &'static str, task: impl Future<Output = ()>) {
     struct EndsTheProcess(&'static str);
     impl Drop for EndsTheProcess {
@@ -142,17 +141,17 @@ pub(crate) async fn vital(name: &'static str, task: impl Future<Output = ()>) {
 }
 
 fn core_failed(reason: &str) -> ! {
-    tracing::error!(%reason, "a core failed: its state can no longer be trusted, this process ends");
+    tracing::error!(%reason, "a core failed; exiting because its state cannot be trusted");
     end_process();
 }
 
-/// Brings the journal to the disk, and ends.
+/// Flushes the journal and exits.
 fn end_process() -> ! {
     journal::flush_all(FLUSH_LIMIT);
     exit(CORE_FAILED);
 }
 
-/// How long an actor waits that could not be started so many times; none if it is not tried again.
+/// The backoff after this many failed starts, or `None` if no attempts are left.
 fn retry_pause(failures: u32) -> Option<Duration> {
     (failures < START_ATTEMPTS).then(|| RESTART_PAUSE * 2_u32.saturating_pow(failures.saturating_sub(1)))
 }

@@ -1,5 +1,4 @@
-//! What measures paths and moves bytes over them. It does I/O and decides nothing: an actor here may fail, and is
-//! started again.
+//! Probes and transfers. These modules do I/O and make no decisions, so their actors can be restarted after a failure.
 
 pub(in crate::agent) mod lateness;
 pub(in crate::agent) mod probe;

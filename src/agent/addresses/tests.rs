@@ -2,11 +2,11 @@ use std::sync::Mutex;
 
 use super::*;
 
-/// What a name leads to, which changes.
+/// A mock resolver with a sequence of responses.
 struct Zone(Mutex<Vec<Result<Vec<IpAddr>, String>>>);
 
 impl Zone {
-    /// The last answer stays.
+    /// The last response repeats.
     fn of(answers: &[&[&str]]) -> Self {
         let answer = |ips: &&[&str]| match ips {
             [] => Err("no such name".to_owned()),
@@ -49,9 +49,9 @@ fn config(mesh: &str, rail: &str) -> Config {
 const EVERYWHERE: &str = "bind = \"0.0.0.0:7981\"\nadvertise = \"p0.example:17981\"";
 
 #[tokio::test(start_paused = true)]
-async fn others_are_told_the_address_behind_a_name_and_a_rail_that_listens_everywhere_is_there_too() {
+async fn advertised_name_is_resolved_and_shared_by_a_wildcard_rail() {
     let at = |text: &str| text.parse::<SocketAddr>().unwrap();
-    // At first the name has no address, and later several: one of the family that is listened on counts.
+    // The name has no address at first, and then several: the bound address family wins.
     let zone = Zone::of(&[&[], &[], &["127.0.1.1", "2001:db8::7", "10.0.0.7"]]);
     let told = Addresses::of(&config(EVERYWHERE, "bind = \"0.0.0.0:7982\""), &zone).await.unwrap();
     assert_eq!(told.mesh, Some(at("10.0.0.7:17981")));
@@ -62,7 +62,7 @@ async fn others_are_told_the_address_behind_a_name_and_a_rail_that_listens_every
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_address_is_told_as_it_is_written_and_where_none_is_nothing_but_where_this_host_listens() {
+async fn literal_or_missing_advertise_needs_no_lookup() {
     let rail = "bind = \"10.0.0.5:7982\"";
     let no_names = Zone::of(&[&[]]);
     let told = Addresses::of(&config("bind = \"10.0.0.5:7981\"", rail), &no_names).await.unwrap();
@@ -73,7 +73,7 @@ async fn an_address_is_told_as_it_is_written_and_where_none_is_nothing_but_where
 }
 
 #[tokio::test(start_paused = true)]
-async fn others_are_told_when_a_name_leads_elsewhere_and_not_when_it_leads_nowhere() {
+async fn peers_are_notified_of_a_new_address_but_not_of_a_failed_lookup() {
     let zone = Zone::of(&[&["10.0.0.7"], &["10.0.0.7"], &[], &["10.0.0.7", "10.0.0.8"], &["10.0.0.8"]]);
     let config = Arc::new(config(EVERYWHERE, "bind = \"10.0.0.5:7982\""));
     let told = Addresses::of(&config, &zone).await.unwrap();
@@ -84,14 +84,14 @@ async fn others_are_told_when_a_name_leads_elsewhere_and_not_when_it_leads_nowhe
 }
 
 #[test]
-fn what_was_told_stays_while_the_name_leads_there() {
+fn advertised_address_is_kept_while_the_name_resolves_to_it() {
     let ips = |list: &[&str]| list.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<IpAddr>>();
     let (both, found) = ("::".parse().unwrap(), ips(&["2001:db8::1", "10.0.0.1", "10.0.0.2"]));
     assert_eq!(choose(&found, both, None), Some(found[0]));
     assert_eq!(choose(&found, both, Some(found[2])), Some(found[2]));
     assert_eq!(choose(&found[..2], both, Some(found[2])), Some(found[0]));
     assert_eq!(choose(&found, "10.0.0.9".parse().unwrap(), None), Some(found[1]));
-    // A machine that has no other address is alone.
+    // Loopback is used if there is no other address.
     assert_eq!(choose(&ips(&["127.0.1.1"]), both, None), Some(ips(&["127.0.1.1"])[0]));
     assert_eq!(choose(&[], both, None), None);
 }

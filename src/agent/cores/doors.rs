@@ -1,5 +1,5 @@
-//! Why this host takes no new work, if it does not: an operator's word to it or to the mesh, the state of its engine, or its end.
-//! The ledger, and through it every peer, knows only whether there is a reason.
+//! This host's drain state. The causes are a local operator command, a mesh-wide order, the engine's state, and
+//! shutdown. The ledger, and through it every peer, sees only whether any of them applies.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -15,49 +15,49 @@ struct Closed {
     ordered: bool,
     engine: bool,
     leaving: bool,
-    /// Since when it is for any reason but its engine, in milliseconds since the Unix epoch.
+    /// Start of the drain, unless only the engine causes it, in milliseconds since the Unix epoch.
     since_ms: Option<u64>,
 }
 
 impl Doors {
-    /// An operator's word; `tell` tells the ledger. Whether it is a new one.
+    /// Sets the operator's drain flag; `tell` notifies the ledger. Returns whether the flag changed.
     pub(crate) fn operator(&self, closed: bool, tell: impl FnOnce(Input)) -> bool {
         self.change(tell, |now| std::mem::replace(&mut now.operator, closed) != closed)
     }
 
-    /// What the orders say.
+    /// Sets whether a mesh-wide order drains this host.
     pub(crate) fn ordered(&self, closed: bool, tell: impl FnOnce(Input)) {
         self.change(tell, |now| std::mem::replace(&mut now.ordered, closed) != closed);
     }
 
-    /// What the state of its engine says.
+    /// Sets whether the engine's state drains this host.
     pub(crate) fn engine(&self, closed: bool, tell: impl FnOnce(Input)) {
         self.change(tell, |now| std::mem::replace(&mut now.engine, closed) != closed);
     }
 
-    /// The agent ends. Its engine may live on, and be used by whoever knows it.
+    /// Drains for shutdown. The engine may keep running and serve clients that reach it directly.
     pub(crate) fn leave(&self, tell: impl FnOnce(Input)) {
         self.change(tell, |now| !std::mem::replace(&mut now.leaving, true));
     }
 
-    /// Whether an operator has closed this host.
+    /// Whether an operator has drained this host, locally or by an order.
     pub(crate) fn operator_closed(&self) -> bool {
         let closed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         closed.operator || closed.ordered
     }
 
-    /// Whether it takes no new work for that reason or because it ends, whatever its engine does.
+    /// Whether an operator or shutdown drains this host, regardless of the engine's state.
     pub(crate) fn is_draining(&self) -> bool {
         self.draining_since_ms().is_some()
     }
 
-    /// Since when, in milliseconds since the Unix epoch.
+    /// Start of the drain, in milliseconds since the Unix epoch.
     pub(crate) fn draining_since_ms(&self) -> Option<u64> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).since_ms
     }
 
     fn change(&self, tell: impl FnOnce(Input), change: impl FnOnce(&mut Closed) -> bool) -> bool {
-        // Told under the lock: the ledger hears the words in the order in which they were said.
+        // Notify under the lock, so that the ledger receives the changes in order.
         let mut closed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let changed = change(&mut closed);
         if changed {

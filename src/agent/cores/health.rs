@@ -1,4 +1,4 @@
-//! The actor of the health core: it measures, logs and tells what the core says of paths.
+//! Effects of the health core's outputs: metrics, logs, events and path reports.
 
 use std::sync::Arc;
 
@@ -10,24 +10,24 @@ use crate::health::{HealthCore, Input, Output};
 use crate::host::reports::Reports;
 use crate::metrics::PathSeries;
 
-/// The log says at most so often that this host is late: one that is comes and goes, more than once a second.
+/// Minimum interval between lateness warnings. An overloaded host can flap more than once a second.
 const LATE_INTERVAL_MS: u64 = 60_000;
 
-/// Acts on what the health core says.
+/// Performs the health core's outputs.
 pub(crate) struct HealthEffects {
     links: Arc<Links>,
     reports: Reports,
     late: Late,
 }
 
-/// What the log has said of this host's lateness.
+/// Rate limiter for log lines about this host's scheduling lateness.
 #[derive(Default)]
 struct Late {
-    /// When it said last that this host is late.
+    /// Time of the last warning.
     said: Option<Mono>,
-    /// How often this host has become late since.
+    /// Times that this host became late since that warning.
     times: u64,
-    /// Since when it is late, while it is.
+    /// Start of the current late period, if any.
     since: Option<Mono>,
 }
 
@@ -38,12 +38,15 @@ impl HealthEffects {
 }
 
 impl Late {
-    /// Says that this host is late at most once in a while, and that it is no longer where it was for as long.
+    /// Warns at most once per interval, and logs recovery only after a late period of at least that length.
     fn says(&mut self, now: Now, frozen: bool) {
         if !frozen {
             let ms = self.since.take().map_or(0, |since| now.mono.ms_since(since));
             if ms >= LATE_INTERVAL_MS {
-                tracing::info!(seconds = ms / 1_000, "this host is on time again: path states move again");
+                tracing::info!(
+                    seconds = ms / 1_000,
+                    "scheduling delay is back to normal; path states are no longer frozen"
+                );
             }
             return;
         }
@@ -52,7 +55,8 @@ impl Late {
         if self.said.is_none_or(|said| now.mono >= said.plus_ms(LATE_INTERVAL_MS)) {
             tracing::warn!(
                 times = self.times,
-                "this host is late itself most of the time: path states are frozen, unless a path stops answering (seam_node_frozen)"
+                "this host has high scheduling delay; path states are frozen unless a path stops responding \
+                 (seam_node_frozen)"
             );
             (self.said, self.times) = (Some(now.mono), 0);
         }
@@ -88,7 +92,7 @@ impl Effects for HealthEffects {
                 self.links.metrics.set("seam_node_frozen", &[], f64::from(u8::from(*frozen)));
                 self.late.says(now, *frozen);
             }
-            Output::Refused(invalid) => tracing::error!(%invalid, "health settings refused"),
+            Output::Refused(invalid) => tracing::error!(%invalid, "health settings update failed"),
             Output::Canary(_) => {}
         }
         let mut steps = Vec::new();

@@ -1,4 +1,4 @@
-//! The agent's side of the journal: every core's turns, and every decision, on their way into files.
+//! The agent's journal writer: records every core's steps (`Turn`) and every decision in files.
 //!
 //! ```text
 //! owner of a core ──▶ recorder ──┐
@@ -6,10 +6,9 @@
 //! policy's effects ── decided ───┘                                        └──▶ lines (decisions)
 //! ```
 //!
-//! Whoever owns a core only clones what its turn was told and what came of it. Everything else is
-//! the writer's: it encodes, digests, writes, turns to the next file and deletes the oldest. It
-//! polls the queue, since to be woken would cost each sender some microseconds. What does not fit
-//! the queue, or the disk, is lost and counted: routing never waits for the journal.
+//! A core's owner only clones each step's input and outputs. The writer thread does the rest: encoding, digests,
+//! writes, rotation and retention. It polls the queue, because a wakeup would cost each sender some microseconds.
+//! Entries that do not fit the queue or the disk are dropped and counted: routing never waits for the journal.
 
 mod control;
 mod lines;
@@ -53,27 +52,27 @@ pub use crate::agent::folder::FolderError;
 pub use tape::{Tape, TapeOf, Turn};
 pub use weight::Recorded;
 
-/// The queue's name in `seam_queue_dropped_total` for turns that were lost.
+/// The `queue` label of `seam_queue_dropped_total` for dropped steps.
 const TURNS: &str = "journal";
 /// The same for decision records.
 const RECORDS: &str = "records";
 
-/// The key of the tapes' folder.
+/// The config key of the journal's directory.
 const DIR: &str = "journal.dir";
 
-/// What an agent keeps in files, and where.
+/// Settings for the journal and the decision records.
 pub struct Settings {
-    /// Whose.
+    /// The node's name.
     pub node: NodeName,
-    /// `[journal]`; none: no tapes are kept.
+    /// `[journal]`; `None` disables the journal.
     pub journal: Option<JournalConfig>,
-    /// `[records]`; none: no decisions are kept.
+    /// `[records]`; `None` disables decision records.
     pub records: Option<RecordsConfig>,
-    /// The fingerprint of the configuration that holds now.
+    /// Returns the fingerprint of the current configuration.
     pub config_hash: Box<dyn Fn() -> String + Send>,
 }
 
-/// A journal whose folder is held, before the life that it is to record has its number.
+/// A journal that has locked its directory and is waiting for the incarnation's generation.
 pub struct Prepared {
     settings: Settings,
     folder: Option<Folder>,
@@ -81,28 +80,28 @@ pub struct Prepared {
     clock: Clock,
 }
 
-/// A running journal. Clones share it; it ends with the last one and the last tape.
+/// A running journal. Clones share it; it stops when the last clone and the last tape are dropped.
 #[derive(Clone)]
 pub struct Journal {
     sender: Sender,
     metrics: Arc<Metrics>,
     tapes: bool,
     records: bool,
-    /// What the host heard since, and is not on its tape.
+    /// External events dropped since the last recorded one.
     missed: Arc<AtomicU64>,
 }
 
-/// Makes and locks the folders, and mends the newest segment of an earlier life if that ended in the
-/// middle of an entry; none if nothing is to be kept.
+/// Creates and locks the directories, and repairs a torn end of the previous incarnation's newest segment. Returns
+/// `None` if neither the journal nor decision records are configured.
 ///
 /// # Errors
-/// A folder cannot be had.
+/// A directory cannot be created or locked.
 pub fn prepare(settings: Settings, metrics: Arc<Metrics>) -> Result<Option<Prepared>, FolderError> {
     prepare_with(settings, metrics, Clock::start(), None)
 }
 
-/// As [`prepare`], on the clock of the agent's cores, and beside a folder that the agent holds already:
-/// that may be the same one.
+/// As [`prepare`], with the clock of the agent's cores. `held` is a directory that the agent has already locked, and
+/// may be the journal's own.
 pub(crate) fn prepare_with(
     settings: Settings,
     metrics: Arc<Metrics>,
@@ -131,7 +130,7 @@ impl Prepared {
     /// Starts the writer.
     ///
     /// # Errors
-    /// The system refuses a thread.
+    /// The thread cannot be spawned.
     pub fn begin(self, generation: Generation) -> io::Result<Journal> {
         let (journal, writer) = self.assemble(generation);
         journal.sender.control.begun();
@@ -139,7 +138,7 @@ impl Prepared {
         Ok(journal)
     }
 
-    /// The journal and its writer, which has yet to run.
+    /// Builds the journal and its writer without starting the writer.
     fn assemble(self, generation: Generation) -> (Journal, Writer) {
         let Self { settings: Settings { node, journal, records, config_hash }, folder, metrics, clock } = self;
         let (sender, queue) = queue::queue(Arc::new(Control::default()));
@@ -157,7 +156,7 @@ impl Prepared {
 }
 
 impl Journal {
-    /// The tape of one core; none if tapes are not kept. Each core has one, from its first turn on.
+    /// The input log for one core, or `None` if the journal is disabled. Attach it before the core's first step.
     #[must_use]
     pub fn tape<C: Recorded>(&self) -> TapeOf<C> {
         self.recorder::<C>(|_| Costs::default())
@@ -173,7 +172,7 @@ impl Journal {
         self.tapes.then(|| Box::new(recorder()) as Box<dyn Tape<C>>)
     }
 
-    /// A decision was made.
+    /// Queues a decision record.
     pub fn decided(&self, record: &Arc<DecisionRecord>) {
         if !self.records {
             return;
@@ -185,7 +184,7 @@ impl Journal {
         }
     }
 
-    /// The host heard something from outside.
+    /// Queues an external event.
     pub(crate) fn heard(&self, now: Now, heard: impl FnOnce() -> Heard) {
         if !self.tapes {
             return;
@@ -197,7 +196,7 @@ impl Journal {
         let missed = self.missed.swap(0, Ordering::Relaxed);
         if missed > 0 {
             let note = queue::Message::Heard(Box::new((now, Heard::Missed(missed))));
-            // Where the writer is gone, what follows finds out.
+            // If the writer is gone, the next send detects it.
             let _ = self.sender.send(self.sender.take(0), note);
         }
         let heard = heard();
@@ -207,15 +206,14 @@ impl Journal {
         }
     }
 
-    /// Waits until everything that was said before is written and forced to the disk; false if it
-    /// is not within `limit`.
+    /// Waits until all earlier entries are written and synced. Returns false after `limit`.
     #[must_use]
     pub fn flush(&self, limit: Duration) -> bool {
         self.sender.control.flush(limit)
     }
 
-    /// Writes what was said before, notes that the life ended in order, and ends the writer; false
-    /// if it is not done within `limit`. Nothing that is said later is written.
+    /// Writes all earlier entries, records a clean shutdown and stops the writer. Returns false after `limit`. Later
+    /// entries are discarded.
     #[must_use]
     pub fn close(&self, limit: Duration) -> bool {
         self.sender.control.close(limit)

@@ -1,4 +1,4 @@
-//! Makes the calls to ledgers of other hosts.
+//! Sends lease RPCs to the ledgers of other hosts, with retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::host::Heard;
 use crate::host::lease_calls::{Call, Next};
 use crate::model::{LeaseCall, LeaseId, LeaseReply};
 
-/// Makes a call until it is answered or given up, and tells the policy what it must know of that.
+/// Retries a call until it gets a response or gives up, and passes the result to the policy if it needs it.
 pub(crate) async fn make(links: Arc<Links>, mut call: Call) {
     let mut place = None;
     loop {
@@ -39,7 +39,7 @@ pub(crate) async fn make(links: Arc<Links>, mut call: Call) {
     }
 }
 
-/// Hands a lease back, with a few tries in a row and no more.
+/// Releases a lease, with immediate retries only.
 pub(crate) async fn hand_back(links: &Links, lease: LeaseId) {
     let mut call = Call::about(lease.node.clone(), LeaseCall::Release(lease));
     loop {
@@ -53,7 +53,7 @@ pub(crate) async fn hand_back(links: &Links, lease: LeaseId) {
 
 fn unanswered(call: &Call) {
     if let Some(lease) = call.lease() {
-        tracing::warn!(%lease, call = call.call.name(), "the lease's host does not answer");
+        tracing::warn!(%lease, call = call.call.name(), "lease call failed: no response from the lease's host");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The actor of the ledger core, and its two doors: other agents' calls, and the backends'.
+//! Effects of the ledger core, and its two entry points: lease RPCs from other agents, and the transfer backends.
 
 mod answer;
 mod landings;
@@ -25,7 +25,7 @@ pub(crate) use answer::Answer;
 pub(crate) use landings::Landings;
 pub(crate) use past::Past;
 
-/// Acts on what the ledger says.
+/// Performs the ledger's outputs.
 pub(crate) struct LedgerEffects {
     links: Arc<Links>,
     headroom: Headroom,
@@ -50,7 +50,7 @@ impl Effects for LedgerEffects {
         match output {
             Output::Reply { key, reply } => return Some((key, Answer::Call(reply))),
             Output::Opened { key, lease, result } => {
-                // In the turn that opens it, so that no later turn can void it unheard.
+                // Register in the step that opens the lease, so that a later step that voids it can cancel the write.
                 if result.is_ok() {
                     self.links.landings.begin(&lease);
                 }
@@ -88,7 +88,7 @@ impl From<(&LeaseId, Arrived, Landed)> for Arrival {
     }
 }
 
-/// The ledger as other agents call it. A node without one refuses.
+/// Serves other agents' RPCs. A node without a ledger refuses lease calls.
 pub(crate) struct LedgerDoor(pub(crate) Arc<Links>);
 
 impl LeaseServer for LedgerDoor {
@@ -113,12 +113,12 @@ impl LeaseServer for LedgerDoor {
     }
 
     fn answer<'a>(&'a self, _: &'a NodeName, question: Vec<u8>, answers: mpsc::Sender<Vec<u8>>) -> BoxFuture<'a, ()> {
-        // Before the agent has started and once it has ended nobody answers.
+        // There is no handler before startup completes or after shutdown.
         let Some(answering) = self.0.answering.get().and_then(Weak::upgrade) else {
             return Box::pin(std::future::ready(()));
         };
         let answering = self.0.runtime.spawn(async move { answering.answer(question, answers).await });
-        // Whoever stops asking ends it. One that panicked has no more answers.
+        // The task is aborted if the caller goes away. A panic ends the responses.
         let answering = AbortOnDropHandle::new(answering);
         Box::pin(async move { _ = answering.await })
     }
@@ -128,19 +128,19 @@ impl LeaseServer for LedgerDoor {
 pub(crate) struct LedgerLanding {
     pub(crate) links: Arc<Links>,
     pub(crate) backend: BackendKind,
-    /// How long late writes are feared of a sender that is gone.
+    /// How long a sender that is gone may still write.
     pub(crate) fence_max: Duration,
 }
 
 impl LedgerLanding {
     async fn ask(&self, question: impl FnOnce(u64) -> Input + Send + 'static) -> Result<Answer, String> {
-        let ledger = self.links.ledger.get().ok_or("this node is no decode host")?;
+        let ledger = self.links.ledger.get().ok_or("this node is not a decode host")?;
         match ledger.ask(question).await {
             Ok(Some(answer)) => Ok(answer),
             Ok(None) => Err("this node is shutting down".to_owned()),
             Err(full) => {
                 self.links.metrics.dropped("ledger");
-                Err(format!("the ledger is full: {} waiting", full.limit))
+                Err(format!("the ledger's queue is full: {} waiting", full.limit))
             }
         }
     }
@@ -157,7 +157,7 @@ impl Landing for LedgerLanding {
             let (id, sender) = (lease.clone(), sender.clone());
             match self.ask(move |key| Input::Open { key, lease: id, sender, bytes }).await? {
                 Answer::Opened(result) => result.map_err(|refusal| refusal.to_string()),
-                Answer::Call(_) | Answer::Accepted(_) => Err("the ledger answered another question".to_owned()),
+                Answer::Call(_) | Answer::Accepted(_) => Err("unexpected response from the ledger".to_owned()),
             }
         })
     }
@@ -167,7 +167,7 @@ impl Landing for LedgerLanding {
             let id = lease.clone();
             let arrived = match self.ask(move |key| Input::Delivered { key, lease: id, bytes, hash }).await? {
                 Answer::Accepted(result) => result.map_err(|refusal| refusal.to_string())?,
-                Answer::Call(_) | Answer::Opened(_) => return Err("the ledger answered another question".to_owned()),
+                Answer::Call(_) | Answer::Opened(_) => return Err("unexpected response from the ledger".to_owned()),
             };
             let arrival = Arrival::from((lease, arrived, Landed { bytes, hash }));
             self.links.metrics.moved(self.backend, Direction::Received, bytes);

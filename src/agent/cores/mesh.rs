@@ -1,4 +1,4 @@
-//! The gossip actor and the network around it, on a thread of its own.
+//! The gossip actor and its networking, on a dedicated thread.
 //!
 //! ```text
 //! connections ──▶ packets ─────▶ mailbox ──▶ gossip actor (mesh core) ──▶ events
@@ -7,8 +7,8 @@
 //!      └──▶ lease calls ──▶ LeaseServer
 //! ```
 //!
-//! Lease calls never pass through the actor: they go straight to the connection of the peer that
-//! is asked, from whichever runtime asks, and share one stream of it.
+//! Lease calls bypass the actor. They go from the caller's runtime straight to the peer's connection, where they share
+//! one stream.
 
 mod actor;
 mod calls;
@@ -53,38 +53,38 @@ use crate::net::{Endpoint, EndpointCounters, InvalidHostPort, NetError, NodeIden
 pub(crate) use questions::Answers;
 pub use stats::{Drops, MeshStats, TrafficKind};
 
-/// Called with every event, in order, on the mesh's own thread: it must not wait.
+/// Called with every event, in order, on the mesh's thread. It must not block.
 pub type EventSink = Arc<dyn Fn(MeshEvent) + Send + Sync>;
 
 /// The mesh's part of the configuration.
 #[derive(Clone, Debug)]
 pub struct MeshSettings {
-    /// This node; the name in its certificate.
+    /// This node's name, as in its certificate.
     pub node: NodeName,
-    /// Its cluster.
+    /// The cluster's name.
     pub cluster: String,
-    /// Where to listen; port 0 takes any.
+    /// The listen address; port 0 picks a free port.
     pub bind: SocketAddr,
-    /// Where others reach this node, if not at `bind`; port 0 stands for the bound one.
+    /// The advertised address, if it differs from `bind`; port 0 means the bound port.
     pub advertise: Option<SocketAddr>,
-    /// Addresses or host names with ports of some of the others.
+    /// Addresses or host names, with ports, of some other members.
     pub seeds: Vec<String>,
-    /// How fast the mesh beats.
+    /// The size preset, which sets the protocol's intervals.
     pub size: MeshSize,
-    /// Where the generation is kept.
+    /// The directory that stores the generation.
     pub data_dir: PathBuf,
     /// Seeds every random choice of the mesh core.
     pub seed: u64,
 }
 
-/// Answers the lease calls of others.
+/// Serves other agents' lease calls.
 pub trait LeaseServer: Send + Sync + 'static {
-    /// Answers one call; `from` is the name in the caller's certificate, and the holder that an
-    /// ask names. Runs on the mesh's own thread, or on the runtime that started the mesh.
+    /// Handles one call. `from` is the name in the caller's certificate, and is the holder that a lease request names.
+    /// Runs on the mesh's thread, or on the runtime that started the mesh.
     fn call<'a>(&'a self, from: &'a NodeName, call: LeaseCall) -> BoxFuture<'a, LeaseCallReply>;
 
-    /// Answers a question in JSON, once or for as long as there is something to say; `answers` closes when
-    /// the asker is gone. What is not understood has no answer, as here.
+    /// Handles a JSON request with one response or a stream of them. `answers` closes when the caller is gone. An
+    /// unknown request gets no response, which is the default.
     fn answer<'a>(
         &'a self,
         from: &'a NodeName,
@@ -96,79 +96,79 @@ pub trait LeaseServer: Send + Sync + 'static {
     }
 }
 
-/// Why the mesh did not start. Nothing runs then.
+/// An error that prevents the mesh from starting. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum MeshStartError {
-    /// Others could not reach this node.
-    #[error("mesh.advertise: missing; mesh.bind = {bind} is no address that others can reach")]
+    /// The listen address is a wildcard, and none is advertised.
+    #[error("mesh.advertise: missing; mesh.bind = {bind} is not an address that peers can reach")]
     NoAddress {
-        /// What it would listen on.
+        /// The listen address.
         bind: SocketAddr,
     },
-    /// Nor could they at the address that they would be told.
-    #[error("mesh.advertise: found {advertise}, allowed a concrete address that others can reach")]
+    /// The advertised address is a wildcard.
+    #[error("mesh.advertise: found {advertise}, allowed a concrete address that peers can reach")]
     Unspecified {
-        /// What they would be told.
+        /// The advertised address.
         advertise: SocketAddr,
     },
-    /// A seed is no address and no name.
+    /// A seed is neither an address nor a host name.
     #[error("mesh.seeds[{index}]: {source}")]
     Seed {
-        /// Which one, counted from 0.
+        /// The seed's index, from 0.
         index: usize,
-        /// What is wrong with it.
+        /// The cause.
         source: InvalidHostPort,
     },
-    /// The identity is not the one configured.
+    /// The certificate does not match the configuration.
     #[error("{field}: {configured:?} is configured, the certificate says {certificate:?}")]
     OtherIdentity {
-        /// Which part of it.
+        /// The config key.
         field: &'static str,
-        /// What is configured.
+        /// The configured value.
         configured: String,
-        /// What the certificate says.
+        /// The certificate's value.
         certificate: String,
     },
     /// The node's key cannot sign records.
     #[error(transparent)]
     Key(#[from] NotEd25519),
-    /// The endpoint could not be made.
+    /// The endpoint could not be created.
     #[error(transparent)]
     Net(#[from] NetError),
-    /// The generation could not be kept.
+    /// The generation could not be stored.
     #[error("node.data_dir {}: {detail}", dir.display())]
     DataDir {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
-        /// What is wrong.
+        /// The cause.
         detail: String,
     },
-    /// Another process of the same name takes part in the mesh.
-    #[error("node.name: {node} takes part already, at {addr}")]
+    /// Another process with the same node name is a member of the mesh.
+    #[error("node.name: {node} is already a mesh member, at {addr}")]
     NameTaken {
         /// The name.
         node: NodeName,
-        /// Where the other one listens.
+        /// The other process's address.
         addr: SocketAddr,
     },
-    /// The journal could not begin.
-    #[error("cannot start the journal's thread: {0}")]
+    /// The journal failed to start.
+    #[error("failed to start the journal's thread: {0}")]
     Journal(std::io::Error),
-    /// The system refused a thread or a runtime.
-    #[error("cannot start the mesh's thread: {0}")]
+    /// The mesh's thread or runtime could not be created.
+    #[error("failed to start the mesh's thread: {0}")]
     Thread(String),
 }
 
-/// What the mesh core shares with the other cores of one life.
+/// State that the mesh core shares with the other cores of one incarnation.
 pub(crate) struct Life {
     pub(crate) clock: Clock,
-    /// Whether its generation is stored in `data_dir`. If not, it follows from the clock and from what members know.
+    /// Whether the generation is stored in `data_dir`. If not, it is derived from the clock and from peers.
     pub(crate) is_stored: bool,
-    /// Called once, when the number of the life is known, before the core's first turn.
+    /// Called once the generation is known, before the core's first step.
     pub(crate) tape: Box<dyn FnOnce(Generation) -> std::io::Result<TapeOf<MeshCore>> + Send>,
 }
 
-/// One node's place in the mesh. Clones share it; the mesh ends with the last one.
+/// A handle to this node's mesh membership. Clones share it; the mesh stops when the last is dropped.
 #[derive(Clone)]
 pub struct MeshHandle {
     inner: Arc<Inner>,
@@ -184,16 +184,16 @@ struct Inner {
     stats: Arc<MeshStats>,
     endpoint: Endpoint,
     ended: watch::Receiver<bool>,
-    /// Its end is the thread's sign to stop.
+    /// Dropping it stops the thread.
     _running: oneshot::Sender<()>,
 }
 
 impl MeshHandle {
-    /// Listens, finds out which life this is, and starts to join; with seeds that do not answer
-    /// this takes about a second. The join itself goes on in the background, for ever if need be.
+    /// Listens, determines this incarnation's generation, and starts to join. Takes about a second if the seeds do not
+    /// respond. The join is retried in the background indefinitely.
     ///
     /// # Errors
-    /// See [`MeshStartError`]; nothing runs then.
+    /// See [`MeshStartError`].
     pub async fn start(
         settings: MeshSettings,
         identity: Arc<NodeIdentity>,
@@ -204,7 +204,7 @@ impl MeshHandle {
         Self::start_life(settings, identity, events, leases, life).await
     }
 
-    /// As [`start`](Self::start), as part of a larger life.
+    /// As [`start`](Self::start), with the clock and journal of an agent.
     pub(crate) async fn start_life(
         settings: MeshSettings,
         identity: Arc<NodeIdentity>,
@@ -216,121 +216,118 @@ impl MeshHandle {
         thread::start(settings, identity, events, leases, life).await
     }
 
-    /// This life. It grows if a later life of this node's name turns up.
+    /// This incarnation's generation. It increases if a later generation of this node's name is seen.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.inner.shared.generation.load(Ordering::Relaxed)
     }
 
-    /// Where others reach this node.
+    /// The advertised address.
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
         *self.inner.addr.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Others reach this node here from now on; port 0 stands for the bound one.
+    /// Changes the advertised address; port 0 means the bound port.
     pub fn set_addr(&self, mut addr: SocketAddr) {
         if addr.port() == 0 {
             addr.set_port(self.inner.endpoint.local_addr().port());
         }
         *self.inner.addr.lock().unwrap_or_else(PoisonError::into_inner) = addr;
-        // An actor that is gone tells nobody.
+        // Fails only if the actor has stopped.
         let _ = self.inner.actor.cast(Message::Input(Input::Moved(addr), None));
     }
 
-    /// Whether this node has met another, or was told of no other.
+    /// Whether this node has reached a peer, or has no seeds to reach.
     #[must_use]
     pub fn joined(&self) -> bool {
         self.inner.shared.joined.load(Ordering::Relaxed)
     }
 
-    /// What this node says it is, from now on.
+    /// Publishes this node's record.
     pub fn publish_node(&self, record: NodeRecord) {
         self.publish(Input::PublishNode(record));
     }
 
-    /// Its headroom, from now on. Of several that are published at once only the last counts.
+    /// Publishes this node's load. Updates that arrive together are coalesced to the last.
     pub fn publish_load(&self, record: LoadRecord) {
         self.publish(Input::PublishLoad(record));
     }
 
-    /// Its paths that are not healthy, from now on, all of them; see [`crate::mesh::MAX_CHUNKS`]
-    /// and [`crate::mesh::MAX_RUMOUR`] for how many fit.
+    /// Publishes the complete list of this node's unhealthy paths. See [`crate::mesh::MAX_CHUNKS`] and
+    /// [`crate::mesh::MAX_RUMOUR`] for the limits.
     pub fn publish_paths(&self, chunks: Vec<PathsRecord>) {
         self.publish(Input::PublishPaths(chunks));
     }
 
-    /// Asks another node's ledger. Nothing comes back if it could not be asked, or did not answer
-    /// in time; it may have done what was asked all the same.
+    /// Calls another node's ledger. Returns `None` on failure or timeout; the call may still have taken effect.
     pub async fn call_lease(&self, node: &NodeName, call: LeaseCall, deadline: Duration) -> Option<LeaseCallReply> {
         let reply = tokio::time::timeout(deadline, self.inner.call(node, &call)).await.ok()?;
         reply.inspect_err(|error| tracing::debug!(%node, %error, "lease call failed")).ok()
     }
 
-    /// As [`ask`](Self::ask), for a question whose one answer is short and comes soon. It waits for as long as it is
-    /// polled.
+    /// As [`ask`](Self::ask), for a request with one short, prompt response. The caller must apply a timeout.
     pub(crate) async fn ask_briefly(&self, node: &NodeName, question: &[u8]) -> Option<Vec<u8>> {
         let Inner { peers, stats, .. } = &*self.inner;
         let call = frames::question(Kind::Json, question).ok()?;
         stats.sent(TrafficKind::Question, question.len());
         let answer = calls::call(peers, node, &call, questions::MAX_ANSWER).await;
-        let answer = answer.inspect_err(|error| tracing::debug!(%node, %error, "no answer")).ok()?;
+        let answer = answer.inspect_err(|error| tracing::debug!(%node, %error, "peer request failed")).ok()?;
         stats.received(TrafficKind::Question, answer.len());
         Some(answer)
     }
 
-    /// Asks another node in JSON; nothing comes back if it cannot be asked.
+    /// Sends a JSON request to another node. Returns `None` if it cannot be sent.
     pub(crate) async fn ask(&self, node: &NodeName, question: &[u8]) -> Option<Answers> {
         Answers::to(&self.inner.peers, &self.inner.stats, node, question).await
     }
 
-    /// Where another node is connected, and how long a round trip to it takes; none if it cannot be reached.
+    /// Another node's IP address and round-trip time, or `None` if it is unreachable.
     pub(crate) async fn round_trip(&self, node: &NodeName) -> Option<(IpAddr, Duration)> {
         let connection = self.inner.peers.to_member(node).await?;
         Some((connection.remote().ip(), connection.quinn().rtt()))
     }
 
-    /// Presents `identity`, a renewed certificate of this node, from now on: new connections prove
-    /// it, and every record of this node is signed anew with its key. Open connections stay. Until
-    /// the new node record has reached everyone, which takes a few exchanges, others may refuse
-    /// and count what the new key signed.
+    /// Switches to `identity`, a renewed certificate of this node. New connections present it, and all of this node's
+    /// records are signed again with its key. Open connections stay. Until the new node record has spread, which takes
+    /// a few exchanges, peers may refuse and count records signed with the new key.
     ///
     /// # Errors
-    /// See [`RenewError`]; nothing changed then.
+    /// See [`RenewError`]; the identity is then unchanged.
     pub fn set_identity(&self, identity: &NodeIdentity) -> Result<(), RenewError> {
         let signer =
             RecordSigner::from_pkcs8(identity.private_key_pkcs8()).map_err(|error| NetError::Tls(error.to_string()))?;
         self.inner.endpoint.set_identity(identity)?;
         let certificate = identity.certificate_for_mesh();
-        // An actor that is gone signs nothing.
+        // Fails only if the actor has stopped.
         let _ = self.inner.actor.cast(Message::Renewed { signer: Box::new(signer), certificate });
         Ok(())
     }
 
-    /// What this node presents now.
+    /// The current identity.
     pub(crate) fn identity(&self) -> NodeIdentity {
         self.inner.endpoint.identity()
     }
 
-    /// What this node says of itself beyond all that, from now on.
+    /// Publishes this node's host record.
     pub fn publish_host(&self, record: HostRecord) {
         self.publish(Input::PublishHost(record));
     }
 
-    /// The orders that it has given and that hold, from now on; they stand in that record.
+    /// Publishes this node's active orders, as part of its host record.
     pub(crate) fn publish_orders(&self, orders: Vec<Order>) {
         if self.inner.latest.put_orders(orders) {
-            // An actor that is gone publishes nothing.
+            // Fails only if the actor has stopped.
             let _ = self.inner.actor.cast(Message::Publish);
         }
     }
 
-    /// Everyone known, this node included.
+    /// All known members, including this node.
     pub async fn members(&self) -> Vec<MemberLine> {
         self.view(View::Members).await.unwrap_or_default()
     }
 
-    /// Every record that holds, as JSON.
+    /// Every current record, as JSON.
     pub async fn records(&self) -> Vec<serde_json::Value> {
         self.view(View::Records).await.unwrap_or_default()
     }
@@ -340,44 +337,44 @@ impl MeshHandle {
         self.view(View::Ages).await.unwrap_or_default()
     }
 
-    /// What the mesh counts.
+    /// The mesh's counters.
     #[must_use]
     pub fn stats(&self) -> &MeshStats {
         &self.inner.stats
     }
 
-    /// What happened to the connections that others opened.
+    /// Counters of inbound connections.
     #[must_use]
     pub fn connections(&self) -> EndpointCounters {
         self.inner.peers.accepted()
     }
 
-    /// Tells the others that this node leaves, and ends its mesh.
+    /// Announces this node's departure and stops the mesh.
     pub async fn leave(&self) {
         let (done, left) = oneshot::channel();
-        // An actor that is gone has left.
+        // A stopped actor has already left.
         if self.inner.actor.cast(Message::Leave(done)).is_ok() {
             let _ = left.await;
         }
         self.ended().await;
     }
 
-    /// Waits until the mesh has ended. If nobody asked it to, something is wrong with it.
+    /// Waits until the mesh has stopped. Unless `leave` was called, that is a failure.
     pub async fn ended(&self) {
         // The sender is gone once the thread is.
         let _ = self.inner.ended.clone().wait_for(|ended| *ended).await;
     }
 
-    /// Why the mesh ended unasked, where that is known: an older process of the same name was found.
+    /// The cause of an unexpected stop, if known: an older process with the same name was found.
     #[must_use]
     pub fn fault(&self) -> Option<&str> {
         self.inner.shared.fault.get().map(String::as_str)
     }
 
-    /// What this node says of itself in one of the ways above.
+    /// Publishes the record in a `Publish…` input.
     pub(crate) fn publish(&self, input: Input) {
         if self.inner.latest.put(input) {
-            // An actor that is gone publishes nothing.
+            // Fails only if the actor has stopped.
             let _ = self.inner.actor.cast(Message::Publish);
         }
     }

@@ -1,5 +1,4 @@
-//! The actor that owns one core: the only caller of its `step`, the order of its mailbox the order
-//! of its tape.
+//! The actor that owns one core. It is the only caller of `step`, and journals inputs in mailbox order.
 //!
 //! ```text
 //! tell, ask, read ──permit──▶ mailbox ──▶ Now::read ──▶ core.step ──▶ tape ──▶ effects.perform (each output)
@@ -21,23 +20,23 @@ use crate::agent::clock::Clock;
 use crate::agent::cores::journal::{TapeOf, Turn};
 use crate::core::{Core, Mono, Now};
 
-/// What is done with a core's outputs.
+/// Performs a core's outputs.
 pub(crate) trait Effects: Send + 'static {
     /// The core.
     type Core: Owned;
-    /// An answer to a question that was put with [`Owner::ask`].
+    /// The response to a request made with [`Owner::ask`].
     type Answer: Send + 'static;
 
-    /// The input that says only that time has passed.
+    /// The input for a timer tick.
     fn tick() -> <Self::Core as Core>::Input;
 
-    /// How long the core took for the turn whose outputs follow.
+    /// Reports the duration of a step, before its outputs are performed.
     fn took(&mut self, _: Duration) {}
 
-    /// Whoever asked was gone before this answer came.
+    /// Handles a response whose caller has gone away.
     fn unheard(&mut self, _: Self::Answer) {}
 
-    /// Acts on one output; an answer to a question is returned with the question's key.
+    /// Performs one output. If it is the response to a request, returns it with the request's key.
     fn perform(
         &mut self,
         core: &Self::Core,
@@ -55,7 +54,7 @@ type Question<C> = Box<dyn FnOnce(u64) -> <C as Core>::Input + Send>;
 type Hearing<C> = Box<dyn FnOnce(&[<C as Core>::Output]) + Send>;
 type Reading<C> = Box<dyn FnOnce(&C, Now) + Send>;
 
-/// What the actor is sent.
+/// A message to the actor.
 pub(crate) enum Message<C: Owned, A> {
     Tell(C::Input),
     Hear(C::Input, Hearing<C>),
@@ -72,7 +71,7 @@ pub(crate) struct Full {
     pub(crate) limit: usize,
 }
 
-/// A handle on the actor: admission is bounded before every message, since mailboxes are not.
+/// A handle to the actor. It limits admission, because ractor's mailboxes are unbounded.
 pub(crate) struct Owner<C: Owned, A: Send + 'static> {
     actor: ActorRef<Message<C, A>>,
     waiting: Arc<AtomicUsize>,
@@ -86,8 +85,7 @@ impl<C: Owned, A: Send + 'static> Clone for Owner<C, A> {
 }
 
 impl<C: Owned, A: Send + 'static> Owner<C, A> {
-    /// Starts the actor under `supervisor`; at most `limit` messages wait for it. Each turn of the
-    /// core goes on its tape.
+    /// Starts the actor under `supervisor`, with a mailbox of `limit` messages. Each step is recorded on `tape`.
     pub(crate) async fn spawn<E: Effects<Core = C, Answer = A>>(
         supervisor: ActorCell,
         clock: Clock,
@@ -111,19 +109,19 @@ impl<C: Owned, A: Send + 'static> Owner<C, A> {
         Ok(Self { actor, waiting, limit })
     }
 
-    /// Tells the core what it must know. Not refused when the mailbox is full: what is told this
-    /// way is bounded where it comes from (leases, transfers, members).
+    /// Sends an input that must not be dropped. It bypasses the mailbox limit, because its sources (leases, transfers,
+    /// members) are bounded themselves.
     pub(crate) fn tell(&self, input: C::Input) {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         self.deliver(Message::Tell(input));
     }
 
-    /// Offers the core something that it can do without.
+    /// Sends an input that may be dropped. Fails if the mailbox is full.
     pub(crate) fn offer(&self, input: C::Input) -> Result<(), Full> {
         self.send(Message::Tell(input))
     }
 
-    /// Offers the core something and hears what it says to it; `None` when the actor is gone.
+    /// Offers an input and passes its step's outputs to `hearing`. Returns `None` if the actor has stopped.
     pub(crate) async fn hear<T: Send + 'static>(
         &self,
         input: C::Input,
@@ -131,22 +129,21 @@ impl<C: Owned, A: Send + 'static> Owner<C, A> {
     ) -> Result<Option<T>, Full> {
         let (sender, receiver) = oneshot::channel();
         let hearing = move |said: &[C::Output]| {
-            // The one who offered may have gone away.
+            // The caller may have gone away.
             let _ = sender.send(hearing(said));
         };
         self.send(Message::Hear(input, Box::new(hearing)))?;
         Ok(receiver.await.ok())
     }
 
-    /// Puts a question and waits for its answer; `None` when the actor is gone.
+    /// Sends a request and waits for its response. Returns `None` if the actor has stopped.
     pub(crate) async fn ask(&self, question: impl FnOnce(u64) -> C::Input + Send + 'static) -> Result<Option<A>, Full> {
         let (sender, receiver) = oneshot::channel();
         self.send(Message::Ask(Box::new(question), sender))?;
         Ok(receiver.await.ok())
     }
 
-    /// As [`ask`](Self::ask), of something that only the asker wants: if that one is gone before the question's
-    /// turn, it is not put.
+    /// As [`ask`](Self::ask), but the request is skipped if the caller goes away while it is queued.
     pub(crate) async fn ask_for(
         &self,
         question: impl FnOnce(u64) -> C::Input + Send + 'static,
@@ -157,7 +154,7 @@ impl<C: Owned, A: Send + 'static> Owner<C, A> {
         Ok((&mut awaited.receiver).await.ok())
     }
 
-    /// Reads the core between two turns.
+    /// Reads the core between two steps.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         reading: impl FnOnce(&C, Now) -> T + Send + 'static,
@@ -169,8 +166,8 @@ impl<C: Owned, A: Send + 'static> Owner<C, A> {
         Ok(receiver.await.ok())
     }
 
-    /// Waits for the actor's next turn, however many messages wait before it; false when the actor
-    /// is gone. One caller at a time: it is not counted.
+    /// Waits until the actor has processed the messages queued so far. Returns false if it has stopped. This bypasses
+    /// the mailbox limit, so use one caller at a time.
     pub(crate) async fn turn(&self) -> bool {
         let (sender, receiver) = oneshot::channel();
         self.waiting.fetch_add(1, Ordering::Relaxed);
@@ -190,14 +187,14 @@ impl<C: Owned, A: Send + 'static> Owner<C, A> {
     }
 
     fn deliver(&self, message: Message<C, A>) {
-        // A stopped actor takes nothing; whoever asks learns it from the closed answer channel.
+        // If the actor has stopped, the caller sees its response channel close.
         if self.actor.send_message(message).is_err() {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
 
-/// An answer that is waited for. Whoever stops waiting when it is there already has not heard it.
+/// A pending response. If it is dropped with the response unread, the response goes to `Effects::unheard`.
 struct Awaited<C: Owned, A: Send + 'static> {
     owner: Owner<C, A>,
     receiver: oneshot::Receiver<A>,
@@ -262,7 +259,7 @@ impl<E: Effects> Actor for CoreActor<E> {
                 state.waiting.fetch_sub(1, Ordering::Relaxed);
             }
             Message::Ask(question, sender) | Message::AskFor(question, sender) => {
-                // A question counts until it is answered, so that open questions are bounded too.
+                // A request counts until its response, so that open requests are bounded too.
                 state.next_key += 1;
                 state.asked.insert(state.next_key, sender);
                 state.turn(now, question(state.next_key), None);
@@ -276,7 +273,7 @@ impl<E: Effects> Actor for CoreActor<E> {
                 reading(&state.core, now);
             }
             Message::Tick => {
-                // The alarm has rung: it must be armed anew even for the same deadline.
+                // The alarm has fired, so it must be armed again even for the same deadline.
                 state.alarm.send_replace(None);
                 state.turn(now, E::tick(), None);
             }
@@ -310,8 +307,8 @@ impl<E: Effects> State<E> {
         self.arm();
     }
 
-    /// Sets the alarm if it would ring too late. One that rings too early only costs a turn, and
-    /// deadlines mostly move away.
+    /// Moves the alarm earlier if necessary, never later. An early alarm only costs a step, and deadlines mostly move
+    /// later.
     fn arm(&self) {
         let Some(deadline) = self.core.deadline().map(|at: Mono| self.clock.instant(at)) else { return };
         self.alarm.send_if_modified(|armed| {
@@ -324,7 +321,7 @@ impl<E: Effects> State<E> {
     }
 }
 
-/// Sends a tick when the alarm's time comes.
+/// Sends a tick when the alarm fires.
 async fn ring<C: Owned, A: Send + 'static>(
     actor: ActorRef<Message<C, A>>,
     mut alarm: watch::Receiver<Option<Instant>>,
@@ -339,7 +336,7 @@ async fn ring<C: Owned, A: Send + 'static>(
                     if actor.send_message(Message::Tick).is_err() {
                         return;
                     }
-                    // The actor takes the alarm down before it arms it anew.
+                    // The actor clears the alarm before it arms it again.
                     alarm.changed().await
                 }
             },

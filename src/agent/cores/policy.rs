@@ -1,4 +1,4 @@
-//! The actor of the policy core: it keeps each decision, and has done what the policy wants.
+//! Effects of the policy core: records each decision, and performs the other outputs.
 
 mod answer;
 
@@ -14,7 +14,7 @@ use crate::policy::record::DecisionRecord;
 use crate::policy::{CostedInput, CostedPolicy, Input, Output};
 pub(crate) use answer::Answer;
 
-/// Acts on what the policy says.
+/// Performs the policy's outputs.
 pub(crate) struct PolicyEffects {
     links: Arc<Links>,
     turn_took: Duration,

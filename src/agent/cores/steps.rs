@@ -1,4 +1,4 @@
-//! Carries out what [`host`](crate::host) says is to be done.
+//! Performs the steps that [`host`](crate::host) derives from the cores' outputs.
 
 use std::sync::{Arc, PoisonError};
 
@@ -14,10 +14,10 @@ use crate::host::{Step, Told};
 use crate::mesh::MeshEvent;
 use crate::model::NodeName;
 
-/// Mesh events that may wait.
+/// Maximum queued mesh events.
 pub(crate) const MAX_EVENTS: usize = 65_536;
 
-/// Follows the mesh until it ends.
+/// Applies mesh events to the directory until the mesh stops.
 pub(crate) async fn follow(links: Arc<Links>, directory: Directory, mut events: mpsc::Receiver<MeshEvent>) {
     let known = links.directory.get_or_init(|| directory.into());
     let mut steps = Vec::new();
@@ -31,7 +31,7 @@ pub(crate) async fn follow(links: Arc<Links>, directory: Directory, mut events: 
 }
 
 impl Links {
-    /// In order; what takes time goes on by itself.
+    /// Performs the steps in order. Lease calls are spawned.
     pub(crate) fn carry_out(self: &Arc<Self>, steps: impl Iterator<Item = Step>) {
         for step in steps {
             match step {
@@ -45,7 +45,7 @@ impl Links {
                 }
                 Step::Void(lease) => self.landings.stop(&lease),
                 Step::Canary(canary) => {
-                    tracing::info!(path = %canary.path, bytes = canary.bytes, "transfers failed on this path: canary");
+                    tracing::info!(path = %canary.path, bytes = canary.bytes, "transfers failed on this path; sending a canary");
                     self.hint(|hints, _| hints.canary(canary));
                 }
                 Step::Used(path) => self.path_used(&path),
@@ -65,7 +65,7 @@ impl Links {
         }
     }
 
-    /// Whether a member has lately left the mesh cleanly.
+    /// Whether a member recently left the mesh cleanly.
     pub(crate) fn has_left(&self, node: &NodeName) -> bool {
         self.mesh.get().is_some_and(|mesh| mesh.has_left(node))
     }

@@ -1,6 +1,6 @@
-//! A core that panics, in a process of its own: this test program once more. The supervisor, the owner,
-//! the tape and the journal are those of an agent. A sound core does not panic, so this one is a ledger
-//! whose state was made wrong, and which overflows; that is a panic in debug builds.
+//! Tests a core's panic in a child process (this test binary), with an agent's real supervisor, owner and journal. A
+//! correct core does not panic, so the test corrupts a ledger's counter to make it overflow, which panics in debug
+//! builds.
 #![cfg(dev_profile)]
 
 use std::convert::Infallible;
@@ -20,9 +20,9 @@ use crate::metrics::Metrics;
 use crate::model::{NodeName, PAGE_BYTES};
 use crate::replay::journal::{History, Lost, Noted};
 
-/// Where the process that is to end keeps its journal.
+/// The variable that gives the child its journal directory.
 const JOURNAL: &str = "SEAM_TEST_PANICKED_JOURNAL";
-/// Sound turns before the one that panics.
+/// Successful steps before the one that panics.
 const SOUND: u64 = 3;
 
 fn name(text: &str) -> NodeName {
@@ -45,7 +45,7 @@ impl Effects for Nothing {
     }
 }
 
-/// A ledger that has counted as many turns as it can, and panics at the next.
+/// A ledger whose revision overflows after `SOUND` steps.
 fn wrong() -> Ledger {
     let settings = ledger::Settings {
         max_sessions: 2,
@@ -60,12 +60,12 @@ fn wrong() -> Ledger {
         load_interval_ms: 100,
     };
     let mut state = serde_json::to_value(Ledger::new(name("d0"), 7, settings)).unwrap();
-    // It counts its turns, and this is one too many.
+    // Each step increments the revision.
     state["revision"] = (u64::MAX - SOUND).into();
     serde_json::from_value(state).unwrap()
 }
 
-/// Runs until it is ended.
+/// The child's body, which runs until the supervisor exits the process.
 async fn life(dir: PathBuf) {
     let journal = JournalConfig {
         dir,
@@ -81,11 +81,11 @@ async fn life(dir: PathBuf) {
     let journal = journal.begin(7).unwrap();
     let (supervisor, _) = start().await.unwrap();
     let owner = Owner::spawn(supervisor.get_cell(), clock, (wrong(), journal.tape()), Nothing, 8).await.unwrap();
-    // Until the engine has spoken it says that nothing is free.
+    // In recovery, the ledger reports no free capacity until the engine reports.
     owner.tell(Input::Recover(LongestLease { ttl_ms: 600_000, fence_max_ms: 5_000 }));
     (1..SOUND).for_each(|_| owner.tell(Input::Tick));
     owner.tell(Input::Engine { key: 1, word: EngineWord::default() });
-    // Whoever waits for its end learns in time that it does not come.
+    // Bounded, so that the parent does not hang if the exit never happens.
     tokio::time::sleep(Duration::from_secs(60)).await;
 }
 
@@ -98,7 +98,7 @@ fn the_process_that_a_panicked_core_ends() {
 }
 
 #[test]
-fn a_core_that_panics_ends_the_process_with_70_and_its_turn_is_the_last_of_the_journal() {
+fn core_panic_exits_with_70_and_is_the_last_journal_entry() {
     let dir = tempfile::tempdir().unwrap();
     let child = "agent::supervisor::tests::the_process_that_a_panicked_core_ends";
     let output = Command::new(std::env::current_exe().unwrap())
@@ -135,7 +135,7 @@ impl Actor for Idle {
 }
 
 #[tokio::test]
-async fn an_actor_that_cannot_be_started_at_first_is_tried_again_later_and_later() {
+async fn failed_actor_start_is_retried_with_backoff() {
     let (supervisor, _) = start().await.unwrap();
     let (attempted, mut attempts) = tokio::sync::mpsc::unbounded_channel();
     let count = Arc::new(AtomicU32::new(0));

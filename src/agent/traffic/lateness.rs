@@ -1,5 +1,5 @@
-//! How late this host itself is: a task that should wake every few milliseconds and notes when it
-//! did not. Whatever a host measures while its own clockwork stalls says nothing about a path.
+//! Measures this host's scheduling delay with a task that should wake every few milliseconds. A measurement taken while
+//! the host itself stalls says nothing about the path.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -9,17 +9,17 @@ use tokio::time::Instant;
 use crate::core::Mono;
 use crate::host::stalls::Stalls;
 
-/// How often the task wakes.
+/// The task's wakeup interval.
 const BEAT: Duration = Duration::from_millis(5);
-/// And how often on a host that measures no path, where it only feeds a gauge: at rest each beat wakes a thread.
+/// The interval on a host that measures no paths and only feeds a gauge. Each beat wakes an idle thread.
 const IDLE_BEAT: Duration = Duration::from_millis(100);
-/// Oversleeping less than this is the timer's own grain.
+/// Delays up to this are the timer's own resolution.
 const GRAIN: Duration = Duration::from_millis(2);
 
 /// The stalls of this host.
 #[derive(Clone)]
 pub(crate) struct Lateness {
-    /// What times are counted from.
+    /// The origin of the monotonic times.
     origin: Instant,
     seen: Arc<Mutex<Seen>>,
 }
@@ -40,7 +40,7 @@ impl Default for Lateness {
 }
 
 impl Lateness {
-    /// Notes stalls until it is dropped; runs on the runtime whose lateness matters.
+    /// Records stalls until it is dropped. Run it on the runtime whose delay matters.
     pub(crate) async fn watch(self, measures_paths: bool) {
         loop {
             let due = Instant::now() + if measures_paths { BEAT } else { IDLE_BEAT };
@@ -56,8 +56,7 @@ impl Lateness {
         }
     }
 
-    /// How long this host was late between `start` and now, in milliseconds: it stood still, or worked off what had
-    /// waited.
+    /// Milliseconds between `start` and now in which this host was stalled or catching up after a stall.
     pub(crate) fn since(&self, start: Instant) -> f64 {
         let seen = self.seen();
         let now = Instant::now();
@@ -88,13 +87,13 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_stall_is_seen_by_what_was_measured_during_it_and_by_nothing_later() {
+    async fn stall_affects_only_measurements_that_overlap_it() {
         let lateness = Lateness::default();
         let task = tokio::spawn(lateness.clone().watch(true));
         tokio::time::sleep(Duration::from_millis(50)).await;
         let before = Instant::now();
         assert_eq!(lateness.since(before), 0.0);
-        // The clock runs on while nothing is polled: what a descheduled process sees.
+        // Time advances while nothing is polled, as for a descheduled process.
         tokio::time::advance(Duration::from_millis(80)).await;
         assert!(lateness.since(before) >= 70.0, "{}", lateness.since(before));
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -1,5 +1,5 @@
-//! The prober's actor: it sends each probe over the backend that would carry the bytes, when
-//! [`host::probes`](crate::host::probes) says so, and offers health what came of it.
+//! The probe actor. It sends the probes that [`host::probes`](crate::host::probes) schedules, each over the backend
+//! that would carry a transfer, and passes the results to the health core.
 
 mod closed;
 
@@ -25,14 +25,14 @@ use crate::transport::ended;
 
 pub(crate) use closed::ClosedPorts;
 
-/// What the prober is configured with, whatever that is now, and what seeds its chance.
+/// The prober's live configuration and random seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) config: watch::Receiver<Arc<AgentConfig>>,
     pub(crate) seed: u64,
 }
 
-/// Starts a prober, as often as it must be.
+/// Returns the supervisor's function for starting and restarting the actor.
 pub(crate) fn starter(links: Arc<Links>, settings: Settings) -> Starter {
     Arc::new(move |supervisor: ActorCell| {
         let arguments = (links.clone(), settings.clone());
@@ -46,16 +46,16 @@ pub(crate) fn starter(links: Arc<Links>, settings: Settings) -> Starter {
 struct ProbeActor;
 
 enum Message {
-    /// It is time to see which paths are due.
+    /// Check which paths are due.
     Round,
     Ended(Box<(Probe, Seen)>),
 }
 
-/// What came of a probe.
+/// A probe's result.
 enum Seen {
     /// With what the responder reported of its own load.
     Measured(Measured, Interference),
-    /// No probe has ever been answered there, but the mesh's own connection has a round trip.
+    /// No probe on this path has ever had a response, so the mesh connection's round-trip time is used.
     ByMesh(Duration),
 }
 
@@ -103,7 +103,7 @@ impl Actor for ProbeActor {
 }
 
 impl State {
-    /// Sends what is due; says when to look again.
+    /// Sends the probes that are due, and returns the time until the next round.
     fn round(&mut self, myself: &ActorRef<Message>) -> Duration {
         let Self { links, settings: Settings { config, seed }, prober, followed } = self;
         let now = links.clock.now().mono;
@@ -155,10 +155,10 @@ impl State {
     }
 }
 
-/// Sends a probe, and tells the actor what came of it, however that ends.
+/// Sends a probe, and reports its result to the actor even after a panic.
 async fn send(links: Arc<Links>, probe: Probe, actor: ActorRef<Message>) {
     let (task, sent) = (links.clone(), probe.clone());
-    // In a task of its own: a path whose probe panicked would wait for it for ever.
+    // A separate task catches a panic, which would otherwise leave the path waiting for ever.
     let seen = tokio::spawn(async move { measure(&task, &sent).await }).await.unwrap_or_else(|_| {
         let at = links.clock.now().mono;
         let measured = Measured {
@@ -172,7 +172,7 @@ async fn send(links: Arc<Links>, probe: Probe, actor: ActorRef<Message>) {
         };
         Seen::Measured(measured, Interference::default())
     });
-    // An actor that has started anew since knows nothing of this probe.
+    // Fails if the actor has restarted, and the new one does not know this probe.
     let _ = actor.send_message(Message::Ended(Box::new((probe, seen))));
 }
 
@@ -193,7 +193,7 @@ async fn measure(links: &Links, probe: &Probe) -> Seen {
         return Seen::Measured(measured(Ended::Local, Duration::ZERO, 0), Interference::default());
     };
     let before = rail.in_flight_bytes();
-    // What a large probe moves is load for the small ones.
+    // A bulk probe counts as load for concurrent small probes.
     let sending = (!small).then(|| rail.sending(bytes));
     let deadline = Duration::from_millis(probe.deadline_ms);
     let result = rail.backend.probe(&peer(&probe.path), probe.bytes, deadline).await;
@@ -207,9 +207,9 @@ async fn measure(links: &Links, probe: &Probe) -> Seen {
         None => ProbeResult::Skipped,
     };
     links.metrics.probed(rail.kind, result, (small && result != ProbeResult::Skipped).then_some(elapsed));
-    // Only where no probe has ever been answered: what is lost later is lost on the way.
+    // Only for a path that has never responded: later losses are real.
     if small && !probe.warm && result == ProbeResult::Lost {
-        // Where Seam itself moves the bytes they need that port.
+        // Only with a hosted engine: if Seam moves the data itself, it needs this port.
         if let Some(mesh) = links.mesh.get().filter(|_| links.hosted.get().is_some())
             && let Some(round_trip) = links.closed_ports.round_trip(mesh, &probe.path).await
         {

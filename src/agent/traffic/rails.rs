@@ -1,4 +1,4 @@
-//! The rails of this host: the backend behind each, and how many bytes this host has in flight on it.
+//! This host's rails: the backend of each, and the bytes in flight on it.
 
 mod start;
 
@@ -17,11 +17,11 @@ pub(crate) use start::{records, start};
 pub(crate) struct Rail {
     pub(crate) kind: BackendKind,
     pub(crate) backend: Arc<dyn Backend>,
-    /// Where faults may be switched, the switch.
+    /// The fault injection switch, if faults are allowed.
     pub(crate) faults: Option<FaultSwitch>,
     /// The backend itself if it is QUIC, whose responders report their load.
     pub(crate) quic: Option<Arc<QuicRail>>,
-    /// What its peers are shown a certificate by; none for a backend that knows no certificates.
+    /// The TLS endpoint, kept for certificate renewal. `None` for a backend without certificates.
     endpoint: Option<Endpoint>,
     in_flight_bytes: AtomicU64,
     landed_bytes: AtomicU64,
@@ -38,7 +38,7 @@ impl Rail {
         Self { kind, backend, faults, quic: None, endpoint, in_flight_bytes, landed_bytes }
     }
 
-    /// Counts bytes that this host has delivered over it; how many it had before, wrapping.
+    /// Adds to the bytes delivered over this rail, and returns the previous total, which wraps.
     pub(crate) fn landed(&self, bytes: u64) -> u64 {
         self.landed_bytes.fetch_add(bytes, Ordering::Relaxed)
     }
@@ -55,7 +55,7 @@ impl Rail {
     }
 }
 
-/// Bytes in flight; gone when dropped.
+/// A guard that counts bytes as in flight until it is dropped.
 pub(crate) struct InFlight<'a> {
     rail: &'a Rail,
     bytes: u64,
@@ -76,7 +76,7 @@ impl Rails {
         self.0.get(name)
     }
 
-    /// New connections of every rail present this from now on; open ones stay.
+    /// Sets the identity for new connections on every rail. Open connections stay.
     pub(crate) fn set_identity(&self, identity: &NodeIdentity) -> Result<(), RenewError> {
         self.0
             .values()

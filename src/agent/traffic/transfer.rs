@@ -1,5 +1,5 @@
-//! The transfer actor: moves a caller's blocks into its lease, and on failure wherever the policy
-//! says next, until the bytes have landed or nothing is left to try.
+//! The transfer actor. It writes a caller's blocks to its lease, and after a failure retries where the policy says,
+//! until the data is delivered or no option is left.
 
 mod chunks;
 mod handle;
@@ -24,10 +24,10 @@ use chunks::Chunks;
 pub(crate) use handle::Transfers;
 use handle::{Asked, Message, Move, Reply};
 
-/// Reports of ended transfers kept; the oldest go first.
+/// Maximum reports of finished transfers; the oldest are evicted.
 const MAX_REPORTS: usize = 10_000;
 
-/// Starts the actor, as often as it must be.
+/// Returns the supervisor's function for starting and restarting the actor.
 pub(crate) fn starter(handle: Transfers, links: Arc<Links>) -> Starter {
     Arc::new(move |supervisor: ActorCell| {
         let (links, handle) = (links.clone(), handle.clone());
@@ -44,17 +44,17 @@ struct TransferActor;
 struct State {
     links: Arc<Links>,
     handle: Transfers,
-    /// Each with whoever waits for its end, or for the word that its first chunk is under way.
+    /// Running transfers, each with the caller that waits for its end or for its first chunk to start.
     running: BTreeMap<Asked, (Control, Option<Reply>)>,
-    /// Those that further chunks may come for.
+    /// Transfers that accept further chunks.
     chunks: BTreeMap<LeaseId, (Asked, Chunks)>,
     asked: u64,
     reports: BTreeMap<LeaseId, TransferReport>,
     oldest_first: VecDeque<LeaseId>,
 }
 
-/// How a running transfer is told to stop: the lease of the attempt, and whether its request is
-/// cancelled. It stays said, so that an attempt that is only about to start hears it too.
+/// The stop signal of a running transfer: the attempt's lease, and whether its request is cancelled. It is a watch
+/// channel, so that an attempt that is about to start sees it too.
 type Control = watch::Sender<Option<(LeaseId, bool)>>;
 
 impl Actor for TransferActor {
@@ -82,13 +82,13 @@ impl Actor for TransferActor {
             Message::Begun { asked, kv_bytes, feed, first } => state.begun(asked, kv_bytes, feed, first),
             Message::Chunk(lease, chunk, blocks, reply) => state.chunk(&lease, chunk, blocks, reply),
             Message::Stop { transfer, lease, cancelled } => {
-                // Those that the policy has refused, or will, do not listen.
+                // Transfers that the policy has refused, or will refuse, ignore this.
                 for (_, (control, _)) in state.running.range((transfer.clone(), 0)..=(transfer, u64::MAX)) {
                     control.send_replace(Some((lease.clone(), cancelled)));
                 }
             }
             Message::Find(id, reply) => {
-                // The asker may have gone away.
+                // The caller may have gone away.
                 let _ = reply.send(state.reports.get(&id).cloned());
             }
             Message::Ended(id, result) => state.ended(id, *result),
@@ -110,7 +110,7 @@ impl State {
         self.running.insert(id.clone(), (control, Some(reply)));
         let (links, handle) = (self.links.clone(), self.handle.clone());
         tokio::spawn(async move {
-            // In a task of its own: one that panics must be answered, too.
+            // A separate task, so that the caller gets a response even after a panic.
             let run = tokio::spawn(async move { run::run(&links, moves, stop).await });
             let panicked =
                 |_| Err(ServiceError::Conflict("the transfer failed inside this agent; see its log".to_owned()));
@@ -124,7 +124,7 @@ impl State {
         let Some((_, reply)) = self.running.get_mut(&asked) else { return };
         let chunks = Chunks::begun(asked.0.clone(), kv_bytes, feed, first);
         if let Some(reply) = reply.take() {
-            // The caller may have gone away; the next chunk tells.
+            // The caller may have gone away; the next chunk's timeout detects that.
             let _ = reply.send(Ok(TransferAnswer::Taken(chunks.so_far())));
         }
         self.chunks.insert(asked.0.clone(), (asked, chunks));
@@ -138,9 +138,11 @@ impl State {
                     if let Some((_, waits)) = self.running.get_mut(asked)
                         && let Some(before) = waits.replace(reply)
                     {
-                        let detail =
-                            format!("chunk {} of {lease} was sent again, and that call is answered", chunk.index);
-                        // It may have gone away, which is why it was sent again.
+                        let detail = format!(
+                            "chunk {} of {lease} was sent again, and the newer call gets the response",
+                            chunk.index
+                        );
+                        // The earlier caller may have gone away, hence the retry.
                         let _ = before.send(Err(ServiceError::Conflict(detail)));
                     }
                     return;
@@ -153,11 +155,11 @@ impl State {
                     Err(error)
                 }
             },
-            // It ended before all of it was there.
+            // The transfer ended before all chunks arrived.
             None => match self.reports.get(lease) {
                 Some(report) => Ok(TransferAnswer::Ended(report.clone())),
                 None => Err(ServiceError::NotFound(format!(
-                    "no transfer in chunks into {lease} is under way: it begins with chunk 0, and once that is answered"
+                    "no chunked transfer into {lease} is in flight; send chunk 0 first and wait for its response"
                 ))),
             },
         };
@@ -186,7 +188,7 @@ impl State {
     }
 }
 
-/// Blocks that a transfer can move.
+/// Checks that the blocks lie within the arena and do not overlap. Returns their total bytes.
 pub(crate) fn check_blocks(blocks: &[Extent], chunk: Option<Chunk>, arena_bytes: u64) -> Result<u64, ServiceError> {
     let bad = |detail: String| ServiceError::BadInput { field: "blocks", detail };
     if blocks.is_empty() && !chunk.is_some_and(|chunk| chunk.is_final && chunk.index > 0) {
@@ -236,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_must_lie_within_the_arena_and_apart() {
+    fn blocks_must_lie_within_the_arena_and_not_overlap() {
         assert_eq!(check_blocks(&blocks(&[(10, 5), (0, 10), (95, 5)]), None, 100).unwrap(), 20);
         let last = |index| Some(Chunk { index, is_final: true });
         assert_eq!(check_blocks(&[], last(1), 100).unwrap(), 0);

@@ -1,13 +1,12 @@
-//! What is asked of a writer beside the queue: to force everything to the disk, and to end.
+//! Flush and close requests to the journal writer, which bypass the queue.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-/// Every writer of this process that has not ended: whoever ends the process flushes all of them,
-/// whichever agent has failed.
+/// All running writers of this process. A fatal exit flushes every one, whichever agent failed.
 static RUNNING: Mutex<Vec<Weak<Control>>> = Mutex::new(Vec::new());
 
-/// Shared by a writer and whoever asks something of it.
+/// State shared by a writer and its callers.
 #[derive(Default)]
 pub(super) struct Control {
     state: Mutex<State>,
@@ -16,33 +15,33 @@ pub(super) struct Control {
 
 #[derive(Default)]
 struct State {
-    /// Flushes asked for so far, and done.
+    /// Flushes requested and completed.
     asked: u64,
     done: u64,
     closing: bool,
     ended: bool,
-    /// It was said that the writer is gone.
+    /// The writer's death has been logged.
     missed: bool,
 }
 
-/// What the writer is asked for at the moment.
+/// The requests currently made of the writer.
 pub(super) struct Wish {
-    /// The number of the last flush that was asked for.
+    /// The number of the latest requested flush.
     pub(super) flush: u64,
-    /// Whether that is still to be done.
+    /// Whether that flush is still pending.
     pub(super) due: bool,
-    /// Whether it is to end.
+    /// Whether the writer should stop.
     pub(super) close: bool,
 }
 
-/// Flushes the journals of every agent in this process, for the process is about to end.
+/// Flushes the journals of every agent in this process, before it exits.
 pub(crate) fn flush_all(limit: Duration) {
     let writers: Vec<Arc<Control>> = running().iter().filter_map(Weak::upgrade).collect();
     let numbers: Vec<u64> = writers.iter().map(|writer| writer.ask()).collect();
     let end = Instant::now() + limit;
     for (writer, number) in writers.iter().zip(numbers) {
         if !writer.wait(end, |state| state.done >= number) {
-            tracing::error!(limit_ms = limit.as_millis() as u64, "the journal is not flushed in time");
+            tracing::error!(limit_ms = limit.as_millis() as u64, "journal flush failed: timeout");
         }
     }
 }
@@ -52,7 +51,7 @@ fn running() -> MutexGuard<'static, Vec<Weak<Control>>> {
 }
 
 impl Control {
-    /// The writer is about to run: from now on it is among those that are flushed.
+    /// Registers the writer for `flush_all`, just before it starts.
     pub(super) fn begun(self: &Arc<Self>) {
         let mut running = running();
         running.retain(|writer| writer.strong_count() > 0);
@@ -69,19 +68,19 @@ impl Control {
         self.wait(Instant::now() + limit, |state| state.ended)
     }
 
-    /// What the writer is asked for.
+    /// The current requests.
     pub(super) fn wish(&self) -> Wish {
         let state = self.state();
         Wish { flush: state.asked, due: state.done < state.asked, close: state.closing }
     }
 
-    /// Everything said before the flush of this number was asked for is on the disk.
+    /// Marks flush `number` as complete: all entries before it are on disk.
     pub(super) fn flushed(&self, number: u64) {
         self.state().done = number;
         self.changed.notify_all();
     }
 
-    /// The writer writes no more.
+    /// Marks the writer as stopped.
     pub(super) fn ended(&self) {
         let mut state = self.state();
         state.ended = true;
@@ -90,14 +89,14 @@ impl Control {
         self.changed.notify_all();
     }
 
-    /// Whether a writer that is not there any more was not told to end; the first time the log says so.
+    /// Whether a writer that is gone stopped unexpectedly. Logs an error the first time.
     pub(super) fn has_died(&self) -> bool {
         let mut state = self.state();
         if state.closing || std::mem::replace(&mut state.missed, true) {
             return !state.closing;
         }
         drop(state);
-        tracing::error!("the journal's writer has ended: what comes from now on is lost and counted");
+        tracing::error!("journal writer failed; dropping and counting all further entries");
         true
     }
 

@@ -1,4 +1,4 @@
-//! Decision records as JSON lines, one file after the other.
+//! Writes decision records as JSON lines to rotating files.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -14,10 +14,10 @@ use crate::metrics::Metrics;
 use crate::model::{Generation, NodeName};
 use crate::policy::record::DecisionRecord;
 
-/// How often lines are forced to the disk, and their file is looked for.
+/// Interval between syncs, and between checks that the file still exists.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The files of one life. The first is made for the first decision.
+/// The record files of one incarnation. The first decision creates the first file.
 pub(super) struct Lines {
     node: NodeName,
     generation: Generation,
@@ -33,7 +33,7 @@ pub(super) struct Lines {
 
 impl Lines {
     pub(super) fn new(node: NodeName, generation: Generation, config: RecordsConfig, metrics: Arc<Metrics>) -> Self {
-        let outage = Outage::new("decision records' file");
+        let outage = Outage::new("decision record");
         Self { node, generation, config, metrics, next: 0, open: None, unwritten: 0, outage }
     }
 
@@ -42,7 +42,7 @@ impl Lines {
             self.begin();
         }
         let Some(output) = &mut self.open else { return self.metrics.dropped(RECORDS) };
-        // What is written to memory fails for no record: it has no keys that are no strings.
+        // Serialising to memory cannot fail, because a record has only string keys.
         if serde_json::to_writer(&mut *output, record)
             .and_then(|()| output.write_all(b"\n").map_err(serde_json::Error::io))
             .is_err()
@@ -58,7 +58,7 @@ impl Lines {
         }
     }
 
-    /// Writes what was gathered.
+    /// Writes the buffer to the file.
     pub(super) fn write_out(&mut self) {
         let Some(output) = &mut self.open else { return };
         match output.write_out() {
@@ -67,7 +67,7 @@ impl Lines {
         }
     }
 
-    /// Forces what was written to the disk.
+    /// Writes the buffer and syncs the file.
     pub(super) fn sync(&mut self) {
         self.write_out();
         let Some(output) = &mut self.open else { return };
@@ -77,7 +77,7 @@ impl Lines {
         }
     }
 
-    /// Does what time asks for.
+    /// Syncs when due, and checks that the file is still in place.
     pub(super) fn tick(&mut self, now: Instant) {
         if self.open.as_ref().is_none_or(|output| now.saturating_duration_since(output.synced()) < SYNC_INTERVAL) {
             return;
@@ -85,7 +85,7 @@ impl Lines {
         self.sync();
         if let Some(output) = self.open.take_if(|output| !output.is_in_place()) {
             let path = output.path().display();
-            tracing::warn!(%path, "the file was deleted, moved away or cut: the next decision begins a new one");
+            tracing::warn!(%path, "decision record file was deleted, moved or truncated; starting a new one");
         }
     }
 
@@ -110,7 +110,7 @@ impl Lines {
     }
 }
 
-/// The files of a node, the oldest first. Files of other names are not looked at.
+/// A node's record files, oldest first. Other file names are ignored.
 fn files(dir: &Path, node: &NodeName) -> Vec<PathBuf> {
     let named = |path: PathBuf| {
         let (rest, number) = path.file_name()?.to_str()?.strip_suffix(".jsonl")?.rsplit_once('-')?;

@@ -1,27 +1,27 @@
-//! Turns that are missing.
+//! Counts of dropped steps, from which gap entries are made.
 
 use crate::core::Now;
 use crate::journal::{Gap, Part};
 
-/// Turns of one core that were lost.
+/// Dropped steps of one core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lost {
     count: u64,
-    /// When the first of them was.
+    /// Time of the first.
     since: Now,
 }
 
-/// What each core has lost.
+/// Dropped steps for each core.
 #[derive(Debug, Default)]
 pub(super) struct Losses([Option<Lost>; 4]);
 
 impl Lost {
-    /// One more turn is lost.
+    /// Counts one dropped step.
     pub(super) fn add(lost: &mut Option<Self>, now: Now) {
         Self::merge(lost, Self { count: 1, since: now });
     }
 
-    /// As the journal says it, when a tape goes on.
+    /// The gap entry to write when recording resumes.
     pub(super) fn gap(self, part: Part, until: Now) -> Gap {
         Gap { part, lost: self.count, since: self.since, until }
     }
@@ -38,19 +38,19 @@ impl Lost {
 }
 
 impl Losses {
-    /// A turn is lost.
+    /// Counts one dropped step.
     pub(super) fn add(&mut self, part: Part, now: Now) {
         Lost::add(self.of(part), now);
     }
 
-    /// More turns are lost.
+    /// Adds dropped steps.
     pub(super) fn merge(&mut self, part: Part, more: Option<Lost>) {
         if let Some(more) = more {
             Lost::merge(self.of(part), more);
         }
     }
 
-    /// Moves everything into `other`, and says how many turns that is.
+    /// Moves all counts into `other`, and returns the number of steps moved.
     pub(super) fn move_into(&mut self, other: &mut Self) -> u64 {
         let mut count = 0;
         for &part in Part::ALL {
@@ -61,12 +61,12 @@ impl Losses {
         count
     }
 
-    /// Whether turns of a core are missing.
+    /// Whether a core has dropped steps.
     pub(super) fn has(&mut self, part: Part) -> bool {
         self.of(part).is_some()
     }
 
-    /// What is missing of a core; it is accounted for then.
+    /// Returns and resets a core's count.
     pub(super) fn take(&mut self, part: Part) -> Option<Lost> {
         self.of(part).take()
     }

@@ -1,19 +1,19 @@
-//! A disk that takes nothing: said once, tried again later and later.
+//! Write failures: logged once per distinct error, and retried with exponential backoff.
 
 use std::fmt::Display;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long after a failure the next attempt is made; twice as long after each further one.
+/// The initial backoff. It doubles with each further failure.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
-/// The condition of one kind of file.
+/// The failure state of one kind of file.
 #[derive(Debug)]
 pub(super) struct Outage {
-    /// What is written, for the log.
+    /// The kind of file, for the log.
     what: &'static str,
-    /// What was wrong last; none when all is well.
+    /// The last error; `None` while writes succeed.
     said: Option<String>,
     pause: Duration,
     until: Option<Instant>,
@@ -24,13 +24,13 @@ impl Outage {
         Self { what, said: None, pause: FIRST_PAUSE, until: None }
     }
 
-    /// Something could not be written. One line of the log for each change of the condition.
+    /// Records a failed write. Logs only if the error differs from the last one.
     pub(super) fn failed(&mut self, path: &Path, error: &dyn Display, now: Instant) {
         let text = error.to_string();
         if self.said.as_ref() != Some(&text) {
             tracing::error!(
                 path = %path.display(), %error,
-                "the {} cannot be written: what comes meanwhile is lost and counted, and it is tried again", self.what
+                "{} write failed; dropping entries until it recovers", self.what
             );
             self.said = Some(text);
         }
@@ -38,16 +38,16 @@ impl Outage {
         self.pause = (self.pause * 2).min(LONGEST_PAUSE);
     }
 
-    /// What was written has reached the disk.
+    /// Records a successful sync, which resets the backoff.
     pub(super) fn over(&mut self, path: &Path) {
         if self.said.take().is_some() {
-            tracing::info!(path = %path.display(), "the {} is written again", self.what);
+            tracing::info!(path = %path.display(), "{} writes recovered", self.what);
         }
         self.pause = FIRST_PAUSE;
         self.until = None;
     }
 
-    /// Whether it is too early to try again.
+    /// Whether the backoff is still running.
     pub(super) fn waits(&self, now: Instant) -> bool {
         self.until.is_some_and(|until| now < until)
     }
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attempts_grow_rare_until_one_succeeds() {
+    fn backoff_doubles_until_a_write_succeeds() {
         let (mut outage, path, start) = (Outage::new("journal"), Path::new("x"), Instant::now());
         let mut now = start;
         for pause in [1, 2, 4, 8, 16, 32, 60, 60] {

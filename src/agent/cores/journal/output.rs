@@ -1,5 +1,4 @@
-//! One file that only grows: bytes are gathered, written whole or taken back, and forced to the disk
-//! now and then.
+//! A buffered, append-only file. A failed write is rolled back, and the caller decides when to sync.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -7,10 +6,10 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// So many bytes are gathered before they are written.
+/// The buffer size at which a write is due.
 const GATHERED: usize = 256 * 1024;
 
-/// A file and what is still to be written to it.
+/// A file and its write buffer.
 #[derive(Debug)]
 pub(super) struct Output {
     path: PathBuf,
@@ -18,16 +17,16 @@ pub(super) struct Output {
     gathered: Vec<u8>,
     /// Bytes in the file.
     written: u64,
-    /// Not all of them have been forced to the disk.
+    /// Some of those bytes are not synced.
     unsynced: bool,
-    /// When they were last.
+    /// Time of the last sync.
     synced: Instant,
     opened: Instant,
 }
 
 impl Output {
-    /// Makes the file, for this user alone, and its name durable. Where that fails there is none, so that
-    /// it can be tried again.
+    /// Creates the file with mode 0600 and syncs its directory. On failure the file is removed, so the call can be
+    /// retried.
     pub(super) fn create(path: PathBuf) -> io::Result<Self> {
         Self::create_with(path, sync_folder)
     }
@@ -43,34 +42,33 @@ impl Output {
         &self.path
     }
 
-    /// Since when it is there.
+    /// The file's creation time.
     pub(super) fn opened(&self) -> Instant {
         self.opened
     }
 
-    /// Since when nothing has been forced to the disk.
+    /// Time of the last sync.
     pub(super) fn synced(&self) -> Instant {
         self.synced
     }
 
-    /// Whether enough has been gathered to be written.
+    /// Whether the buffer is due to be written.
     pub(super) fn is_full(&self) -> bool {
         self.gathered.len() >= GATHERED
     }
 
-    /// Bytes so far, the gathered ones included.
+    /// Total bytes, including buffered ones.
     pub(super) fn len(&self) -> u64 {
         self.written + self.gathered.len() as u64
     }
 
-    /// Writes what was gathered and says how many bytes that is. If that fails the file ends where
-    /// it ended before, as far as the system allows.
+    /// Writes the buffer and returns its length. On failure, tries to truncate the file to its previous length.
     pub(super) fn write_out(&mut self) -> io::Result<u64> {
         if self.gathered.is_empty() {
             return Ok(0);
         }
         if let Err(error) = self.file.write_all(&self.gathered) {
-            // A disk that is full still lets a file shrink; if not, the file's end is torn.
+            // Truncation works even on a full disk. If it fails, the file has a torn end.
             let _ = self.file.set_len(self.written);
             return Err(error);
         }
@@ -82,7 +80,7 @@ impl Output {
         Ok(bytes)
     }
 
-    /// Forces what was written to the disk.
+    /// Syncs the written bytes to disk.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         if self.unsynced {
             self.file.sync_data()?;
@@ -97,8 +95,7 @@ impl Output {
         self.file = file;
     }
 
-    /// Whether the file is still where it was made, and has what was written: an operator may have deleted,
-    /// moved or truncated it.
+    /// Whether the file is still at its path with all its bytes: an operator may have deleted, moved or truncated it.
     pub(super) fn is_in_place(&self) -> bool {
         let Ok(own) = self.file.metadata() else { return false };
         if own.len() < self.written {
@@ -109,15 +106,15 @@ impl Output {
     }
 }
 
-/// Removes a file that is of no use to anybody. One that cannot be removed is taken again.
+/// Removes an unusable file. If that fails, `open_new` reuses it while it is empty.
 pub(super) fn discard(path: &Path) {
     let _ = std::fs::remove_file(path);
 }
 
-/// Makes a file that is not there, or takes an empty one, which only an attempt that failed can have left.
+/// Creates a file, or reuses an empty one, which only a failed attempt can have left.
 fn open_new(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
-    // Appended: were the file cut meanwhile, what is written elsewhere would come after a hole of zeros.
+    // Append mode: after an external truncation, a write at the old offset would leave a hole of zeros.
     options.append(true).mode(0o600);
     match options.clone().create_new(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match path.symlink_metadata()? {
@@ -149,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_could_not_be_made_whole_is_gone_or_taken_again_and_another_is_left_alone() {
+    fn create_cleans_up_on_failure_and_reuses_only_an_empty_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a");
         let refused = |path: &Path| {
@@ -170,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_moved_deleted_replaced_or_cut_is_not_in_place() {
+    fn a_file_that_was_moved_deleted_replaced_or_truncated_is_not_in_place() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a");
         let mut output = Output::create(path.clone()).unwrap();
@@ -184,7 +181,7 @@ mod tests {
         std::fs::remove_file(&path).unwrap();
         std::fs::rename(dir.path().join("b"), &path).unwrap();
         assert!(output.is_in_place());
-        // Copied away and emptied.
+        // As logrotate's `copytruncate` does.
         File::options().write(true).open(&path).unwrap().set_len(0).unwrap();
         assert!(!output.is_in_place());
         output.write_all(b"de").unwrap();

@@ -1,7 +1,7 @@
-//! The way from the recorders to the writer: bounded by entries and by bytes, and never woken.
+//! The queue from the recorders to the writer. It is bounded by entries and by bytes, and the writer polls it.
 //!
-//! Room is reserved before outputs are cloned and a snapshot is taken. What does not fit costs no more
-//! than the clone of its input, which is kept until the turn has ended: it may panic.
+//! Capacity is reserved before outputs are cloned or a snapshot is taken. A step that does not fit costs only the clone
+//! of its input, which is kept until the step ends in case it panics.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,30 +16,30 @@ use crate::journal::{Entry, Input, Part, Snapshot};
 use crate::policy::Costs;
 use crate::policy::record::DecisionRecord;
 
-/// Entries that wait for the writer.
+/// Maximum number of queued entries.
 pub(super) const MAX_ENTRIES: usize = 16_384;
-/// Bytes that they may have together, as far as they are estimated.
+/// Maximum estimated size of all queued entries.
 pub(super) const MAX_BYTES: usize = 64 * 1024 * 1024;
-/// Room beyond the limit for what each core says at most once: that it lost turns, that it panicked.
+/// Extra slots for the messages that each core sends at most once: `Lost` and `Panicked`.
 const SLACK: usize = 16;
 
-/// What the writer is told.
+/// A message to the writer.
 pub(super) enum Message {
-    /// A core has taken a turn.
+    /// A core took a step.
     Turn(Box<dyn Taken>),
-    /// A core's tape goes on, or begins, from here.
+    /// Recording of a core starts or resumes from this snapshot.
     Snapshot(Box<Resumed>),
-    /// A core panicked in this turn.
+    /// A core panicked in this step.
     Panicked(Box<(Input, Now)>),
-    /// Turns of a core are lost, and no snapshot follows.
+    /// A core's steps were dropped, and no snapshot follows.
     Lost(Part, Lost),
-    /// The host heard something from outside.
+    /// An external event.
     Heard(Box<(Now, Heard)>),
     /// A decision was made.
     Decision(Arc<DecisionRecord>),
 }
 
-/// A turn, as it was taken: the writer makes an entry of it.
+/// A recorded step, which the writer turns into an entry.
 pub(super) trait Taken: Send {
     fn part(&self) -> Part;
     fn now(&self) -> Now;
@@ -47,15 +47,15 @@ pub(super) trait Taken: Send {
     fn entry(self: Box<Self>, scratch: &mut Vec<u8>) -> (Entry, Costs);
 }
 
-/// What a core is before its next turn.
+/// A core's state before its next step.
 pub(super) struct Resumed {
     pub(super) snapshot: Snapshot,
     pub(super) now: Now,
-    /// What was lost before.
+    /// Steps dropped before the snapshot.
     pub(super) lost: Option<Lost>,
 }
 
-/// What waits, and the room that it takes until it is dropped.
+/// A queued message, with the reservation that it holds until it is dropped.
 pub(super) struct Waiting {
     pub(super) message: Message,
     _place: Place,
@@ -67,7 +67,7 @@ struct Room {
     bytes: AtomicUsize,
 }
 
-/// Room that has been reserved; given back when dropped.
+/// A reservation of queue capacity, released on drop.
 pub(super) struct Place {
     room: Arc<Room>,
     bytes: usize,
@@ -91,33 +91,33 @@ pub(super) fn queue(control: Arc<Control>) -> (Sender, Queue) {
 }
 
 impl Sender {
-    /// Reserves room for one entry; none if it does not fit. An empty queue takes one of any size.
+    /// Reserves capacity for one entry, or returns `None` if it does not fit. An empty queue accepts any size.
     pub(super) fn reserve(&self, bytes: usize) -> Option<Place> {
         let place = self.take(bytes);
         let (entries, all) = (self.room.entries.load(Ordering::Relaxed), self.room.bytes.load(Ordering::Relaxed));
         (entries <= MAX_ENTRIES && (all <= MAX_BYTES || entries == 1)).then_some(place)
     }
 
-    /// Takes room for one entry whether there is any or not.
+    /// Reserves capacity for one entry, ignoring the limits.
     pub(super) fn take(&self, bytes: usize) -> Place {
         self.room.entries.fetch_add(1, Ordering::Relaxed);
         self.room.bytes.fetch_add(bytes, Ordering::Relaxed);
         Place { room: self.room.clone(), bytes }
     }
 
-    /// Whether at least half of the room is free.
+    /// Whether at least half of the capacity is free.
     pub(super) fn has_ample_room(&self) -> bool {
         self.room.entries.load(Ordering::Relaxed) <= MAX_ENTRIES / 2
             && self.room.bytes.load(Ordering::Relaxed) <= MAX_BYTES / 2
     }
 
-    /// Sends what room was reserved for. False if that is lost: there is no writer any more, although
-    /// nobody has ended it. One that was told to end takes nothing, and nothing of that is lost.
+    /// Sends a message on its reservation. Returns false if it is lost because the writer died. After a requested
+    /// close, messages are discarded but do not count as lost.
     #[must_use]
     pub(super) fn send(&self, place: Place, message: Message) -> bool {
         match self.queue.try_send(Waiting { message, _place: place }) {
             Ok(()) => true,
-            // Whoever has a place has room.
+            // Not expected: a reservation guarantees a slot.
             Err(TrySendError::Full(_)) => false,
             Err(TrySendError::Disconnected(_)) => !self.control.has_died(),
         }
@@ -125,7 +125,7 @@ impl Sender {
 }
 
 impl Place {
-    /// It takes more bytes than was thought when it was reserved.
+    /// Adds bytes that were not known at the time of the reservation.
     pub(super) fn grow(&mut self, bytes: usize) {
         self.room.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.bytes += bytes;
@@ -140,8 +140,8 @@ impl Drop for Place {
 }
 
 impl Queue {
-    /// The next entry; `Err` when nothing waits, [`Disconnected`](TryRecvError::Disconnected) when
-    /// nothing can come any more.
+    /// The next entry. Fails if the queue is empty, with [`Disconnected`](TryRecvError::Disconnected) once all senders
+    /// are gone.
     pub(super) fn next(&self) -> Result<Waiting, TryRecvError> {
         self.0.try_recv()
     }

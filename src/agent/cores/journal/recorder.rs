@@ -1,4 +1,4 @@
-//! The tape of one core, at its owner's end.
+//! The recording end of one core's input log, which runs in the core's owner.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,19 +13,19 @@ use crate::journal::{Entry, Part, Turn};
 use crate::metrics::Metrics;
 use crate::policy::Costs;
 
-/// Takes the gateway's costs out of an input. It is no method of [`Recorded`], which is released.
+/// Takes the gateway's costs out of an input. Not a method of [`Recorded`], because that trait is stable API.
 pub(super) type TakeCosts<I> = fn(&mut I) -> Costs;
 
-/// Clones turns and sends them on.
+/// Clones each step and queues it for the writer.
 pub(super) struct Recorder<C: Recorded> {
     sender: Sender,
     metrics: Arc<Metrics>,
     take_costs: TakeCosts<C::Input>,
-    /// The segment in which the core's last snapshot stands, or a later one; 0 before the first.
+    /// The segment epoch at the core's last snapshot; 0 before the first.
     epoch: u64,
-    /// Turns that did not fit the queue: no further one is sent before a snapshot.
+    /// Steps that did not fit the queue. No further step is sent until a snapshot has been.
     lost: Option<Lost>,
-    /// The turn under way. Without room it is lost, unless it panics.
+    /// The step in progress. Without a reservation it is dropped, unless it panics.
     open: Option<(Now, C::Input, Option<Place>)>,
 }
 
@@ -34,21 +34,21 @@ impl<C: Recorded> Recorder<C> {
         Self { sender, metrics, take_costs, epoch: 0, lost: None, open: None }
     }
 
-    /// Sends what the core is, where a segment has begun or turns were lost since it was sent last. Says
-    /// whether the tape goes on: without the snapshot that a segment must have it does not.
+    /// Sends a snapshot if a segment has begun or steps were dropped since the last one. Returns false if a snapshot is
+    /// needed but does not fit, in which case the step must be dropped.
     fn resume(&mut self, core: &C, now: Now) -> bool {
         let epoch = self.sender.epoch.load(Ordering::Acquire);
         if self.epoch == epoch && self.lost.is_none() {
             return true;
         }
-        // Whoever goes on as soon as there is room for one turn loses the next one.
+        // Hysteresis: resuming on the first free slot would only drop the next step.
         if self.lost.is_some() && !self.sender.has_ample_room() {
             return false;
         }
         let Some(place) = self.sender.reserve(core.core_bytes()) else { return false };
         let resumed = Resumed { snapshot: core.taped_snapshot(), now, lost: self.lost.take() };
         self.epoch = epoch;
-        // Where the writer is gone, the turn itself finds out.
+        // If the writer is gone, sending the step detects it.
         let _ = self.sender.send(place, Message::Snapshot(Box::new(resumed)));
         true
     }
@@ -96,7 +96,7 @@ impl<C: Recorded> Drop for Recorder<C> {
     }
 }
 
-/// One turn, as it was taken.
+/// One step's input and outputs, not yet encoded.
 struct Told<C: Recorded> {
     now: Now,
     input: C::Input,

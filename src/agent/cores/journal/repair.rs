@@ -1,4 +1,4 @@
-//! What the end of an earlier life left behind, looked at once before a new one writes.
+//! Crash recovery for the journal, run once at startup before any write.
 
 use std::fs::{File, OpenOptions};
 use std::io::BufReader;
@@ -7,12 +7,11 @@ use std::path::Path;
 use crate::journal::{Damage, JournalError, Reader, list};
 use crate::model::NodeName;
 
-/// Reads the newest segment of this node and cuts off an end that is no whole entry. What else is
-/// wrong with it is said in the log and left as it is.
+/// Truncates a torn end of this node's newest segment. Other damage is logged and left alone.
 pub(super) fn repair(dir: &Path, node: &NodeName) {
     let newest = match list(dir) {
         Ok(segments) => segments.into_iter().rfind(|segment| segment.node == *node),
-        Err(error) => return tracing::warn!(path = %dir.display(), %error, "the journal's folder cannot be read"),
+        Err(error) => return tracing::warn!(path = %dir.display(), %error, "failed to read the journal directory"),
     };
     if let Some(segment) = newest {
         mend(&segment.path);
@@ -26,25 +25,25 @@ fn mend(path: &Path) {
         Ok(Some(Damage::Torn { at, bytes })) => match cut(path, at) {
             Ok(()) => tracing::warn!(
                 path = %shown, bytes,
-                "the newest segment ended in the middle of an entry: its last {bytes} bytes are cut off"
+                "newest journal segment ends in a partial entry; truncated its last {bytes} bytes"
             ),
-            Err(error) => tracing::error!(path = %shown, bytes, %error, "the segment's torn end cannot be cut off"),
+            Err(error) => tracing::error!(path = %shown, bytes, %error, "failed to truncate a torn journal segment"),
         },
-        // Not one entry is whole.
+        // There is no complete entry.
         Err(JournalError::Header(Damage::Torn { bytes, .. })) => match std::fs::remove_file(path) {
             Ok(()) => tracing::warn!(
-                path = %shown, bytes, "the newest segment ended before its first entry: it is deleted"
+                path = %shown, bytes, "newest journal segment ends before its first entry; deleted it"
             ),
-            Err(error) => tracing::error!(path = %shown, %error, "the torn segment cannot be deleted"),
+            Err(error) => tracing::error!(path = %shown, %error, "failed to delete a torn journal segment"),
         },
         Ok(Some(damage)) => {
-            tracing::error!(path = %shown, %damage, "the newest segment is damaged; it is left as it is")
+            tracing::error!(path = %shown, %damage, "newest journal segment is damaged; leaving it unchanged")
         }
-        Err(error) => tracing::error!(path = %shown, %error, "the newest segment cannot be read; it is left as it is"),
+        Err(error) => tracing::error!(path = %shown, %error, "failed to read the newest journal segment; skipping it"),
     }
 }
 
-/// What is wrong after the last sound entry.
+/// The damage after the last valid entry, if any.
 fn damage(path: &Path) -> Result<Option<Damage>, JournalError> {
     let mut reader = Reader::open(BufReader::new(File::open(path)?))?;
     loop {

@@ -1,4 +1,4 @@
-//! How many bytes of old files are kept.
+//! Size-based retention of old journal and record files.
 
 use std::path::{Path, PathBuf};
 
@@ -13,8 +13,10 @@ pub(super) fn trim(files: impl IntoIterator<Item = PathBuf>, kept: &Path, limit:
             return;
         }
         match std::fs::remove_file(&path) {
-            Ok(()) => tracing::debug!(path = %path.display(), bytes, "deleted: older than what is retained"),
-            Err(error) => tracing::warn!(path = %path.display(), %error, "cannot be deleted"),
+            Ok(()) => tracing::debug!(path = %path.display(), bytes, "deleted a file beyond the retention limit"),
+            Err(error) => {
+                tracing::warn!(path = %path.display(), %error, "failed to delete a file beyond the retention limit")
+            }
         }
         total -= bytes;
     }
@@ -25,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_go_until_the_rest_fits_and_the_one_being_written_stays() {
+    fn trim_deletes_oldest_first_and_keeps_the_open_file() {
         let dir = tempfile::tempdir().unwrap();
         let files: Vec<PathBuf> = ["a", "b", "c", "d"].iter().map(|name| dir.path().join(name)).collect();
         let left = || files.iter().filter(|path| path.exists()).count();

@@ -1,18 +1,16 @@
-//! The segments of one life, written one after the other.
+//! Writes and rotates the journal segments of one incarnation.
 //!
 //! ```text
-//!                 size, age, moved away                    pause over
+//!                 size, age, moved away                  backoff over
 //! open ──────────────────────────────────▶ next segment ◀──────────── outage
 //!   │                                                                    ▲
-//!   └──── cannot be written: what had not reached the file is lost ──────┘
+//!   └──── write fails: the buffered entries are lost ────────────────────┘
 //! ```
 //!
-//! A core of which turns were lost has none written before its next snapshot; a gap comes right
-//! before that.
+//! After a core drops a step, none of its steps is written until its next snapshot, which a gap entry precedes.
 //!
-//! The cores are told of a segment before it is opened. What waits already is written in it without a
-//! snapshot before it, and is no younger than the time in its header; whatever is younger comes after
-//! its core's snapshot.
+//! The recorders learn of a segment before it is opened. Steps that are already queued go into it without a snapshot,
+//! and are no later than the time in its header. Every later step follows its core's snapshot.
 
 use std::io;
 use std::path::PathBuf;
@@ -35,7 +33,7 @@ use crate::metrics::Metrics;
 use crate::model::{Generation, NodeName};
 use crate::policy::Costs;
 
-/// What every segment says of the life.
+/// The incarnation's details, written to every segment header.
 pub(super) struct Life {
     pub(super) node: NodeName,
     pub(super) generation: Generation,
@@ -43,21 +41,21 @@ pub(super) struct Life {
     pub(super) clock: Clock,
 }
 
-/// The segments of one life.
+/// The segments of one incarnation.
 pub(super) struct Segments {
     life: Life,
     config: JournalConfig,
     folder: Folder,
     epoch: Epoch,
     metrics: Arc<Metrics>,
-    /// What the host heard since the last entry of it, and is lost.
+    /// External events dropped since the last recorded one.
     missed: Arc<AtomicU64>,
     /// The number of the next segment.
     next: u64,
-    /// A segment was begun, or could not be.
+    /// Opening a segment has been attempted.
     tried: bool,
     open: Option<Open>,
-    /// Turns that no gap tells of yet.
+    /// Dropped steps that no gap entry covers yet.
     lost: Losses,
     outage: Outage,
     scratch: Vec<u8>,
@@ -66,16 +64,16 @@ pub(super) struct Segments {
 /// The segment being written.
 struct Open {
     writer: Writer<Output>,
-    /// Turns that have not reached the file yet.
+    /// Steps that are still buffered.
     unwritten: Losses,
-    /// What the gaps that have not reached it yet tell of, and how many they are.
+    /// Dropped steps covered by gap entries that are still buffered; `gaps` counts those entries.
     untold: Losses,
     gaps: u64,
-    /// What the host heard and has not reached the file yet.
+    /// External events that are still buffered.
     unwritten_heard: u64,
     /// Bytes of snapshots in it.
     snapshots: u64,
-    /// Bytes that older segments leave to it.
+    /// Bytes of the retention limit that are reserved for this segment.
     reserved: u64,
 }
 
@@ -122,7 +120,7 @@ impl Segments {
         if !self.gap(part, now) {
             return;
         }
-        // Packed alone, so that it is known what they take.
+        // Snapshots get their own pack, so that their size is known.
         let before = self.packed();
         if self.append(&Entry::Snapshot(snapshot)) {
             let bytes = self.packed().saturating_sub(before);
@@ -131,7 +129,7 @@ impl Segments {
         self.make_room();
     }
 
-    /// The host heard something from outside. That stands beside the cores' tapes: without a segment it is lost.
+    /// Writes an external event, or drops it if no segment is open.
     pub(super) fn heard(&mut self, now: Now, heard: Heard) {
         match self.append(&Entry::Heard(heard, now)) {
             true => self.open.iter_mut().for_each(|open| open.unwritten_heard += 1),
@@ -140,13 +138,13 @@ impl Segments {
         self.make_room();
     }
 
-    /// So much of what the host heard is lost: the next entry of it says so.
+    /// Counts dropped external events. The count is recorded with the next event.
     fn miss(&mut self, count: u64) {
         self.missed.fetch_add(count, Ordering::Relaxed);
         self.metrics.dropped_many(TURNS, count);
     }
 
-    /// Turns are lost, and no snapshot follows.
+    /// Records dropped steps that no snapshot follows.
     pub(super) fn lost(&mut self, part: Part, lost: Lost) {
         self.lost.merge(part, Some(lost));
     }
@@ -156,7 +154,7 @@ impl Segments {
         self.append(&Entry::Panicked(input, now));
     }
 
-    /// Writes what was gathered.
+    /// Writes the buffer to the file.
     pub(super) fn write_out(&mut self) {
         let Some(open) = &mut self.open else { return };
         match open.writer.flush().and_then(|()| open.writer.get_mut().write_out()) {
@@ -168,7 +166,7 @@ impl Segments {
         }
     }
 
-    /// Forces what was written to the disk.
+    /// Writes the buffer and syncs the file.
     pub(super) fn sync(&mut self) {
         self.write_out();
         let Some(open) = &mut self.open else { return };
@@ -179,7 +177,7 @@ impl Segments {
         }
     }
 
-    /// Does what time asks for: forces to the disk, turns to the next segment, tries again.
+    /// Runs periodic work: sync, rotation by age, and retry after a failure.
     pub(super) fn tick(&mut self, now: Instant) {
         let Some(open) = &self.open else {
             if !self.outage.waits(now) {
@@ -197,7 +195,7 @@ impl Segments {
             let moved = |open: &&Open| !open.writer.get_ref().is_in_place();
             if let Some(open) = self.open.as_ref().filter(moved) {
                 let path = open.writer.get_ref().path().display();
-                tracing::warn!(%path, "the segment was deleted, moved away or cut: a new one is begun");
+                tracing::warn!(%path, "journal segment was deleted, moved or truncated; starting a new one");
                 self.begin();
                 return;
             }
@@ -207,7 +205,7 @@ impl Segments {
         }
     }
 
-    /// The life ends in order.
+    /// Records a clean shutdown.
     pub(super) fn close(mut self) {
         let now = self.life.clock.now();
         for &part in Part::ALL {
@@ -217,7 +215,7 @@ impl Segments {
         self.sync();
     }
 
-    /// What is written from now on goes elsewhere.
+    /// Redirects further writes to `file`.
     #[cfg(test)]
     pub(super) fn replace_file(&mut self, file: std::fs::File) {
         self.open.iter_mut().for_each(|open| open.writer.get_mut().replace_file(file.try_clone().unwrap()));
@@ -226,7 +224,7 @@ impl Segments {
     /// Bytes of the segment, once everything in it is packed.
     fn packed(&mut self) -> u64 {
         let Some(open) = &mut self.open else { return 0 };
-        // Nothing fails that only gathers.
+        // This only writes to the buffer, so it cannot fail.
         let _ = open.writer.flush();
         open.writer.written()
     }
@@ -236,7 +234,7 @@ impl Segments {
         self.metrics.dropped(TURNS);
     }
 
-    /// Writes down what was lost of a core; false if it cannot be.
+    /// Writes a gap entry if the core has dropped steps. Returns false if no segment is open.
     fn gap(&mut self, part: Part, until: Now) -> bool {
         let Some(open) = &mut self.open else { return false };
         if let Some(lost) = self.lost.take(part) {
@@ -247,7 +245,7 @@ impl Segments {
         true
     }
 
-    /// Whether the entry was taken; one that is too large is not.
+    /// Returns false if the entry is too large or no segment is open.
     fn append(&mut self, entry: &Entry) -> bool {
         self.append_with_costs(entry, &Costs::default())
     }
@@ -255,11 +253,11 @@ impl Segments {
     fn append_with_costs(&mut self, entry: &Entry, costs: &Costs) -> bool {
         let Some(open) = &mut self.open else { return false };
         let appended = open.writer.append_with_costs(entry, costs);
-        appended.inspect_err(|error| tracing::error!(%error, "left out of the journal")).is_ok()
+        appended.inspect_err(|error| tracing::error!(%error, "journal append failed; dropping the entry")).is_ok()
     }
 
-    /// Writes what was gathered if it is much, and turns to the next segment when this one is full.
-    /// One that snapshots fill grows until its turns are as large: each segment begins with them.
+    /// Writes a full buffer, and rotates a full segment. Every segment starts with snapshots, so it may grow to twice
+    /// their size even beyond `segment_size`.
     fn make_room(&mut self) {
         let Some(open) = &mut self.open else { return };
         let written = open.writer.written();
@@ -290,7 +288,7 @@ impl Segments {
         self.open = None;
         let first = !std::mem::replace(&mut self.tried, true);
         let path = self.folder.path().join(segment_name(&self.life.node, self.life.generation, self.next));
-        // The cores' first snapshots are for the first segment: they are under way.
+        // The first segment needs no new epoch: the cores already send their first snapshots.
         if !first {
             next_epoch(&self.epoch);
         }
@@ -319,7 +317,7 @@ impl Segments {
         };
         let begun = Writer::begin(Output::create(path.clone())?, &header)
             .and_then(|mut writer| Ok((writer.get_mut().write_out()?, writer)));
-        // One without a head is of no use to anybody.
+        // A segment without a header is useless.
         let (written, writer) = begun.inspect_err(|_| output::discard(&path))?;
         self.metrics.journal_written(written, 0);
         Ok(writer)
@@ -334,7 +332,7 @@ impl Segments {
         retention::trim(own.map(|segment| segment.path), open.writer.get_ref().path(), limit);
     }
 
-    /// What has not reached the file is lost, and the segment ends here.
+    /// Closes the segment after a failed write, and counts the buffered entries as dropped.
     fn fail(&mut self, error: &io::Error) {
         let Some(mut open) = self.open.take() else { return };
         open.untold.move_into(&mut self.lost);

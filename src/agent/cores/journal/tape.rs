@@ -1,29 +1,29 @@
-//! What whoever owns a core tells of each turn.
+//! The interface through which a core's owner records each step.
 
 use crate::core::{Core, Now};
 
-/// Keeps the turns of one core.
+/// The input log of one core.
 pub trait Tape<C: Core>: Send {
-    /// A turn begins: `core` is as the turns before have left it.
+    /// Called before a step, with `core` in the state that the previous steps left.
     fn begin(&mut self, core: &C, now: Now, input: &C::Input);
 
-    /// The turn that began last has come to these outputs, all of them.
+    /// Called after the step, with all of its outputs.
     fn end(&mut self, outputs: &[C::Output]);
 
-    /// The turn that began last panicked.
+    /// Called instead of `end` if the step panicked.
     fn panicked(&mut self);
 }
 
-/// The tape of a core, if one is kept.
+/// A core's input log, if the journal is enabled.
 pub type TapeOf<C> = Option<Box<dyn Tape<C>>>;
 
-/// A turn under way. Dropped by a panic, it still reaches the tape.
+/// A guard for a step in progress. If a panic drops it, it records the panic.
 pub struct Turn<'t, C: Core> {
     tape: Option<&'t mut (dyn Tape<C> + 'static)>,
 }
 
 impl<'t, C: Core> Turn<'t, C> {
-    /// Begins a turn; costs nothing where no tape is kept.
+    /// Begins a step. Costs nothing if the journal is disabled.
     pub fn begin(tape: &'t mut TapeOf<C>, core: &C, now: Now, input: &C::Input) -> Self {
         let mut tape = tape.as_deref_mut();
         if let Some(tape) = &mut tape {
@@ -32,7 +32,7 @@ impl<'t, C: Core> Turn<'t, C> {
         Self { tape }
     }
 
-    /// Ends it.
+    /// Ends the step and records its outputs.
     pub fn end(mut self, outputs: &[C::Output]) {
         if let Some(tape) = self.tape.take() {
             tape.end(outputs);

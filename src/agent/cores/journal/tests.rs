@@ -1,4 +1,4 @@
-//! The journal of one core, with a writer that is moved by hand.
+//! Tests of one core's journal, with a writer that is stepped manually.
 
 mod costs;
 mod disk;
@@ -39,7 +39,7 @@ fn config(dir: &Path) -> JournalConfig {
     }
 }
 
-/// A life of one health core.
+/// One incarnation of a health core.
 struct Life {
     dir: TempDir,
     metrics: Arc<Metrics>,
@@ -76,7 +76,7 @@ impl Life {
         out
     }
 
-    /// Brings a path, then turns with samples of it.
+    /// Adds a path, then `count` samples of it.
     fn samples(&mut self, count: u64) {
         self.turn(Input::PathUp(spec()));
         for number in 0..count {
@@ -96,7 +96,7 @@ impl Life {
         counted(&self.metrics, series)
     }
 
-    /// Ends the life in order.
+    /// Shuts down cleanly.
     fn close(self) -> (TempDir, Arc<Metrics>) {
         let Self { dir, metrics, journal, writer, tape, .. } = self;
         drop(tape);
@@ -134,7 +134,7 @@ fn counted(metrics: &Metrics, series: &str) -> u64 {
 const LOST: &str = "seam_queue_dropped_total{queue=\"journal\"}";
 const GAPS: &str = "seam_journal_gaps_total";
 
-/// The entries of every segment of a folder; all of them must be sound.
+/// The entries of every segment in a directory. Panics on damage.
 fn entries(dir: &Path) -> Vec<Vec<Entry>> {
     let read = |segment: journal::Segment| {
         let reader = Reader::open(BufReader::new(File::open(segment.path).unwrap())).unwrap();
@@ -144,14 +144,14 @@ fn entries(dir: &Path) -> Vec<Vec<Entry>> {
     list(dir).unwrap().into_iter().map(read).collect()
 }
 
-/// Plays a tape and says how many turns came out as they were; none may differ.
+/// Replays the entries, asserts that every digest matches, and returns the number of steps.
 fn played<'e>(entries: impl IntoIterator<Item = &'e Entry>) -> u64 {
     let (mut core, mut turns, mut scratch): (Option<HealthCore>, _, _) = (None, 0, Vec::new());
     for entry in entries {
         match entry {
             Entry::Snapshot(Snapshot::Health(snapshot)) => {
                 if let Some(core) = &core {
-                    assert_eq!(core.snapshot(), **snapshot, "a snapshot is what the tape leads to");
+                    assert_eq!(core.snapshot(), **snapshot, "the snapshot must equal the replayed state");
                 }
                 core = Some(HealthCore::restore((**snapshot).clone()));
             }

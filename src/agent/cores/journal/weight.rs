@@ -1,5 +1,4 @@
-//! How much memory a turn takes while it waits for the writer: estimates, within a small factor, of
-//! what can be large.
+//! Estimates of the memory that a queued step uses. They cover the parts that can be large, to within a small factor.
 
 use crate::health::{self, HealthCore};
 use crate::host::Heard;
@@ -21,12 +20,12 @@ const LEASE_BYTES: usize = 512;
 /// A whole configuration of a core.
 const SETTINGS_BYTES: usize = 16 * 1024;
 
-/// A core whose turns the agent records.
+/// A core whose steps the agent records.
 pub trait Recorded: Taped<Input: Send + 'static, Output: Send + 'static> + 'static {
     /// Bytes of an input, its own size excluded.
     fn input_bytes(input: &Self::Input) -> usize;
 
-    /// Bytes of a turn's outputs.
+    /// Bytes of a step's outputs.
     fn output_bytes(outputs: &[Self::Output]) -> usize;
 
     /// Bytes of the core.
@@ -113,7 +112,7 @@ impl Recorded for Policy {
     fn output_bytes(outputs: &[policy::Output]) -> usize {
         use policy::{Output, RouteProblem, TransferProblem};
         let beyond = |output: &Output| match output {
-            // An answer has the record of the decision before it.
+            // `Answer` shares this record, so it is counted only here.
             Output::Decided(record) => record_bytes(record),
             Output::Answer { result: Err(RouteProblem::UnknownWorkload { found, known }), .. } => {
                 found.len() + known.len()
@@ -242,7 +241,7 @@ impl Recorded for MeshCore {
     }
 }
 
-/// What something heard takes beyond its own size, in bytes.
+/// Bytes of an external event, its own size excluded.
 pub(super) fn heard_bytes(heard: &Heard) -> usize {
     match heard {
         Heard::Called { reply, .. } => match reply {
@@ -259,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_caller_may_make_long_weighs_as_much() {
+    fn estimates_include_variable_length_fields() {
         let body = r#"{"workload": "batch", "kv_bytes": 1, "exclude": ["d0", "d1", "d2"]}"#;
         let request: crate::api::RouteRequest = serde_json::from_str(body).unwrap();
         let names = size_of_val(request.exclude.as_slice());

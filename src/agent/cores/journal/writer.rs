@@ -1,4 +1,4 @@
-//! The writer's thread.
+//! The journal's writer thread, which polls the queue and writes segments and decision records.
 
 use std::sync::Arc;
 use std::sync::mpsc::TryRecvError;
@@ -9,13 +9,12 @@ use super::lines::Lines;
 use super::queue::{MAX_ENTRIES, Message, Queue};
 use super::segments::Segments;
 
-/// How long the writer sleeps after it has written, and how long at most, twice as long each time,
-/// while nothing comes: long enough to cost next to nothing at rest, and short enough that the queue
-/// does not fill when hundreds of thousands of turns a second begin.
+/// The poll interval after a write. While idle it doubles up to `LONGEST_POLL`, which is long enough to cost almost no
+/// CPU, and short enough that a burst of hundreds of thousands of steps a second does not fill the queue.
 const POLL: Duration = Duration::from_millis(10);
 const LONGEST_POLL: Duration = Duration::from_millis(40);
 
-/// Takes what waits, and writes it.
+/// Drains the queue into files.
 pub(super) struct Writer {
     queue: Queue,
     segments: Option<Segments>,
@@ -23,30 +22,30 @@ pub(super) struct Writer {
     control: Arc<Control>,
 }
 
-/// What one look at the queue has shown.
+/// The state of the queue after one round.
 pub(super) enum Found {
-    /// Nothing waits.
+    /// The queue is empty.
     Nothing,
-    /// More may wait.
+    /// More entries may be queued.
     Something,
-    /// Nobody can say anything any more.
+    /// All senders are gone.
     Nobody,
 }
 
-/// Wishes that are still to be met, with the rounds since they were heard.
+/// Pending flush and close requests, each with the number of rounds since it was seen.
 #[derive(Default)]
 struct Pending {
-    /// The flush that was asked for first.
+    /// The oldest pending flush.
     flush: Option<(u64, u32)>,
     close: Option<u32>,
 }
 
-/// After so many rounds everything has been taken that waited before the first of them, however much
-/// comes meanwhile: a round takes as much as the queue holds, but for what is said without room.
+/// The rounds needed to drain all that was queued before the first of them, whatever arrives meanwhile. One round takes
+/// `MAX_ENTRIES`, and the queue can hold `SLACK` more.
 const ROUNDS: u32 = 2;
 
 impl Pending {
-    /// A round has passed, before which there was this wish: which flush is met, and whether the end is.
+    /// Accounts for a round that began with `wish`. Returns the flush that is due, and whether the close is.
     fn round(&mut self, wish: &Wish, found: &Found) -> (Option<u64>, bool) {
         if wish.close {
             self.close.get_or_insert(0);
@@ -67,9 +66,9 @@ impl Pending {
     }
 }
 
-/// Has the allocator keep what is freed. glibc gives memory back to the system whenever 128 KiB of it are free
-/// at the end, until something larger has been freed once. What the cores tell is freed here, in bursts, and each
-/// core would pay for fresh pages with its next turns: three times what recording a turn takes otherwise.
+/// Makes the allocator keep freed memory. glibc trims the heap whenever 128 KiB are free at its top, until a larger
+/// block has been freed once. This thread frees the cores' entries in bursts, so the cores would otherwise fault in
+/// fresh pages on their next steps, which triples the cost of recording a step.
 fn keep_freed_memory() {
     drop(std::hint::black_box(vec![1_u8; FREED_ONCE]));
 }
@@ -82,13 +81,13 @@ impl Writer {
         Self { queue, segments, lines, control }
     }
 
-    /// Writes until it is told to end, or nobody is left who could say anything.
+    /// Runs until a close is requested or all senders are gone.
     pub(super) fn run(mut self) {
         keep_freed_memory();
         let control = self.control.clone();
         let (mut pause, mut pending) = (POLL, Pending::default());
         loop {
-            // Read before the queue is: what was said before the wish is written when it is fulfilled.
+            // Read the requests before the queue, so that a flush covers every entry that preceded it.
             let wish = control.wish();
             let (found, took) = self.round(Instant::now());
             let (flush, close) = pending.round(&wish, &found);
@@ -119,7 +118,7 @@ impl Writer {
         self.segments.as_mut().unwrap().replace_file(file);
     }
 
-    /// Takes the first that waits, if the first segment can be begun.
+    /// Opens the first segment if necessary, and writes one entry.
     #[cfg(test)]
     pub(super) fn take_one(&mut self) {
         self.segments.iter_mut().for_each(|segments| segments.tick(Instant::now()));
@@ -127,10 +126,9 @@ impl Writer {
         self.take(waiting.message, Instant::now());
     }
 
-    /// Takes what waits, at most as much as the queue holds, and does what time asks for. Says, too,
-    /// whether anything was taken.
+    /// Runs periodic work and writes up to `MAX_ENTRIES` entries. Also returns whether there were any.
     pub(super) fn round(&mut self, now: Instant) -> (Found, bool) {
-        // First, so that a first segment is there for what is taken.
+        // Tick first, so that a segment is open for the entries.
         self.segments.iter_mut().for_each(|segments| segments.tick(now));
         self.lines.iter_mut().for_each(|lines| lines.tick(now));
         let (mut found, mut took) = (Found::Something, false);
@@ -175,7 +173,7 @@ impl Writer {
         self.lines.iter_mut().for_each(Lines::sync);
     }
 
-    /// Ends the life in order.
+    /// Records a clean shutdown.
     fn close(mut self) {
         self.lines.iter_mut().for_each(Lines::sync);
         if let Some(segments) = self.segments.take() {
@@ -189,12 +187,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flush_is_met_when_nothing_waits_or_after_two_rounds() {
+    fn flush_completes_on_an_empty_queue_or_after_two_rounds() {
         let wish = |flush, due, close| Wish { flush, due, close };
         let mut pending = Pending::default();
         assert_eq!(pending.round(&wish(0, false, false), &Found::Something), (None, false));
         assert_eq!(pending.round(&wish(1, true, false), &Found::Nothing), (Some(1), false));
-        // More comes all the time, and another flush is asked for meanwhile.
+        // Entries keep arriving, and a second flush is requested meanwhile.
         assert_eq!(pending.round(&wish(2, true, false), &Found::Something), (None, false));
         assert_eq!(pending.round(&wish(3, true, false), &Found::Something), (Some(2), false));
         assert_eq!(pending.round(&wish(3, true, false), &Found::Something), (None, false));

@@ -1,7 +1,7 @@
 use crate::ledger::{Arrived, OpenRefusal};
 use crate::model::{Extent, LeaseCallReply};
 
-/// An answer of the ledger.
+/// A response from the ledger.
 pub(crate) enum Answer {
     Call(LeaseCallReply),
     Opened(Result<Vec<Extent>, OpenRefusal>),

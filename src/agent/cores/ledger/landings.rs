@@ -5,7 +5,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::model::LeaseId;
 
-/// The writes under way into leases of this host, and how to stop each. One entry an open lease.
+/// Cancellation tokens for in-flight writes to this host's leases, one per open lease.
 #[derive(Default)]
 pub(crate) struct Landings(Mutex<BTreeMap<LeaseId, CancellationToken>>);
 

@@ -1,10 +1,9 @@
-//! What a decode host remembers of its earlier life: whether that granted leases and did not end
-//! cleanly, and for how long the longest of them could last.
+//! The lease marker, which tells a decode host whether its previous incarnation crashed after granting leases, and how
+//! long those leases can last.
 //!
-//! A file in `node.data_dir` that is there from the first lease of a life until its clean end. It
-//! need not survive the machine, only the process: an engine that is gone with the machine holds
-//! nothing either. It holds two numbers, in milliseconds: the longest time to live, and the longest
-//! fence after it. Earlier versions wrote the first one only.
+//! The marker is a file in `node.data_dir` that exists from an incarnation's first lease until its clean shutdown. It
+//! is not synced, because a machine crash also ends the engine that used the leases. It holds two numbers in
+//! milliseconds: the longest TTL, and the longest fence after it. A file with only the first is also accepted.
 
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -14,7 +13,7 @@ use crate::ledger::LongestLease;
 
 const FILE: &str = "leases";
 
-/// The file.
+/// The lease marker file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Past {
     /// `None` for an agent that stores nothing.
@@ -26,8 +25,8 @@ impl Past {
         Self { path: Some(data_dir.join(FILE)) }
     }
 
-    /// The longest lease that the earlier life granted; none if it left nothing behind. What cannot
-    /// be read is taken for the longest time to live that there is.
+    /// The longest lease of the previous incarnation, or `None` if it left no marker. An unreadable marker counts as
+    /// the maximum TTL.
     pub(crate) fn longest_lease(&self) -> Option<LongestLease> {
         let path = self.path.as_ref()?;
         let detail = match std::fs::read_to_string(path) {
@@ -35,18 +34,18 @@ impl Past {
                 let mut numbers = text.split_whitespace().map(str::parse);
                 match (numbers.next(), numbers.next().unwrap_or(Ok(0)), numbers.next()) {
                     (Some(Ok(ttl_ms)), Ok(fence_max_ms), None) => return Some(LongestLease { ttl_ms, fence_max_ms }),
-                    _ => "holds neither one number nor two".to_owned(),
+                    _ => "expected one or two numbers".to_owned(),
                 }
             }
             Err(missing) if missing.kind() == ErrorKind::NotFound => return None,
             Err(other) => other.to_string(),
         };
-        tracing::warn!(file = %path.display(), %detail, "what the earlier life granted is not known");
+        tracing::warn!(file = %path.display(), %detail, "failed to read the lease marker; assuming the maximum lease TTL");
         Some(LongestLease { ttl_ms: MAX_LEASE_TTL_MS, fence_max_ms: 0 })
     }
 
-    /// Notes, whole or not at all, for how long leases last at most. Where that fails the host
-    /// goes on: only if it is killed too would the next life take that for a clean end.
+    /// Writes the marker atomically. A failure is only logged: it matters only if this process also crashes, which the
+    /// next incarnation would then mistake for a clean shutdown.
     pub(crate) fn note(&self, longest: LongestLease) {
         let Some(path) = &self.path else { return };
         let write = || {
@@ -56,16 +55,16 @@ impl Past {
             file.persist(path).map_err(|persist| persist.error)
         };
         if let Err(error) = write() {
-            tracing::error!(file = %path.display(), %error, "leases cannot be noted: a life after a kill would not know of them");
+            tracing::error!(file = %path.display(), %error, "failed to write the lease marker; crash recovery may be skipped");
         }
     }
 
-    /// This life ends and leaves nothing behind.
+    /// Removes the marker on a clean shutdown.
     pub(crate) fn forget(&self) {
         let Some(path) = &self.path else { return };
         match std::fs::remove_file(path) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                tracing::warn!(file = %path.display(), %error, "a clean end cannot be noted");
+                tracing::warn!(file = %path.display(), %error, "failed to remove the lease marker at shutdown");
             }
             _ => {}
         }
@@ -80,9 +79,9 @@ mod tests {
         LongestLease { ttl_ms, fence_max_ms }
     }
 
-    /// Agents of the first release read it too, after a step back: it has two numbers and no more.
+    /// The first release reads the marker after a rollback, so it must have exactly two numbers.
     #[test]
-    fn what_the_first_release_left_is_read_and_written_in_the_same_form() {
+    fn marker_format_matches_the_first_release() {
         let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/release-57d8bda/data_dir");
         assert_eq!(Past::of(&stored).longest_lease(), Some(longest(16_384, 30_000)));
         let dir = tempfile::tempdir().unwrap();
@@ -91,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_life_and_one_after_a_clean_end_have_lost_nothing() {
+    fn no_marker_on_first_start_or_after_a_clean_shutdown() {
         let dir = tempfile::tempdir().unwrap();
         let past = Past::of(dir.path());
         assert_eq!(past.longest_lease(), None);
@@ -104,14 +103,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_an_earlier_version_is_read_and_its_fence_is_not_known() {
+    fn marker_with_one_number_has_no_fence() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), "16384\n").unwrap();
         assert_eq!(Past::of(dir.path()).longest_lease(), Some(longest(16_384, 0)));
     }
 
     #[test]
-    fn a_file_that_holds_no_numbers_stands_for_the_longest_lease() {
+    fn invalid_marker_counts_as_the_maximum_ttl() {
         let dir = tempfile::tempdir().unwrap();
         for text in ["", "x", "5 x", "5 6 7", "-1", "5 -6"] {
             std::fs::write(dir.path().join(FILE), text).unwrap();
@@ -120,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_takes_no_file_stops_nothing() {
+    fn unwritable_directory_is_not_fatal() {
         let past = Past::of(Path::new("/proc/self/no-such-folder"));
         past.note(longest(1_000, 1_000));
         assert_eq!(past.longest_lease(), None);

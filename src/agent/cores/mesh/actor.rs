@@ -22,35 +22,35 @@ use crate::core::{Core, Mono};
 use crate::mesh::{Input, MemberState, MeshCore, MeshEvent, Output, RecordSigner};
 use crate::model::{Generation, NodeName, NodeRecord};
 
-/// What the gossip actor is told.
+/// A message to the gossip actor.
 #[derive(Debug)]
 pub(super) enum Message {
     /// An input of the core, and the permit that admitted it.
     Input(Input, Option<OwnedSemaphorePermit>),
-    /// Another member opened an exchange and waits for the answer.
+    /// Another member opened an exchange and waits for the response.
     SyncAsked { from: NodeName, bytes: Vec<u8>, reply: oneshot::Sender<Vec<u8>>, permit: OwnedSemaphorePermit },
-    /// An exchange of this node was answered; its end goes where `push` leads.
+    /// A peer responded to this node's exchange. The final message goes to `push`.
     SyncReplied { exchange: u64, from: NodeName, bytes: Vec<u8>, push: oneshot::Sender<Vec<u8>> },
-    /// Something new to publish waits in the mailbox.
+    /// `Latest` has a record to publish.
     Publish,
     /// The node's certificate was renewed: sign with its key from now on.
     Renewed { signer: Box<RecordSigner>, certificate: Vec<u8> },
-    /// Somebody wants to know something; the permit admitted the question.
+    /// A read-only query, and the permit that admitted it.
     View(View, Option<OwnedSemaphorePermit>),
-    /// The last message: leave, and say when it is done.
+    /// The last message: leave the mesh, then signal completion.
     Leave(oneshot::Sender<()>),
 }
 
-/// What the handle shares with the actor.
+/// State shared by the handle and the actor.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
     pub(super) generation: AtomicU64,
     pub(super) joined: AtomicBool,
-    /// The end was asked for.
+    /// The stop was requested.
     pub(super) left: AtomicBool,
-    /// Why the mesh ended unasked, where that is known.
+    /// The cause of an unexpected stop, if known.
     pub(super) fault: OnceLock<String>,
-    /// The other members that have lately left cleanly. Each is here before its `Gone` event is sent.
+    /// Members that recently left cleanly. Each is added before its `Gone` event is sent.
     departed: Mutex<BTreeSet<NodeName>>,
 }
 
@@ -60,7 +60,7 @@ impl Shared {
     }
 }
 
-/// What the gossip actor is made of.
+/// The gossip actor's dependencies.
 pub(super) struct Parts {
     pub(super) core: MeshCore,
     pub(super) tape: TapeOf<MeshCore>,
@@ -73,11 +73,11 @@ pub(super) struct Parts {
     pub(super) shared: Arc<Shared>,
     pub(super) stats: Arc<MeshStats>,
     pub(super) events: EventSink,
-    /// Told where others say that this node's name takes part.
+    /// Receives addresses at which peers report another process with this node's name.
     pub(super) rivals: mpsc::Sender<SocketAddr>,
-    /// This node knows nobody it could join.
+    /// This node has no seeds to join.
     pub(super) alone: bool,
-    /// Writes a generation down.
+    /// Stores a generation.
     pub(super) persist: Box<dyn Fn(Generation) + Send>,
 }
 
@@ -88,11 +88,11 @@ pub(super) struct State {
     myself: ActorRef<Message>,
     deadline: watch::Sender<Option<Mono>>,
     asked: u64,
-    /// What this node said last that it is.
+    /// The last published node record.
     node: Option<NodeRecord>,
 }
 
-/// Where the answers of one turn's exchanges go.
+/// Channels for the exchange messages that one step produces.
 #[derive(Default)]
 struct Answers {
     reply: Option<oneshot::Sender<Vec<u8>>>,
@@ -118,7 +118,7 @@ impl Actor for Gossip {
         state: &mut State,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            // The permit is given back when the input has been dealt with.
+            // The permit is released after the input is processed.
             Message::Input(input, _permit) => state.turn(input, Answers::default()),
             Message::SyncAsked { from, bytes, reply, permit: _permit } => {
                 state.asked += 1;
@@ -157,7 +157,7 @@ impl Actor for Gossip {
                 }
                 state.turn(Input::Leave, Answers::default());
                 state.parts.shared.left.store(true, Ordering::Relaxed);
-                // Whoever waited may be gone.
+                // The receiver may be gone.
                 let _ = done.send(());
                 myself.stop(None);
             }
@@ -167,7 +167,7 @@ impl Actor for Gossip {
 }
 
 impl State {
-    /// Says what this node is, with the certificate that proves what is signed now.
+    /// Publishes the node record with the certificate of the current signing key.
     fn publish_node(&mut self, record: NodeRecord) {
         let record = NodeRecord { certificate: self.parts.certificate.clone(), ..record };
         self.node = Some(record.clone());
@@ -201,7 +201,7 @@ impl State {
         *self.parts.shared.departed.lock().unwrap_or_else(PoisonError::into_inner) = departed;
     }
 
-    /// Does what the core wants; a signature is the core's next input.
+    /// Performs one output. A signature is returned as the core's next input.
     fn carry_out(&mut self, output: Output, answers: &mut Answers) -> Option<Input> {
         let parts = &self.parts;
         match output {
@@ -211,7 +211,7 @@ impl State {
                 let stats = Arc::clone(&parts.stats);
                 tokio::spawn(exchange::ask(peers, stats, self.myself.clone(), exchange, to, addr, bytes));
             }
-            // Whoever waited for the answer may have given up.
+            // The receiver may have timed out.
             Output::SyncReply { bytes, .. } => _ = answers.reply.take().map(|reply| reply.send(bytes)),
             Output::SyncPush { bytes, .. } => _ = answers.push.take().map(|push| push.send(bytes)),
             Output::Sign { kind, seq, bytes } => {
@@ -233,18 +233,18 @@ impl State {
                     (parts.persist)(identity.generation);
                 }
             }
-            // One look at a time is enough; nobody looks any more once the start is long over.
+            // One check at a time is enough, and the checks stop some time after startup.
             Output::Rival { addr } => _ = parts.rivals.try_send(addr),
             Output::Refused { reason, from } => {
                 parts.stats.count_refusal(reason);
-                tracing::debug!(%reason, from = from.as_ref().map(NodeName::as_str), "refused");
+                tracing::debug!(%reason, from = from.as_ref().map(NodeName::as_str), "mesh input refused");
             }
         }
         None
     }
 }
 
-/// Tells the actor when time has passed.
+/// Sends the actor a tick at each of the core's deadlines.
 async fn wake(clock: Clock, mut deadline: watch::Receiver<Option<Mono>>, actor: ActorRef<Message>) {
     let one = Arc::new(Semaphore::new(1));
     loop {
@@ -262,7 +262,7 @@ async fn wake(clock: Clock, mut deadline: watch::Receiver<Option<Mono>>, actor: 
                 }
             }
             () = sleep => {
-                // One tick at a time: the next one waits until this one has been dealt with.
+                // One tick at a time: wait until this one is processed.
                 let Ok(permit) = Arc::clone(&one).acquire_owned().await else { return };
                 if actor.cast(Message::Input(Input::Tick, Some(permit))).is_err() {
                     return;

@@ -1,4 +1,4 @@
-//! A call with one answer: on the line to its host where that takes it, or else on a stream of its own.
+//! Unary RPCs to a peer: on the shared stream (`Line`) if it accepts the call, or else on a new stream.
 
 use std::sync::Arc;
 
@@ -7,15 +7,15 @@ use super::peers::Peers;
 use crate::model::NodeName;
 use crate::net::Connection;
 
-/// A call that came to nothing on a connection.
+/// A call that failed on one connection.
 struct Failed {
     error: StreamError,
-    /// Whoever is there now has heard nothing of it.
+    /// The peer's current incarnation did not receive the call, so a retry is safe.
     is_unheard: bool,
 }
 
-/// What `node` answers to `call`, which begins with its kind; at most `limit` bytes. Once more, on a new connection,
-/// if the one that was there led to an earlier life of the node.
+/// Sends `call`, which starts with its kind byte, and returns a response of at most `limit` bytes. Retries once on a
+/// new connection if the existing one led to an earlier incarnation of `node`.
 pub(super) async fn call(
     peers: &Arc<Peers>,
     node: &NodeName,
@@ -37,9 +37,10 @@ async fn once(peers: &Arc<Peers>, node: &NodeName, call: &[u8], limit: usize) ->
         && let Some(answer) = shared.line.call(call)
     {
         let answer = answer.await.ok().filter(|answer| (1..=limit).contains(&answer.len()));
-        return answer.ok_or_else(|| failed(&shared.connection, StreamError("no answer on the line".to_owned())));
+        return answer
+            .ok_or_else(|| failed(&shared.connection, StreamError("no response on the shared stream".to_owned())));
     }
-    // Boxed, as few calls come here and all would be as large.
+    // Boxed, so that this rare path does not enlarge every call's future.
     let alone = Box::pin(async {
         let Some(connection) = peers.to_member(node).await else {
             return Err(Failed { error: StreamError("no connection".to_owned()), is_unheard: false });

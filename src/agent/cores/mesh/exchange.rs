@@ -1,4 +1,4 @@
-//! The rounds of exchanges, as the one who asks.
+//! The initiator's side of an anti-entropy exchange (push-pull).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::stats::{MeshStats, TrafficKind};
 use crate::mesh::Input;
 use crate::model::NodeName;
 
-/// Asks, brings the answer to the actor, and sends what the actor has to add.
+/// Sends the request, passes the response to the actor, and sends the actor's final message.
 pub(super) async fn ask(
     peers: Arc<Peers>,
     stats: Arc<MeshStats>,
@@ -25,8 +25,7 @@ pub(super) async fn ask(
 ) {
     if let Err(error) = attempt(&peers, &stats, &actor, exchange, &to, addr, bytes).await {
         tracing::debug!(peer = %to, %error, "exchange failed");
-        // An actor that is gone waits for nothing. There are few exchanges at a time, so this
-        // needs no permit.
+        // Fails only if the actor has stopped. Few exchanges run at a time, so this needs no permit.
         let _ = actor.cast(Message::Input(Input::SyncFailed { exchange }, None));
     }
 }
@@ -40,7 +39,7 @@ async fn attempt(
     addr: SocketAddr,
     bytes: Vec<u8>,
 ) -> Result<(), StreamError> {
-    // A peer may be slow to answer, to admit a stream, or to read.
+    // A peer may be slow to respond, to admit a stream, or to read.
     let (connection, mut send, mut receive) = within(async {
         let connection = peers.to(to, addr).await?;
         let (mut send, receive) = connection.quinn().open_bi().await.map_err(StreamError::broken)?;
@@ -54,13 +53,13 @@ async fn attempt(
 
     let (push, more) = oneshot::channel();
     let from = connection.peer().clone();
-    // An actor that is gone drops the channel, which ends this exchange.
+    // A stopped actor drops the channel, which ends this exchange.
     let _ = actor.cast(Message::SyncReplied { exchange, from, bytes: reply, push });
     if let Ok(bytes) = more.await {
         write_message(&mut send, &bytes).await?;
         stats.sent(TrafficKind::Sync, bytes.len());
     }
-    // Nothing was reset, so there is nothing to fail.
+    // This fails only on a stream that was reset, which this one was not.
     let _ = send.finish();
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Questions on streams: one kind byte, then length-prefixed messages of a bounded size, each
-//! awaited for a bounded time.
+//! Framing of mesh requests on QUIC streams: one kind byte, then length-prefixed messages, each with a size limit and a
+//! timeout.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use crate::mesh::{Form, MAX_NAMED_SYNC, MAX_SYNC, first};
 use crate::model::{Generation, LeaseCall, LeaseCallReply, LeaseReply, NodeName};
 use crate::net::frame::{FrameError, put_frame, read_frame, write_frame};
 
-/// How long one message may take to arrive.
+/// Timeout for one message.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 
-/// What a stream is opened for; its first byte.
+/// A stream's purpose, sent as its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Hello = 1,
@@ -23,13 +23,13 @@ pub(super) enum Kind {
     Lease = 3,
     /// See [`super::questions`].
     Json = 4,
-    /// As [`Sync`](Self::Sync), in messages whose fields have names: the first release ends such a stream.
+    /// As [`Sync`](Self::Sync), with named fields. The first release closes such a stream.
     Named = 5,
     /// See [`super::line`].
     Line = 6,
 }
 
-/// The kind of stream for the messages of an exchange.
+/// The stream kind that matches an exchange message's encoding.
 pub(super) fn kind_of(message: &[u8]) -> Kind {
     match Form::of(message) {
         Form::First => Kind::Sync,
@@ -44,21 +44,21 @@ impl Kind {
     }
 }
 
-/// What a node that starts asks of its seeds, and of whoever holds its name.
+/// The request that a starting node sends to its seeds, and to any process that has its name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Hello {
-    /// Whose life the answer is about.
+    /// The node name to look up.
     pub(super) name: NodeName,
 }
 
-/// The answer to [`Hello`].
+/// The response to [`Hello`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct HelloReply {
-    /// The latest life known of that name, and where it listened.
+    /// The latest known generation of that name, and its address.
     pub(super) known: Option<(Generation, SocketAddr)>,
-    /// The clock of whoever answers, in milliseconds since the Unix epoch.
+    /// The responder's clock, in milliseconds since the Unix epoch.
     pub(super) wall_ms: u64,
-    /// For how long it has been running, in milliseconds.
+    /// The responder's uptime, in milliseconds.
     pub(super) age_ms: u64,
 }
 
@@ -72,12 +72,12 @@ impl Wire for HelloReply {
     const LIMIT: usize = 128;
 }
 
-/// Bytes of such a message at most.
+/// The size limit of an exchange message, in bytes.
 pub(super) fn most(kind: Kind) -> usize {
     if kind == Kind::Named { MAX_NAMED_SYNC } else { MAX_SYNC }
 }
 
-/// Writes a question's kind and first message in one piece.
+/// Writes a request's kind and first message in one write.
 pub(super) async fn write_question(
     stream: &mut (impl AsyncWrite + Unpin),
     kind: Kind,
@@ -86,7 +86,7 @@ pub(super) async fn write_question(
     stream.write_all(&question(kind, message)?).await.map_err(StreamError::broken)
 }
 
-/// A question's kind and first message.
+/// Encodes a request's kind and first message.
 pub(super) fn question(kind: Kind, message: &[u8]) -> Result<Vec<u8>, StreamError> {
     let mut bytes = Vec::with_capacity(message.len() + 5);
     bytes.push(kind as u8);
@@ -96,7 +96,7 @@ pub(super) fn question(kind: Kind, message: &[u8]) -> Result<Vec<u8>, StreamErro
 
 pub(super) async fn read_kind(stream: &mut (impl AsyncRead + Unpin)) -> Result<Kind, StreamError> {
     let byte = within(async { stream.read_u8().await.map_err(StreamError::broken) }).await?;
-    Kind::from_byte(byte).ok_or_else(|| StreamError(format!("a question of the unknown kind {byte}")))
+    Kind::from_byte(byte).ok_or_else(|| StreamError(format!("request of unknown kind {byte}")))
 }
 
 pub(super) async fn write_message(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), StreamError> {
@@ -107,7 +107,7 @@ pub(super) async fn read_bytes(stream: &mut (impl AsyncRead + Unpin), limit: usi
     within(async { read_frame(stream, limit).await.map_err(StreamError::broken) }).await
 }
 
-/// As [`read_bytes`]; nothing if the stream ends instead.
+/// As [`read_bytes`], but returns `None` at the end of the stream.
 pub(super) async fn read_bytes_or_end(
     stream: &mut (impl AsyncRead + Unpin),
     limit: usize,
@@ -126,8 +126,8 @@ pub(super) async fn read_message<T: Wire>(stream: &mut (impl AsyncRead + Unpin))
     codec::decode(&read_bytes(stream, T::LIMIT).await?).map_err(StreamError::broken)
 }
 
-/// A lease call as a question, and how many bytes the call has. The whole name of a request follows it where the call
-/// has what stands for it: agents of the first release read the call alone.
+/// Encodes a lease call as a request, and returns it with the call's size. A request ID that is too long for the call
+/// is shortened there and follows in full in a second frame, which agents of the first release do not read.
 pub(super) fn lease_call(call: &LeaseCall) -> Result<(Vec<u8>, usize), StreamError> {
     let message = codec::encode(&first::Call::from(call.clone())).map_err(StreamError::broken)?;
     let mut bytes = question(Kind::Lease, &message)?;
@@ -153,8 +153,8 @@ pub(super) async fn read_call(stream: &mut (impl AsyncRead + Unpin)) -> Result<(
     Ok((call, bytes.len()))
 }
 
-/// Checks that `node` may answer `call` so: what it grants is its own and what was asked for, and
-/// its numbers can be true.
+/// Validates the reply of `node`: a granted lease must be its own and of the requested size, and the quote must be
+/// plausible.
 pub(super) fn check_reply(node: &NodeName, call: &LeaseCall, reply: &LeaseCallReply) -> Result<(), StreamError> {
     let (LeaseCall::Ask(ask), LeaseCallReply::Lease(reply)) = (call, reply) else { return Ok(()) };
     let quote = match reply {
@@ -163,7 +163,7 @@ pub(super) fn check_reply(node: &NodeName, call: &LeaseCall, reply: &LeaseCallRe
         }
         LeaseReply::Granted { lease, .. } if lease.kv_bytes != ask.kv_bytes => {
             let (found, allowed) = (lease.kv_bytes, ask.kv_bytes);
-            return Err(StreamError(format!("lease.kv_bytes: found {found}, allowed {allowed}, as was asked")));
+            return Err(StreamError(format!("lease.kv_bytes: found {found}, allowed {allowed}, as requested")));
         }
         LeaseReply::Granted { quote, .. } => Some(quote),
         LeaseReply::Refused { quote, .. } => quote.as_ref(),
@@ -174,7 +174,7 @@ pub(super) fn check_reply(node: &NodeName, call: &LeaseCall, reply: &LeaseCallRe
     }
 }
 
-/// Why a question came to nothing.
+/// A failed request on a stream.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct StreamError(pub(super) String);
@@ -185,9 +185,9 @@ impl StreamError {
     }
 }
 
-/// What comes within [`PATIENCE`].
+/// Applies the [`PATIENCE`] timeout.
 pub(super) async fn within<T>(what: impl Future<Output = Result<T, StreamError>>) -> Result<T, StreamError> {
-    tokio::time::timeout(PATIENCE, what).await.unwrap_or_else(|_| Err(StreamError("it took too long".to_owned())))
+    tokio::time::timeout(PATIENCE, what).await.unwrap_or_else(|_| Err(StreamError("timeout".to_owned())))
 }
 
 #[cfg(test)]
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_of_every_message_is_fixed() {
+    fn wire_format_of_every_message_is_stable() {
         let node = |text: &str| NodeName::new(text).unwrap();
         let golden = |bytes: Result<Vec<u8>, codec::CodecError>, expected: &[&[u8]]| {
             assert_eq!(bytes.unwrap(), expected.concat());
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_answer_that_cannot_be_true_is_refused_and_says_what_was_found() {
+    fn invalid_lease_reply_is_refused_with_the_offending_value() {
         let node = NodeName::new("d0").unwrap();
         let ask = LeaseCall::Ask(LeaseAsk {
             holder: NodeName::new("p0").unwrap(),
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_name_of_a_request_follows_the_call_that_the_first_release_reads() {
+    async fn long_request_id_is_compatible_with_the_first_release() {
         let ask = |name: &str| {
             LeaseCall::Ask(LeaseAsk {
                 holder: NodeName::new("p0").unwrap(),
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_question_of_an_unknown_kind_or_an_endless_message_is_refused() {
+    async fn unknown_kind_or_oversized_message_is_refused() {
         let mut unknown: &[u8] = &[9];
         assert!(read_kind(&mut unknown).await.unwrap_err().to_string().contains("unknown kind 9"));
         let mut question = Vec::new();

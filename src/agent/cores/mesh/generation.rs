@@ -1,4 +1,4 @@
-//! The number of this life, larger than that of every earlier one.
+//! The generation: an incarnation number that increases with every restart of a node.
 
 use std::io::Write;
 use std::path::Path;
@@ -10,9 +10,9 @@ use crate::model::Generation;
 
 const FILE: &str = "generation";
 
-/// `max(persisted + 1, now, highest seen + 1)`, written down before it is used. Now is the later of
-/// this node's clock and those of the others. What others say counts only as far as they would
-/// believe it themselves: a single one that lies must not push this life out of reach.
+/// Returns `max(persisted + 1, now, highest seen + 1)`, and stores it first. `now` is the latest of this node's clock
+/// and its peers' clocks. Peers' values are capped at `MAX_AHEAD_MS` ahead, because peers would refuse a larger
+/// generation: one faulty peer must not lock this node out.
 pub(super) fn next(data_dir: Option<&Path>, now_ms: u64, seen: Seen) -> Result<Generation, MeshStartError> {
     let above = |number: Option<Generation>| number.map_or(0, |number| number.saturating_add(1));
     let told = seen.wall_ms.max(above(seen.life)).min(now_ms.saturating_add(MAX_AHEAD_MS));
@@ -22,7 +22,7 @@ pub(super) fn next(data_dir: Option<&Path>, now_ms: u64, seen: Seen) -> Result<G
     Ok(generation)
 }
 
-/// Writes the number down, whole or not at all.
+/// Stores the generation atomically.
 pub(super) fn write(data_dir: &Path, generation: Generation) -> Result<(), MeshStartError> {
     let error = |error: std::io::Error| MeshStartError::DataDir { dir: data_dir.to_owned(), detail: error.to_string() };
     std::fs::create_dir_all(data_dir).map_err(error)?;
@@ -39,7 +39,7 @@ fn read(data_dir: &Path) -> Result<Option<Generation>, MeshStartError> {
     match std::fs::read_to_string(&path) {
         Ok(text) => {
             let number = text.trim().parse();
-            number.map(Some).map_err(|_| error(format!("{} holds no number", path.display())))
+            number.map(Some).map_err(|_| error(format!("{} does not contain a number", path.display())))
         }
         Err(missing) if missing.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(other) => Err(error(other.to_string())),
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_life_is_later_than_the_clock_the_last_one_and_what_others_saw() {
+    fn generation_is_the_maximum_of_clock_stored_and_seen() {
         let dir = tempfile::tempdir().unwrap();
         let next = |now_ms, life, wall_ms| next(Some(dir.path()), now_ms, Seen { life, wall_ms }).unwrap();
         assert_eq!(next(100, None, 0), 100);
@@ -62,16 +62,16 @@ mod tests {
     }
 
     #[test]
-    fn what_others_say_counts_as_far_as_it_can_be_true() {
+    fn values_from_peers_are_capped() {
         for lie in [Seen { life: Some(u64::MAX), wall_ms: 0 }, Seen { life: None, wall_ms: u64::MAX }] {
             let dir = tempfile::tempdir().unwrap();
             assert_eq!(next(Some(dir.path()), 100, lie).unwrap(), 100 + MAX_AHEAD_MS);
         }
     }
 
-    /// Agents of the first release read it too, after a step back.
+    /// The first release reads the file after a rollback.
     #[test]
-    fn what_the_first_release_stored_is_read_and_written_in_the_same_form() {
+    fn file_format_matches_the_first_release() {
         let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/release-57d8bda/data_dir").join(FILE);
         let dir = tempfile::tempdir().unwrap();
         std::fs::copy(&stored, dir.path().join(FILE)).unwrap();
@@ -82,11 +82,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_holds_no_number_is_named() {
+    fn error_names_a_file_without_a_number() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), "x").unwrap();
         assert!(
-            next(Some(dir.path()), 1, Seen::default()).unwrap_err().to_string().contains("generation holds no number")
+            next(Some(dir.path()), 1, Seen::default())
+                .unwrap_err()
+                .to_string()
+                .contains("generation does not contain a number")
         );
     }
 }

@@ -1,15 +1,15 @@
-//! The line: one stream of a connection that all short calls share.
+//! The shared RPC stream (`Line`), which multiplexes all short calls on one connection.
 //!
-//! A stream for each call costs a packet each way, and wakes two threads at each end. On the line the calls of one
-//! moment travel together, and so do their answers, in any order.
+//! A stream per call costs a packet each way, and wakes two threads at each end. On the shared stream, concurrent calls
+//! are batched, and so are their responses, which may come in any order.
 //!
 //! ```text
-//! asker  ──▶ kind │ number, frame: what a stream of its own would carry │ …
-//! server ◀── kind │ number, frame: the answer, empty where there is none │ …
+//! client ──▶ kind │ number, frame: the request, as on its own stream │ …
+//! server ◀── kind │ number, frame: the response, empty on failure │ …
 //! ```
 //!
-//! An agent that knows no lines ends the stream without saying the kind again. Its calls, and whichever the line has no
-//! room for, go on streams of their own.
+//! An agent that does not support the shared stream closes it without echoing the kind. Calls to such an agent, and
+//! calls beyond the stream's limits, use their own streams.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,27 +22,27 @@ use tokio::sync::{mpsc, oneshot};
 use super::frames::Kind;
 use crate::net::frame::{FrameError, put_frame, read_frame};
 
-/// Calls of one line that have no answer yet.
+/// Maximum calls in flight on one stream.
 pub(super) const MAX_OPEN: usize = 256;
-/// Bytes of one call: a longer one would hold up the others.
+/// Maximum bytes of one call, to limit head-of-line blocking.
 const MAX_CALL: usize = 16 * 1024;
-/// Bytes of one answer.
+/// Maximum bytes of one response.
 const MAX_ANSWER: usize = 256 * 1024;
-/// Bytes that are read at a time, and that an idle line keeps for writing.
+/// Size of the read buffer, and of an idle stream's write buffer.
 const BUFFER: usize = 4 * 1024;
 
-/// A call or an answer, and the number that the two share.
+/// A call or response, with its correlation number.
 type Numbered = (u32, Vec<u8>);
 
-/// The asker's end.
+/// The client end of the shared stream.
 pub(super) struct Line {
     unsent: mpsc::Sender<Numbered>,
-    /// None before the other end has taken the line up, and once it has ended.
+    /// `None` before the server has accepted the stream, and after it has closed.
     open: Mutex<Option<Open>>,
 }
 
-/// A call counts until its answer has come, whether or not anybody still waits: so a host that stands still has no more
-/// than [`MAX_OPEN`] to work off.
+/// Calls in flight. A call counts until its response arrives, even if the caller gave up, so a stalled host never has a
+/// backlog of more than [`MAX_OPEN`].
 #[derive(Default)]
 struct Open {
     waiting: HashMap<u32, oneshot::Sender<Vec<u8>>, FixedState>,
@@ -50,7 +50,7 @@ struct Open {
 }
 
 impl Line {
-    /// A line on the stream that `opening` brings, and what carries its calls for as long as it is polled.
+    /// Returns a client for the stream that `opening` yields, and the future that drives it.
     pub(super) fn new<S: AsyncWrite + Unpin, R: AsyncRead + Unpin>(
         opening: impl Future<Output = io::Result<(S, R)>>,
     ) -> (Arc<Self>, impl Future<Output = Result<(), FrameError>>) {
@@ -70,8 +70,8 @@ impl Line {
         (line, carry)
     }
 
-    /// Makes a call, if the line takes it. The answer is empty where the other end has none, and never comes where the
-    /// line has ended.
+    /// Sends a call, or returns `None` if the stream cannot take it. The response is empty if the server has none, and
+    /// the receiver fails if the stream closes.
     pub(super) fn call(&self, call: &[u8]) -> Option<oneshot::Receiver<Vec<u8>>> {
         let mut open = self.lock();
         let open = open.as_mut().filter(|open| open.waiting.len() < MAX_OPEN && call.len() <= MAX_CALL)?;
@@ -87,7 +87,7 @@ impl Line {
         loop {
             let (number, answer) = read(&mut receive, MAX_ANSWER).await?;
             if let Some(asker) = self.lock().as_mut().and_then(|open| open.waiting.remove(&number)) {
-                // It may have given up.
+                // The caller may have given up.
                 let _ = asker.send(answer);
             }
         }
@@ -98,7 +98,7 @@ impl Line {
     }
 }
 
-/// However a line ends, nobody waits on it any longer.
+/// A drop guard that fails all pending calls, however the stream ends.
 struct Carried(Arc<Line>);
 
 impl Drop for Carried {
@@ -107,8 +107,8 @@ impl Drop for Carried {
     }
 }
 
-/// The server's end, after the kind: has each call answered in a task of its own, until the stream ends. While
-/// [`MAX_OPEN`] answers are not written no call is read.
+/// The server end, after the kind byte. Handles each call in its own task until the stream ends. Stops reading while
+/// [`MAX_OPEN`] responses are unwritten.
 pub(super) async fn serve<F: Future<Output = Vec<u8>> + Send + 'static>(
     mut send: impl AsyncWrite + Unpin,
     receive: impl AsyncRead + Unpin,
@@ -134,11 +134,11 @@ pub(super) async fn serve<F: Future<Output = Vec<u8>> + Send + 'static>(
     }
 }
 
-/// Writes what there is to say, all that one moment brings in one piece.
+/// Writes queued messages in batches.
 async fn pour(mut unsent: mpsc::Receiver<Numbered>, mut send: impl AsyncWrite + Unpin) -> Result<(), FrameError> {
     let mut bytes = Vec::new();
     while let Some(first) = unsent.recv().await {
-        // Whatever else this thread can do now may have more to say.
+        // Let other ready tasks add to the batch.
         tokio::task::yield_now().await;
         let more = std::iter::from_fn(|| unsent.try_recv().ok());
         for (number, message) in std::iter::once(first).chain(more).take(MAX_OPEN) {

@@ -1,4 +1,4 @@
-//! The way into the gossip actor. Its own queue has no bound, so whoever wants in needs a permit.
+//! Admission to the gossip actor. Its own queue is unbounded, so senders need a permit.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -10,12 +10,12 @@ use super::stats::{Drops, MeshStats};
 use crate::mesh::Input;
 use crate::model::{HostRecord, LoadRecord, NodeRecord, Order, PathsRecord};
 
-/// Packets that wait for the actor.
+/// Maximum queued packets.
 const MAX_PACKETS: usize = 1024;
-/// Everything else that waits for it.
+/// Maximum queued messages of other kinds.
 const MAX_OTHERS: usize = 64;
 
-/// Admits what the actor can deal with, and counts what it cannot.
+/// Limits the actor's queue, and counts dropped packets.
 #[derive(Clone)]
 pub(super) struct Mailbox {
     packets: Arc<Semaphore>,
@@ -28,22 +28,22 @@ impl Mailbox {
         Self { packets: Arc::new(Semaphore::new(MAX_PACKETS)), others: Arc::new(Semaphore::new(MAX_OTHERS)), stats }
     }
 
-    /// Hands a packet to the actor, or drops it: packets may be lost.
+    /// Queues a packet, or drops it if the queue is full; the protocol tolerates loss.
     pub(super) fn packet(&self, actor: &ActorRef<Message>, input: Input) {
         match Arc::clone(&self.packets).try_acquire_owned() {
-            // An actor that is gone needs no packets.
+            // Fails only if the actor has stopped.
             Ok(permit) => _ = actor.cast(Message::Input(input, Some(permit))),
             Err(_) => self.stats.count_drop(Drops::Mailbox),
         }
     }
 
-    /// Waits for room.
+    /// Waits for a permit.
     pub(super) async fn room(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.others).acquire_owned().await.ok()
     }
 }
 
-/// What this node says of itself: the newest only, until the actor takes it.
+/// This node's unpublished records. Only the latest of each kind is kept until the actor takes it.
 #[derive(Debug, Default)]
 pub(super) struct Latest(Mutex<Waiting>);
 
@@ -53,7 +53,7 @@ struct Waiting {
     load: Option<LoadRecord>,
     paths: Option<Vec<PathsRecord>>,
     host: Option<HostRecord>,
-    /// That as it was last: its orders and all else of it are told apart.
+    /// The latest host record, kept because its orders and its other fields are updated separately.
     said: HostRecord,
 }
 
@@ -64,7 +64,7 @@ impl Waiting {
 }
 
 impl Latest {
-    /// Leaves what is to be published for the actor; whether it must be woken for it.
+    /// Stores a record to publish. Returns whether the actor must be woken.
     pub(super) fn put(&self, input: Input) -> bool {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let was_empty = waiting.is_empty();
@@ -76,13 +76,13 @@ impl Latest {
                 waiting.said = HostRecord { orders: std::mem::take(&mut waiting.said.orders), ..record };
                 waiting.host = Some(waiting.said.clone());
             }
-            // All others come from the network, and have a way in of their own.
+            // Other inputs come from the network, through `Mailbox`.
             _ => return false,
         }
         was_empty
     }
 
-    /// The same for the orders in the host's record.
+    /// As `put`, for the orders in the host record.
     pub(super) fn put_orders(&self, orders: Vec<Order>) -> bool {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.said.orders == orders {

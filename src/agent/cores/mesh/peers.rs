@@ -1,4 +1,4 @@
-//! One connection to each other member, dialled before it is needed, usable from any runtime.
+//! The connection pool: one connection to each member, dialled eagerly and usable from any runtime.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -16,15 +16,15 @@ use super::stats::{Drops, MeshStats, TrafficKind};
 use crate::model::NodeName;
 use crate::net::{Connection, Endpoint, EndpointCounters};
 
-/// Packets that wait for one connection.
+/// Maximum packets queued for a connection that is being dialled.
 const MAX_BACKLOG: usize = 16;
-/// Members that are remembered.
+/// Maximum peers in the table.
 const MAX_PEERS: usize = crate::mesh::MAX_MEMBERS;
-/// Two nodes that dial each other at once do so within this time.
+/// Two connections opened within this time count as a simultaneous dial.
 const DUEL: Duration = Duration::from_secs(2);
-/// The connection that is not kept may finish what runs on it.
+/// How long a redundant connection stays open to finish its streams.
 const GRACE: Duration = Duration::from_secs(3);
-/// After a failed dial, the next one waits this long.
+/// Backoff after a failed dial.
 const REDIAL: Duration = Duration::from_millis(500);
 
 /// The connections of one node.
@@ -34,7 +34,7 @@ pub(super) struct Peers {
     runtime: Handle,
     stats: Arc<MeshStats>,
     table: Mutex<BTreeMap<NodeName, Peer>>,
-    /// Told of every connection, to read from it.
+    /// Passes each new connection to the task that reads from it.
     opened: tokio::sync::mpsc::Sender<Connection>,
 }
 
@@ -45,11 +45,11 @@ struct Peer {
     since: Instant,
     initiator: NodeName,
     backlog: VecDeque<Bytes>,
-    /// That of its connection, from the first call on.
+    /// The connection's shared RPC stream, opened at the first call.
     line: Option<Arc<Lined>>,
 }
 
-/// A connection and its line.
+/// A connection and its shared RPC stream.
 pub(super) struct Lined {
     pub(super) connection: Connection,
     pub(super) line: Arc<Line>,
@@ -73,14 +73,14 @@ impl Peers {
         Arc::new(Self { me, endpoint, runtime: Handle::current(), stats, table, opened })
     }
 
-    /// A member is there: remember where, and see to it that there is a connection.
+    /// Records a live member's address, and dials it if necessary.
     pub(super) fn up(self: &Arc<Self>, name: &NodeName, addr: SocketAddr) {
         let mut table = self.lock();
         if let Some(peer) = entry(&mut table, name) {
             let moved = peer.addr.replace(addr).is_some_and(|old| old != addr);
             peer.up = true;
             if moved && peer.open().is_some_and(|connection| connection.remote() != addr) {
-                // That one leads to a life that is over.
+                // That connection leads to an earlier incarnation.
                 peer.line = None;
                 peer.connection.send_replace(Dial::No { failed: None });
             }
@@ -88,7 +88,7 @@ impl Peers {
         }
     }
 
-    /// A member is gone; it is not called any more. Those that went before it are dropped, unless they are connected.
+    /// Marks a member as down, so that it gets no calls. Evicts earlier down members that have no connection.
     pub(super) fn down(&self, name: &NodeName) {
         let mut table = self.lock();
         table.retain(|_, peer| peer.up || peer.open().is_some() || matches!(*peer.connection.borrow(), Dial::Under));
@@ -98,7 +98,7 @@ impl Peers {
         }
     }
 
-    /// Sends a packet, or keeps it for a moment while a connection is made.
+    /// Sends a packet, or queues it while the peer is dialled.
     pub(super) fn send(self: &Arc<Self>, to: &NodeName, addr: SocketAddr, packet: Bytes) {
         let mut table = self.lock();
         let Some(peer) = entry(&mut table, to) else { return self.stats.count_drop(Drops::Dial) };
@@ -114,7 +114,7 @@ impl Peers {
         self.dial(to, peer);
     }
 
-    /// The connection to a member that takes part, if there is one already or one can be made.
+    /// The connection to a live member, dialled if necessary.
     pub(super) async fn to_member(self: &Arc<Self>, to: &NodeName) -> Option<Connection> {
         let opening = {
             let mut table = self.lock();
@@ -128,8 +128,8 @@ impl Peers {
         opened(opening).await
     }
 
-    /// The line to a member that takes part, where there is a connection. The runtime that asks first carries it, so
-    /// that the mesh's thread is woken once for all calls of a moment.
+    /// The shared stream to a live member that is connected. The first caller's runtime drives it, so that the mesh's
+    /// thread is woken once per batch of calls.
     pub(super) fn line(&self, to: &NodeName) -> Option<Arc<Lined>> {
         let mut table = self.lock();
         let peer = table.get_mut(to).filter(|peer| peer.up)?;
@@ -137,13 +137,15 @@ impl Peers {
             let connection = peer.open()?;
             let (quinn, to) = (connection.quinn().clone(), to.clone());
             let (line, carry) = Line::new(async move { Ok(quinn.open_bi().await?) });
-            tokio::spawn(async move { carry.await.inspect_err(|error| tracing::debug!(%to, %error, "no line")) });
+            tokio::spawn(async move {
+                carry.await.inspect_err(|error| tracing::debug!(%to, %error, "shared stream failed"))
+            });
             peer.line = Some(Arc::new(Lined { connection, line }));
         }
         peer.line.clone()
     }
 
-    /// The connection to whoever listens at an address under this name.
+    /// The connection to the named node, dialled at `addr` if necessary.
     pub(super) async fn to(self: &Arc<Self>, to: &NodeName, addr: SocketAddr) -> Result<Connection, StreamError> {
         let opening = {
             let mut table = self.lock();
@@ -158,7 +160,7 @@ impl Peers {
         opened(opening).await.ok_or_else(|| StreamError(format!("no connection to {to} at {addr}")))
     }
 
-    /// What happened to the connections that others opened.
+    /// Counters of inbound connections.
     pub(super) fn accepted(&self) -> EndpointCounters {
         self.endpoint.counters()
     }
@@ -168,11 +170,10 @@ impl Peers {
         self.lock().get(to)?.open()
     }
 
-    /// Takes a new connection; of two that were made at once, both ends keep the one that the
-    /// smaller name made, and otherwise the newer.
+    /// Adds a new connection. After a simultaneous dial, both ends keep the one that the smaller name opened. Otherwise
+    /// the newer one wins.
     pub(super) fn adopt(&self, connection: Connection, initiator: &NodeName) {
-        // The reader of connections lives as long as the mesh; a full queue means that it is far
-        // behind, and the peer will dial again.
+        // The reader lives as long as the mesh, so this fails only if it is far behind. The peer will dial again.
         if self.opened.try_send(connection.clone()).is_err() {
             self.stats.count_drop(Drops::Dial);
             self.failed(connection.peer());
@@ -211,7 +212,7 @@ impl Peers {
             match peers.endpoint.connect(addr, Some(&name)).await {
                 Ok(connection) => peers.adopt(connection, &peers.me),
                 Err(error) => {
-                    tracing::debug!(peer = %name, %addr, %error, "no connection");
+                    tracing::debug!(peer = %name, %addr, %error, "connect failed");
                     peers.failed(&name);
                 }
             }
@@ -233,13 +234,13 @@ impl Peers {
 
     fn send_on(&self, connection: &Connection, packet: Bytes) {
         let bytes = packet.len();
-        // A packet that cannot be sent is a packet lost: membership expects that.
+        // The membership protocol tolerates lost packets.
         if connection.quinn().send_datagram(packet).is_ok() {
             self.stats.sent(TrafficKind::Packet, bytes);
         }
     }
 
-    /// Waits, not for long, until the packets that were sent have left this host.
+    /// Waits up to about 100 ms for queued packets to leave this host.
     pub(super) async fn flush(&self) {
         let connections: Vec<_> = self.lock().values().filter_map(Peer::open).collect();
         for _ in 0..20 {
@@ -254,12 +255,12 @@ impl Peers {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeName, Peer>> {
-        // Nothing panics while it holds the table, and a table is whole between two changes.
+        // Nothing panics under the lock, and the table is consistent between changes.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// An empty send buffer of a mesh connection has this much room.
+/// The size of a mesh connection's datagram send buffer.
 const DATAGRAM_BUFFER: usize = 256 * 1024;
 
 impl Peer {
@@ -270,7 +271,7 @@ impl Peer {
         }
     }
 
-    /// Uses `connection` from now on; what was used before comes back.
+    /// Switches to `connection`, and returns the previous one if it is open.
     fn replace(&mut self, connection: Connection, initiator: &NodeName) -> Option<Connection> {
         let old = self.open();
         self.since = Instant::now();

@@ -1,8 +1,8 @@
-//! Questions in an encoding that can grow, for whatever agents have come to say to each other since the
-//! first release: a stream with one JSON frame as the question and as many as there are for answers.
+//! Extensible RPCs between agents, for everything that the first release's protocol lacks. A stream carries one JSON
+//! request frame and any number of response frames.
 //!
-//! An agent that does not know this kind of stream ends it, and it alone. One that knows it, and not what is
-//! asked, ends it without an answer.
+//! An agent that does not know this stream kind closes only that stream. An agent that does not know the request closes
+//! the stream without a response.
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use super::peers::Peers;
 use super::stats::{MeshStats, TrafficKind};
 use crate::model::NodeName;
 
-/// Bytes of a question: one that names a thousand hosts fits.
+/// Maximum bytes of a request: enough to name a thousand hosts.
 pub(super) const MAX_QUESTION: usize = 256 * 1024;
-/// Bytes of one answer: a decision on a thousand candidates fits.
+/// Maximum bytes of one response: enough for a decision with a thousand candidates.
 pub(super) const MAX_ANSWER: usize = 4 * 1024 * 1024;
-/// Answers that wait for a slow asker.
+/// Responses buffered for a slow client.
 const MAX_UNSENT: usize = 4;
 
-/// What comes in answer to one question.
+/// The stream of responses to one request.
 pub(crate) struct Answers {
     from: NodeName,
     receive: quinn::RecvStream,
@@ -30,7 +30,7 @@ pub(crate) struct Answers {
 }
 
 impl Answers {
-    /// Asks `node`; nothing comes back if it cannot be asked.
+    /// Sends the request to `node`. Returns `None` on failure.
     pub(super) async fn to(
         peers: &Arc<Peers>,
         stats: &Arc<MeshStats>,
@@ -44,21 +44,22 @@ impl Answers {
             send.finish().map_err(StreamError::broken)?;
             Ok(receive)
         });
-        let receive = asked.await.inspect_err(|error| tracing::debug!(%node, %error, "not asked")).ok()?;
+        let receive =
+            asked.await.inspect_err(|error| tracing::debug!(%node, %error, "failed to send a peer request")).ok()?;
         stats.sent(TrafficKind::Question, question.len());
         Some(Self { from: node.clone(), receive, stats: Arc::clone(stats) })
     }
 
-    /// The next answer; none once there are no more, or none has come for five seconds.
+    /// The next response, or `None` at the end of the stream or after a five-second timeout.
     pub(crate) async fn next(&mut self) -> Option<Vec<u8>> {
         let answer = read_bytes(&mut self.receive, MAX_ANSWER).await;
-        let answer = answer.inspect_err(|error| tracing::debug!(node = %self.from, %error, "no more answers")).ok()?;
+        let answer = answer.inspect_err(|error| tracing::debug!(node = %self.from, %error, "responses ended")).ok()?;
         self.stats.received(TrafficKind::Question, answer.len());
         Some(answer)
     }
 }
 
-/// The first that `server` answers.
+/// The first response of `server`.
 pub(super) async fn first_answer(server: &dyn LeaseServer, peer: &NodeName, question: Vec<u8>) -> Option<Vec<u8>> {
     let (answers, mut said) = mpsc::channel(1);
     tokio::select! {
@@ -68,7 +69,7 @@ pub(super) async fn first_answer(server: &dyn LeaseServer, peer: &NodeName, ques
     }
 }
 
-/// Writes what `server` answers, for as long as it does and somebody reads it.
+/// Forwards the responses of `server` until it finishes or a write fails.
 pub(super) async fn answer(
     server: &dyn LeaseServer,
     stats: &MeshStats,

@@ -1,7 +1,7 @@
-//! Two processes of one name: the younger ends.
+//! Node name conflicts: of two processes with the same name, the younger exits.
 //!
-//! A node that starts asks its seeds whether its name is taken. If none of them answers in time it
-//! starts all the same, and may hear of the other only when it has joined.
+//! A starting node asks its seeds whether its name is taken. If none responds in time it starts anyway, and may learn
+//! of the other process only after it has joined.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,15 +17,15 @@ use super::seeds::{Own, hello};
 use crate::model::NodeName;
 use crate::net::Endpoint;
 
-/// A node looks for an older one of its name for so long after its start. Later on it is the older
-/// one itself.
+/// How long after startup a node checks for an older process with its name. After that it assumes that it is the older
+/// one.
 const JOIN_PHASE: Duration = Duration::from_secs(120);
-/// Between two looks.
+/// Minimum interval between checks.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Two that started within this time of each other go by their addresses.
+/// Processes that started within this time of each other break the tie by address.
 const TOGETHER_MS: u64 = 1_000;
 
-/// Who is looking.
+/// Checks reports of another process with this node's name.
 pub(super) struct Watch {
     pub(super) me: NodeName,
     pub(super) own: Own,
@@ -36,15 +36,14 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Goes where others say that this node's name takes part, and ends the mesh if it is the
-    /// younger one.
+    /// Contacts each reported address, and stops the mesh if an older process responds there.
     pub(super) async fn run(self, mut claims: mpsc::Receiver<SocketAddr>) {
         while let Some(addr) = claims.recv().await {
             if self.started.elapsed() > JOIN_PHASE {
                 return;
             }
             if !self.own.is(addr) && self.is_older(addr).await {
-                let fault = format!("node.name: {} takes part already, at {addr}; it was there first", self.me);
+                let fault = format!("node.name: {} is already a mesh member, at {addr}, and started first", self.me);
                 tracing::error!("{fault}");
                 // Only this task sets it.
                 let _ = self.shared.fault.set(fault);
@@ -54,7 +53,7 @@ impl Watch {
         }
     }
 
-    /// Whether a process of this node's name answers there that has been running for longer.
+    /// Whether an older process with this node's name responds at `addr`.
     async fn is_older(&self, addr: SocketAddr) -> bool {
         let Ok(Ok(connection)) = timeout(PATIENCE, self.endpoint.connect(addr, Some(&self.me))).await else {
             return false;
@@ -65,7 +64,7 @@ impl Watch {
     }
 }
 
-/// Whether `mine` ends for `theirs`; of any two exactly one does.
+/// Whether `mine` must exit in favour of `theirs`. Of any two, exactly one does.
 fn yields(mine: (u64, SocketAddr), theirs: (u64, SocketAddr)) -> bool {
     if mine.0.abs_diff(theirs.0) < TOGETHER_MS { mine.1 > theirs.1 } else { mine.0 < theirs.0 }
 }
@@ -75,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_processes_the_younger_yields_and_of_two_that_started_together_one() {
+    fn younger_process_yields_and_the_address_breaks_ties() {
         let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
         for (mine, theirs) in [((100, at(1)), (5_000, at(2))), ((100, at(2)), (700, at(1)))] {
             assert!(yields(mine, theirs) && !yields(theirs, mine));

@@ -1,4 +1,4 @@
-//! Finding the others: what a starting node asks of its seeds, and how it keeps in touch with them.
+//! Seed discovery: the queries that a node sends to its seeds at startup, and the loop that keeps it connected to them.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,27 +21,27 @@ use crate::mesh::Input;
 use crate::model::{Generation, NodeName};
 use crate::net::{Connection, Endpoint, HostPort, NetError, reaches};
 
-/// A node that starts waits this long for what its seeds know of it.
+/// How long a starting node waits for its seeds to respond.
 const START_PATIENCE: Duration = Duration::from_secs(1);
-/// Whoever holds this node's name already has this long to say so.
+/// Timeout for connecting to a process that is reported to have this node's name.
 const HOLDER_PATIENCE: Duration = Duration::from_millis(400);
-/// Between two attempts at a seed that does not answer.
+/// Initial and maximum backoff for a seed that does not respond.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// The backoff stays at or below `.0` for the first `.1` without a seed. A headless Service gets its addresses only as
 /// its pods start.
 const EAGER_RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
-/// Between two looks at a seed that does.
+/// Interval between lookups of a connected seed.
 const LOOK: Duration = Duration::from_secs(10);
-/// Between two checks that its connection is still open.
+/// Interval between checks that a seed's connection is open.
 const CHECK: Duration = Duration::from_secs(1);
 /// What Debian's /etc/hosts gives the host's own name.
 const DEBIAN_HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1));
-/// Addresses of one seed that are tried.
+/// Maximum addresses tried for one seed.
 const MAX_ADDRS: usize = 8;
-/// One that does not answer keeps the next one waiting for so long.
+/// Delay before the next address is tried in parallel, as in Happy Eyeballs.
 const HEAD_START: Duration = Duration::from_millis(200);
 
-/// Where this node itself listens, so that it does not take itself for another.
+/// This node's own addresses, so that it does not mistake itself for a peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Own {
     pub(super) advertised: SocketAddr,
@@ -57,16 +57,16 @@ impl Own {
     }
 }
 
-/// What others told a node that starts. Any of it may be false.
+/// Untrusted values that the seeds reported to a starting node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Seen {
-    /// The latest life of its name.
+    /// The latest generation of its name.
     pub(super) life: Option<Generation>,
     /// The latest of their clocks, in milliseconds since the Unix epoch.
     pub(super) wall_ms: u64,
 }
 
-/// Who is starting.
+/// A node that is starting.
 pub(super) struct Starting<'a> {
     pub(super) me: &'a NodeName,
     pub(super) own: Own,
@@ -75,7 +75,7 @@ pub(super) struct Starting<'a> {
 }
 
 impl Starting<'_> {
-    /// What others know of this node's name and of the time, as far as they answer in time.
+    /// Asks the seeds for this name's latest generation and for their clocks. Seeds that time out are ignored.
     ///
     /// # Errors
     /// A process of the same name is running.
@@ -90,7 +90,7 @@ impl Starting<'_> {
         Ok(seen)
     }
 
-    /// Whether no seed is anyone else.
+    /// Whether every seed resolves only to this node.
     pub(super) async fn alone(&self) -> bool {
         for seed in self.seeds {
             let addrs = timeout(START_PATIENCE, resolve(seed, self.own)).await.unwrap_or_default();
@@ -106,7 +106,7 @@ impl Starting<'_> {
         answer.unwrap_or_else(|| Ok(Seen::default()))
     }
 
-    /// Nothing comes back if nobody else answers there.
+    /// Returns `None` if `addr` is this node or does not respond.
     async fn ask_at(&self, addr: SocketAddr) -> Option<Result<Seen, MeshStartError>> {
         if self.own.is(addr) {
             return None;
@@ -129,23 +129,23 @@ impl Starting<'_> {
     }
 }
 
-/// What following a seed needs of the world.
+/// The I/O that `follow` needs, as a trait so that tests can mock it.
 pub(super) trait Seek: Send + Sync + 'static {
-    /// Where the seed is by now; nowhere, if its name is not known.
+    /// The seed's current addresses; empty if the lookup fails.
     fn resolve<'a>(&'a self, seed: &'a HostPort) -> BoxFuture<'a, Vec<SocketAddr>>;
-    /// Connects to whoever is there. Nothing comes back if that is this node itself.
+    /// Connects to any node at `addr`. Returns `None` if it is this node.
     fn connect(&self, addr: SocketAddr) -> BoxFuture<'_, Result<Option<NodeName>, NetError>>;
     /// Whether there is a connection to a node.
     fn connected(&self, node: &NodeName) -> bool;
-    /// Tells the mesh that a seed is there; false once nobody listens any more.
+    /// Reports a reachable seed to the mesh. Returns false once the mesh has stopped.
     fn seen(&self, node: NodeName, addr: SocketAddr) -> BoxFuture<'_, bool>;
 }
 
-/// Keeps in touch with one seed for as long as anybody listens.
+/// Stays connected to one seed until the mesh stops.
 pub(super) async fn follow(seed: HostPort, world: impl Seek) {
     let mut retry = RETRY.0;
     let mut known: Option<(NodeName, SocketAddr)> = None;
-    // Said once until the seed has answered again: it is tried for ever.
+    // Retries never end, so each cause is logged once until the seed responds again.
     let mut warned = None;
     let mut last_contact = Instant::now();
     loop {
@@ -162,7 +162,7 @@ pub(super) async fn follow(seed: HostPort, world: impl Seek) {
         if !world.seen(node.clone(), addr).await {
             return;
         }
-        // A seed that was replaced may know nobody, so it has to be found soon.
+        // A replaced seed may know no peers, so a lost connection must be noticed soon.
         let next_look = Instant::now() + LOOK;
         loop {
             sleep(CHECK).await;
@@ -174,9 +174,9 @@ pub(super) async fn follow(seed: HostPort, world: impl Seek) {
     }
 }
 
-/// Whoever answers at an address of the seed below the `known` one. A name may stand for many agents, and list them in
-/// another order for each who asks: those who stayed with their first answer would form several meshes, and all who go
-/// down end at one.
+/// Finds a node at one of the seed's addresses below `known`. A name may resolve to many agents, in a different order
+/// for each client. Nodes that kept their first result could form separate meshes; moving to the lowest address makes
+/// them converge.
 async fn lower(seed: &HostPort, world: &impl Seek, known: SocketAddr) -> Option<(NodeName, SocketAddr)> {
     let mut addrs = world.resolve(seed).await;
     addrs.retain(|addr| addr.is_ipv4() == known.is_ipv4() && *addr < known);
@@ -184,12 +184,11 @@ async fn lower(seed: &HostPort, world: &impl Seek, known: SocketAddr) -> Option<
     first_of(addrs, async |addr| Some((world.connect(addr).await.ok()??, addr))).await
 }
 
-/// Looks a seed up and connects to it, whoever it is, unless it is this node itself. Warns whenever the reason why it
-/// cannot is another than that in `warned`.
+/// Resolves a seed and connects to it, unless it is this node. Logs a failure if its cause differs from `warned`.
 async fn find(seed: &HostPort, world: &impl Seek, warned: &mut Option<&'static str>) -> Option<(NodeName, SocketAddr)> {
     let addrs = world.resolve(seed).await;
     if addrs.is_empty() && warned.replace("no address") != Some("no address") {
-        tracing::warn!(%seed, "seed does not resolve to an address that mesh.bind can reach; retrying");
+        tracing::warn!(%seed, "failed to join: seed does not resolve to an address that mesh.bind can reach; retrying");
     }
     let unanswered = Mutex::new(None);
     let connect = |addr| {
@@ -197,7 +196,7 @@ async fn find(seed: &HostPort, world: &impl Seek, warned: &mut Option<&'static s
         async move {
             let failed = |error| {
                 let mut told = unanswered.lock().unwrap_or_else(PoisonError::into_inner);
-                // One that answers says more than those that do not.
+                // A certificate error is more informative than a timeout.
                 if !matches!(*told, Some(NetError::Identity { .. })) {
                     *told = Some(error);
                 }
@@ -212,17 +211,17 @@ async fn find(seed: &HostPort, world: &impl Seek, warned: &mut Option<&'static s
     } else if let Some(error) = error {
         let what = match &error {
             NetError::Identity { .. } => "seed and this node do not accept each other's certificate",
-            _ => "seed does not answer",
+            _ => "seed does not respond",
         };
         if warned.replace(what) != Some(what) {
-            tracing::warn!(%seed, %error, "{what}; retrying");
+            tracing::warn!(%seed, %error, "failed to join: {what}; retrying");
         }
     }
     found
 }
 
-/// What comes first of trying several addresses, of which some may lead nowhere: each is tried a moment after the one
-/// before it, or as soon as one has failed.
+/// Tries several addresses and returns the first success (Happy Eyeballs). Each attempt starts `HEAD_START` after the
+/// previous one, or as soon as one fails.
 async fn first_of<T, F: Future<Output = Option<T>>>(
     addrs: Vec<SocketAddr>,
     attempt: impl Fn(SocketAddr) -> F,
@@ -234,7 +233,7 @@ async fn first_of<T, F: Future<Output = Option<T>>>(
         tokio::select! {
             came = under_way.next() => match came {
                 Some(None) => {}
-                // One has answered, or none is left.
+                // An attempt succeeded, or none is left.
                 answer => return answer.flatten(),
             },
             () = sleep(HEAD_START), if !is_last => {}
@@ -243,7 +242,7 @@ async fn first_of<T, F: Future<Output = Option<T>>>(
     }
 }
 
-/// The network, the resolver of this host, and the mesh of this node.
+/// The real network, resolver and mesh.
 pub(super) struct World {
     pub(super) own: Own,
     pub(super) me: NodeName,
@@ -287,7 +286,7 @@ impl Seek for World {
 
 async fn resolve(seed: &HostPort, own: Own) -> Vec<SocketAddr> {
     let found = System.look_up(&seed.host).await.unwrap_or_else(|error| {
-        tracing::debug!(%seed, %error, "seed not found");
+        tracing::debug!(%seed, %error, "seed lookup failed");
         Vec::new()
     });
     let found = found.into_iter().map(|ip| unalias(&seed.host, ip, own.bound.ip())).collect();
@@ -302,8 +301,7 @@ fn unalias(host: &str, found: IpAddr, bound: IpAddr) -> IpAddr {
     if is_name && is_alias && !bound.is_unspecified() { bound } else { found }
 }
 
-/// Of a seed's addresses those to which there is a way from here, of both families by turns: one of them may be broken
-/// on the way.
+/// A seed's addresses that are reachable from `own`, with IPv4 and IPv6 interleaved in case one family is broken.
 fn to_try(found: Vec<IpAddr>, own: IpAddr) -> Vec<IpAddr> {
     let (mut fours, mut sixes) = (0, 0);
     let place = |ip: IpAddr| {

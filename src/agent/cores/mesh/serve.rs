@@ -1,4 +1,4 @@
-//! What peers send and ask.
+//! The mesh's server side: reads peers' packets and handles their requests.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,14 +24,14 @@ use crate::mesh::{Input, first};
 use crate::model::{LeaseCall, NodeName};
 use crate::net::{Connection, Endpoint, RecvStream, SendStream};
 
-/// Lease calls of all peers together that are being answered.
+/// Maximum lease calls in flight, over all peers.
 const MAX_CALLS: usize = 2048;
-/// Questions of all peers together that are open: each gateway has one at each host for as long as it runs.
+/// Maximum open JSON requests, over all peers. Each gateway keeps one open at each host while it runs.
 const MAX_OPEN: usize = 4096;
-/// Streams of one connection that are read at once: what a peer holds up is its own.
+/// Maximum streams read concurrently per connection, so that a slow peer blocks only itself.
 const MAX_READ: usize = 8;
 
-/// Everything that an answer may need.
+/// State shared by the request handlers.
 #[derive(Clone)]
 pub(super) struct Server {
     pub(super) me: NodeName,
@@ -42,7 +42,7 @@ pub(super) struct Server {
     pub(super) calls: Arc<Semaphore>,
     pub(super) open: Arc<Semaphore>,
     pub(super) started: Instant,
-    /// Where lines are served: what their calls are for runs there, and is then woken once for many.
+    /// The runtime that serves shared streams. Their handlers run there, so it is woken once per batch.
     runtime: Handle,
 }
 
@@ -64,11 +64,11 @@ impl Server {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Takes connections from others until the endpoint closes.
+    /// Accepts connections until the endpoint closes.
     pub(super) async fn accept(self, endpoint: Endpoint, peers: Arc<Peers>) {
         while let Some(connection) = endpoint.accept().await {
             if *connection.peer() == self.me {
-                // Another process of the same name may ask whether it is one too many, no more.
+                // A process with the same name may only send `Hello`, to resolve the conflict.
                 tokio::spawn(self.clone().questions(connection));
             } else {
                 let initiator = connection.peer().clone();
@@ -77,7 +77,7 @@ impl Server {
         }
     }
 
-    /// Reads from every connection, whoever made it.
+    /// Reads from every connection, inbound or outbound.
     pub(super) async fn read(self, mut opened: mpsc::Receiver<Connection>) {
         while let Some(connection) = opened.recv().await {
             tokio::spawn(self.clone().packets(connection.clone()));
@@ -95,21 +95,20 @@ impl Server {
 
     async fn questions(self, connection: Connection) {
         let places = Arc::new(Semaphore::new(MAX_READ));
-        // Nobody closes the semaphore. Streams that find no place wait unopened, within the
-        // connection's own limits.
+        // The semaphore is never closed. Streams without a permit wait unaccepted, within the connection's own limits.
         while let Ok(place) = Arc::clone(&places).acquire_owned().await {
             let Ok((send, receive)) = connection.quinn().accept_bi().await else { return };
             let (server, peer) = (self.clone(), connection.peer().clone());
             tokio::spawn(async move {
                 if let Err(error) = server.answer(&peer, send, receive, place).await {
-                    tracing::debug!(%peer, %error, "question not answered");
+                    tracing::debug!(%peer, %error, "failed to handle a peer request");
                 }
             });
         }
     }
 
-    /// Answers one question; its stream ends as it is dropped. It keeps its `place` among those of its connection until
-    /// it has been read to its end.
+    /// Handles one request; dropping the stream closes it. `place` is the connection's read permit, held until the
+    /// request has been read.
     async fn answer(
         self,
         peer: &NodeName,
@@ -120,7 +119,7 @@ impl Server {
         let kind = read_kind(&mut receive).await?;
         match kind {
             Kind::Hello => self.hello(&mut send, &mut receive).await,
-            _ if *peer == self.me => Err(StreamError("a peer of this node's own name".to_owned())),
+            _ if *peer == self.me => Err(StreamError("the peer has this node's name".to_owned())),
             Kind::Sync | Kind::Named => self.sync(peer, most(kind), &mut send, &mut receive).await,
             Kind::Lease => {
                 let call = read_call(&mut receive).await?;
@@ -140,7 +139,7 @@ impl Server {
                         let (server, peer) = &*asked;
                         let answer = server.answer_briefly(peer, &call).await;
                         answer
-                            .inspect_err(|error| tracing::debug!(%peer, %error, "call not answered"))
+                            .inspect_err(|error| tracing::debug!(%peer, %error, "failed to handle a peer call"))
                             .unwrap_or_default()
                     }
                 }));
@@ -149,14 +148,14 @@ impl Server {
         }
     }
 
-    /// Answers a call on a line.
+    /// Handles a call from the shared stream.
     async fn answer_briefly(&self, peer: &NodeName, mut call: &[u8]) -> Result<Vec<u8>, StreamError> {
         match read_kind(&mut call).await? {
             Kind::Lease => self.lease(peer, read_call(&mut call).await?).await,
             Kind::Json => {
                 let (question, _open) = self.question(&mut call).await?;
                 let answer = within(async { Ok(questions::first_answer(&*self.leases, peer, question).await) }).await?;
-                let answer = answer.ok_or_else(|| StreamError("it is not understood".to_owned()))?;
+                let answer = answer.ok_or_else(|| StreamError("unknown request".to_owned()))?;
                 self.stats.sent(TrafficKind::Question, answer.len());
                 Ok(answer)
             }
@@ -174,7 +173,7 @@ impl Server {
         let hello: Hello = read_message(receive).await?;
         let permit = self.mailbox.room().await;
         let (reply, answer) = oneshot::channel();
-        // An actor that is gone drops the channel.
+        // A stopped actor drops the channel.
         let _ = self.actor.cast(Message::View(View::Life(hello.name, reply), permit));
         let known = answer.await.map_err(StreamError::broken)?;
         self.write(send, &HelloReply { known, wall_ms: wall_ms(), age_ms: self.age_ms() }).await
@@ -191,7 +190,7 @@ impl Server {
         self.stats.received(TrafficKind::Sync, bytes.len());
         let permit = self.mailbox.room().await.ok_or_else(|| StreamError("closed".to_owned()))?;
         let (reply, answer) = oneshot::channel();
-        // An actor that is gone drops the channel.
+        // A stopped actor drops the channel.
         let _ = self.actor.cast(Message::SyncAsked { from: peer.clone(), bytes, reply, permit });
         let answer = answer.await.map_err(StreamError::broken)?;
         write_message(send, &answer).await?;
@@ -212,7 +211,7 @@ impl Server {
             && ask.holder != *peer
         {
             self.stats.count_refusal(crate::mesh::Refusal::WrongSource);
-            return Err(StreamError(format!("it asks in the name of {}", ask.holder)));
+            return Err(StreamError(format!("the peer requested a lease on behalf of {}", ask.holder)));
         }
         let reply = tokio::time::timeout(PATIENCE, self.leases.call(peer, call)).await.map_err(StreamError::broken)?;
         let reply = codec::encode(&first::CallReply::from(reply)).map_err(StreamError::broken)?;
@@ -220,14 +219,14 @@ impl Server {
         Ok(reply)
     }
 
-    /// A question in JSON, and its place among those that are open.
+    /// Reads a JSON request, and takes a permit from the limit on open requests.
     async fn question(
         &self,
         receive: &mut (impl AsyncRead + Unpin),
     ) -> Result<(Vec<u8>, SemaphorePermit<'_>), StreamError> {
         let question = read_bytes(receive, questions::MAX_QUESTION).await?;
         self.stats.received(TrafficKind::Question, question.len());
-        Ok((question, self.slot(&self.open, "too many questions are open")?))
+        Ok((question, self.slot(&self.open, "too many open requests")?))
     }
 
     fn slot<'a>(&self, room: &'a Semaphore, full: &str) -> Result<SemaphorePermit<'a>, StreamError> {

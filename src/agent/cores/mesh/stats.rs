@@ -1,19 +1,19 @@
-//! What the mesh counts.
+//! The mesh's counters and gauges, from which its metrics are made.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::mesh::{MemberState, Refusal};
 
-/// What goes over the network for the mesh.
+/// A kind of mesh traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrafficKind {
-    /// Packets of membership and rumours.
+    /// Membership and gossip packets.
     Packet,
-    /// Exchanges of everything.
+    /// Anti-entropy exchanges.
     Sync,
-    /// Lease calls and their answers.
+    /// Lease calls and their responses.
     Lease,
-    /// Other questions and their answers.
+    /// JSON requests and their responses.
     Question,
 }
 
@@ -33,19 +33,19 @@ impl TrafficKind {
     }
 }
 
-/// Where something was dropped because too much was waiting.
+/// A queue that drops items when it is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drops {
     /// The gossip actor's mailbox.
     Mailbox,
     /// Packets that waited for a connection.
     Dial,
-    /// Questions of others, waiting for an answer.
+    /// Peers' requests in flight.
     Questions,
 }
 
 impl Drops {
-    /// All places.
+    /// All queues.
     pub const ALL: [Self; 3] = [Self::Mailbox, Self::Dial, Self::Questions];
 
     /// The name in metrics.
@@ -94,13 +94,13 @@ impl MeshStats {
         read(&self.bytes, IN, kind)
     }
 
-    /// What was not believed, for one reason.
+    /// Inputs refused for one reason.
     #[must_use]
     pub fn refused(&self, reason: Refusal) -> u64 {
         load(self.refused.get(reason as usize))
     }
 
-    /// What was dropped, in one place.
+    /// Items dropped from one queue.
     #[must_use]
     pub fn dropped(&self, place: Drops) -> u64 {
         load(self.dropped.get(place as usize))

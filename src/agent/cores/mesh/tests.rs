@@ -1,4 +1,4 @@
-//! Peers that are members of the cluster and misbehave.
+//! Tests with authenticated peers that misbehave.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -22,7 +22,7 @@ use crate::net::{Connection, Endpoint, NodeIdentity, Traffic};
 /// Streams that a peer of the mesh may open at once.
 const STREAMS: usize = 256;
 
-/// What does not end by then never does.
+/// The timeout after which a test counts as hung.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 struct NoLeases;
@@ -65,7 +65,7 @@ async fn start(dir: &Path, node: &str) -> MeshHandle {
 }
 
 #[tokio::test]
-async fn a_peer_whose_exchanges_never_come_keeps_nobody_else_waiting() {
+async fn idle_exchange_streams_do_not_block_the_actor() {
     let dir = tempfile::tempdir().unwrap();
     let mesh = start(dir.path(), "a").await;
     let faulty = endpoint(dir.path(), "b");
@@ -76,7 +76,7 @@ async fn a_peer_whose_exchanges_never_come_keeps_nobody_else_waiting() {
         send.write_all(&[Kind::Sync as u8]).await.unwrap();
         idle.push((send, receive));
     }
-    // What was sent before it has arrived when the packet has.
+    // Once this packet has arrived, so have the streams.
     connection.quinn().send_datagram(Bytes::from_static(b"no packet")).unwrap();
     while mesh.stats().bytes_in(TrafficKind::Packet) == 0 {
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -91,7 +91,7 @@ async fn a_peer_whose_exchanges_never_come_keeps_nobody_else_waiting() {
 }
 
 #[tokio::test]
-async fn a_node_that_starts_hears_its_seeds_clock() {
+async fn starting_node_reads_the_clock_of_its_seed() {
     let dir = tempfile::tempdir().unwrap();
     let mesh = start(dir.path(), "a").await;
     let (me, endpoint, seeds) = (name("b"), endpoint(dir.path(), "b"), [mesh.addr().to_string().parse().unwrap()]);
@@ -103,7 +103,7 @@ async fn a_node_that_starts_hears_its_seeds_clock() {
 }
 
 #[tokio::test]
-async fn calls_share_one_stream_where_the_other_end_takes_it_up_and_have_their_own_where_not() {
+async fn calls_share_a_stream_only_if_the_peer_supports_it() {
     for knows_lines in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let other = endpoint(dir.path(), "b");
@@ -138,7 +138,7 @@ async fn calls_share_one_stream_where_the_other_end_takes_it_up_and_have_their_o
     }
 }
 
-/// Passes on what the gossip actor would be told.
+/// A mock gossip actor that forwards its messages.
 struct Listener;
 
 impl Actor for Listener {
@@ -166,7 +166,7 @@ impl Actor for Listener {
 }
 
 #[tokio::test]
-async fn an_exchange_with_a_peer_that_admits_no_stream_fails_in_time() {
+async fn an_exchange_with_a_peer_that_admits_no_stream_times_out() {
     let dir = tempfile::tempdir().unwrap();
     let faulty = endpoint(dir.path(), "b");
     let stats = Arc::new(MeshStats::default());

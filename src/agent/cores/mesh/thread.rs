@@ -1,5 +1,5 @@
-//! The mesh's own thread: everything of it runs on one current-thread runtime, so that neither
-//! policy nor bulk transfers delay membership.
+//! The mesh's dedicated thread. The mesh runs on its own current-thread runtime, so that neither the policy nor bulk
+//! transfers delay membership.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -23,12 +23,12 @@ use crate::agent::clock::wall_ms;
 use crate::mesh::{MeshCore, RecordSigner, Settings};
 use crate::net::{Endpoint, HostPort, NodeIdentity, Traffic};
 
-/// New connections that wait for a reader.
+/// Maximum new connections queued for the reader.
 const MAX_OPENED: usize = 256;
-/// Between two counts of the members.
+/// Interval between updates of the member gauges.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
 
-/// Who answers calls, and the runtime that started the mesh.
+/// The RPC handler, and the runtime that started the mesh.
 type Leases = (Arc<dyn LeaseServer>, Handle);
 
 pub(super) async fn start(
@@ -44,11 +44,11 @@ pub(super) async fn start(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
     let body = move || {
         runtime.block_on(run(settings, identity, events, (leases, life), started));
-        // Questions under way end unanswered.
+        // Requests in flight are abandoned.
         runtime.shutdown_background();
     };
     std::thread::Builder::new().name("seam-mesh".to_owned()).spawn(body).map_err(failed)?;
-    start.await.unwrap_or_else(|_| Err(MeshStartError::Thread("it ended at once".to_owned())))
+    start.await.unwrap_or_else(|_| Err(MeshStartError::Thread("the thread exited immediately".to_owned())))
 }
 
 async fn run(
@@ -62,7 +62,7 @@ async fn run(
     let (ended_tx, ended) = watch::channel(false);
     let mesh = match Mesh::start(&settings, &identity, events, leases, life).await {
         Ok(mesh) => mesh,
-        // Whoever asked may be gone.
+        // The caller may be gone.
         Err(error) => return drop(started.send(Err(error))),
     };
     let Mesh { addr, actor, mut stopped, peers, mailbox, latest, shared, stats, endpoint } = mesh;
@@ -85,7 +85,7 @@ async fn run(
             _ = &mut stop => {}
             _ = &mut stopped => {
                 if !left.left.load(Ordering::Relaxed) && left.fault.get().is_none() {
-                    tracing::error!("the mesh ended unasked");
+                    tracing::error!("mesh failed: the gossip actor stopped unexpectedly");
                 }
                 peers.flush().await;
             }
@@ -93,7 +93,7 @@ async fn run(
     }
     actor.stop(None);
     endpoint.close().await;
-    // Nobody may be waiting.
+    // There may be no receiver.
     let _ = ended_tx.send(true);
 }
 
@@ -153,7 +153,7 @@ impl Mesh {
         });
         let persist = move |generation| {
             if let Some(Err(error)) = data_dir.as_ref().map(|dir| generation::write(dir, generation)) {
-                tracing::error!(%error, "the new generation is not kept");
+                tracing::error!(%error, "failed to store the new generation");
             }
         };
         let (rivals, claims) = mpsc::channel(1);
@@ -208,7 +208,7 @@ fn parse_seeds(seeds: &[String]) -> Result<Vec<HostPort>, MeshStartError> {
     seeds.iter().enumerate().map(parse).collect()
 }
 
-/// Keeps the gauges of members by state.
+/// Updates the gauges of members by state.
 async fn count(actor: ActorRef<Message>, stats: Arc<MeshStats>) {
     loop {
         let (reply, counts) = oneshot::channel();

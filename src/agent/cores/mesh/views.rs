@@ -1,4 +1,4 @@
-//! What the mesh knows, as others ask for it.
+//! Read-only queries of the mesh core, for the API and the metrics.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,30 +13,30 @@ use crate::core::Now;
 use crate::mesh::{Envelope, Form, Member, MemberState, MeshCore, RecordKind, RecordView, first};
 use crate::model::{Generation, HostRecord, LoadRecord, NodeName, NodeRecord, PathsRecord};
 
-/// A question to the gossip actor.
+/// A query to the gossip actor.
 #[derive(Debug)]
 pub(super) enum View {
-    /// Those that take part, and those that died lately.
+    /// Live members, and those that went down recently.
     Members(oneshot::Sender<Vec<MemberLine>>),
-    /// Every record that holds.
+    /// Every current record.
     Records(oneshot::Sender<Vec<Value>>),
-    /// The kind of every record that holds, and its age in milliseconds.
+    /// The kind of every current record, and its age in milliseconds.
     Ages(oneshot::Sender<Vec<(&'static str, u64)>>),
-    /// How many are in each state.
+    /// The number of members in each state.
     Counts(oneshot::Sender<[u64; 3]>),
-    /// The latest life of a name, and where it listened.
+    /// The latest generation of a name, and its address.
     Life(NodeName, oneshot::Sender<Option<(Generation, SocketAddr)>>),
 }
 
 impl MeshHandle {
-    /// Whether another member has lately left cleanly, as opposed to dying. It does not wait for the gossip actor.
+    /// Whether another member recently left cleanly, as opposed to dying. Does not wait for the gossip actor.
     pub(crate) fn has_left(&self, node: &NodeName) -> bool {
         self.inner.shared.has_left(node)
     }
 }
 
 pub(super) fn answer(core: &MeshCore, now: Now, view: View) {
-    // Whoever asked may be gone.
+    // The caller may be gone.
     match view {
         View::Members(reply) => _ = reply.send(members(core, now)),
         View::Records(reply) => _ = reply.send(core.records(now).filter_map(|record| to_json(&record)).collect()),
@@ -114,7 +114,7 @@ fn to_json(record: &RecordView<'_>) -> Option<Value> {
         RecordKind::Host => serde_json::to_value(host(record.envelope)?),
     };
     let mut content = content.ok()?;
-    // The certificate is long, and nobody reads it here.
+    // The certificate is long and of no use in this view.
     if let Some(object) = content.as_object_mut() {
         object.remove("certificate");
     }

@@ -6,7 +6,7 @@ use super::*;
 use crate::agent::cores::journal::Tape;
 use crate::agent::supervisor;
 
-/// Rings once, so long after the last question as that asked for; answers with what it has seen.
+/// A timer core that rings once after the last requested delay, and responds with its ring count.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Bell {
     due: Option<Mono>,
@@ -61,7 +61,7 @@ impl Core for Bell {
     }
 }
 
-/// When it rang, and what nobody heard.
+/// The times of the rings, and the responses that no caller received.
 #[derive(Clone, Default)]
 struct Heard(Arc<Mutex<Vec<Mono>>>, Arc<Mutex<Vec<u32>>>);
 
@@ -116,7 +116,7 @@ impl Actor for Failures {
     }
 }
 
-/// Writes down what it is told.
+/// An input log in memory.
 #[derive(Clone, Default)]
 struct Written(Arc<Mutex<Vec<String>>>);
 
@@ -149,7 +149,7 @@ async fn owner(limit: usize) -> (Owner<Bell, u32>, Heard, Clock) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_fires_on_time_also_when_an_earlier_one_moves_away_or_a_later_one_moves_near() {
+async fn deadline_fires_on_time_after_moving_later_and_earlier() {
     let (owner, heard, clock) = owner(10).await;
     let asked = clock.now().mono;
     for ms in [100, 500, 200] {
@@ -164,7 +164,7 @@ async fn a_deadline_fires_on_time_also_when_an_earlier_one_moves_away_or_a_later
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_offers_hears_what_the_core_says_to_it_and_a_full_mailbox_refuses() {
+async fn hear_returns_the_outputs_and_fails_on_a_full_mailbox() {
     let (owner, _, _) = owner(1).await;
     let said = owner.hear(Input::RingIn { key: 7, ms: 1 }, <[Output]>::to_vec).await;
     assert_eq!(said, Ok(Some(vec![Output::Answer { key: 7, rung: 0 }])));
@@ -176,7 +176,7 @@ async fn who_offers_hears_what_the_core_says_to_it_and_a_full_mailbox_refuses() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_question_whose_asker_is_gone_is_not_put_and_an_answer_that_came_too_late_is_unheard() {
+async fn abandoned_request_is_skipped_and_unread_response_is_reported() {
     let (owner, heard, _) = owner(1).await;
     let mut asking = Box::pin(owner.ask_for(|key| Input::RingIn { key, ms: 1_000 }));
     assert!(futures_util::poll!(&mut asking).is_pending());
@@ -188,13 +188,13 @@ async fn a_question_whose_asker_is_gone_is_not_put_and_an_answer_that_came_too_l
     let mut asking = Box::pin(owner.ask_for(|_| Input::Break));
     assert!(futures_util::poll!(&mut asking).is_pending());
     drop(asking);
-    assert!(owner.turn().await, "it was not put");
-    assert_eq!(owner.ask_for(|key| Input::RingIn { key, ms: 1 }).await, Ok(Some(0)), "and takes no place");
+    assert!(owner.turn().await, "the request must be skipped");
+    assert_eq!(owner.ask_for(|key| Input::RingIn { key, ms: 1 }).await, Ok(Some(0)), "its slot must be free");
     assert_eq!(heard.1.lock().unwrap().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn open_questions_are_bounded_until_they_are_answered_and_what_must_be_told_is_not() {
+async fn open_requests_count_towards_the_limit_and_tell_bypasses_it() {
     let (owner, _, _) = owner(2).await;
     let silent = |owner: Owner<Bell, u32>| tokio::spawn(async move { owner.ask(|key| Input::Silent { key }).await });
     let waiting = [silent(owner.clone()), silent(owner.clone())];
@@ -202,14 +202,14 @@ async fn open_questions_are_bounded_until_they_are_answered_and_what_must_be_tol
     assert_eq!(owner.ask(|key| Input::RingIn { key, ms: 1 }).await, Err(Full { limit: 2 }));
     assert_eq!(owner.offer(Input::Tick), Err(Full { limit: 2 }));
     owner.tell(Input::Tick);
-    assert!(owner.turn().await, "whoever asks whether it lives waits for its turn");
+    assert!(owner.turn().await, "the liveness check bypasses the limit");
     for question in waiting {
         question.abort();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_turn_is_on_the_tape_before_its_outputs_are_acted_on_and_a_panic_too() {
+async fn every_step_is_recorded_including_a_panic() {
     let (supervisor, written) = (Failures::start().await, Written::default());
     let core = (Bell::default(), Some(Box::new(written.clone()) as Box<dyn Tape<Bell>>));
     let owner = Owner::spawn(supervisor.get_cell(), Clock::start(), core, Heard::default(), 10).await.unwrap();

@@ -1,5 +1,5 @@
-//! Ports for probes that nobody answers at, though the mesh reaches their host: a firewall, most likely. Where
-//! engines move the bytes such a port is for nothing but measuring, and the mesh's own connection measures as well.
+//! Probe ports that never respond although the mesh reaches their host, most likely because of a firewall. When engines
+//! move the data, such a port only serves probes, so the mesh connection's round-trip time can replace them.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,12 +10,12 @@ use tokio::time::Instant;
 use crate::agent::cores::mesh::MeshHandle;
 use crate::model::{BackendKind, NodeName, PathSpec};
 
-/// A port counts as closed for so long after a probe was lost there.
+/// How long a port counts as closed after a lost probe.
 const CLOSED_FOR: Duration = Duration::from_secs(60);
-/// Hosts that are remembered.
+/// Maximum hosts tracked.
 const MAX_HOSTS: usize = 4_096;
 
-/// Hosts without an answer, each with where that was and when last.
+/// Hosts with a closed probe port, each with the address and the time of the last loss.
 #[derive(Default)]
 pub(crate) struct ClosedPorts(Mutex<BTreeMap<NodeName, (String, Instant)>>);
 
@@ -24,8 +24,8 @@ impl ClosedPorts {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time of a round trip to the host at the end of a path, by the mesh's connection. None where that goes
-    /// another way than the path.
+    /// Records the path's port as closed, and returns the mesh connection's round-trip time to its host. Returns `None`
+    /// if that connection takes a different route than the path.
     pub(super) async fn round_trip(&self, mesh: &MeshHandle, spec: &PathSpec) -> Option<Duration> {
         if !matches!(spec.id.backend, BackendKind::Quic | BackendKind::Mock) {
             return None;
@@ -46,12 +46,12 @@ impl ClosedPorts {
         Some(round_trip)
     }
 
-    /// The host is gone. One that leaves closes its rails before the mesh.
+    /// Forgets a host that is gone. A departing host closes its rails before the mesh, which looks like a closed port.
     pub(crate) fn forget(&self, node: &NodeName) {
         self.lock().remove(node);
     }
 
-    /// Hosts whose port was closed lately, and where.
+    /// Hosts whose port was recently closed, with its address.
     pub(crate) fn lately(&self) -> Vec<(NodeName, String)> {
         let hosts = self.lock();
         let closed = hosts.iter().filter(|(_, (_, at))| at.elapsed() < CLOSED_FOR);

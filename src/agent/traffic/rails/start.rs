@@ -19,11 +19,10 @@ use crate::transport::fabric::{Fabric, FabricRail};
 use crate::transport::mock::{FaultSwitch, Faulty};
 use crate::transport::quic::QuicRail;
 
-/// Starts the configured rails. One whose backend is not to be had on this host is left out: the
-/// others do without it.
+/// Starts the configured rails, skipping any whose backend is unavailable on this host.
 ///
 /// # Errors
-/// An address cannot be had, faults make no sense, or no rail starts.
+/// An address cannot be bound, fault settings are invalid, or no rail starts.
 pub(crate) fn start(
     config: &Config,
     identity: &NodeIdentity,
@@ -46,14 +45,14 @@ pub(crate) fn start(
                 (quic.clone(), quic.endpoint(), Some(quic))
             }
             Ok(Some(fabric)) => {
-                tracing::info!(rail = %rail.name, fabric = fabric.name(), "the rail's bytes are moved by a library");
+                tracing::info!(rail = %rail.name, fabric = fabric.name(), "rail uses a transfer library");
                 let rail = FabricRail::start(rail.bind, identity, options, fabric, arena.clone(), landing);
                 let rail = rail.map_err(unbound)?;
                 let endpoint = rail.endpoint();
                 (Arc::new(rail), endpoint, None)
             }
             Err(detail) => {
-                tracing::error!(rail = %rail.name, backend = %rail.backend, %detail, "the rail is left out");
+                tracing::error!(rail = %rail.name, backend = %rail.backend, %detail, "rail failed to start; skipping it");
                 failed = Some(StartError::Backend { rail: name, detail });
                 continue;
             }
@@ -67,7 +66,7 @@ pub(crate) fn start(
     }
 }
 
-/// The library that moves a rail's bytes; none where QUIC does. Why it cannot, in words.
+/// Starts a rail's transfer library. Returns `None` for a rail that uses QUIC.
 fn fabric(config: &Config, rail: &RailConfig, arena: &Arc<Arena>) -> Result<Option<Arc<dyn Fabric>>, String> {
     match rail.backend {
         BackendKind::Quic | BackendKind::Mock => Ok(None),
@@ -96,7 +95,7 @@ fn fabric(config: &Config, rail: &RailConfig, arena: &Arc<Arena>) -> Result<Opti
             let ucx = crate::transport::ucx::Ucx::start(&options, receives, expected, arena.clone());
             ucx.map(|ucx| Some(Arc::new(ucx) as Arc<dyn Fabric>)).map_err(|error| error.to_string())
         }
-        // The configuration is refused before.
+        // Config validation has already refused this.
         #[allow(unreachable_patterns, reason = "a build with every feature has them all")]
         backend => {
             let _ = (config, arena);
@@ -105,7 +104,7 @@ fn fabric(config: &Config, rail: &RailConfig, arena: &Arc<Arena>) -> Result<Opti
     }
 }
 
-/// Puts a switch for faults in front of a backend, where the configuration allows them.
+/// Wraps a backend in a fault injector, if the configuration allows faults.
 fn with_faults(
     rail: &RailConfig,
     backend: Arc<dyn Backend>,
@@ -119,7 +118,7 @@ fn with_faults(
     Ok((Arc::new(Faulty::new(backend, switch.clone())), Some(switch)))
 }
 
-/// What peers are told of the rails that started.
+/// The records to publish for the rails that started.
 pub(crate) fn records(config: &Config, rails: &Rails, told: &Addresses) -> Vec<RailRecord> {
     let record = |rail: &RailConfig| {
         let started = rails.get(&rail.name)?;

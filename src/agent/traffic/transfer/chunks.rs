@@ -1,4 +1,4 @@
-//! A transfer whose blocks its caller gives in chunks, while the bytes are still being computed.
+//! Chunked transfers, whose caller supplies blocks while the rest is still being computed.
 
 use std::collections::BTreeMap;
 
@@ -7,25 +7,25 @@ use crate::api::{Chunk, ChunkTaken};
 use crate::model::{Extent, LeaseId};
 use crate::transport::Feed;
 
-/// Blocks of all transfers in chunks that are under way at most, some 50 bytes each: a prompt of a million
-/// tokens has five million, in pieces of 16 tokens for each of 80 layers.
+/// Maximum blocks over all chunked transfers in flight, at about 50 bytes each. A prompt of a million tokens has five
+/// million, at 16 tokens per block for each of 80 layers.
 pub(super) const MAX_BLOCKS: usize = 8_000_000;
 
-/// The chunks so far.
+/// The chunks received so far.
 pub(super) struct Chunks {
     lease: LeaseId,
-    /// How many bytes all of them must hold: what the lease is for.
+    /// The lease's size, which the chunks must add up to.
     kv_bytes: u64,
     feed: Feed,
-    /// The newest, which its caller may say again.
+    /// The latest chunk, which the caller may retry.
     newest: (Chunk, Vec<Extent>),
     bytes: u64,
-    /// Where each block ends, by where it begins.
+    /// Each block's end offset, keyed by its start.
     taken: BTreeMap<u64, u64>,
 }
 
 impl Chunks {
-    /// The transfer's first chunk is under way already.
+    /// Tracks a transfer whose first chunk is already in flight.
     pub(super) fn begun(lease: LeaseId, kv_bytes: u64, feed: Feed, first: Vec<Extent>) -> Self {
         let taken = first.iter().map(|block| (block.offset, end(block))).collect();
         let bytes = first.iter().map(|block| block.bytes).sum();
@@ -33,22 +33,22 @@ impl Chunks {
         Self { lease, kv_bytes, feed, newest, bytes, taken }
     }
 
-    /// What there is so far.
+    /// The progress so far.
     pub(super) fn so_far(&self) -> ChunkTaken {
         let (lease, index) = (self.lease.clone(), self.newest.0.index);
         ChunkTaken { lease, index, bytes: self.bytes, kv_bytes: self.kv_bytes }
     }
 
-    /// How many blocks it has so far.
+    /// The number of blocks so far.
     pub(super) fn blocks(&self) -> usize {
         self.taken.len()
     }
 
-    /// Takes the next chunk, of blocks that lie within the arena and apart; the newest may come again.
-    /// `others`: how many blocks the other transfers have.
+    /// Accepts the next chunk, or a retry of the latest. Its blocks must have passed `check_blocks`. `others` is the
+    /// number of blocks in other transfers.
     ///
     /// # Errors
-    /// It is another one, does not fit those before it or the lease, or there is no room for its blocks now.
+    /// The chunk is out of order, conflicts with earlier chunks or the lease's size, or exceeds the block limit.
     /// Nothing has changed then.
     pub(super) fn take(&mut self, chunk: Chunk, blocks: Vec<Extent>, others: usize) -> Result<(), ServiceError> {
         let bad = |field: &'static str, detail: String| Err(ServiceError::BadInput { field, detail });
@@ -80,8 +80,7 @@ impl Chunks {
             return bad("blocks", format!("found {bytes} bytes in all chunks, the lease has {}", self.kv_bytes));
         }
         if chunk.is_final && bytes < self.kv_bytes {
-            let detail =
-                format!("found {bytes} bytes in all chunks, allowed are exactly the lease's {}", self.kv_bytes);
+            let detail = format!("found {bytes} bytes in all chunks, allowed exactly the lease's {}", self.kv_bytes);
             return bad("chunk.final", detail);
         }
         self.feed.give(&blocks, chunk.is_final);
@@ -97,7 +96,7 @@ impl Chunks {
     }
 }
 
-/// Blocks lie within an arena: their ends are numbers.
+/// A block's end offset. It cannot overflow, because blocks lie within an arena.
 fn end(block: &Extent) -> u64 {
     block.offset.saturating_add(block.bytes)
 }
@@ -112,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_come_once_in_order_apart_and_hold_exactly_what_the_lease_is_for() {
+    fn chunks_must_be_ordered_disjoint_and_add_up_to_the_lease() {
         let first = extents(&[(100, 10), (50, 5)]);
         let (feed, blocks) = Blocks::coming(40, first.clone());
         let lease: LeaseId = "d.1.1".parse().unwrap();
@@ -129,11 +128,11 @@ mod tests {
         }
         let many = "blocks: found 41 bytes in all chunks, the lease has 40";
         assert_eq!(take(1, false, &[(110, 26)]).unwrap_err(), many);
-        let few = "chunk.final: found 39 bytes in all chunks, allowed are exactly the lease's 40";
+        let few = "chunk.final: found 39 bytes in all chunks, allowed exactly the lease's 40";
         assert_eq!(take(1, true, &[(110, 24)]).unwrap_err(), few);
         take(1, false, &[(110, 25)]).unwrap();
         take(1, false, &[(110, 25)]).unwrap();
-        // That it was the last may be known later than the chunk itself.
+        // An empty final chunk may follow the last data.
         take(2, true, &[]).unwrap();
         take(2, true, &[]).unwrap();
         assert_eq!(take(3, true, &[]).unwrap_err(), "chunk.index: found 3, allowed none: chunk 2 was final");
@@ -151,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn all_transfers_together_have_room_for_a_bounded_number_of_blocks() {
+    fn block_limit_applies_to_all_transfers_together() {
         let (feed, blocks) = Blocks::coming(40, extents(&[(0, 1)]));
         let mut chunks = Chunks::begun("d.1.1".parse().unwrap(), 40, feed, extents(&[(0, 1)]));
         let next = Chunk { index: 1, is_final: false };
@@ -159,7 +158,7 @@ mod tests {
         assert!(matches!(full, ServiceError::Overloaded { limit: MAX_BLOCKS, .. }), "{full}");
         assert_eq!(blocks.so_far().len(), 1);
         chunks.take(next, extents(&[(1, 1), (2, 1)]), MAX_BLOCKS - 3).unwrap();
-        // What was taken may be said again, however full it is meanwhile.
+        // A retry of an accepted chunk succeeds even at the limit.
         chunks.take(next, extents(&[(1, 1), (2, 1)]), MAX_BLOCKS).unwrap();
         assert_eq!(chunks.blocks(), 3);
     }

@@ -1,4 +1,4 @@
-//! What the rest of the agent knows of the transfer actor.
+//! The handle through which the rest of the agent uses the transfer actor.
 
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -11,15 +11,15 @@ use crate::api::{Chunk, TransferAnswer, TransferReport, TransferRequest};
 use crate::model::{Extent, Lease, LeaseId};
 use crate::transport::{Blocks, Feed};
 
-/// Transfers under way at most.
+/// Maximum transfers in flight.
 const MAX_RUNNING: usize = 256;
 
 pub(super) type Reply = oneshot::Sender<Result<TransferAnswer, ServiceError>>;
 
-/// What the actor is sent.
+/// A message to the actor.
 pub(crate) enum Message {
     Start(Move, OwnedSemaphorePermit, Reply),
-    /// The first chunk of a transfer is under way.
+    /// The first chunk of a transfer is in flight.
     Begun {
         asked: Asked,
         kv_bytes: u64,
@@ -37,15 +37,14 @@ pub(crate) enum Message {
     Ended(Asked, Box<Result<TransferReport, ServiceError>>),
 }
 
-/// One caller's wish to move bytes into a lease. Several may name the same lease: the policy says
-/// which of them may.
+/// The key of one transfer request. Several may name the same lease; the policy decides which one runs.
 pub(super) type Asked = (LeaseId, u64);
 
 /// A handle on the actor that outlives its restarts.
 #[derive(Clone)]
 pub(crate) struct Transfers {
     pub(super) actor: Arc<RwLock<Option<ActorRef<Message>>>>,
-    /// One permit a transfer, for as long as its task runs.
+    /// One permit per transfer, held while its task runs.
     room: Arc<Semaphore>,
 }
 
@@ -56,8 +55,8 @@ impl Default for Transfers {
 }
 
 impl Transfers {
-    /// Moves the bytes and reports; the transfer goes on if the caller goes away. A chunk that is not the
-    /// final one is answered once it is on its way. `silence_max`: how long the next chunk may take to come.
+    /// Runs a transfer and returns its report. The transfer continues if the caller goes away. A non-final chunk
+    /// returns as soon as it is accepted. `silence_max` is the timeout for the next chunk.
     pub(crate) async fn start(
         &self,
         request: TransferRequest,
@@ -94,7 +93,7 @@ impl Transfers {
         MAX_RUNNING - self.room.available_permits().min(MAX_RUNNING)
     }
 
-    /// Whoever waits for an answer of an actor that is gone learns it from the closed channel.
+    /// If the actor has stopped, the caller sees its response channel close.
     pub(super) fn send(&self, message: Message) {
         let actor = self.actor.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(actor) = actor.as_ref() {
@@ -103,24 +102,24 @@ impl Transfers {
     }
 }
 
-/// What a caller wants moved.
+/// A transfer request.
 pub(crate) struct Move {
     pub(super) lease: LeaseId,
     pub(super) blocks: Vec<Extent>,
-    /// If further blocks come in chunks: who takes them.
+    /// The actor that receives further chunks, if the transfer is chunked.
     pub(super) chunks: Option<Transfers>,
     pub(super) silence_max: Duration,
-    /// Which of the wishes for its lease it is.
+    /// The request's sequence number, which tells requests for one lease apart.
     pub(super) asked: u64,
 }
 
 impl Move {
-    /// Bytes of the blocks that are there.
+    /// Bytes of the blocks supplied so far.
     pub(super) fn bytes(&self) -> u64 {
         self.blocks.iter().map(|block| block.bytes).sum()
     }
 
-    /// All blocks; those that are not there yet go into `lease` as well.
+    /// The transfer's blocks. For a chunked transfer, tells the actor to accept further chunks for `lease`.
     pub(super) fn blocks(self, lease: &Lease) -> Blocks {
         let Some(actor) = self.chunks else { return self.blocks.into() };
         let (feed, blocks) = Blocks::coming(lease.kv_bytes, self.blocks.clone());

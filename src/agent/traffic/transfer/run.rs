@@ -1,4 +1,4 @@
-//! One transfer: attempt after attempt, wherever the policy says next.
+//! The retry loop of one transfer. The policy plans each attempt.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,17 +20,16 @@ use crate::model::LeaseId;
 use crate::policy::{Input, Plan, TransferProblem};
 use crate::transport::{Blocks, PathError, Write, ended};
 
-/// How often the policy is told that a transfer waits for its source: often enough that no lease ends
-/// meanwhile.
+/// Interval for telling the policy that a transfer is waiting for chunks, short enough that no lease expires meanwhile.
 const WAITS_TOLD: Duration = Duration::from_millis(500);
 
-/// Waits until the attempt on `lease` is told to stop; says whether the request is cancelled.
+/// Waits for a stop signal for the attempt on `lease`. Returns whether the request is cancelled.
 async fn stopped(stop: &mut watch::Receiver<Option<(LeaseId, bool)>>, lease: &LeaseId) -> bool {
     let told = stop.wait_for(|stop| stop.as_ref().is_some_and(|(stopped, _)| stopped == lease)).await;
     let cancelled = told.map(|stop| stop.as_ref().is_some_and(|(_, cancelled)| *cancelled)).ok();
     match cancelled {
         Some(cancelled) => cancelled,
-        // Nobody can stop it any more.
+        // The sender is gone, so no signal can come.
         None => std::future::pending().await,
     }
 }
@@ -89,7 +88,7 @@ pub(super) async fn run(
         };
         let next = match ask(links, move |key| Input::TransferFailed { key, lease, detail }).await {
             Ok(next) => next,
-            // It cannot be asked: what was tried is reported all the same.
+            // The policy is unavailable; still report the attempts so far.
             Err(error) => Err(TransferProblem::Exhausted(error.to_string())),
         };
         match next {
@@ -107,18 +106,18 @@ pub(super) async fn run(
     }
 }
 
-/// Where a transfer's blocks come from.
+/// The source of a transfer's blocks.
 struct Source {
     blocks: Blocks,
-    /// How long each may take to come.
+    /// Timeout for each chunk.
     silence_max: Duration,
-    /// Milliseconds of waiting that the policy knows of.
+    /// Milliseconds of waiting already reported to the policy.
     told_ms: AtomicU64,
 }
 
 impl Source {
-    /// Counts what is on its way on the rail, and tells the policy how long the source is waited for. Ends if
-    /// that says nothing for too long.
+    /// Counts the bytes in flight on the rail, and reports time spent waiting for chunks to the policy. Returns only if
+    /// a chunk times out.
     async fn attend(&self, links: &Links, lease: &LeaseId, rail: &Rail) {
         let Some(mut waits) = self.blocks.waits() else {
             let _on_their_way = rail.sending(self.blocks.bytes());
@@ -129,20 +128,20 @@ impl Source {
             let given = self.blocks.bytes_so_far();
             match self.blocks.waiting() {
                 Some(waiting) if waiting >= self.silence_max => return,
-                // It is waited for once all that it has given has arrived.
+                // Waiting starts only once all supplied blocks have arrived.
                 Some(_) => {
                     arrived = given;
                     on_its_way = None;
                 }
                 None => drop(on_its_way.replace(rail.sending(given - arrived))),
             }
-            // Fails only if nobody can wait any more.
+            // A timeout only means that the next report is due.
             let _ = timeout(WAITS_TOLD, waits.changed()).await;
             self.tell(links, lease);
         }
     }
 
-    /// Tells the policy what was waited for since it was last told: that is no transfer time.
+    /// Reports the waiting time since the last report, which does not count as transfer time.
     fn tell(&self, links: &Links, lease: &LeaseId) {
         let waited_ms = u64::try_from(self.blocks.waited().as_millis()).unwrap_or(u64::MAX);
         let ms = waited_ms.saturating_sub(self.told_ms.swap(waited_ms, Ordering::Relaxed));
@@ -152,7 +151,7 @@ impl Source {
     }
 }
 
-/// One attempt, and the hash of all bytes if they landed.
+/// Runs one attempt. Returns its result, and the data's hash if it was delivered.
 async fn attempt(
     links: &Links,
     plan: &Plan,
@@ -208,7 +207,7 @@ async fn attempt(
     if result.is_ok() {
         links.metrics.moved(rail.kind, Direction::Sent, bytes);
     }
-    // Short transfers begin and end within a long one. While it waited for its source they took nothing from it.
+    // Count short transfers that ran entirely within this one, except for the share while it waited for chunks.
     let meanwhile = rail.landed(if result.is_ok() { bytes } else { 0 }).wrapping_sub(landed_before);
     let beside = if result.is_ok() { (meanwhile as f64 * elapsed.div_duration_f64(start.elapsed())) as u64 } else { 0 };
     let shared_here = shared_before.max(rail.in_flight_bytes()).max(beside);
@@ -255,7 +254,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_stop_that_came_before_its_attempt_is_heard_and_one_for_another_attempt_is_not() {
+    async fn early_stop_applies_only_to_its_own_attempt() {
         let lease = |number: u64| LeaseId { node: "d0".parse().unwrap(), generation: 1, number };
         let (control, mut stop) = watch::channel(None);
         control.send_replace(Some((lease(2), true)));

@@ -14,7 +14,7 @@ fn rail() -> RailRecord {
     RailRecord { name, group, backend: BackendKind::Mock, address: "127.0.0.1:1".to_owned(), bandwidth_gbps: 100.0 }
 }
 
-/// What makes a healthy and idle decode host known.
+/// The inputs that announce a healthy, idle decode host.
 fn decode_host(name: &str) -> [policy::Input; 3] {
     let node: NodeName = name.parse().unwrap();
     let record = NodeRecord {

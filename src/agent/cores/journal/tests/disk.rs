@@ -1,20 +1,20 @@
 use super::*;
 
 #[test]
-fn a_folder_that_is_gone_stops_nothing_and_turns_are_counted_until_it_is_back() {
+fn missing_directory_drops_and_counts_steps_until_it_is_back() {
     let mut life = Life::new(|config| config.fsync = Duration::ZERO);
     life.samples(3);
     life.writer.round(Instant::now());
     let moved = life.dir.path().join("moved");
     std::fs::rename(life.folder(), &moved).unwrap();
     std::fs::write(life.folder(), "no folder").unwrap();
-    // The segment is not where it was: the next one cannot be opened.
+    // The segment has moved, and the next one cannot be opened.
     life.writer.round(Instant::now());
     life.samples(9);
     life.writer.round(Instant::now());
     assert_eq!((life.counted(LOST), life.counted(GAPS)), (10, 0));
     std::fs::remove_file(life.folder()).unwrap();
-    // It is tried again.
+    // Retry after the backoff.
     life.writer.round(Instant::now() + Duration::from_secs(60));
     assert!(life.folder().is_dir());
     life.samples(5);
@@ -25,7 +25,7 @@ fn a_folder_that_is_gone_stops_nothing_and_turns_are_counted_until_it_is_back() 
     assert_eq!(played(segments.iter().flatten()), 6);
     let Entry::Gap(gap) = &segments[0][0] else { panic!("{:?}", segments[0][0]) };
     assert_eq!((gap.part, gap.lost, gap.since.wall_ms, gap.until.wall_ms), (journal::Part::Health, 10, 5, 15));
-    // Whoever removes the folder takes its lock away too: it is held anew.
+    // The lock file moved with the directory, so the lock was taken again.
     assert!(matches!(
         Folder::hold("journal.dir", &life.folder(), &node()),
         Err(FolderError::Held { key: "journal.dir", .. })
@@ -33,15 +33,15 @@ fn a_folder_that_is_gone_stops_nothing_and_turns_are_counted_until_it_is_back() 
 }
 
 #[test]
-fn a_segment_whose_creation_failed_halfway_is_begun_again_under_its_number() {
+fn failed_segment_creation_is_retried_with_the_same_number() {
     let mut life = Life::new(|config| config.fsync = Duration::ZERO);
     let path = life.folder().join(journal::segment_name(&node(), GENERATION, 0));
-    // What an attempt left that could neither go on nor be undone.
+    // Left by an attempt that failed and could not clean up.
     std::fs::write(&path, "").unwrap();
     life.samples(3);
     life.writer.round(Instant::now());
     assert_eq!((life.entries().len(), played(&life.entries()[0]), life.counted(LOST)), (1, 4, 0));
-    // A file of something else is left alone, and once it is gone it is the next segment's place.
+    // A foreign file is left alone; once it is gone, the next segment takes its name.
     let next = life.folder().join(journal::segment_name(&node(), GENERATION, 1));
     std::fs::write(&next, "no segment").unwrap();
     std::fs::remove_file(&path).unwrap();
@@ -57,7 +57,7 @@ fn a_segment_whose_creation_failed_halfway_is_begun_again_under_its_number() {
 }
 
 #[test]
-fn a_segment_that_was_deleted_or_moved_away_is_followed_by_a_new_one_at_the_next_sync() {
+fn deleted_segment_is_replaced_at_the_next_sync() {
     let mut life = Life::new(|config| config.fsync = Duration::ZERO);
     life.samples(3);
     life.writer.round(Instant::now());
@@ -74,7 +74,7 @@ fn a_segment_that_was_deleted_or_moved_away_is_followed_by_a_new_one_at_the_next
 }
 
 #[test]
-fn a_segment_that_was_emptied_in_place_is_followed_by_a_new_one() {
+fn truncated_segment_is_replaced() {
     let mut life = Life::new(|config| config.fsync = Duration::ZERO);
     life.samples(3);
     life.writer.round(Instant::now());
@@ -89,7 +89,7 @@ fn a_segment_that_was_emptied_in_place_is_followed_by_a_new_one() {
 }
 
 #[test]
-fn a_disk_that_fills_up_keeps_what_was_written_whole_and_loses_the_rest_with_a_gap() {
+fn full_disk_keeps_written_entries_and_records_a_gap() {
     if !Path::new("/dev/full").exists() {
         eprintln!("skipped: this machine has no /dev/full");
         return;
@@ -98,7 +98,7 @@ fn a_disk_that_fills_up_keeps_what_was_written_whole_and_loses_the_rest_with_a_g
     life.samples(3);
     life.writer.round(Instant::now());
     let first = list(&life.folder()).unwrap().remove(0).path;
-    // What is written from now on meets a full disk.
+    // Further writes fail with ENOSPC.
     life.writer.replace_file(File::options().write(true).open("/dev/full").unwrap());
     life.samples(7);
     life.writer.round(Instant::now());
@@ -106,7 +106,7 @@ fn a_disk_that_fills_up_keeps_what_was_written_whole_and_loses_the_rest_with_a_g
     life.samples(1);
     life.writer.round(Instant::now());
     assert_eq!(life.counted(LOST), 10);
-    // It is tried again.
+    // Retry after the backoff.
     life.writer.round(Instant::now() + Duration::from_secs(60));
     assert_eq!(list(&life.folder()).unwrap().len(), 2);
     life.samples(2);

@@ -52,7 +52,7 @@ fn each_decision_is_one_line_in_the_form_of_the_api_without_a_journal() {
 }
 
 #[test]
-fn a_full_file_is_followed_by_the_next_and_the_oldest_go() {
+fn full_file_is_rotated_and_the_oldest_are_deleted() {
     let dir = TempDir::new().unwrap();
     let (journal, mut writer, metrics) = assembled(dir.path(), 64 << 10, 128 << 10);
     std::fs::write(dir.path().join("decisions-p0-6-000900.jsonl"), "{}\n").unwrap();
@@ -75,7 +75,7 @@ fn a_full_file_is_followed_by_the_next_and_the_oldest_go() {
 }
 
 #[test]
-fn a_folder_that_cannot_be_written_loses_lines_and_counts_them() {
+fn unwritable_directory_drops_and_counts_records() {
     let root = TempDir::new().unwrap();
     let dir = root.path().join("records");
     let (journal, mut writer, metrics) = assembled(&dir, 64 << 10, 128 << 10);
@@ -86,7 +86,7 @@ fn a_folder_that_cannot_be_written_loses_lines_and_counts_them() {
     writer.round(Instant::now());
     assert_eq!(counted(&metrics, "seam_queue_dropped_total{queue=\"records\"}"), 2);
     std::fs::remove_file(&dir).unwrap();
-    // It is tried again.
+    // Retry after the backoff.
     journal.decided(&record(3));
     writer.round(Instant::now() + Duration::from_secs(60));
     assert!(dir.is_dir());

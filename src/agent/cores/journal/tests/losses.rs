@@ -1,7 +1,7 @@
 use super::*;
 use crate::agent::cores::journal::queue::{MAX_BYTES, MAX_ENTRIES};
 
-/// Gaps and snapshots of a tape with the number of turns between them.
+/// Summarises the entries, collapsing each run of steps.
 fn shape(entries: &[Entry]) -> Vec<String> {
     let mut shape: Vec<String> = Vec::new();
     let mut turns = 0;
@@ -27,9 +27,9 @@ fn shape(entries: &[Entry]) -> Vec<String> {
 }
 
 #[test]
-fn a_full_queue_loses_turns_counts_them_and_goes_on_with_a_gap_and_a_snapshot() {
+fn full_queue_drops_steps_and_resumes_with_a_gap_and_a_snapshot() {
     let mut life = Life::new(|_| {});
-    // The writer is held: a snapshot and these turns fill the queue.
+    // The writer is not running, so a snapshot and these steps fill the queue.
     let (fit, lost) = (MAX_ENTRIES as u64 - 1, 100);
     for _ in 0..fit + lost {
         life.turn(Input::Tick);
@@ -48,7 +48,7 @@ fn a_full_queue_loses_turns_counts_them_and_goes_on_with_a_gap_and_a_snapshot() 
 }
 
 #[test]
-fn turns_that_a_dead_writer_does_not_take_are_counted_and_those_after_an_end_in_order_are_not() {
+fn steps_count_as_dropped_after_a_writer_dies_but_not_after_close() {
     let turns = |life: Life, end: fn(Journal, Writer)| {
         let Life { metrics, journal, writer, core, mut tape, dir: _dir, .. } = life;
         end(journal, writer);
@@ -67,7 +67,7 @@ fn turns_that_a_dead_writer_does_not_take_are_counted_and_those_after_an_end_in_
 }
 
 #[test]
-fn whoever_lost_turns_goes_on_only_when_half_of_the_queue_is_free() {
+fn recording_resumes_only_when_half_of_the_queue_is_free() {
     let mut life = Life::new(|_| {});
     for _ in 0..MAX_ENTRIES + 10 {
         life.turn(Input::Tick);
@@ -101,7 +101,7 @@ fn the_queue_is_bounded_by_bytes_and_an_empty_one_takes_an_entry_of_any_size() {
 }
 
 #[test]
-fn losses_at_the_end_of_a_life_are_told_before_it_is_closed() {
+fn close_writes_a_gap_for_the_last_dropped_steps() {
     let mut life = Life::new(|_| {});
     for _ in 0..MAX_ENTRIES + 4 {
         life.turn(Input::Tick);
@@ -116,7 +116,7 @@ fn losses_at_the_end_of_a_life_are_told_before_it_is_closed() {
 }
 
 #[test]
-fn a_turn_that_panics_is_told_even_when_the_queue_is_full() {
+fn panic_is_recorded_even_when_the_queue_is_full() {
     for full in [false, true] {
         let mut life = Life::new(|_| {});
         let before = if full { MAX_ENTRIES as u64 } else { 3 };
@@ -130,7 +130,7 @@ fn a_turn_that_panics_is_told_even_when_the_queue_is_full() {
             panic!("on purpose");
         }));
         assert!(panicked.is_err());
-        // One look at the queue takes as much as fits it, and this is more.
+        // One round takes at most `MAX_ENTRIES`, and more are queued.
         life.writer.round(Instant::now());
         life.writer.round(Instant::now());
         let last = format!("panicked at {before}");
@@ -139,7 +139,7 @@ fn a_turn_that_panics_is_told_even_when_the_queue_is_full() {
 }
 
 #[test]
-fn whoever_ends_the_process_brings_a_panicked_turn_to_the_disk_first() {
+fn flush_all_writes_a_panicked_step_to_disk() {
     let mut life = Life::new(|_| {});
     life.turn(Input::Tick);
     let Life { dir, journal, writer, core, mut tape, .. } = life;

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_full_segment_is_followed_by_the_next_which_begins_with_a_snapshot_and_the_tape_goes_on() {
+fn full_segment_is_rotated_and_each_segment_has_a_snapshot() {
     let mut life = Life::new(|config| config.segment_size = 64 << 10);
     for _ in 0..20 {
         life.samples(200);
@@ -24,7 +24,7 @@ fn a_full_segment_is_followed_by_the_next_which_begins_with_a_snapshot_and_the_t
 }
 
 #[test]
-fn an_old_segment_is_followed_by_the_next() {
+fn segment_is_rotated_at_max_age() {
     let mut life = Life::new(|config| config.max_age = Duration::ZERO);
     for expected in 1..4 {
         life.turn(Input::Tick);
@@ -34,7 +34,7 @@ fn an_old_segment_is_followed_by_the_next() {
 }
 
 #[test]
-fn the_oldest_segments_of_this_node_go_and_those_of_others_stay() {
+fn retention_deletes_only_this_nodes_oldest_segments() {
     let size = 64 << 10;
     let dir = TempDir::new().unwrap();
     let folder = dir.path().join("journal");
@@ -51,7 +51,7 @@ fn the_oldest_segments_of_this_node_go_and_those_of_others_stay() {
         life.writer.round(Instant::now());
         let own: Vec<_> = list(&life.folder()).unwrap().into_iter().filter(|found| found.node == node()).collect();
         let bytes: u64 = own.iter().map(|segment| segment.path.metadata().unwrap().len()).sum();
-        // A turn and a snapshot may go over the edge.
+        // One step and one snapshot may exceed the limit.
         assert!(bytes <= 4 * size + 8192, "{bytes}");
     }
     assert!(!own.exists() && other.exists());
@@ -64,7 +64,7 @@ fn the_oldest_segments_of_this_node_go_and_those_of_others_stay() {
 }
 
 #[test]
-fn a_segment_that_snapshots_fill_grows_until_its_turns_are_as_large() {
+fn segment_grows_to_twice_the_size_of_large_snapshots() {
     let mut life = Life::new(|config| config.segment_size = 64 << 10);
     for number in 0..800 {
         life.turn(Input::PathUp(PathSpec { id: format!("p0>d{number}/r0/quic").parse().unwrap(), ..spec() }));
@@ -94,7 +94,7 @@ fn segments_that_snapshots_fill_are_retained_within_the_same_limit() {
             list(&life.folder()).unwrap().iter().map(|segment| segment.path.metadata().unwrap().len()).collect();
         largest = largest.max(bytes.iter().copied().max().unwrap());
         let all: u64 = bytes.iter().sum();
-        // What is gathered at a time may go over the edge.
+        // One buffer may exceed the limit.
         assert!(all <= retain + (64 << 10), "{bytes:?}");
     }
     assert!(largest > 2 * size, "{largest}");
@@ -102,7 +102,7 @@ fn segments_that_snapshots_fill_are_retained_within_the_same_limit() {
 }
 
 #[test]
-fn what_is_younger_than_its_segment_comes_after_a_snapshot_and_only_what_waited_before() {
+fn only_steps_queued_before_rotation_precede_the_snapshot() {
     let mut life = Life::new(|config| config.segment_size = 64 << 10);
     let clock = Clock::start();
     let turn = |life: &mut Life, input: Input| {
@@ -113,7 +113,7 @@ fn what_is_younger_than_its_segment_comes_after_a_snapshot_and_only_what_waited_
     };
     turn(&mut life, Input::PathUp(spec()));
     for _ in 0..5 {
-        // All of them wait at once, and fill several segments before the core hears of the next one.
+        // All are queued at once, and fill several segments before the recorder sees a new epoch.
         (0..2_000).for_each(|number| turn(&mut life, sample(f64::from(number))));
         life.writer.round(Instant::now());
     }
@@ -132,7 +132,7 @@ fn what_is_younger_than_its_segment_comes_after_a_snapshot_and_only_what_waited_
 }
 
 #[test]
-fn a_turn_without_room_for_the_snapshot_before_it_is_lost_rather_than_written_without() {
+fn step_is_dropped_if_its_required_snapshot_does_not_fit() {
     let mut life = Life::new(|config| config.max_age = Duration::ZERO);
     for number in 0..100 {
         life.turn(Input::PathUp(PathSpec { id: format!("p0>d{number}/r0/quic").parse().unwrap(), ..spec() }));

@@ -10,10 +10,10 @@ fn prepared(dir: &Path) -> Result<Option<Prepared>, FolderError> {
     prepare(settings(dir), Arc::new(Metrics::new("mesh", 8)))
 }
 
-/// A folder with one segment of a life that was not closed.
+/// A directory with one segment of an incarnation that did not close it.
 fn left_behind() -> (TempDir, PathBuf, PathBuf) {
     let mut life = Life::new(|_| {});
-    // Written one by one: what is written together is torn together.
+    // One pack per round, so that a torn end loses only the last.
     for _ in 0..5 {
         life.samples(1);
         life.writer.round(Instant::now());
@@ -24,13 +24,13 @@ fn left_behind() -> (TempDir, PathBuf, PathBuf) {
 }
 
 #[test]
-fn nothing_is_prepared_where_nothing_is_kept() {
+fn prepare_returns_none_when_disabled() {
     let settings = Settings { journal: None, ..settings(Path::new("/nowhere")) };
     assert!(prepare(settings, Arc::new(Metrics::new("mesh", 8))).unwrap().is_none());
 }
 
 #[test]
-fn a_second_journal_in_one_folder_is_refused_by_name_until_the_first_has_ended() {
+fn locked_directory_refuses_a_second_journal_and_names_the_holder() {
     let life = Life::new(|_| {});
     let folder = life.folder();
     let error = prepared(&folder).map(drop).unwrap_err().to_string();
@@ -42,7 +42,7 @@ fn a_second_journal_in_one_folder_is_refused_by_name_until_the_first_has_ended()
 }
 
 #[test]
-fn a_journal_may_lie_in_a_folder_that_its_agent_holds_already() {
+fn journal_may_share_the_agents_data_dir() {
     let dir = TempDir::new().unwrap();
     let data_dir = Folder::hold("node.data_dir", dir.path(), &node()).unwrap();
     let metrics = Arc::new(Metrics::new("mesh", 8));
@@ -53,7 +53,7 @@ fn a_journal_may_lie_in_a_folder_that_its_agent_holds_already() {
 }
 
 #[test]
-fn the_torn_end_of_an_earlier_life_is_cut_off() {
+fn torn_end_of_the_previous_incarnation_is_truncated() {
     let (_dir, folder, path) = left_behind();
     let whole = path.metadata().unwrap().len();
     // The last bytes are missing, as after a power failure.
@@ -84,7 +84,7 @@ fn other_damage_is_left_as_it_is() {
 }
 
 #[test]
-fn a_second_life_writes_beside_the_first() {
+fn second_incarnation_keeps_the_segments_of_the_first() {
     let mut life = Life::new(|_| {});
     life.samples(2);
     let (dir, _) = life.close();
@@ -96,7 +96,7 @@ fn a_second_life_writes_beside_the_first() {
 }
 
 #[test]
-fn a_flush_brings_everything_to_the_file_and_an_end_without_words_too() {
+fn flush_and_drop_both_write_all_entries() {
     let mut life = Life::new(|_| {});
     life.samples(2);
     let Life { dir, journal, writer, mut core, mut tape, .. } = life;

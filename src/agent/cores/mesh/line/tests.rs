@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::*;
 
-/// A line, and the other end of its stream after the kind.
+/// A client, and the server end of its stream after the kind byte.
 async fn opened() -> (Arc<Line>, DuplexStream, JoinHandle<Result<(), FrameError>>) {
     let (near, mut far) = duplex(1 << 16);
     let (receive, send) = split(near);
@@ -18,12 +18,12 @@ async fn opened() -> (Arc<Line>, DuplexStream, JoinHandle<Result<(), FrameError>
     (line, far, carrying)
 }
 
-/// With paused time a sleep ends once every task has done what it can.
+/// With paused time, a sleep ends once every task is idle.
 async fn settle() {
     sleep(Duration::from_millis(1)).await;
 }
 
-/// A line whose other end says each call back, after as many seconds as its first byte says.
+/// A client whose server echoes each call, after as many seconds as its first byte says.
 async fn echoing() -> Arc<Line> {
     let (line, far, _) = opened().await;
     let (receive, send) = split(far);
@@ -36,7 +36,7 @@ async fn echoing() -> Arc<Line> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_calls_of_one_moment_go_in_one_piece_whose_bytes_are_fixed() {
+async fn concurrent_calls_are_batched_in_a_stable_wire_format() {
     let (line, mut far, _) = opened().await;
     far.write_u8(6).await.unwrap();
     settle().await;
@@ -49,7 +49,7 @@ async fn the_calls_of_one_moment_go_in_one_piece_whose_bytes_are_fixed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_answer_holds_up_no_other() {
+async fn slow_response_does_not_block_others() {
     let line = echoing().await;
     let (mut slow, quick) = (line.call(&[9]).unwrap(), line.call(&[1]).unwrap());
     assert_eq!(quick.await.unwrap(), [1]);
@@ -58,7 +58,7 @@ async fn a_slow_answer_holds_up_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_were_given_up_count_until_they_are_answered_and_long_ones_are_not_taken() {
+async fn abandoned_calls_count_until_answered_and_oversized_calls_are_refused() {
     let line = echoing().await;
     assert!(line.call(&vec![0; MAX_CALL + 1]).is_none());
     assert_eq!(line.call(&vec![0; MAX_CALL]).unwrap().await.unwrap().len(), MAX_CALL);
@@ -70,7 +70,7 @@ async fn calls_that_were_given_up_count_until_they_are_answered_and_long_ones_ar
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_agent_that_knows_no_lines_gets_no_call_on_one() {
+async fn no_call_is_sent_to_a_peer_without_shared_streams() {
     let (line, far, carrying) = opened().await;
     assert!(line.call(b"early").is_none());
     drop(far);
@@ -79,7 +79,7 @@ async fn an_agent_that_knows_no_lines_gets_no_call_on_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_waits_on_a_line_that_ends_hears_so_at_once() {
+async fn pending_calls_fail_when_the_stream_closes() {
     for is_broken in [true, false] {
         let (line, mut far, carrying) = opened().await;
         far.write_u8(6).await.unwrap();
@@ -96,7 +96,7 @@ async fn whoever_waits_on_a_line_that_ends_hears_so_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_asker_that_reads_no_answers_has_a_bounded_number_made() {
+async fn server_applies_backpressure_to_a_client_that_does_not_read() {
     let (mut near, far) = duplex(64);
     let (receive, send) = split(far);
     let made = Arc::new(AtomicUsize::new(0));

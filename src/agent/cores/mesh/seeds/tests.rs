@@ -4,13 +4,13 @@ use tokio::time::{Instant, sleep};
 
 use super::*;
 
-/// A seed's entry in the name service over time, and what was done about it.
+/// A mock of a seed's DNS records over time, which logs lookups and contacts.
 #[derive(Clone)]
 struct Zone {
     started: Instant,
-    /// From when on the name leads where.
+    /// The name's addresses, each set with its start time.
     entries: Arc<Vec<(Duration, Vec<SocketAddr>)>>,
-    /// Who listens where, and until when.
+    /// The listening nodes, each with its end time.
     listeners: Arc<Vec<(SocketAddr, &'static str, Duration)>>,
     lookups: Arc<Mutex<Vec<Duration>>>,
     seen: Arc<Mutex<Vec<(Duration, NodeName, SocketAddr)>>>,
@@ -48,7 +48,7 @@ impl Seek for Zone {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_seed_is_found_behind_addresses_that_lead_nowhere() {
+async fn seed_is_found_despite_unreachable_addresses() {
     let own: IpAddr = "::".parse().unwrap();
     let ips = |list: &[&str]| list.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<IpAddr>>();
     let found = ips(&["2001:db8::1", "2001:db8::2", "2001:db8::3", "10.0.0.1", "10.0.0.2"]);
@@ -57,7 +57,7 @@ async fn a_seed_is_found_behind_addresses_that_lead_nowhere() {
     assert_eq!(to_try(found.clone(), "10.9.9.9".parse().unwrap()), ips(&["10.0.0.1", "10.0.0.2"]));
     assert_eq!(to_try(found, "2001:db8::9".parse().unwrap()).len(), 3);
 
-    // Nothing comes back from any address of one family.
+    // One address family never responds.
     let started = Instant::now();
     let addrs = by_turns.iter().map(|ip| SocketAddr::new(*ip, 7981)).collect();
     let answers = async |addr: SocketAddr| match addr.is_ipv4() {
@@ -66,7 +66,7 @@ async fn a_seed_is_found_behind_addresses_that_lead_nowhere() {
     };
     assert_eq!(first_of(addrs, answers).await, Some("10.0.0.1:7981".parse().unwrap()));
     assert_eq!(started.elapsed(), HEAD_START);
-    // Those that fail at once keep nobody waiting.
+    // Immediate failures add no delay.
     let refused = async |_: SocketAddr| None::<()>;
     assert_eq!(first_of(vec!["10.0.0.1:1".parse().unwrap(); 3], refused).await, None);
     assert_eq!(started.elapsed(), HEAD_START);
@@ -75,7 +75,7 @@ async fn a_seed_is_found_behind_addresses_that_lead_nowhere() {
 const SECOND: Duration = Duration::from_secs(1);
 
 #[tokio::test(start_paused = true)]
-async fn a_seed_whose_name_leads_nowhere_and_then_elsewhere_is_looked_up_until_it_answers() {
+async fn seed_is_resolved_again_until_it_responds_and_after_it_moves() {
     let [first, second]: [SocketAddr; 2] = ["10.0.0.1:7981", "[2001:db8::2]:7981"].map(|text| text.parse().unwrap());
     let zone = Zone {
         started: Instant::now(),
@@ -96,14 +96,14 @@ async fn a_seed_whose_name_leads_nowhere_and_then_elsewhere_is_looked_up_until_i
     let (at, node, addr) = seen.first().unwrap();
     assert!(*at >= 60 * SECOND && *at <= 60 * SECOND + EAGER_RETRY.0, "{at:?}");
     assert_eq!((node.as_str(), *addr), ("s", first));
-    // It went away while its name still led there; then the name led elsewhere.
+    // The seed stopped before its DNS record changed.
     let (at, node, addr) = seen.iter().find(|(_, _, addr)| *addr != first).unwrap();
     assert!(*at >= 120 * SECOND && *at <= 120 * SECOND + CHECK + RETRY.1, "{at:?}");
     assert_eq!((node.as_str(), *addr), ("s2", second));
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_who_follow_a_name_of_many_agents_end_at_the_lowest_that_answers() {
+async fn nodes_converge_on_the_lowest_responding_address_of_a_seed() {
     let at = |host: u8| SocketAddr::from(([10, 0, 0, host], 7981));
     for listed in [vec![5, 4, 3, 2, 1], vec![3, 1, 5, 2, 4], (1..=5).rev().chain(6..=20).collect()] {
         let zone = Zone {
@@ -124,7 +124,7 @@ async fn all_who_follow_a_name_of_many_agents_end_at_the_lowest_that_answers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_seed_that_was_silent_and_then_shows_another_authority_is_warned_of_again() {
+async fn seed_warning_is_repeated_when_the_cause_changes() {
     let [silent, stranger]: [SocketAddr; 2] = ["10.0.0.1:7981", "10.0.0.2:7981"].map(|text| text.parse().unwrap());
     let zone = Zone {
         started: Instant::now(),
@@ -134,7 +134,7 @@ async fn a_seed_that_was_silent_and_then_shows_another_authority_is_warned_of_ag
         seen: Arc::default(),
     };
     let mut warned = None;
-    for expected in ["does not answer", "certificate"] {
+    for expected in ["does not respond", "certificate"] {
         assert_eq!(find(&"seed.example".parse().unwrap(), &zone, &mut warned).await, None);
         assert!(warned.unwrap().ends_with(expected), "{warned:?}");
     }
