@@ -1,15 +1,15 @@
-//! One host: how its cores are wired to each other, to other hosts and to the world, without doing any of it.
+//! The wiring of one host: how its cores connect to each other, to other hosts and to the network. No I/O.
 //!
 //! ```text
 //!               ┌── health ───▶ reports ──┐                      ┌── probes ◀── how a probe ended
 //!  each core    │   policy ───▶ errands ──┤   Step: tell a core, │
-//!  says ────────┤   ledger ───▶ headroom ─┼──▶ call a host, ─────┼── lease calls ◀── its answer, or silence
+//!  outputs ─────┤   ledger ───▶ headroom ─┼──▶ call a host, ─────┼── lease calls ◀── a response or a timeout
 //!               └── mesh ─────▶ directory ┘   probe, stop, …     └── transfers ◀── how an attempt ended
 //! ```
 //!
-//! A rule of the wiring stands here once. The actors of an agent and the hosts of a simulated mesh
-//! ([`sim`](crate::sim)) drive it: they own the cores, read the clock, and carry out each [`Step`]. Nothing
-//! here does I/O, starts a task or reads a clock; what chance decides comes from seeds.
+//! Each wiring rule is defined here once, and used both by an agent's actors and by the hosts of a simulated mesh
+//! ([`sim`](crate::sim)). Those callers own the cores, read the clock, and perform each [`Step`]. Nothing here does
+//! I/O, starts a task or reads a clock; all randomness is seeded.
 
 pub mod directory;
 pub mod errands;
@@ -26,7 +26,7 @@ use crate::health::Canary;
 use crate::model::{Generation, LeaseCall, LeaseCallReply, LeaseId, NodeName, PathId};
 use crate::{health, ledger, mesh, policy};
 
-/// What one core of a host is told.
+/// An input for one of a host's cores.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Told {
     /// The health core.
@@ -39,58 +39,57 @@ pub enum Told {
     Mesh(mesh::Input),
 }
 
-/// What a host has to do.
+/// An action for the host to perform.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// Tell a core: this must arrive.
+    /// Send a core an input that must not be dropped.
     Tell(Told),
-    /// Offer the policy something. Where there is no room it may be left out, since the next one says it again.
+    /// Send the policy an input that may be dropped if its mailbox is full, because the next one repeats it.
     Offer(policy::Input),
-    /// Call another host's ledger, and go on with what comes of it.
+    /// Call another host's ledger, and handle the result.
     Call(lease_calls::Call),
     /// Stop an attempt of a transfer.
     Stop {
-        /// The transfer: the lease that it was started with.
+        /// The transfer, identified by the lease that it started with.
         transfer: LeaseId,
         /// The lease that the attempt writes into.
         lease: LeaseId,
         /// Whether the request is cancelled; otherwise the attempt has failed.
         cancelled: bool,
     },
-    /// End whatever is still written into this lease of this host.
+    /// Cancel any write to this lease of this host.
     Void(LeaseId),
-    /// Send one large probe.
+    /// Send one bulk probe.
     Canary(Canary),
     /// This path was chosen for a request: it is probed before others.
     Used(PathId),
-    /// Another node's life has begun, or is over. Connections to it, or to its lives before, are no use any more.
+    /// Another node's incarnation started or ended. Connections to its ended incarnations are useless.
     Member {
-        /// Which node.
+        /// The node's name.
         node: NodeName,
-        /// Which life.
+        /// The incarnation.
         generation: Generation,
-        /// Whether it has begun.
+        /// True if it started, false if it ended.
         alive: bool,
     },
 }
 
-/// What came from outside, beside what the cores themselves were told: with their tapes it is all that the wiring
-/// of a host goes by.
+/// An external event. Together with the cores' input logs, these events determine all that the host's wiring does.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Heard {
     /// A lease call to another host has ended.
     Called {
-        /// Which host.
+        /// The host that was called.
         node: NodeName,
-        /// What it was told.
+        /// The request.
         call: LeaseCall,
-        /// Its answer; none if it could not be asked, or did not answer in time.
+        /// The response; `None` on failure or timeout.
         reply: Option<LeaseCallReply>,
     },
     /// An attempt of a transfer has ended.
     Tried(transfers::Tried),
-    /// A probe has ended, of a path and at a time that chance had chosen.
+    /// A probe has ended. Its path and time were chosen at random.
     Probed(probes::Probed),
-    /// So many things that were heard before are not on the tape: there was no room, or no file.
+    /// This many earlier events were not recorded, because the queue was full or the file was unwritable.
     Missed(u64),
 }

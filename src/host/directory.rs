@@ -1,5 +1,4 @@
-//! Who is there, and by which paths this host reaches whom: what the mesh learns, told to every core in the order
-//! in which it was learned.
+//! The live peers and the paths to them. Turns mesh events into inputs for the other cores, in the order of the events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,17 +21,17 @@ pub struct Directory {
 /// Another node.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// Its life.
+    /// The peer's incarnation.
     pub generation: Generation,
-    /// What it says of itself.
+    /// The peer's published record.
     pub record: Arc<NodeRecord>,
     /// The paths to it.
     pub paths: Vec<PathSpec>,
 }
 
 impl Directory {
-    /// Nobody is known yet. `rails` are those that paths of this node start on: none unless it sends. `grants`:
-    /// whether it has a ledger.
+    /// An empty directory. `rails` are this node's outgoing rails, empty unless it is a sender. `grants` is whether it
+    /// has a ledger.
     #[must_use]
     pub fn new(node: NodeName, rails: Vec<RailRecord>, grants: bool) -> Self {
         Self { node, rails, grants, peers: BTreeMap::new(), version: 0 }
@@ -49,13 +48,13 @@ impl Directory {
         self.peers.values().flat_map(|peer| &peer.paths)
     }
 
-    /// Counts the changes of who is there and of the paths.
+    /// A counter that increases whenever peers or paths may have changed.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// What follows from an event of the mesh.
+    /// Applies a mesh event, and appends the resulting steps to `out`.
     pub fn mesh_said(&mut self, event: MeshEvent, out: &mut Vec<Step>) {
         match event {
             MeshEvent::Node { generation, record } if record.node != self.node => {
@@ -80,7 +79,7 @@ impl Directory {
         }
         if before != Some(generation) {
             out.push(Step::Member { node: record.node.clone(), generation, alive: true });
-            // Whatever its earlier lives held or were measured at is void.
+            // Leases and measurements of its earlier incarnations are void.
             self.void(&record.node, generation.saturating_sub(1), out);
         }
         let paths = match record.has_role(Role::Decode) {
@@ -106,7 +105,7 @@ impl Directory {
         tell_policy(policy::Input::PeerGone { node, generation }, out);
     }
 
-    /// Forgets a node's lives up to `generation`: the leases that it holds here, and the paths to it.
+    /// Forgets a node's incarnations up to `generation`: the leases that it holds here, and the paths to it.
     fn void(&mut self, node: &NodeName, generation: Generation, out: &mut Vec<Step>) {
         if self.grants {
             out.push(Step::Tell(Told::Ledger(ledger::Input::HolderDown { node: node.clone(), generation })));
@@ -154,7 +153,7 @@ mod tests {
         })
     }
 
-    /// What follows from an event, in a word each.
+    /// Applies an event, and summarises each step.
     fn said(directory: &mut Directory, event: MeshEvent) -> Vec<String> {
         let mut out = Vec::new();
         directory.mesh_said(event, &mut out);
@@ -171,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_life_voids_the_one_before_and_a_late_word_of_an_old_life_changes_nothing() {
+    fn new_incarnation_voids_the_previous_and_stale_events_are_ignored() {
         let mut directory = Directory::new("p0".parse().unwrap(), vec![rail("10.0.0.1:7000")], true);
         let alive = |generation, address| MeshEvent::Node { generation, record: decode_host(vec![rail(address)]) };
         let gone = |generation| MeshEvent::Gone { node: "d0".parse().unwrap(), generation };

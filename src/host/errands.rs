@@ -1,4 +1,4 @@
-//! What the policy wants done: lease calls, the end of an attempt, and that the path it chose is watched.
+//! Turns the policy's outputs into steps: lease calls, stopping an attempt, and prioritising probes of a chosen path.
 
 use super::Step;
 use super::lease_calls::Call;
@@ -6,7 +6,7 @@ use crate::model::LeaseCall;
 use crate::policy::record::DecisionRecord;
 use crate::policy::{Input, Output};
 
-/// What follows from an output of the policy. Answers go to whoever asked, by their keys.
+/// Appends the steps for one policy output. Responses produce none: the caller delivers them by key.
 pub fn policy_said(output: Output, out: &mut Vec<Step>) {
     match output {
         Output::Decided(record) => {
@@ -20,14 +20,14 @@ pub fn policy_said(output: Output, out: &mut Vec<Step>) {
         Output::GiveBack(lease) => {
             out.push(Step::Call(Call::about(lease.node.clone(), LeaseCall::Release(lease))));
         }
-        // What has landed stays its engine's, and what has not ends by its time to live.
+        // Delivered data stays with its engine; an unused lease expires by its TTL.
         Output::GiveUp(lease) => out.push(Step::Call(Call::about(lease.node.clone(), LeaseCall::GiveUp(lease)))),
         Output::Stop { transfer, lease, cancelled } => out.push(Step::Stop { transfer, lease, cancelled }),
         Output::Answer { .. } | Output::Plan { .. } | Output::Done { .. } | Output::OverrideEnded(_) => {}
     }
 }
 
-/// What the policy hears of a decision whose caller had gone before it came.
+/// The policy input for a decision whose caller went away before the response.
 #[must_use]
 pub fn unheard(record: &DecisionRecord) -> Option<Input> {
     record.lease.as_ref().map(|lease| Input::Unheard { lease: lease.id.clone() })

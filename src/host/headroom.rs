@@ -1,29 +1,29 @@
-//! What a decode host says of itself once its ledger has: to its own policy and to the mesh.
+//! Publishes a decode host's load and state, as its ledger reports them, to its own policy and to the mesh.
 
 use super::{Step, Told};
 use crate::ledger::{Ledger, Output, Stage};
 use crate::model::{Generation, HostRecord, NodeName};
 use crate::{mesh, policy};
 
-/// What one life of a host says of itself beyond its record as a node.
+/// The publisher of one incarnation's load and host records.
 #[derive(Clone, Debug)]
 pub struct Headroom {
     node: NodeName,
     generation: Generation,
     word: HostRecord,
-    /// Others know the word.
+    /// The host record has been published at least once.
     introduced: bool,
 }
 
 impl Headroom {
-    /// `word` is what the host says at its start.
+    /// `word` is the initial host record.
     #[must_use]
     pub fn new(node: NodeName, generation: Generation, word: HostRecord) -> Self {
         Self { node, generation, word, introduced: false }
     }
 
-    /// What follows from an output of the ledger, which is as it was left by the turn. Answers go to whoever
-    /// asked, by their keys.
+    /// Appends the steps for one ledger output. `ledger` is in its state after the step. Responses produce no steps:
+    /// the caller delivers them by key.
     pub fn ledger_said(&mut self, ledger: &Ledger, output: Output, out: &mut Vec<Step>) {
         match output {
             Output::Load(record) => {
@@ -47,7 +47,7 @@ impl Headroom {
         }
     }
 
-    /// What this host says of itself from now on.
+    /// Publishes the host record, the first time and whenever it changes.
     fn say(&mut self, word: HostRecord, out: &mut Vec<Step>) {
         let changed = word != self.word;
         self.word = word;

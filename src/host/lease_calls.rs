@@ -1,71 +1,71 @@
-//! Calls to the ledgers of other hosts: how long each waits, how often it is tried, and what follows.
+//! Timeouts and retry rules for calls to other hosts' ledgers.
 
 use crate::model::{LeaseAsk, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, NodeName};
 use crate::policy;
 
-/// The policy goes on without an answer at its own deadline; this long after it a grant is still heard, in
-/// milliseconds, so that it can be given up instead of holding a session for its whole life.
+/// How long after the policy's own timeout a grant is still accepted, in milliseconds. A late grant is then given up,
+/// instead of occupying a session for its whole TTL.
 const LATE_GRANT_MS: u64 = 5_000;
-/// A host is told so often in a row what the holder of a lease wants with it.
+/// Immediate attempts for a call about an existing lease.
 const TRIES: u32 = 3;
-/// How long each of these tries may take, in milliseconds.
+/// Timeout of each attempt, in milliseconds.
 const TRY_TIMEOUT_MS: u64 = 500;
-/// One that did not answer is told that a lease is handed back again after a pause, each twice as long as the one
-/// before, for so long: if the bytes have landed without the holder's knowledge the lease has no time to live.
+/// A release that still has no response is retried with exponential backoff for `AGAIN_FOR_MS`. If the data was
+/// delivered without the holder's knowledge, the lease has no TTL and would otherwise leak.
 const FIRST_PAUSE_MS: u64 = 1_000;
 const LONGEST_PAUSE_MS: u64 = 30_000;
 const AGAIN_FOR_MS: u64 = 600_000;
 
-/// One call, until it is answered or given up.
+/// One call and its retry state.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// Whose ledger.
+    /// The host to call.
     pub node: NodeName,
-    /// What it is told.
+    /// The request.
     pub call: LeaseCall,
-    /// How long to wait for an answer, in milliseconds.
+    /// The response timeout, in milliseconds.
     pub timeout_ms: u64,
-    /// Tries without an answer.
+    /// Attempts without a response.
     tries: u32,
-    /// All pauses so far, in milliseconds.
+    /// Total backoff so far, in milliseconds.
     paused_ms: u64,
 }
 
-/// What follows from an answer, or from none in time.
+/// The action after a response or a timeout.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Next {
-    /// The call is made again, at once.
+    /// Retry immediately.
     Again,
-    /// The call is made again after so many milliseconds.
+    /// Retry after this many milliseconds.
     Later(u64),
-    /// The host has heard.
+    /// The host responded; the call is done.
     Heard,
-    /// The policy is told what the host said.
+    /// Pass the response to the policy.
     Answer {
-        /// The ask's number.
+        /// The lease request's number.
         ask: u64,
-        /// What it said.
+        /// The response.
         reply: LeaseReply,
     },
-    /// The host never heard.
+    /// No attempt had a response, and no retries are left.
     GivenUp,
 }
 
 impl Call {
-    /// Asks for a lease; the policy itself waits for `timeout_ms` milliseconds.
+    /// A lease request. `timeout_ms` is the policy's own timeout.
     #[must_use]
     pub fn ask(node: NodeName, ask: LeaseAsk, timeout_ms: u64) -> Self {
         let timeout_ms = timeout_ms.saturating_add(LATE_GRANT_MS);
         Self { node, call: LeaseCall::Ask(ask), timeout_ms, tries: 0, paused_ms: 0 }
     }
 
-    /// Tells `node` what the holder of one of its leases wants with it.
+    /// A call to `node` that renews, releases or gives up one of its leases.
     #[must_use]
     pub fn about(node: NodeName, call: LeaseCall) -> Self {
         Self { node, call, timeout_ms: TRY_TIMEOUT_MS, tries: 0, paused_ms: 0 }
     }
 
-    /// The lease that it is about; none where one is asked for.
+    /// The call's lease; `None` for a lease request.
     #[must_use]
     pub fn lease(&self) -> Option<&LeaseId> {
         match &self.call {
@@ -74,7 +74,7 @@ impl Call {
         }
     }
 
-    /// The host answered; `None`: it could not be asked, or did not answer in time.
+    /// Handles an attempt's response, which is `None` on failure or timeout.
     pub fn answered(&mut self, reply: Option<LeaseCallReply>) -> Next {
         if let LeaseCall::Ask(ask) = &self.call {
             let reply = match reply {
@@ -103,7 +103,7 @@ impl Call {
 }
 
 impl Next {
-    /// What the policy hears of it.
+    /// The resulting input for the policy, if any.
     #[must_use]
     pub fn told(self) -> Option<policy::Input> {
         match self {
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hand_back_is_tried_again_after_longer_pauses_for_ten_minutes() {
+    fn release_is_retried_with_backoff_for_ten_minutes() {
         let mut call = Call::about(lease().node, LeaseCall::Release(lease()));
         assert_eq!([call.answered(None), call.answered(None)], [Next::Again, Next::Again]);
         let mut pauses = Vec::new();
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_by_itself_is_said_three_times_in_a_row_and_no_more() {
+    fn renew_and_give_up_get_three_attempts() {
         for said in [LeaseCall::GiveUp(lease()), LeaseCall::Renew { lease: lease(), ttl_ms: 5 }] {
             let mut call = Call::about(lease().node, said);
             assert_eq!([(); 3].map(|()| call.answered(None)), [Next::Again, Next::Again, Next::GivenUp]);

@@ -1,8 +1,8 @@
-//! Which probe is sent when, and what its end says of the path. Chance comes from a seed.
+//! The probe scheduler, which also turns probe results into health samples. All randomness is seeded.
 //!
-//! With more paths than the budget covers at their interval, a stable set of them is probed: those in
-//! use first, then those that a hash picks, which differ from host to host. A small share of the
-//! budget goes to the others in turn. So the cost of a host stays flat as the mesh grows.
+//! If the budget cannot cover all paths at their interval, a stable active set is probed: first the paths in use, then
+//! those that a per-host hash picks. A small share of the budget rotates over the others. A host's probing cost thus
+//! stays flat as the mesh grows.
 
 mod budget;
 mod confirm;
@@ -31,31 +31,30 @@ use confirm::{BulkFilter, Expected, LatencyFilter, Limits, wire_ms};
 pub use hints::Hints;
 pub(crate) use verdict::Verdict;
 
-/// The share of the budget that the active set takes, and the one that the others get in turn; what
-/// is left is for paths that are being proven and for bulk.
+/// The budget shares of the active set and of the rotation. The rest is for unproven paths and bulk probes.
 const ACTIVE_SHARE: f64 = 0.85;
 const EXPLORE_SHARE: f64 = 0.05;
-/// How long it is the turn of the same others, in milliseconds: long enough to prove them.
+/// Length of one rotation term, in milliseconds: long enough to prove a path.
 const EXPLORE_TERM_MS: u64 = 30_000;
-/// The active set is drawn up anew at most this often, in milliseconds.
+/// Minimum interval between recomputations of the active set, in milliseconds.
 const REVIEW_MS: u64 = 1_000;
 
-/// How often, how much, and what it may cost.
+/// Probe intervals, sizes and budgets.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rates {
-    /// Between two probes of a path, in milliseconds, a fifth more or less; at least 1.
+    /// Interval between a path's probes, in milliseconds, with ±20% jitter; at least 1.
     pub interval_ms: u64,
     /// Bytes of a small probe.
     pub payload_bytes: u32,
-    /// Small probes a second, all paths together, at least 1.
+    /// Small probes per second over all paths; at least 1.
     pub budget_per_s: u32,
     /// Samples that prove a path; 0 if it needs none.
     pub min_samples: u32,
-    /// Bytes of a bulk probe, less on a slow rail; 0 for none on a schedule.
+    /// Bytes of a bulk probe, reduced on a slow rail; 0 disables scheduled bulk probes.
     pub bulk_bytes: u32,
-    /// Between two bulk probes of a path, in milliseconds, a fifth more or less.
+    /// Interval between a path's bulk probes, in milliseconds, with ±20% jitter.
     pub bulk_interval_ms: u64,
-    /// Bytes of bulk probes a second, all paths together.
+    /// Bulk probe bytes per second over all paths.
     pub bulk_budget_bytes: u64,
     /// Seeds every random choice: hosts with other seeds probe other paths.
     pub seed: u64,
@@ -68,42 +67,42 @@ pub struct Probe {
     pub path: PathSpec,
     /// [`SampleKind::Probe`] or [`SampleKind::Bulk`].
     pub kind: SampleKind,
-    /// How many bytes.
+    /// The payload size in bytes.
     pub bytes: u32,
-    /// How long it may take, in milliseconds.
+    /// The timeout, in milliseconds.
     pub deadline_ms: u64,
-    /// Whether a small probe of the path had been answered before.
+    /// Whether a small probe on this path has had a response before.
     pub warm: bool,
-    /// How long it should take; none if its result counts without confirmation.
+    /// The expected duration; `None` if the result counts without confirmation.
     pub(crate) expected: Option<Expected>,
     number: u64,
 }
 
-/// What came of a probe.
+/// A probe's result.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Probed {
     /// The path.
     pub path: PathId,
     /// [`SampleKind::Probe`] or [`SampleKind::Bulk`].
     pub kind: SampleKind,
-    /// No small probe of the path had been answered before.
+    /// No small probe on this path has had a response before.
     pub first: bool,
-    /// How it went.
+    /// The measurement.
     pub measured: Measured,
 }
 
 impl Probed {
-    /// What it says of the path; nothing where this host is at fault.
+    /// The health sample, or `None` if this host was at fault or this was the path's first response.
     #[must_use]
     pub fn sample(&self) -> Option<Sample> {
         let outcome = self.measured.of_probe()?;
-        // The first answer pays for the first connection and for cold caches at both ends.
+        // The first response includes the handshake and cold caches at both ends.
         let cold = self.first && outcome == SampleOutcome::Ok;
         (!cold).then(|| self.measured.sample(self.path.clone(), self.kind, outcome, self.measured.shared_here))
     }
 }
 
-/// Every path of this host, and what the budgets have left.
+/// The probe schedule of all of this host's paths, and the remaining budgets.
 #[derive(Debug)]
 pub struct Prober {
     rates: Rates,
@@ -115,7 +114,7 @@ pub struct Prober {
     term: u64,
     term_began: Mono,
     sent: u64,
-    /// Canaries that wait for a probe under way, one of a path at most.
+    /// Canaries that wait for a bulk probe in flight; at most one per path.
     canaries: Vec<Canary>,
     /// None if slow probes are not confirmed.
     limits: Option<Limits>,
@@ -131,10 +130,10 @@ struct Tracked {
     in_use: bool,
     due: Mono,
     bulk_due: Mono,
-    /// The numbers of the probes that it waits for.
+    /// The numbers of the probes in flight.
     small: Option<u64>,
     bulk: Option<u64>,
-    /// Answers and losses since the path became active, the losses before the first answer not counted.
+    /// Responses and losses since the path became active, excluding losses before the first response.
     answers: u32,
     /// When its last bulk probe was sent.
     bulk_sent: Mono,
@@ -143,7 +142,7 @@ struct Tracked {
 }
 
 impl Prober {
-    /// It follows no path yet.
+    /// A prober without paths.
     #[must_use]
     pub fn new(rates: Rates, now: Mono) -> Self {
         let [probes, bytes] = rates.budgets(now);
@@ -163,7 +162,7 @@ impl Prober {
         }
     }
 
-    /// Goes on with other rates; what would be due too late under them is due within them.
+    /// Changes the rates. Probes that would be due later than one new interval are rescheduled within it.
     pub fn configure(&mut self, rates: Rates, now: Mono) {
         [self.probes, self.bytes] = rates.budgets(now);
         for path in self.paths.values_mut() {
@@ -174,7 +173,7 @@ impl Prober {
         self.reviewed = None;
     }
 
-    /// Follows these paths and no others; what is known of those that stay stays.
+    /// Replaces the set of paths. Unchanged paths keep their state.
     pub fn follow<'a>(&mut self, paths: impl Iterator<Item = &'a PathSpec>, now: Mono) {
         let mut before = std::mem::take(&mut self.paths);
         for spec in paths {
@@ -198,7 +197,7 @@ impl Prober {
         self.reviewed = None;
     }
 
-    /// Reads what others have noted. Short, since they wait for the board meanwhile.
+    /// Takes in the hints. It is quick, because the caller holds their lock.
     pub fn read(&mut self, now: Mono, hints: &mut Hints) {
         for canary in hints.canaries.drain(..) {
             self.canaries.retain(|waiting| waiting.path != canary.path);
@@ -212,8 +211,8 @@ impl Prober {
         }
     }
 
-    /// The probes that are due, those in use and the longest overdue first, and the rail of the first that
-    /// the budget does not cover: it and those after it stay due.
+    /// Returns the probes that are due, with paths in use first and then the most overdue. Also returns the rail of the
+    /// first probe that the budget does not cover; it and those after it stay due.
     pub fn due(&mut self, now: Mono) -> (Vec<Probe>, Option<RailName>) {
         self.review(now);
         self.probes.refill(now);
@@ -222,12 +221,12 @@ impl Prober {
         let Self { canaries, paths, bytes, sent, .. } = self;
         canaries.retain(|canary| {
             let Some(path) = paths.get_mut(&canary.path) else { return false };
-            // It waits for the bulk probe that is under way: each would make the other late.
+            // A canary waits for the bulk probe in flight, because each would slow the other.
             let size = u32::try_from(canary.bytes).unwrap_or(u32::MAX);
             let Some(probe) = path.send(SampleKind::Bulk, size, canary.deadline_ms, sent, None, now) else {
                 return true;
             };
-            // Rare and decisive: it is sent even on credit.
+            // Canaries are rare and decisive, so they may overdraw the budget.
             bytes.take(f64::from(size));
             found.push(probe);
             false
@@ -260,7 +259,7 @@ impl Prober {
         (found, skipped)
     }
 
-    /// Until the next path is due and the budget covers a probe, in milliseconds, at least 1.
+    /// Milliseconds until the next path is due and the budget covers a probe; at least 1.
     #[must_use]
     pub fn rest_ms(&self, now: Mono) -> f64 {
         let active = self.paths.values().filter(|path| path.active);
@@ -271,7 +270,7 @@ impl Prober {
         next.unwrap_or(most).clamp(least, most)
     }
 
-    /// A probe is over; nothing comes of one whose path leads elsewhere since.
+    /// Records a probe's end. Returns `None` if its path has since changed or gone.
     pub fn ended(&mut self, probe: &Probe, measured: Measured) -> Option<Probed> {
         let path = self.paths.get_mut(&probe.path.id)?;
         let small = probe.kind == SampleKind::Probe;
@@ -284,8 +283,8 @@ impl Prober {
         Some(Probed { path: probe.path.id.clone(), kind: probe.kind, first, measured })
     }
 
-    /// A probe is over that nobody answered, and a round trip to its host was measured in another way. The path
-    /// itself stays as unproven as it is.
+    /// Ends a probe that had no response, substituting a round-trip time measured another way. This does not help to
+    /// prove the path.
     pub fn measured_otherwise(&mut self, probe: &Probe, round_trip_ms: f64, at: Mono) -> Option<Probed> {
         self.paths.get_mut(&probe.path.id)?.small.take_if(|number| *number == probe.number)?;
         let (ended, elapsed_ms, late_ms) = (Ended::Landed, round_trip_ms, 0.0);
@@ -293,7 +292,7 @@ impl Prober {
         Some(Probed { path: probe.path.id.clone(), kind: SampleKind::Probe, first: false, measured })
     }
 
-    /// Draws up the active set, if it is time to.
+    /// Recomputes the active set when due.
     fn review(&mut self, now: Mono) {
         if self.reviewed.is_some_and(|at| now.ms_since(at) < REVIEW_MS) {
             return;
@@ -307,7 +306,7 @@ impl Prober {
         for (path, tracked) in &mut self.paths {
             let active = chosen.contains(path);
             if active && !tracked.active {
-                // It is proven anew, at a random point of its interval.
+                // The path must be proven again, starting at a random point of its interval.
                 tracked.answers = 0;
                 tracked.due = within(now, self.rates.interval_ms, &mut self.rng);
                 tracked.bulk_due = within(now, self.rates.bulk_interval_ms, &mut self.rng);
@@ -334,7 +333,7 @@ impl Prober {
 }
 
 impl Tracked {
-    /// A probe, unless the last of its kind still waits: one deadline, one sample.
+    /// Makes a probe, unless one of that kind is still in flight: one timeout gives one sample.
     fn send(
         &mut self,
         kind: SampleKind,
@@ -372,7 +371,7 @@ impl Rates {
     }
 
     fn proves(&self, path: &Tracked) -> bool {
-        // The first answer is no sample.
+        // The first response is not a sample.
         path.answers > self.min_samples
     }
 
@@ -388,18 +387,18 @@ impl Rates {
         self.interval_ms.saturating_mul(u64::from(DEADLINE_INTERVALS)).clamp(MIN_DEADLINE_MS, MAX_DEADLINE_MS)
     }
 
-    /// No more than makes it evidence, so that a slow rail is not kept busy.
+    /// The bulk probe size for a path: just enough to measure it, so that a slow rail is not kept busy.
     fn bulk_bytes_on(&self, spec: &PathSpec) -> u32 {
         self.bulk_bytes.min((BULK_WIRE_MS * spec.bandwidth_gbps * 1e6 / 8.0) as u32)
     }
 }
 
-/// Some time within the next interval.
+/// A random time within the next interval.
 fn within(now: Mono, interval_ms: u64, rng: &mut ChaCha8Rng) -> Mono {
     later(now, interval_ms as f64 * rng.random::<f64>())
 }
 
-/// An interval from now, a fifth more or less, so that hosts do not march in step.
+/// One interval from now, with jitter so that hosts do not synchronise.
 fn around(now: Mono, interval_ms: u64, rng: &mut ChaCha8Rng) -> Mono {
     later(now, interval_ms as f64 * (1.0 + JITTER * (2.0 * rng.random::<f64>() - 1.0)))
 }

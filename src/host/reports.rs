@@ -1,4 +1,4 @@
-//! What the health core says of paths: each report goes to the policy, and what is not healthy to the mesh.
+//! Routes the health core's outputs: every path report goes to the policy, and unhealthy paths also go to the mesh.
 
 use super::{Step, Told};
 use crate::core::{Mono, Now};
@@ -7,30 +7,30 @@ use crate::mesh::{self, chunk_paths};
 use crate::model::{ObservedPath, PathState};
 use crate::policy;
 
-/// The mesh is told at most once in this many milliseconds.
+/// Minimum interval between publications to the mesh, in milliseconds.
 const TELL_INTERVAL_MS: u64 = 200;
 
-/// When the mesh was told of paths, and whether it must be again.
+/// The rate limiter for publishing path states to the mesh.
 #[derive(Clone, Debug, Default)]
 pub struct Reports {
     told: Option<Mono>,
-    /// A path has changed its state since, or is gone.
+    /// A path has changed state or gone since the last publication.
     untold: bool,
 }
 
 impl Reports {
-    /// What follows from an output of the health core, which is as it was left by the turn.
+    /// Appends the steps for one output of the health core. `core` is in its state after the step.
     pub fn health_said(&mut self, core: &HealthCore, now: Now, output: Output, out: &mut Vec<Step>) {
         match output {
             Output::Report(report) => {
                 self.tell_mesh(core, now, out);
                 out.push(Step::Offer(policy::Input::Report(report)));
             }
-            // The report that follows tells the mesh.
+            // The report that follows triggers the publication.
             Output::Transition { .. } => self.untold = true,
             Output::Gone(_) => {
                 self.untold = true;
-                // No report follows where it was the only path.
+                // If it was the only path, no report follows, so publish at once.
                 if core.paths().next().is_none() {
                     self.told = None;
                 }
@@ -41,7 +41,7 @@ impl Reports {
         }
     }
 
-    /// Tells the mesh all that is not healthy, once something has changed and some time has passed.
+    /// Publishes all unhealthy paths, if something has changed and the interval has passed.
     fn tell_mesh(&mut self, core: &HealthCore, now: Now, out: &mut Vec<Step>) {
         if !self.untold || self.told.is_some_and(|told| now.mono < told.plus_ms(TELL_INTERVAL_MS)) {
             return;
@@ -62,7 +62,7 @@ mod tests {
     use crate::model::{PathHealth, PathId};
 
     #[test]
-    fn the_mesh_hears_of_changes_five_times_a_second_at_most_and_at_once_when_the_last_path_is_gone() {
+    fn publishing_is_rate_limited_except_when_the_last_path_goes() {
         let path: PathId = "p0>d0/r0/quic".parse().unwrap();
         let report = PathReport { path: path.clone(), version: 1, age_ms: 0, health: PathHealth::UNKNOWN };
         let (from, to) = (PathState::Healthy, PathState::DegradedUsable);

@@ -1,22 +1,22 @@
-//! When this host itself stood still, and for how long it worked off what had waited: whatever it measures then says
-//! nothing about a path.
+//! This host's own stalls, each with the time needed to catch up afterwards. A measurement taken during them says
+//! nothing about the path.
 
 use std::collections::VecDeque;
 
 use crate::core::Mono;
 use crate::health::stall::CATCH_UP_MS;
 
-/// Stalls remembered at most; the oldest go first.
+/// Maximum stalls kept; the oldest are evicted.
 const MAX_STALLS: usize = 256;
-/// Nothing worth a word waits after a shorter one, in milliseconds: a busy host has many of them every second.
+/// A shorter stall leaves no significant backlog, in milliseconds. A busy host has many of them every second.
 const PAUSE_MS: f64 = 100.0;
 
-/// From when until when this host was late, oldest first; none meets the next.
+/// The periods in which this host was late, oldest first and disjoint.
 #[derive(Clone, Debug, Default)]
 pub struct Stalls(VecDeque<(Mono, Mono)>);
 
 impl Stalls {
-    /// This host stood still from then until then. What waited takes it as long again, and a second at most.
+    /// Records a stall. One of at least 100 ms is extended by a catch-up time as long as itself, up to a second.
     pub fn add(&mut self, from: Mono, until: Mono) {
         let stood_ms = ms(from, until);
         let behind_ms = if stood_ms < PAUSE_MS { 0.0 } else { stood_ms.min(CATCH_UP_MS) };
@@ -31,8 +31,8 @@ impl Stalls {
         self.0.push_back((from, until));
     }
 
-    /// How long it was late between `start` and `now`, in milliseconds. `still`: since when it has stood still, if it
-    /// does so yet.
+    /// Milliseconds between `start` and `now` in which this host was late. `still` is the start of a stall that is in
+    /// progress.
     #[must_use]
     pub fn late_ms(&self, start: Mono, now: Mono, still: Option<Mono>) -> f64 {
         let past = self.0.iter().rev().take_while(|(_, until)| *until > start);
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_is_over_once_what_waited_is_worked_off_and_no_time_counts_twice() {
+    fn long_stall_includes_catch_up_time_and_overlaps_count_once() {
         let mut stalls = Stalls::default();
         stalls.add(at(1_000), at(1_300));
         let late = |stalls: &Stalls, start, now| stalls.late_ms(at(start), at(now), None);
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_moment_nothing_waits() {
+    fn short_stall_has_no_catch_up_time() {
         let mut stalls = Stalls::default();
         for number in 0..2 * MAX_STALLS as u64 {
             stalls.add(at(number * 100), at(number * 100 + 8));

@@ -1,5 +1,4 @@
-//! A transfer is made of attempts, each wherever the policy says next. What follows once one has ended, and what it
-//! says of its path.
+//! The result of one transfer attempt: whether the transfer is retried, and which sample the health core gets.
 
 use std::sync::Arc;
 
@@ -10,32 +9,32 @@ use crate::health::{Sample, SampleKind, SampleOutcome};
 use crate::model::{LeaseId, PathId, PathSpec};
 use crate::policy::Input;
 
-/// A shorter deadline says nothing about a path, however few bytes it was for, in milliseconds.
+/// The part of a fair timeout that does not depend on size, in milliseconds. A shorter one says nothing about a path.
 const MIN_FAIR_DEADLINE_MS: f64 = 100.0;
 
-/// How an operation on a path ended: an attempt of a transfer, or a probe.
+/// The outcome of a transfer attempt or a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ended {
     /// All bytes arrived, and were acknowledged.
     Landed,
-    /// Its deadline passed.
+    /// The operation timed out.
     TimedOut,
     /// The far end is gone, or the connection broke.
     PeerGone,
-    /// Other bytes arrived than were sent.
+    /// The received data differs from what was sent.
     Corrupt,
-    /// The far end gave its reasons.
+    /// The far end refused the operation.
     Refused,
     /// This host is at fault.
     Local,
     /// Its request was cancelled.
     Cancelled,
-    /// Its source gave no further bytes: another path would wait for the same.
+    /// The source supplied no further data in time. Another path would not help.
     Silent,
 }
 
 impl Ended {
-    /// What it says about the path, if anything.
+    /// The sample outcome for the path, if this ending reflects on it.
     #[must_use]
     pub fn outcome(self) -> Option<SampleOutcome> {
         match self {
@@ -47,37 +46,37 @@ impl Ended {
     }
 }
 
-/// An attempt of a transfer, once it has ended.
+/// A finished transfer attempt.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Tried {
     /// The lease that it wrote into.
     pub lease: LeaseId,
-    /// Its path.
+    /// The path that it used.
     pub path: PathSpec,
-    /// How long it was given, in milliseconds.
+    /// The timeout, in milliseconds.
     pub deadline_ms: u64,
-    /// How it went.
+    /// The measurement.
     pub measured: Measured,
-    /// What went wrong, in words for the next record; empty if nothing did.
+    /// The error message, for the next decision record; empty on success.
     pub detail: Arc<str>,
 }
 
-/// What follows from the end of an attempt.
+/// The action after an attempt.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Next {
-    /// The transfer is over, and the policy is told so.
+    /// The transfer is over; send this input to the policy.
     Over(Input),
-    /// The policy is asked where to try next.
+    /// Ask the policy where to retry.
     Again {
         /// The lease of the failed attempt.
         lease: LeaseId,
-        /// What went wrong.
+        /// The error message.
         detail: Arc<str>,
     },
 }
 
 impl Tried {
-    /// What follows.
+    /// Decides whether the transfer is over or is retried.
     #[must_use]
     pub fn next(self) -> Next {
         let Self { lease, detail, .. } = self;
@@ -90,13 +89,13 @@ impl Tried {
         }
     }
 
-    /// What it says of its path; nothing where the path is not to blame, or could not have done better.
+    /// The health sample, or `None` if the path is not at fault or the timeout was too short for any path.
     #[must_use]
     pub fn sample(&self) -> Option<Sample> {
         let (measured, gbps) = (&self.measured, self.path.bandwidth_gbps);
-        // No more can have come at the far end than the rail carries.
+        // The far end's other traffic cannot exceed what the rail carries.
         let carried_bytes = measured.elapsed_ms * gbps * 1e6 / 8.0;
-        // Whichever end was shared more set the pace.
+        // The busier end set the pace.
         let inflight_bytes = measured.shared_here.max(measured.shared_there.min(carried_bytes as u64));
         let bytes = measured.bytes.saturating_add(inflight_bytes);
         let outcome = measured.ended.outcome().filter(|_| is_fair(self.deadline_ms, bytes, gbps))?;
@@ -104,30 +103,30 @@ impl Tried {
     }
 }
 
-/// What was measured of an operation on a path.
+/// The measurement of one operation on a path.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Measured {
-    /// How it ended.
+    /// The outcome.
     pub ended: Ended,
-    /// From the first byte sent to the answer, in milliseconds; time in which its source gave nothing is left out.
+    /// Milliseconds from the first byte sent to the response, excluding time spent waiting for the source.
     pub elapsed_ms: f64,
-    /// Bytes that were to be moved.
+    /// The operation's size in bytes.
     pub bytes: u64,
-    /// Bytes that shared the rail meanwhile, its own not counted: at this end.
+    /// Bytes of other operations on the rail at this end.
     pub shared_here: u64,
-    /// The same at the far end, as far as it said so.
+    /// The same at the far end, as it reported them.
     pub shared_there: u64,
-    /// How late this host itself was meanwhile, in milliseconds.
+    /// This host's own scheduling delay during the operation, in milliseconds.
     pub late_ms: f64,
-    /// When it ended.
+    /// The end time.
     pub at: Mono,
 }
 
 impl Measured {
-    /// What a probe says of its path, if anything.
+    /// The sample outcome for a probe, if it reflects on the path.
     #[must_use]
     pub fn of_probe(&self) -> Option<SampleOutcome> {
-        // A far end that refuses its own probes is no use, whatever its reason.
+        // A far end that refuses probes is unusable, whatever its reason.
         let refused = (self.ended == Ended::Refused).then_some(SampleOutcome::Failed);
         self.ended.outcome().or(refused)
     }
@@ -138,7 +137,7 @@ impl Measured {
             kind,
             outcome,
             elapsed_ms: self.elapsed_ms,
-            // What never arrived explains no time on the wire.
+            // Undelivered bytes account for no time on the wire.
             bytes: if outcome == SampleOutcome::Ok { self.bytes } else { 0 },
             attempted_bytes: self.bytes,
             inflight_bytes,
@@ -148,7 +147,7 @@ impl Measured {
     }
 }
 
-/// Whether a path could have kept a deadline at all. One that is too short is its request's fault.
+/// Whether a healthy path could have met the timeout. One that is too short is the request's fault.
 fn is_fair(deadline_ms: u64, bytes: u64, bandwidth_gbps: f64) -> bool {
     let wire_ms = bytes as f64 * 8.0 / (bandwidth_gbps * 1e6);
     deadline_ms as f64 >= MIN_FAIR_DEADLINE_MS + 2.0 * wire_ms
@@ -159,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_that_no_path_could_keep_is_no_sample() {
+    fn impossible_deadline_gives_no_sample() {
         // 8 Gb/s is a megabyte a millisecond.
         assert!(!is_fair(1, 1, 8.0));
         assert!(!is_fair(250, 100_000_000, 8.0));
@@ -185,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_another_path_could_do_better_is_tried_again() {
+    fn only_failures_that_another_path_could_avoid_are_retried() {
         let lease = tried(Ended::Landed).lease;
         let next = |ended| tried(ended).next();
         let over = |delivered| Next::Over(Input::TransferEnded { lease: lease.clone(), delivered });
@@ -197,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_shared_the_rail_at_its_busier_end_is_said_but_never_more_than_it_carries() {
+    fn shared_bytes_come_from_the_busier_end_capped_by_bandwidth() {
         let shared = |shared_here, shared_there| {
             let mut tried = tried(Ended::Landed);
             (tried.measured.shared_here, tried.measured.shared_there) = (shared_here, shared_there);

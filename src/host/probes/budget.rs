@@ -1,4 +1,4 @@
-//! What may be spent: so much a second, saved up to a limit.
+//! A token bucket for probes or their bytes.
 
 use crate::core::Mono;
 
@@ -25,12 +25,12 @@ impl Budget {
         self.left >= amount
     }
 
-    /// Spends it, on credit if need be.
+    /// Takes tokens, going into debt if necessary.
     pub(super) fn take(&mut self, amount: f64) {
         self.left -= amount;
     }
 
-    /// How long until there is so much, counted from the last refill, in milliseconds.
+    /// Milliseconds from the last refill until `amount` is available.
     pub(super) fn until_ms(&self, amount: f64) -> f64 {
         (amount - self.left).max(0.0) / self.per_s * 1e3
     }

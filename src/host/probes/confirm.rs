@@ -150,7 +150,7 @@ impl Reading {
     }
 }
 
-/// What follows from a reading.
+/// The action after a reading.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Step {
     /// Health gets this sample.
@@ -282,7 +282,7 @@ impl BulkFilter {
     }
 }
 
-/// How long bytes take alone, in milliseconds.
+/// The time that `bytes` take on an idle link, in milliseconds.
 pub(super) fn wire_ms(bytes: u64, bandwidth_gbps: f64) -> f64 {
     bytes as f64 * 8.0 / (bandwidth_gbps * 1e6)
 }

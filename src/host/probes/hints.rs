@@ -1,4 +1,4 @@
-//! What others tell the prober: which paths are in use, and which canaries health asks for.
+//! Hints for the prober: the paths in use, and the canaries that the health core requests.
 
 use std::collections::BTreeMap;
 
@@ -6,14 +6,14 @@ use crate::core::Mono;
 use crate::health::Canary;
 use crate::model::PathId;
 
-/// A path counts as in use for so long after it was chosen or moved bytes, in milliseconds.
+/// How long a path counts as in use after it was chosen or moved data, in milliseconds.
 const IN_USE_MS: u64 = 60_000;
-/// Paths in use that are remembered.
+/// Maximum paths tracked as in use.
 const MAX_USED: usize = 4_096;
-/// Canaries that wait to be sent.
+/// Maximum queued canaries.
 const MAX_CANARIES: usize = 1_024;
 
-/// A board that the prober reads whenever it looks which paths are due.
+/// Shared hints, which the prober reads in every round.
 #[derive(Clone, Debug, Default)]
 pub struct Hints {
     used: BTreeMap<PathId, Mono>,
@@ -21,7 +21,7 @@ pub struct Hints {
 }
 
 impl Hints {
-    /// The path was chosen or moved bytes just now. Says whether there was room to note it.
+    /// Marks a path as in use. Returns false if the table is full.
     #[must_use]
     pub fn used(&mut self, path: &PathId, now: Mono) -> bool {
         if let Some(at) = self.used.get_mut(path) {
@@ -38,8 +38,7 @@ impl Hints {
         room
     }
 
-    /// Health asks for a canary; a later one of the same path replaces one that was not read yet. Says whether
-    /// there was room to note it.
+    /// Queues a canary, replacing a queued one for the same path. Returns false if the queue is full.
     #[must_use]
     pub fn canary(&mut self, canary: Canary) -> bool {
         self.canaries.retain(|waiting| waiting.path != canary.path);

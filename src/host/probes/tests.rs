@@ -33,7 +33,7 @@ fn ended(ended: Ended) -> Measured {
     Measured { ended, elapsed_ms: 1.0, bytes: 1, shared_here: 0, shared_there: 0, late_ms: 0.0, at: Mono(0) }
 }
 
-/// When each probe was sent, by path, every one answered at once.
+/// The probes sent on each path. Every probe gets an immediate response.
 #[derive(Default)]
 struct Sent {
     small: BTreeMap<PathId, Vec<u64>>,
@@ -61,7 +61,7 @@ fn run(prober: &mut Prober, seconds: u64, in_use: &[PathId]) -> Sent {
 }
 
 #[test]
-fn with_a_thousand_paths_the_rate_stays_in_the_budget_those_in_use_are_in_and_the_others_take_turns() {
+fn thousand_paths_stay_within_budget_prefer_used_paths_and_rotate_others() {
     let list = paths(1000);
     let mut prober = following(rates(), &list);
     // Those that the hash would pick last.
@@ -100,7 +100,7 @@ fn a_new_path_is_proven_soon_and_then_probed_at_its_interval() {
     assert_eq!(sent.skipped, 0);
 }
 
-/// Sends whatever is due so many seconds after the start.
+/// The probes that are due at `seconds` after the start.
 fn due(prober: &mut Prober, seconds: u64, hints: &mut Hints) -> Vec<Probe> {
     let now = Mono(0).plus_ms(seconds * 1_000);
     prober.read(now, hints);
@@ -108,7 +108,7 @@ fn due(prober: &mut Prober, seconds: u64, hints: &mut Hints) -> Vec<Probe> {
 }
 
 #[test]
-fn a_path_whose_probe_still_waits_is_not_sent_another_and_a_first_answer_is_no_sample() {
+fn one_probe_in_flight_per_path_and_the_first_response_is_not_a_sample() {
     let (mut prober, mut hints) = (following(rates(), &paths(1)), Hints::default());
     due(&mut prober, 0, &mut hints);
     let mut outcomes = Vec::new();
@@ -127,7 +127,7 @@ fn a_path_whose_probe_still_waits_is_not_sent_another_and_a_first_answer_is_no_s
 }
 
 #[test]
-fn a_probe_says_nothing_of_a_path_that_leads_elsewhere_since() {
+fn probe_is_ignored_if_its_path_changed_address() {
     let mut list = paths(1);
     let (mut prober, mut hints) = (following(rates(), &list), Hints::default());
     due(&mut prober, 0, &mut hints);
@@ -138,7 +138,7 @@ fn a_probe_says_nothing_of_a_path_that_leads_elsewhere_since() {
 }
 
 #[test]
-fn a_canary_waits_for_the_bulk_probe_under_way_and_for_nothing_else() {
+fn canary_waits_only_for_a_bulk_probe_in_flight() {
     let list = paths(2);
     let (mut prober, mut hints) = (following(Rates { bulk_bytes: 0, ..rates() }, &list), Hints::default());
     assert!(run(&mut prober, 60, &[]).bulk.is_empty(), "0 is off");

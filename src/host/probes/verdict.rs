@@ -13,14 +13,14 @@ const MAX_ROUND_MS: u64 = 500;
 /// A bulk probe that has been in flight for longer is stuck, and loads nothing, in milliseconds.
 const BULK_LOAD_MS: u64 = 1_000;
 
-/// What to do about a probe that has ended.
+/// The action after a probe has ended.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Verdict {
     /// Record this, and give health its sample.
     Report(Probed),
     /// Send this probe at that time.
     Repeat { probe: Probe, at: Mono },
-    /// Nothing.
+    /// Give health nothing.
     Withhold,
 }
 

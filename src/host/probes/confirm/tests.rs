@@ -164,7 +164,7 @@ fn under_the_reference_profile_every_probe_is_a_sample() {
 }
 
 #[test]
-fn a_lasting_delay_is_confirmed_in_its_first_round_and_then_costs_no_further_probes() {
+fn lasting_delay_is_confirmed_in_one_round_and_needs_no_more_repeats() {
     for (elapsed_ms, probes) in [(15.0, 4), (100.0, 4), (700.0, 2)] {
         let mut bench = Bench::mesh();
         bench.round(after(elapsed_ms));
@@ -298,7 +298,7 @@ fn a_lasting_loss_of_bandwidth_costs_one_more_bulk_probe() {
 }
 
 #[test]
-fn a_bulk_probe_that_times_out_counts_unless_the_responder_was_stalled_for_most_of_it() {
+fn bulk_probe_timeout_counts_unless_the_responder_was_mostly_stalled() {
     for (responder_late_ms, alarms) in [(1_100.0, 0), (900.0, 1)] {
         let mut bench = Bench::mesh();
         let lost = Answer { ended: Ended::TimedOut, ..stalled(2_000.0, responder_late_ms) };
