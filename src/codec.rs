@@ -1,12 +1,10 @@
-//! Bytes: bounded bincode with a version byte, for the messages that the first release fixed, and values
-//! with names ([`append_named`]) for all that may grow.
+//! Binary encodings: bounded bincode with a version byte for the messages that the first release fixed, and MessagePack
+//! with field names ([`append_named`]) for everything that may evolve.
 //!
-//! This is the only module that knows either. bincode is no longer developed: nothing new is written with
-//! it. A message is one version byte followed by the
-//! value. Its type fixes how many bytes it may have ([`Wire::LIMIT`]); a longer one is refused
-//! before it is looked at, and so is one with bytes left over after the value. A length inside a
-//! message never leads to an allocation of more than eight times the message's own size (one MiB
-//! for lists of small messages), whatever it claims.
+//! bincode is unmaintained, so new messages do not use it. A bincode message is one version byte followed by the value.
+//! Its type sets its maximum size ([`Wire::LIMIT`]); a longer message is refused before decoding, and trailing bytes
+//! are an error. Whatever a length inside a message claims, it never causes an allocation of more than eight times the
+//! message's size (one MiB for lists of small messages).
 
 mod blob;
 mod named;
@@ -31,69 +29,69 @@ pub(crate) use packet::{PacketCodec, PacketReader};
 pub(crate) use whole::whole_number;
 pub(crate) use whole::whole_numbers;
 
-/// The version of every format of this crate; the first byte of every message.
+/// The version of the bincode formats; the first byte of every such message.
 pub const VERSION: u8 = 1;
 
-/// A message that may be sent.
+/// A bincode message type.
 pub trait Wire: Serialize + DeserializeOwned {
-    /// What errors call it.
+    /// The message's name in errors.
     const NAME: &'static str;
-    /// How many bytes it may have, the version byte included; at most [`MAX_LIMIT`].
+    /// The maximum size in bytes, including the version byte; at most [`MAX_LIMIT`].
     const LIMIT: usize;
 }
 
-/// No message without names may have more bytes than this.
+/// The maximum size of any bincode message, in bytes.
 pub const MAX_LIMIT: usize = 2 * 1024 * 1024;
 
-/// Why bytes are not a message, or a value cannot become one.
+/// An encoding or decoding error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// No byte at all.
+    /// The input is empty.
     #[error("{what}: empty")]
     Empty {
-        /// Which message.
+        /// The message's name.
         what: &'static str,
     },
-    /// The first byte is another version's.
-    #[error("{what}: version {found}, this program speaks version {VERSION}")]
+    /// The version byte is not supported.
+    #[error("{what}: version {found}, this program supports version {VERSION}")]
     Version {
-        /// Which message.
+        /// The message's name.
         what: &'static str,
-        /// What was found.
+        /// The version byte.
         found: u8,
     },
-    /// Too many bytes.
+    /// The message exceeds its size limit.
     #[error("{what}: {found} bytes, at most {limit} are allowed")]
     TooLong {
-        /// Which message.
+        /// The message's name.
         what: &'static str,
-        /// How many there are.
+        /// The size in bytes.
         found: usize,
-        /// How many there may be.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// The value ended before the bytes did.
+    /// Bytes remain after the value.
     #[error("{what}: {extra} bytes left over")]
     Trailing {
-        /// Which message.
+        /// The message's name.
         what: &'static str,
-        /// How many.
+        /// The number of trailing bytes.
         extra: usize,
     },
-    /// The bytes are no such value, or the value has no such form.
+    /// The bytes are not a valid value, or the value cannot be encoded.
     #[error("{what}: {detail}")]
     Malformed {
-        /// Which message.
+        /// The message's name.
         what: &'static str,
-        /// What is wrong, in words.
+        /// The cause.
         detail: String,
     },
 }
 
-/// The bytes of `value`.
+/// Encodes `value`, with the version byte.
 ///
 /// # Errors
-/// It is longer than its limit, or holds something that has no form in bytes.
+/// The value exceeds its limit or cannot be encoded.
 pub fn encode<T: Wire>(value: &T) -> Result<Vec<u8>, CodecError> {
     let mut bytes = vec![VERSION];
     bincode::serde::encode_into_std_write(value, &mut bytes, CONFIG)
@@ -104,10 +102,10 @@ pub fn encode<T: Wire>(value: &T) -> Result<Vec<u8>, CodecError> {
     Ok(bytes)
 }
 
-/// The value of `bytes`, all of them.
+/// Decodes a message that fills all of `bytes`.
 ///
 /// # Errors
-/// They are too many, of another version, no such value, or more than the value.
+/// The message is too long, has another version, is malformed, or has trailing bytes.
 pub fn decode<T: Wire>(bytes: &[u8]) -> Result<T, CodecError> {
     if bytes.len() > limit_of::<T>() {
         return Err(CodecError::TooLong { what: T::NAME, found: bytes.len(), limit: limit_of::<T>() });
@@ -120,11 +118,10 @@ pub fn decode<T: Wire>(bytes: &[u8]) -> Result<T, CodecError> {
     whole(T::NAME, value)
 }
 
-/// Appends the bytes of `value` without a version byte, for what lies in a frame that has one. Nothing
-/// is appended on an error.
+/// Appends `value` without a version byte, for use inside a frame that has one. Nothing is appended on an error.
 ///
 /// # Errors
-/// It is longer than `limit` bytes, or holds something that has no form in bytes.
+/// The value exceeds `limit` bytes or cannot be encoded.
 pub fn append_bare<T: Serialize>(
     what: &'static str,
     limit: usize,
@@ -144,10 +141,10 @@ pub fn append_bare<T: Serialize>(
     result
 }
 
-/// The value of `bytes`, all of them, that [`append_bare`] wrote.
+/// Decodes a value that [`append_bare`] wrote, and that fills all of `bytes`.
 ///
 /// # Errors
-/// They are more than `limit`, no such value, or more than the value.
+/// The input exceeds `limit`, is malformed, or has trailing bytes.
 pub fn decode_bare<T: DeserializeOwned>(what: &'static str, limit: usize, bytes: &[u8]) -> Result<T, CodecError> {
     if bytes.len() > limit {
         return Err(CodecError::TooLong { what, found: bytes.len(), limit });
@@ -169,9 +166,9 @@ fn limit_of<T: Wire>() -> usize {
     T::LIMIT.min(MAX_LIMIT)
 }
 
-/// Decodes one value from the front of `bytes`, and says how many bytes it took.
+/// Decodes one value from the front of `bytes`, and returns it with its length.
 ///
-/// bincode counts what a value claims to need: eight bytes for each number, one for each byte of a text.
+/// bincode's limit counts the memory that a value claims: eight bytes per number, and one per byte of a string.
 fn decode_some<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), String> {
     let allowed = bytes.len().saturating_mul(8).max(LEAST_CLAIMS);
     let spent = MOST_CLAIMS.checked_sub(allowed);
@@ -182,12 +179,12 @@ fn decode_some<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), String> 
     }
 }
 
-/// The bytes that the shortest message may claim, and the longest.
+/// The smallest and the largest allocation limit of a message, in bytes.
 const LEAST_CLAIMS: usize = 1024;
 const MOST_CLAIMS: usize = 1 << 30;
 
-/// A value that begins with all that it may not claim already spent. bincode's limit is a constant of the decoder's
-/// type, and every further one would compile each message's reader again.
+/// Imposes a run-time limit by claiming the excess up front. bincode's limit is a const parameter of the decoder, so
+/// each distinct limit would compile every message's decoder again.
 struct Bounded<T>(T);
 
 impl<'de, T: DeserializeOwned> BorrowDecode<'de, usize> for Bounded<T> {

@@ -1,22 +1,21 @@
-//! The journal: what each core of one life of one node was told, and what came of it, in files.
+//! The journal's file format: the inputs and outputs of each core in one incarnation of one node.
 //!
 //! ```text
 //! segment   = magic, format │ frame │ frame │ …          frame.rs: lengths and checksums
 //! frames    = Header, then Entries, packed               pack.rs; of the first format: first.rs
 //! entry     = Snapshot of a core │ Turn of a core │ Gap │ Panicked │ Heard │ Closed
-//!                                                        this file: what they say; stored.rs: in bytes
-//! folder    = segments of lives, each with a number      files.rs
+//!                                                        this file: the types; stored.rs: their encoding
+//! directory = numbered segments of each incarnation      files.rs
 //! ```
 //!
-//! Each core has a tape of its own in it: a snapshot, then every turn in order. A snapshot of every
-//! core stands in every segment before whatever that core did since the segment was opened, and after
-//! every gap, so that a reader may begin at any segment. Between two segments of one life a tape goes
-//! on; turns that waited when a segment was opened may come before its snapshots.
+//! Each core has its own input log (tape) in the journal: a snapshot, then every step (`Turn`) in order. A core's
+//! snapshot precedes all steps that it took after a segment was opened, and follows every gap, so a reader can start at
+//! any segment. A log continues across the segments of one incarnation; steps that were queued when a segment was
+//! opened may precede its snapshots.
 //!
-//! A turn holds its input whole and its outputs in two forms: what matters to people ([`Said`]) as
-//! it was, and all of them, byte for byte, as a digest. Whoever plays the tape again can therefore
-//! tell whether any output differs, and which decision, without the journal holding everything
-//! twice. `docs/journal.md` describes the bytes.
+//! A step holds its whole input, and its outputs in two forms: the notable ones ([`Said`]) in full, and all of them as
+//! a digest. A replay can therefore detect any differing output, and name a differing decision, without the journal
+//! storing every output. `docs/journal.md` describes the bytes.
 
 mod entry;
 mod error;
@@ -49,7 +48,7 @@ use crate::policy::Policy;
 use crate::{health, ledger, mesh, policy};
 
 coded!(
-    /// Which core.
+    /// A journaled core.
     Part {
         /// Path health.
         Health = "health",
@@ -62,35 +61,35 @@ coded!(
     }
 );
 
-/// What a segment says of itself, before all else.
+/// The header at the start of a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// Whose journal.
+    /// The node's name.
     pub node: NodeName,
-    /// Of which life.
+    /// The incarnation.
     pub generation: Generation,
-    /// The number of this segment in that life, from 0.
+    /// The segment's number in that incarnation, from 0.
     pub segment: u64,
-    /// The program that wrote it: [`BUILD`](crate::BUILD) there.
+    /// The writer's [`BUILD`](crate::BUILD).
     pub build: String,
     /// The fingerprint of the configuration when the segment was opened.
     pub config_hash: String,
-    /// When it was opened.
+    /// The time when the segment was opened.
     pub opened: Now,
-    /// The kinds of outputs that this program says, [`Said::KINDS`] there; none of the first format.
+    /// The writer's [`Said::KINDS`]; empty in the first format.
     #[serde(default)]
     pub says: Vec<String>,
 }
 
 impl Header {
-    /// Whether this very build wrote the segment: only then all that a core puts out can be compared.
+    /// Whether this exact build wrote the segment. Only then can digests be compared.
     #[must_use]
     pub fn is_of_this_build(&self) -> bool {
         self.build == crate::BUILD
     }
 
-    /// Whether the program that wrote it may know what this one does not: one of the same version and another
-    /// commit, or a later one.
+    /// Whether the writer may know types that this build does not: it is another commit of the same version, or a later
+    /// version.
     #[must_use]
     pub fn may_know_more(&self) -> bool {
         let version = |build: &str| {
@@ -100,7 +99,7 @@ impl Header {
         !self.is_of_this_build() && version(&self.build).is_none_or(|theirs| Some(theirs) >= version(crate::BUILD))
     }
 
-    /// Whether the program that wrote it would have said an output of this kind.
+    /// Whether the writer recorded outputs of this kind in full.
     pub(crate) fn says(&self, kind: &str) -> bool {
         match self.says.is_empty() {
             true => Said::FIRST_KINDS.contains(&kind),
@@ -112,53 +111,51 @@ impl Header {
 /// One entry of a journal.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Entry {
-    /// The state of a core, from which its tape goes on.
+    /// A core's state, from which its input log continues.
     Snapshot(Snapshot),
-    /// One turn of a core.
+    /// One step of a core.
     Turn(Turn),
-    /// Turns of a core are missing here.
+    /// Steps of a core are missing here.
     Gap(Gap),
-    /// A core panicked in this turn, and the process ended.
+    /// A core panicked in this step, and the process exited.
     Panicked(Input, Now),
-    /// The life ended in order; nothing follows.
+    /// The agent shut down cleanly; nothing follows.
     Closed(Now),
-    /// The host heard something from outside, beside what its cores were told.
+    /// An external event.
     Heard(Heard, Now),
-    /// Something that this build does not understand, from a later one. It is read, never written.
+    /// An entry of a later build that this one cannot decode. It is only read, never written.
     Unknown(Unknown),
 }
 
-/// What is known of an entry that is not understood.
+/// The decodable parts of an unknown entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Unknown {
-    /// Which core's turn or snapshot it is.
+    /// The core that the step or snapshot belongs to.
     pub part: Part,
-    /// When; none for a snapshot.
+    /// The step's time; `None` for a snapshot.
     pub now: Option<Now>,
-    /// What was said in it, as far as that is understood.
+    /// The outputs that could be decoded.
     pub said: Vec<Said>,
-    /// The core panicked in it, and the process ended.
+    /// The core panicked in this step, and the process exited.
     pub panicked: bool,
 }
 
-/// The state of one core. It answers once it is [restored](crate::core::Core::restore): what follows from the
-/// rest of a state does not stand in a journal.
+/// The state of one core. [Restore](crate::core::Core::restore) it before use, because the journal omits derived data.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Snapshot {
-    /// Of the health core.
+    /// The health core's state.
     Health(Box<health::Snapshot>),
-    /// Of the policy.
+    /// The policy's state.
     Policy(Box<Policy>),
-    /// Of the ledger.
+    /// The ledger's state.
     Ledger(Box<Ledger>),
-    /// Of a mesh core that has yet to start: one that has run cannot be written down.
+    /// The state of a mesh core before its first step. A running one cannot be serialised.
     Mesh(Box<mesh::Snapshot>),
-    /// A mesh core ran when its snapshot was due: its tape cannot be played from here, only from the
-    /// start of its life on.
+    /// A placeholder for a running mesh core, whose log can be replayed only from the start of the incarnation.
     MeshRunning,
 }
 
-/// What a core was told.
+/// An input to a core.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Input {
     /// The health core.
@@ -171,34 +168,34 @@ pub enum Input {
     Mesh(mesh::Input),
 }
 
-/// One turn of a core.
+/// One step of a core.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Turn {
-    /// When, on the clock that all cores of a life share.
+    /// The step's time, on the clock that all cores of an incarnation share.
     pub now: Now,
-    /// What it was told.
+    /// The input.
     pub input: Input,
-    /// Those of its outputs that matter, in order.
+    /// The notable outputs, in order.
     pub said: Vec<Said>,
-    /// All of its outputs ([`digest`]).
+    /// The [`digest`] of all outputs.
     pub digest: u64,
 }
 
-/// Turns that were not written.
+/// A run of steps that were dropped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
-    /// Of which core.
+    /// The core.
     pub part: Part,
-    /// How many.
+    /// The number of steps.
     pub lost: u64,
-    /// When the first of them was.
+    /// The time of the first.
     pub since: Now,
-    /// When the journal went on.
+    /// The time when recording resumed.
     pub until: Now,
 }
 
 impl Snapshot {
-    /// Which core's.
+    /// The core that this snapshot belongs to.
     #[must_use]
     pub fn part(&self) -> Part {
         match self {
@@ -211,7 +208,7 @@ impl Snapshot {
 }
 
 impl Input {
-    /// Which core's.
+    /// The core that this input belongs to.
     #[must_use]
     pub fn part(&self) -> Part {
         match self {

@@ -1,11 +1,11 @@
-//! Bytes inside a message.
+//! A byte string inside a message.
 
 use std::fmt;
 
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A run of bytes, written as one piece rather than as a list of numbers.
+/// Bytes that are serialised as one byte string rather than as a list of numbers.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Blob(pub Vec<u8>);
 

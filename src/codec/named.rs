@@ -1,6 +1,5 @@
-//! Values whose fields and variants have names: `MessagePack`, for whatever versions tell each other that
-//! are not the same. Fields that a reader does not know are skipped, and `#[serde(default)]` gives those that
-//! it lacks.
+//! `MessagePack` with named fields and variants, for data that different versions exchange. A reader skips unknown
+//! fields, and `#[serde(default)]` supplies missing ones.
 
 #[cfg(feature = "agent")]
 use erased_serde::Deserializer as Erased;
@@ -9,13 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use super::CodecError;
 
-/// How deep values may nest, those that are skipped included: more than any does, and no danger to a small stack.
+/// Maximum nesting depth, skipped values included. It exceeds any real value, and is safe on a small stack.
 const MAX_DEPTH: usize = 64;
 
-/// Appends the bytes of `value`. Nothing is appended on an error.
+/// Appends `value` with names. Nothing is appended on an error.
 ///
 /// # Errors
-/// It holds something that has no form in bytes.
+/// The value cannot be encoded.
 pub fn append_named<T: Serialize + ?Sized>(
     what: &'static str,
     value: &T,
@@ -28,10 +27,10 @@ pub fn append_named<T: Serialize + ?Sized>(
     })
 }
 
-/// Appends the bytes of `value` without names, for what is only compared with what the same build writes.
+/// Appends `value` without names, for bytes that are only compared with the same build's.
 ///
 /// # Errors
-/// It holds something that has no form in bytes.
+/// The value cannot be encoded.
 #[cfg(feature = "agent")]
 pub fn append_plain<T: Serialize + ?Sized>(
     what: &'static str,
@@ -43,10 +42,10 @@ pub fn append_plain<T: Serialize + ?Sized>(
         .map_err(|error| CodecError::Malformed { what, detail: error.to_string() })
 }
 
-/// Appends the bytes of `value` with names, and as people read it: an address as a text, say.
+/// Appends `value` with names, in serde's human-readable form: an address as a string, for example.
 ///
 /// # Errors
-/// It holds something that has no form in bytes.
+/// The value cannot be encoded.
 #[cfg(feature = "agent")]
 pub fn append_readable<T: Serialize + ?Sized>(
     what: &'static str,
@@ -58,10 +57,10 @@ pub fn append_readable<T: Serialize + ?Sized>(
         .map_err(|error| CodecError::Malformed { what, detail: error.to_string() })
 }
 
-/// Writes the bytes of `value` to `out`, some of them even if that fails.
+/// Writes `value` with names to `out`. A failure may leave a partial write.
 ///
 /// # Errors
-/// Those of `out`; or it holds something that has no form in bytes.
+/// `out` fails, or the value cannot be encoded.
 #[cfg(feature = "agent")]
 pub fn write_named<T: Serialize + ?Sized>(
     what: &'static str,
@@ -73,19 +72,19 @@ pub fn write_named<T: Serialize + ?Sized>(
         .map_err(|error| CodecError::Malformed { what, detail: error.to_string() })
 }
 
-/// The value that [`append_named`] wrote in this or another version.
+/// Decodes a value that [`append_named`] wrote in this or another version.
 ///
 /// # Errors
-/// The bytes are no such value.
+/// The bytes are not a valid value.
 pub fn decode_named<'a, T: Deserialize<'a>>(what: &'static str, bytes: &'a [u8]) -> Result<T, CodecError> {
     T::deserialize(&mut reader(bytes)).map_err(|error| malformed(what, &error))
 }
 
-/// As [`decode_named`]; each field that is skipped is told to `skipped`, by its path. Of a value that has a map
-/// whose keys are no texts, some may not be told.
+/// As [`decode_named`], and reports each skipped field's path to `skipped`. Some may go unreported if the value has a
+/// map with non-string keys.
 ///
 /// # Errors
-/// As there.
+/// The bytes are not a valid value.
 #[cfg(feature = "agent")]
 pub fn decode_named_telling<'a, T: Deserialize<'a>>(
     what: &'static str,
@@ -95,12 +94,12 @@ pub fn decode_named_telling<'a, T: Deserialize<'a>>(
     let mut tell = |path: serde_ignored::Path<'_>| skipped(path.to_string());
     let mut reader = reader(bytes);
     let telling = serde_ignored::Deserializer::new(&mut reader, &mut tell);
-    // It refuses such maps.
+    // `serde_ignored` refuses maps with such keys, so fall back to plain decoding.
     erased_serde::deserialize(&mut <dyn Erased>::erase(telling)).or_else(|_| decode_named_erased(what, bytes))
 }
 
-/// As [`decode_named`], in less code and more time. The types of a journal are hundreds, and a reader compiled for each
-/// of them, with and without telling, would be a sixth of `seamctl`.
+/// As [`decode_named`], but type-erased: smaller and slower. A journal has hundreds of types, and a decoder compiled
+/// for each, with and without reporting, would be a sixth of `seamctl`.
 #[cfg(feature = "agent")]
 pub(crate) fn decode_named_erased<'a, T: Deserialize<'a>>(
     what: &'static str,
@@ -145,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_more_is_skipped_and_told_and_one_fewer_takes_its_default() {
+    fn unknown_field_is_skipped_and_reported_and_missing_field_defaults() {
         let words = || {
             let at = "[::1]:7".parse().unwrap();
             vec![Word::Unit, Word::New(None), Word::New(Some(3)), Word::Named { at, share: 0.5 }]
@@ -162,7 +161,7 @@ mod tests {
         bytes.clear();
         append_named("before", &Before { words: words() }, &mut bytes).unwrap();
         assert_eq!(decode_named::<Later>("later", &bytes).unwrap(), Later { since: 0, words: words() });
-        // A field that is skipped may hold anything.
+        // The depth limit also applies to skipped fields.
         let deep = [&[0x82, 0xa1, b'x'][..], &[0x91; 1_000], &[0, 0xa5], b"words", &[0x90]].concat();
         assert!(decode_named::<Before>("before", &deep).unwrap_err().to_string().contains("depth"));
         let flat = [&[0x82, 0xa1, b'x'][..], &[0x91; 10], &[0, 0xa5], b"words", &[0x90]].concat();

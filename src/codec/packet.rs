@@ -1,4 +1,4 @@
-//! The bytes of membership packets, as foca asks for them: a header, members, then records.
+//! The codec that foca uses for membership packets: a header, members, then records.
 
 use bytes::{Buf, BufMut};
 use foca::{Header, Member, Message};
@@ -37,21 +37,21 @@ impl<T: Serialize + DeserializeOwned> foca::Codec<T> for PacketCodec {
     }
 }
 
-/// A whole packet taken apart before membership acts on any of it.
+/// A fully parsed packet, so that a malformed one is refused before membership acts on any part.
 #[derive(Debug)]
 pub(crate) struct PacketReader<'a, T> {
-    /// Who says what to whom.
+    /// The sender, the receiver and the message.
     pub(crate) header: Header<T>,
-    /// What it says of others.
+    /// Membership updates.
     pub(crate) members: Vec<Member<T>>,
-    /// The records that came along.
+    /// The piggybacked records.
     pub(crate) records: Vec<&'a [u8]>,
     /// The packet without its records.
     pub(crate) membership: &'a [u8],
 }
 
 impl<'a, T: DeserializeOwned + PartialEq> PacketReader<'a, T> {
-    /// Takes a packet of at most `limit` bytes apart.
+    /// Parses a packet of at most `limit` bytes.
     pub(crate) fn read(packet: &'a [u8], limit: usize) -> Result<Self, CodecError> {
         if packet.len() > limit {
             return Err(CodecError::TooLong { what: WHAT, found: packet.len(), limit });
@@ -101,7 +101,7 @@ fn put(buf: &mut impl BufMut, version: Option<u8>, value: impl Serialize) -> Res
     let mut bytes = Vec::with_capacity(128);
     bytes.extend(version);
     bincode::serde::encode_into_std_write(value, &mut bytes, CONFIG).map_err(|error| malformed(error.to_string()))?;
-    // foca stops at the first part that does not fit; nothing of it may be written then.
+    // foca stops at the first part that does not fit, so that part must not be partly written.
     if bytes.len() > buf.remaining_mut() {
         return Err(CodecError::TooLong { what: WHAT, found: bytes.len(), limit: buf.remaining_mut() });
     }

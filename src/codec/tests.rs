@@ -22,7 +22,7 @@ fn sample() -> Sample {
 }
 
 #[test]
-fn the_form_of_a_message_is_fixed() {
+fn wire_format_is_stable() {
     let golden = [1, 251, 44, 1, 4, b's', b'e', b'a', b'm', 2, 1, 252, 112, 17, 1, 0, 2, 7, 8, 0];
     assert_eq!(encode(&sample()).unwrap(), golden);
     assert_eq!(decode::<Sample>(&golden).unwrap(), sample());
@@ -43,7 +43,7 @@ fn another_version_trailing_bytes_and_too_many_bytes_are_refused_by_name() {
 }
 
 #[test]
-fn a_length_that_lies_is_refused() {
+fn length_beyond_the_message_is_refused() {
     // number 0, then a text of 2^62 bytes; then the same for the list and the blob.
     let huge = [253, 0, 0, 0, 0, 0, 0, 0, 64];
     for head in [&[1, 0][..], &[1, 0, 0], &[1, 0, 0, 0]] {

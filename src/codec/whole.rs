@@ -1,13 +1,13 @@
-//! Whole numbers, also as programs write them that have one kind of number: 8 as `8.0`, a billion as `1e9`.
-//! JSON Schema's `integer` is any of them.
+//! Integers written as floats, as languages with one number type do: 8 as `8.0`, a billion as `1e9`. JSON Schema's
+//! `integer` allows all of these.
 
 use std::borrow::Cow;
 use std::io::Write;
 
-/// Below it every whole number is a floating-point number of its own.
+/// 2^53: every integer below it is exact as an `f64`.
 const EXACT_BELOW: f64 = 9_007_199_254_740_992.0;
 
-/// A whole number of at least 0.
+/// Parses a non-negative integer, in any of these forms.
 pub(crate) fn whole_number(text: &str) -> Option<u64> {
     text.parse().ok().or_else(|| {
         let number: f64 = serde_json::from_str(text).ok()?;
@@ -15,11 +15,11 @@ pub(crate) fn whole_number(text: &str) -> Option<u64> {
     })
 }
 
-/// JSON whose whole numbers are digits alone. Blanks stand for what a number had more, so that all else keeps
-/// its place.
+/// Rewrites the integers in `json` as plain digits. Shortened numbers are padded with spaces, so that positions in
+/// error messages stay the same.
 pub(crate) fn whole_numbers(json: &[u8]) -> Cow<'_, [u8]> {
     let mut plain = Vec::new();
-    // All before it is in `plain`.
+    // Input before this offset has been copied to `plain`.
     let mut taken = 0;
     let (mut at, mut in_text) = (0, false);
     while let Some(byte) = json.get(at) {
@@ -35,7 +35,7 @@ pub(crate) fn whole_numbers(json: &[u8]) -> Cow<'_, [u8]> {
                 if let Some(whole) = text.and_then(whole_number) {
                     plain.extend_from_slice(json.get(taken..at).unwrap_or_default());
                     let end = plain.len() + number.len();
-                    // Memory takes all that is written.
+                    // Writing to a `Vec` cannot fail.
                     let _ = write!(plain, "{whole}");
                     plain.resize(end.max(plain.len()), b' ');
                     taken = at + number.len();

@@ -1,10 +1,10 @@
-//! What can be asked of an entry without knowing which one it is.
+//! Accessors that apply to any kind of entry.
 
 use super::{Entry, Part};
 use crate::core::Now;
 
 impl Entry {
-    /// Which core's; none for the end of a life and for what the host heard.
+    /// The entry's core; `None` for `Closed` and for external events.
     #[must_use]
     pub fn part(&self) -> Option<Part> {
         match self {
@@ -17,7 +17,7 @@ impl Entry {
         }
     }
 
-    /// When: of a gap its end; none for a snapshot, which stands between two turns.
+    /// The entry's time, which for a gap is its end. `None` for a snapshot, which lies between two steps.
     #[must_use]
     pub fn now(&self) -> Option<Now> {
         match self {

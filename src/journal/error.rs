@@ -1,28 +1,28 @@
-//! What can be wrong with a journal.
+//! Errors from reading a journal.
 
 use super::frame::{FORMAT, MAX_ENTRY};
 use crate::codec::CodecError;
 
-/// Why a segment cannot be opened.
+/// An error that prevents a segment from being opened.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// It cannot be read.
+    /// An I/O error.
     #[error("{0}")]
     Io(#[from] std::io::Error),
-    /// It does not begin as a journal does.
-    #[error("no journal: it begins with {found}, a journal begins with \"SEAMJRNL\"")]
+    /// The file does not start with the journal's magic bytes.
+    #[error("not a journal: it begins with {found}, a journal begins with \"SEAMJRNL\"")]
     Magic {
-        /// What was found, in printable form.
+        /// The first bytes, escaped.
         found: String,
     },
-    /// Another program wrote it.
+    /// The format version is not supported.
     #[error("journal format {found}: this program reads formats 1 to {FORMAT}{}", newer(*found))]
     Format {
-        /// What was found.
+        /// The file's format version.
         found: u16,
     },
-    /// Its first frame is damaged or says nothing of the segment.
-    #[error("its head cannot be read: {0}")]
+    /// The first frame is damaged or is not a header.
+    #[error("failed to read its header: {0}")]
     Header(Damage),
 }
 
@@ -30,50 +30,49 @@ fn newer(found: u16) -> &'static str {
     if found > FORMAT { "; a newer Seam wrote it" } else { "" }
 }
 
-/// Where a segment cannot be read on, and why. Everything before is sound.
+/// The position and cause of a read failure. Everything before it is valid.
 #[derive(Debug, thiserror::Error)]
 pub enum Damage {
-    /// It ends in the middle of an entry, as after a crash or a power failure: what was written
-    /// last did not all reach the disk.
-    #[error("torn at byte {at}: the last {bytes} bytes are no whole entry")]
+    /// The file ends in the middle of an entry, as after a crash or a power failure.
+    #[error("torn at byte {at}: the last {bytes} bytes are not a complete entry")]
     Torn {
-        /// Where the last whole entry ends.
+        /// The offset at which the last complete entry ends.
         at: u64,
-        /// How many bytes follow.
+        /// The number of bytes after it.
         bytes: u64,
     },
     /// A checksum is wrong.
-    #[error("damaged at byte {at}: the checksum of {what} is {found:08x}, its bytes give {computed:08x}")]
+    #[error("damaged at byte {at}: the checksum of {what} is {found:08x}, computed {computed:08x}")]
     Checksum {
-        /// Where the frame begins.
+        /// The frame's offset.
         at: u64,
-        /// Of what: `a frame's head` or `a frame's bytes`.
+        /// The checked part: `a frame's head` or `a frame's bytes`.
         what: &'static str,
-        /// The checksum that stands there.
+        /// The stored checksum.
         found: u32,
-        /// What the bytes give.
+        /// The computed checksum.
         computed: u32,
     },
-    /// An entry is larger than any may be.
+    /// An entry exceeds the size limit.
     #[error("damaged at byte {at}: an entry of more than {MAX_ENTRY} bytes")]
     TooLarge {
-        /// Where the entry begins.
+        /// The entry's offset.
         at: u64,
     },
-    /// The bytes are sound, and no entry of this format.
-    #[error("not understood at byte {at}: {source}")]
+    /// The checksums match, but the entry cannot be decoded.
+    #[error("failed to decode at byte {at}: {source}")]
     Entry {
-        /// Where the entry begins.
+        /// The entry's offset.
         at: u64,
-        /// Why.
+        /// The cause.
         source: CodecError,
     },
-    /// It cannot be read.
-    #[error("cannot be read at byte {at}: {source}")]
+    /// An I/O error.
+    #[error("read failed at byte {at}: {source}")]
     Io {
-        /// Where.
+        /// The offset.
         at: u64,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
 }

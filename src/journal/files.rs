@@ -1,23 +1,23 @@
-//! The segments of a folder.
+//! Segment file names, and listing the segments of a directory.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::model::{Generation, NodeName};
 
-/// How a segment's name ends.
+/// The file extension of a segment.
 pub const EXTENSION: &str = "journal";
 
-/// One segment by its name.
+/// A segment, as its file name identifies it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Segment {
-    /// Whose.
+    /// The node's name.
     pub node: NodeName,
-    /// Of which life.
+    /// The incarnation.
     pub generation: Generation,
-    /// Its number in that life.
+    /// The segment's number in that incarnation.
     pub number: u64,
-    /// Where it is.
+    /// The file's path.
     pub path: PathBuf,
 }
 
@@ -27,10 +27,10 @@ pub fn segment_name(node: &NodeName, generation: Generation, number: u64) -> Str
     format!("{node}-{generation}-{number:06}.{EXTENSION}")
 }
 
-/// The segments in a folder, by node, life and number. Files of other names are not looked at.
+/// The segments in a directory, sorted by node, incarnation and number. Other file names are ignored.
 ///
 /// # Errors
-/// The folder cannot be read.
+/// The directory cannot be read.
 pub fn list(dir: &Path) -> io::Result<Vec<Segment>> {
     let mut segments = Vec::new();
     for entry in dir.read_dir()? {
@@ -40,7 +40,7 @@ pub fn list(dir: &Path) -> io::Result<Vec<Segment>> {
     Ok(segments)
 }
 
-/// What a file's name says of it; none if it is no segment's name.
+/// Parses a segment's file name, or returns `None` if it is not one.
 #[must_use]
 pub fn named(path: PathBuf) -> Option<Segment> {
     if path.extension()? != EXTENSION {

@@ -1,5 +1,5 @@
-//! The first format: entries without names, as bincode writes them. What they mean stands in a schema of the
-//! types of that time, by which they are made into values with names; today's types read those.
+//! The reader for format 1, whose entries are bincode without field names. A frozen schema of that format's types
+//! converts them to named values, which the current types then decode.
 
 mod schema;
 
@@ -34,7 +34,7 @@ impl<R: Read> First<R> {
         Ok(self.frames.read(&mut self.entry)?.then_some(&self.entry))
     }
 
-    /// Passes over the next entry, and says how many bytes it takes; none at the end of the file.
+    /// Skips the next entry and returns its size in bytes; `None` at the end of the file.
     pub(super) fn pass(&mut self) -> Result<Option<u64>, Damage> {
         let at = self.frames.at();
         let passed = self.frames.read(&mut self.entry)?;
@@ -42,7 +42,7 @@ impl<R: Read> First<R> {
     }
 }
 
-/// The header that a segment of the first format begins with.
+/// Decodes the header of a format 1 segment.
 pub(super) fn header(bytes: &[u8]) -> Result<Header, CodecError> {
     codec::decode_named("journal header", &SCHEMA.named("Header", &mut Bytes(bytes))?)
 }
@@ -82,7 +82,7 @@ fn stored_by(schema: &Schema, bytes: &[u8]) -> Result<(Stored<'static>, Vec<u8>)
     }
 }
 
-/// Whose the input or snapshot is that comes next: its variant says so. Of the mesh there are two snapshots.
+/// The core of the next input or snapshot, from its variant. The mesh has two snapshot variants.
 fn part(bytes: &Bytes<'_>) -> Result<Cow<'static, str>, CodecError> {
     let variant = usize::try_from(Bytes(bytes.0).number()?).unwrap_or(usize::MAX);
     Ok(Part::ALL.get(variant).copied().unwrap_or(Part::Mesh).as_str().into())
@@ -98,9 +98,9 @@ mod tests {
     use super::super::stored::Reading;
     use super::*;
 
-    /// Whatever struct a later version adds a field to, at any depth, this one reads the rest.
+    /// A later version may add a field to any struct, at any depth, and this one must still read the rest.
     #[test]
-    fn a_field_more_in_every_struct_that_a_journal_holds_changes_nothing() {
+    fn unknown_field_in_every_journaled_struct_is_ignored() {
         let mut file = &include_bytes!("../../tests/data/journal-format-1-variants.journal")[..];
         let (_, at) = read_prologue(&mut file).unwrap();
         let mut entries = First::new(Frames::new(file, at));

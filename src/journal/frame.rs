@@ -5,26 +5,25 @@
 //! frame      length u32, its top bit: more follows │ CRC32C of the bytes u32 │ CRC32C of these eight u32 │ bytes
 //! ```
 //!
-//! All numbers are little-endian. A length is believed once its own checksum is right, so a flipped
-//! bit in it is not taken for the end of the file. An entry that does not fit one frame goes on in
-//! the next.
+//! All numbers are little-endian. A length is trusted only if its own checksum matches, so a flipped bit in it is not
+//! mistaken for the end of the file. An entry that does not fit one frame continues in the next.
 //!
-//! After a power failure a file may have its length and not its contents: it ends in zeros then, which
-//! begin anywhere. A frame that they reach into is torn, not damaged.
+//! After a power failure a file may have its length but not its contents, so it ends in zeros that can start anywhere.
+//! A frame that they reach into counts as torn, not damaged.
 
 use std::io::{self, Read, Write};
 
 use super::error::{Damage, JournalError};
 
-/// What a journal begins with.
+/// The first bytes of every segment.
 pub(super) const MAGIC: [u8; 8] = *b"SEAMJRNL";
 /// The format that is written. Earlier ones are read too.
 pub const FORMAT: u16 = 2;
-/// Entries without names, each in frames of its own.
+/// Format 1: entries without field names, each in its own frames.
 pub(super) const FIRST: u16 = 1;
-/// Bytes of one entry at most, all its frames together.
+/// Maximum bytes of one entry, over all its frames.
 pub const MAX_ENTRY: usize = 512 * 1024 * 1024;
-/// Bytes of one frame at most.
+/// Maximum bytes of one frame.
 const MAX_FRAME: usize = 1024 * 1024;
 /// The top bit of a length.
 const MORE: u32 = 1 << 31;
@@ -36,7 +35,7 @@ pub(super) fn write_prologue(out: &mut impl Write) -> io::Result<usize> {
     Ok(MAGIC.len() + size_of::<u16>())
 }
 
-/// Reads the prologue and says which format follows, and how long it is itself.
+/// Reads the prologue, and returns the format and the prologue's length.
 pub(super) fn read_prologue(source: &mut impl Read) -> Result<(u16, u64), JournalError> {
     let mut prologue = Vec::new();
     source.by_ref().take(10).read_to_end(&mut prologue)?;
@@ -61,7 +60,7 @@ pub(super) fn read_prologue(source: &mut impl Read) -> Result<(u16, u64), Journa
     }
 }
 
-/// Writes one entry as one frame or more, and says how many bytes they take.
+/// Writes one entry as one or more frames, and returns the bytes written.
 pub(super) fn write_entry(out: &mut impl Write, entry: &[u8]) -> io::Result<usize> {
     if entry.len() > MAX_ENTRY {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("an entry of {} bytes", entry.len())));
@@ -96,7 +95,7 @@ impl<R: Read> Frames<R> {
         Self { source, at }
     }
 
-    /// Where the next frame begins.
+    /// The offset of the next frame.
     pub(super) fn at(&self) -> u64 {
         self.at
     }
@@ -160,7 +159,7 @@ impl<R: Read> Frames<R> {
         }
     }
 
-    /// Appends up to `bytes` bytes and says how many there were.
+    /// Appends up to `bytes` bytes, and returns how many were read.
     fn fill(&mut self, into: &mut Vec<u8>, bytes: usize) -> Result<usize, Damage> {
         let at = self.at;
         let read = (&mut self.source).take(bytes as u64).read_to_end(into);
@@ -169,7 +168,7 @@ impl<R: Read> Frames<R> {
         Ok(read)
     }
 
-    /// How many zeros the rest of the file is, if it is nothing else.
+    /// The length of the rest of the file, if it is all zeros.
     fn rest_is_zeros(&mut self) -> Result<Option<u64>, Damage> {
         let at = self.at;
         let rest = rest_is_zeros(&mut self.source).map_err(|source| Damage::Io { at, source })?;
@@ -178,7 +177,7 @@ impl<R: Read> Frames<R> {
     }
 }
 
-/// Reads on and says how many zeros the rest is, if it is nothing else.
+/// Reads to the end, and returns the number of bytes if all are zero.
 fn rest_is_zeros(source: &mut impl Read) -> io::Result<Option<u64>> {
     let (mut zeros, mut block) = (0, Vec::new());
     while source.by_ref().take(64 * 1024).read_to_end(&mut block)? > 0 {

@@ -1,4 +1,4 @@
-//! The entries of a segment, packed: one LZ4 stream with linked blocks, cut where it was written out.
+//! Compression of a segment's entries: one LZ4 stream with linked blocks, cut into packs at each flush.
 //!
 //! ```text
 //! pack      how many entries u32 │ the next piece of the LZ4 stream
@@ -6,8 +6,8 @@
 //! entry     length u32, its top bit: more follows │ the head │ length u32, … │ more of the body │ …
 //! ```
 //!
-//! A body of any size goes into the stream as it is written: nobody holds it whole. An entry whose last piece
-//! is empty was given up half way, and is none.
+//! A body is streamed in pieces, so it is never held in memory whole while it is written. An entry whose last piece is
+//! empty was abandoned part way, and is skipped.
 
 use std::io::{self, BufRead, Read, Write};
 
@@ -17,17 +17,17 @@ use super::error::Damage;
 use super::frame::{Frames, MAX_ENTRY, write_entry};
 use crate::codec::CodecError;
 
-/// Bytes from which on a pack is full; one with a longer entry has more.
+/// The size at which a pack is flushed. A large entry can make it exceed this.
 const MAX_PACK: usize = 64 * 1024;
 /// Bytes of a piece of a body.
 const PIECE: usize = 64 * 1024;
-/// Bytes that say how long a piece is.
+/// Bytes of a piece's length prefix.
 const LENGTH: usize = 4;
 /// The top bit of a length.
 const MORE: u32 = 1 << 31;
 /// Bytes before each pack's part of the stream.
 const COUNT: usize = 4;
-/// Entries of one pack at most: each has a length.
+/// Maximum entries in one pack, given that each has a length prefix.
 const MAX_ENTRIES: u32 = (MAX_PACK / LENGTH) as u32;
 
 /// Packs entries.
@@ -40,10 +40,10 @@ pub(super) struct Packer {
     piece: Vec<u8>,
 }
 
-/// What a body is written to.
+/// The writer for an entry's body.
 pub(super) struct Body<'p> {
     packer: &'p mut Packer,
-    /// Bytes that the entry may still have.
+    /// Bytes left before the entry's size limit.
     left: usize,
 }
 
@@ -54,7 +54,7 @@ impl Packer {
         Self { stream, waiting: 0, entries: 0, appended: 0, piece: Vec::new() }
     }
 
-    /// Appends one entry, and writes what is full to `out`, which says how many bytes that takes.
+    /// Appends one entry, and flushes a full pack to `out`. Returns the bytes written.
     pub(super) fn append(&mut self, out: &mut impl Write, entry: &[u8]) -> io::Result<usize> {
         if entry.len() > MAX_ENTRY {
             return Err(too_long());
@@ -64,7 +64,7 @@ impl Packer {
         self.write_full(out)
     }
 
-    /// The same with a body after the head.
+    /// As `append`, with a streamed body after the head.
     pub(super) fn append_with(
         &mut self,
         out: &mut impl Write,
@@ -82,7 +82,7 @@ impl Packer {
         written.map(|()| full).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
     }
 
-    /// Writes whatever waits to `out`, and says how many bytes that takes.
+    /// Writes the pending entries to `out` as one pack. Returns the bytes written.
     pub(super) fn flush(&mut self, out: &mut impl Write) -> io::Result<usize> {
         if self.entries == 0 {
             return Ok(0);
@@ -99,12 +99,12 @@ impl Packer {
         written
     }
 
-    /// Bytes of all entries so far, as they are before they are packed.
+    /// Uncompressed bytes of all entries so far.
     pub(super) fn appended(&self) -> u64 {
         self.appended
     }
 
-    /// Bytes that wait, as they are before they are packed.
+    /// Uncompressed bytes not yet flushed.
     pub(super) fn waiting(&self) -> usize {
         self.waiting
     }
@@ -166,9 +166,9 @@ type Halves<'a> = (&'a [u8], &'a [u8]);
 pub(super) struct Unpacker<R> {
     frames: Frames<R>,
     stream: FrameDecoder<Fed>,
-    /// Where the pack begins that is being read.
+    /// The offset of the current pack.
     begin: u64,
-    /// Its entries that are still to come.
+    /// Entries left in the current pack.
     left: u32,
     entry: Vec<u8>,
 }
@@ -179,7 +179,7 @@ impl<R: Read> Unpacker<R> {
         Self { frames, stream, begin: 0, left: 0, entry: Vec::new() }
     }
 
-    /// Where the pack of the next entry begins.
+    /// The offset of the next entry's pack.
     pub(super) fn at(&self) -> u64 {
         if self.left > 0 { self.begin } else { self.frames.at() }
     }
@@ -195,13 +195,12 @@ impl<R: Read> Unpacker<R> {
             _ => self.wrong(error.to_string()),
         })?;
         if self.left == 0 && !self.stream.fill_buf().is_ok_and(<[u8]>::is_empty) {
-            return Err(self.wrong("it has more than its entries".to_owned()));
+            return Err(self.wrong("data after the last entry".to_owned()));
         }
         Ok(self.entry.split_at_checked(head))
     }
 
-    /// Passes over one entry without unpacking it: of those that are packed together the first counts for
-    /// all of their bytes.
+    /// Skips one entry without decompressing it. Returns the pack's size for its first entry, and 0 for the others.
     pub(super) fn pass(&mut self) -> Result<Option<u64>, Damage> {
         let first = self.left == 0;
         if first && !self.next_pack()? {
@@ -226,7 +225,7 @@ impl<R: Read> Unpacker<R> {
         }
     }
 
-    /// Reads one entry, and says how long its head is.
+    /// Reads one entry, and returns the length of its head.
     fn read(&mut self) -> io::Result<usize> {
         loop {
             self.entry.clear();
@@ -247,7 +246,7 @@ impl<R: Read> Unpacker<R> {
                     None if !more => return Ok(bytes),
                     None => head = Some(bytes),
                     Some(_) if more => {}
-                    // It was given up half way.
+                    // The writer abandoned this entry.
                     Some(_) if bytes == 0 => break,
                     Some(head) => return Ok(head),
                 }

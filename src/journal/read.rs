@@ -1,4 +1,4 @@
-//! One segment, read.
+//! The reader for one segment.
 
 use std::io::Read;
 
@@ -15,7 +15,7 @@ pub struct Reader<R> {
     header: Header,
     entries: Entries<R>,
     reading: Reading,
-    /// Nothing can be read any more.
+    /// The end or damage has been reached.
     ended: bool,
 }
 
@@ -26,10 +26,10 @@ enum Entries<R> {
 }
 
 impl<R: Read> Reader<R> {
-    /// Reads the head of a segment. `source` is best buffered.
+    /// Reads a segment's header. `source` should be buffered.
     ///
     /// # Errors
-    /// It is no journal, of a later format, or damaged before its first entry.
+    /// The file is not a journal, has a later format, or is damaged before its first entry.
     pub fn open(mut source: R) -> Result<Self, JournalError> {
         let (format, at) = read_prologue(&mut source)?;
         let mut frames = Frames::new(source, at);
@@ -48,13 +48,12 @@ impl<R: Read> Reader<R> {
         Ok(Self { header, entries, reading, ended: false })
     }
 
-    /// What the segment says of itself.
+    /// The segment's header.
     pub fn header(&self) -> &Header {
         &self.header
     }
 
-    /// Where the next entry begins, in bytes from the start of the segment; of entries that are packed
-    /// together, where the first of them does.
+    /// The byte offset of the next entry, or of its pack.
     pub fn at(&self) -> u64 {
         match &self.entries {
             Entries::First(first) => first.at(),
@@ -62,10 +61,10 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// The next entry; none at the end. After damage there is none either.
+    /// The next entry; `None` at the end, and after an error has been returned.
     ///
     /// # Errors
-    /// Says where the segment cannot be read on, and why.
+    /// The position and cause of the damage.
     pub fn next_entry(&mut self) -> Result<Option<Entry>, Damage> {
         if self.ended {
             return Ok(None);
@@ -75,12 +74,11 @@ impl<R: Read> Reader<R> {
         entry
     }
 
-    /// Passes over the next entry without making anything of it, and says how many bytes it takes; none at
-    /// the end. Of entries that are packed together the first counts for all. Only the checksums are looked
-    /// at: after it no entry can be read.
+    /// Skips the next entry and returns its size in bytes; `None` at the end. The first entry of a pack accounts for
+    /// the whole pack. This only verifies checksums, and entries cannot be decoded afterwards.
     ///
     /// # Errors
-    /// Says where the segment cannot be read on, and why.
+    /// The position and cause of the damage.
     pub fn pass_entry(&mut self) -> Result<Option<u64>, Damage> {
         if self.ended {
             return Ok(None);
@@ -93,18 +91,17 @@ impl<R: Read> Reader<R> {
         passed
     }
 
-    /// What was passed over so far because a later version wrote it.
+    /// Data skipped so far because a later version wrote it.
     pub fn skipped(&self) -> &Skipped {
         &self.reading.skipped
     }
 
-    /// What the turn that was read last had said, as another build wrote it: with the fields that it had
-    /// there. Nothing where this build wrote it.
+    /// The raw outputs of the last step, with the fields that the writing build had. Empty if this build wrote it.
     pub(crate) fn take_said(&mut self) -> Vec<Blob> {
         std::mem::take(&mut self.reading.said)
     }
 
-    /// The gateway's costs in the turn that was read last.
+    /// The gateway's costs in the last step.
     pub(crate) fn take_costs(&mut self) -> Costs {
         std::mem::take(&mut self.reading.costs)
     }
@@ -122,7 +119,7 @@ impl<R: Read> Reader<R> {
                     self.reading.entry(head, body)
                 }
             };
-            // What is of a later kind is passed over.
+            // Entries of an unknown kind are skipped.
             if let Some(entry) = entry.map_err(|source| Damage::Entry { at, source })? {
                 return Ok(Some(entry));
             }

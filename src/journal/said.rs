@@ -1,4 +1,4 @@
-//! What of a core's outputs matters to people, and the digest of all of them.
+//! The notable outputs that the journal stores in full, and the digest of all outputs.
 
 use std::sync::Arc;
 
@@ -15,61 +15,61 @@ use crate::policy::overrides::OverrideTarget;
 use crate::policy::record::DecisionRecord;
 use crate::policy::{self, CostedInput, CostedPolicy, Policy};
 
-/// One output that matters.
+/// A notable output of a core, stored in full.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Said {
     /// A path changed its state.
     Transition {
         /// The path.
         path: PathId,
-        /// Before.
+        /// The previous state.
         from: PathState,
-        /// After.
+        /// The new state.
         to: PathState,
     },
-    /// A path is known no longer.
+    /// A path was removed.
     Gone(PathId),
-    /// This host is late itself most of the time, or no longer.
+    /// Path states were frozen (true) or unfrozen (false) because of this host's scheduling delay.
     Frozen(bool),
     /// A decision.
     Decided(Arc<DecisionRecord>),
-    /// An operator's word has ended.
+    /// An operator's override ended.
     OverrideEnded(OverrideTarget),
     /// A lease of this host changed its stage.
     Staged {
         /// The lease.
         lease: LeaseId,
-        /// Before; none for a new lease.
+        /// The previous stage; `None` for a new lease.
         from: Option<Stage>,
-        /// After; none for a freed one.
+        /// The new stage; `None` for a freed lease.
         to: Option<Stage>,
     },
-    /// A member came, moved or went.
+    /// A member joined, moved or went down.
     Member {
-        /// Which.
+        /// The member.
         member: Member,
         /// Alive or down.
         state: MemberState,
     },
-    /// A life of a node is over.
+    /// An incarnation of a node ended.
     NodeGone {
-        /// Which node.
+        /// The node's name.
         node: NodeName,
-        /// Which life.
+        /// The incarnation.
         generation: Generation,
     },
-    /// This node appears anew.
+    /// This node rejoined the mesh under a renewed identity.
     Renewed(Member),
 }
 
 impl Said {
     /// The names of all kinds.
     pub const KINDS: &[&str] = Self::FIRST_KINDS;
-    /// Those of the first format.
+    /// The kinds of format 1.
     pub(super) const FIRST_KINDS: &[&str] =
         &["Transition", "Gone", "Frozen", "Decided", "OverrideEnded", "Staged", "Member", "NodeGone", "Renewed"];
 
-    /// The name of its kind; a new one is added to [`KINDS`](Self::KINDS).
+    /// The variant's name. A new variant must be added to [`KINDS`](Self::KINDS).
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -86,29 +86,29 @@ impl Said {
     }
 }
 
-/// A core whose tape can be kept.
+/// A core that can be journaled.
 pub trait Taped: Core<Output: Serialize> {
-    /// Which one.
+    /// The core's identifier in the journal.
     const PART: Part;
 
-    /// Its snapshot as the journal has it.
+    /// The core's snapshot as a journal value.
     fn taped_snapshot(&self) -> Snapshot;
 
-    /// Its input as the journal has it.
+    /// Wraps an input as a journal value.
     fn taped_input(input: Self::Input) -> Input;
 
-    /// The output as the journal has it, if it matters.
+    /// The output as a journal value, if it is notable.
     fn said(output: &Self::Output) -> Option<Said>;
 }
 
 impl Turn {
-    /// A turn of a core that was told `input` and said `outputs`. `scratch` is overwritten.
+    /// Records a step with `input` and `outputs`. `scratch` is overwritten.
     pub fn of<C: Taped>(now: Now, input: C::Input, outputs: &[C::Output], scratch: &mut Vec<u8>) -> Self {
         let said = outputs.iter().filter_map(C::said).collect();
         Self { now, input: C::taped_input(input), said, digest: digest(outputs, scratch) }
     }
 
-    /// Has a core take a turn.
+    /// Steps a core and records the step.
     pub fn take<C: Taped>(core: &mut C, now: Now, input: C::Input) -> Self {
         let mut outputs = Vec::new();
         core.step(now, input.clone(), &mut outputs);
@@ -116,15 +116,14 @@ impl Turn {
     }
 }
 
-/// The first 64 bits of the BLAKE3 of all outputs of a turn, in order; 0 where there are none.
-/// `scratch` is overwritten.
+/// The first 64 bits of the BLAKE3 hash of a step's outputs, in order; 0 if there are none. `scratch` is overwritten.
 pub fn digest<O: Serialize>(outputs: &[O], scratch: &mut Vec<u8>) -> u64 {
     if outputs.is_empty() {
         return 0;
     }
     scratch.clear();
     for output in outputs {
-        // What has no form in bytes has none in any replay: it stands as its own absence.
+        // An output that cannot be encoded fails in a replay too, so a marker stands for it.
         if codec::append_plain("output", output, scratch).is_err() {
             scratch.push(u8::MAX);
         }

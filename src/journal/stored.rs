@@ -1,5 +1,5 @@
-//! An entry as segments have it: in pieces, each a value with names, so that a piece of a later version that
-//! is not understood here costs nothing but itself.
+//! The stored form of an entry. Its inputs and outputs are encoded as separate pieces, so that an unknown piece from a
+//! later version can be skipped without losing the rest.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,9 +12,9 @@ use crate::codec::{self, Blob, CodecError};
 use crate::core::Now;
 use crate::policy::Costs;
 
-/// Sorts of things kept by name that were skipped; further ones are counted as `others`.
+/// Maximum distinct names of skipped data; further ones are counted as `others`.
 const MAX_NAMES: usize = 32;
-/// Characters of such a name at most.
+/// Maximum characters of such a name.
 const MAX_NAME: usize = 120;
 
 /// An entry, or its head: a snapshot's state follows as the body.
@@ -76,7 +76,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Piece<'a> {
     }
 }
 
-/// Appends an entry, or the head of a snapshot, to `bytes`. `costs` go with a turn. `pieces` is overwritten.
+/// Appends an entry, or the head of a snapshot, to `bytes`. `costs` go with a step. `pieces` is overwritten.
 pub(super) fn append(
     entry: &Entry,
     costs: &Costs,
@@ -124,32 +124,34 @@ pub(super) fn append(
         Entry::Closed(now) => Stored::Closed(*now),
         Entry::Heard(_, now) => Stored::Heard { now: *now, heard: first() },
         Entry::Unknown(_) => {
-            return Err(CodecError::Malformed { what: "entry", detail: "it was never understood".to_owned() });
+            return Err(CodecError::Malformed {
+                what: "entry",
+                detail: "an unknown entry cannot be written".to_owned(),
+            });
         }
     };
     codec::append_named("entry", &stored, bytes)
 }
 
-/// What a reader did not understand and passed over, since a later version wrote it.
+/// Counts of the data that a reader skipped because a later version wrote it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Skipped {
-    /// Fields.
+    /// Skipped fields.
     pub fields: u64,
-    /// Inputs, outputs, snapshots and entries.
+    /// Skipped inputs, outputs, snapshots and entries.
     pub values: u64,
-    /// How often each: a field by its place, a value by what is wrong with it. At most 32 of them; those
-    /// beyond count as `others`.
+    /// Counts by name: a field's path, or a value's decoding error. Names beyond the first 32 count as `others`.
     pub names: BTreeMap<String, u64>,
 }
 
 impl Skipped {
-    /// Whether everything was understood.
+    /// Whether nothing was skipped.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
 
-    /// Adds what another reader passed over.
+    /// Adds another reader's counts.
     pub fn add(&mut self, other: &Self) {
         self.fields += other.fields;
         self.values += other.values;
@@ -165,17 +167,17 @@ impl Skipped {
     }
 }
 
-/// Makes entries of their pieces.
+/// Decodes entries from their stored pieces.
 #[derive(Debug)]
 pub(super) struct Reading {
     /// Whether another build wrote them.
     foreign: bool,
-    /// Whether that may know more than this one: what is not understood is passed over then.
+    /// Whether that build may be newer, in which case unknown data is skipped.
     lenient: bool,
     pub(super) skipped: Skipped,
-    /// Of a turn that another build wrote, what was said and is understood, with the fields that it had there.
+    /// The raw, decodable outputs of the last step, if another build wrote it.
     pub(super) said: Vec<Blob>,
-    /// The gateway's costs in the turn that was read last.
+    /// The gateway's costs in the last step.
     pub(super) costs: Costs,
 }
 
@@ -184,7 +186,7 @@ impl Reading {
         Self { foreign, lenient, skipped: Skipped::default(), said: Vec::new(), costs: Costs::default() }
     }
 
-    /// The entry of these bytes; none if it is of a kind, or of a core, that came later.
+    /// Decodes an entry; `None` if its kind or core is from a later version.
     pub(super) fn entry(&mut self, head: &[u8], body: &[u8]) -> Result<Option<Entry>, CodecError> {
         match codec::decode_named("entry", head) {
             Ok(stored) => self.understood(stored, body),
@@ -192,7 +194,7 @@ impl Reading {
         }
     }
 
-    /// The entry of these pieces; `body` is a snapshot's state.
+    /// Decodes an entry's pieces; `body` is a snapshot's state.
     pub(super) fn understood(&mut self, stored: Stored<'_>, body: &[u8]) -> Result<Option<Entry>, CodecError> {
         self.said.clear();
         self.costs = Costs::default();
@@ -245,7 +247,7 @@ impl Reading {
         }))
     }
 
-    /// A value; none if it was passed over.
+    /// Decodes one piece; `None` if it was skipped.
     fn piece<T: DeserializeOwned>(&mut self, what: &'static str, bytes: &[u8]) -> Result<Option<T>, CodecError> {
         if !self.lenient {
             return codec::decode_named_erased(what, bytes).map(Some);
@@ -258,7 +260,7 @@ impl Reading {
         value.map(Some).or_else(|error| self.passed(error))
     }
 
-    /// Nothing, where another build may know what this one does not.
+    /// Counts and skips an error if the writer may be newer, and otherwise returns it.
     fn passed<T>(&mut self, error: CodecError) -> Result<Option<T>, CodecError> {
         if !self.lenient {
             return Err(error);

@@ -34,7 +34,7 @@ fn sample(elapsed_ms: f64) -> health::Input {
     })
 }
 
-/// A small journal: a snapshot, turns with and without outputs, a gap and the end.
+/// A small journal: a snapshot, steps with and without outputs, a gap and the end.
 fn small() -> (Vec<u8>, Vec<String>) {
     let mut core = HealthCore::default();
     let spec = PathSpec { id: "p0>d0/r0/quic".parse().unwrap(), address: "127.0.0.1:1".into(), bandwidth_gbps: 10.0 };
@@ -56,7 +56,7 @@ fn written(entries: &[Entry]) -> Vec<u8> {
     let mut writer = Writer::begin(Vec::new(), &header()).unwrap();
     for entry in entries {
         writer.append(entry).unwrap();
-        // Each in a pack of its own, as if it had come alone.
+        // One pack per entry.
         writer.flush().unwrap();
     }
     assert_eq!(writer.written(), writer.get_ref().len() as u64);
@@ -67,7 +67,7 @@ fn text(entry: &Entry) -> String {
     format!("{entry:?}")
 }
 
-/// Every sound entry, and the damage after them.
+/// Every valid entry, and the damage after them.
 fn read(bytes: &[u8]) -> Result<(Vec<String>, Option<Damage>), JournalError> {
     let reader = Reader::open(bytes)?;
     let mut entries = Vec::new();
@@ -107,12 +107,12 @@ fn a_journal_cut_anywhere_says_so_and_keeps_every_whole_entry() {
             other => panic!("cut at {length}: {other:?}"),
         }
     }
-    // Cut between two entries nothing is wrong, but the end is missing.
+    // A cut between two entries is not damage; only `Closed` is missing.
     assert_eq!(whole.len(), entries.len());
 }
 
 #[test]
-fn every_flipped_bit_is_found_and_nothing_after_it_is_believed() {
+fn every_flipped_bit_is_detected_and_stops_the_reader() {
     let (bytes, entries) = small();
     for bit in 0..bytes.len() * 8 {
         let mut bytes = bytes.clone();
@@ -126,7 +126,7 @@ fn every_flipped_bit_is_found_and_nothing_after_it_is_believed() {
 }
 
 #[test]
-fn a_flipped_length_is_no_torn_end_and_zeros_after_the_last_entry_are() {
+fn trailing_zeros_are_a_torn_end_but_a_flipped_length_is_damage() {
     let (mut bytes, entries) = small();
     let end = bytes.len() as u64;
     bytes.extend([0; 5000]);
@@ -142,7 +142,7 @@ fn a_flipped_length_is_no_torn_end_and_zeros_after_the_last_entry_are() {
 }
 
 #[test]
-fn zeros_from_any_byte_to_the_end_are_a_torn_end_and_every_entry_before_them_is_kept() {
+fn zeroed_tail_is_a_torn_end_and_keeps_all_earlier_entries() {
     let small = small().0;
     let golden = include_bytes!("../../tests/data/journal-format-1.journal");
     for (whole, longer) in [(&small[..], 0), (&small[..], 200_000), (&golden[..], 5_000)] {
@@ -172,7 +172,7 @@ fn zeros_from_any_byte_to_the_end_are_a_torn_end_and_every_entry_before_them_is_
     }
 }
 
-/// Where the head and every sound entry end, and the damage after them.
+/// The end offsets of the header and of every valid entry, and the damage after them.
 fn passed(bytes: &[u8]) -> Result<(Vec<u64>, Option<Damage>), JournalError> {
     let mut reader = Reader::open(bytes)?;
     let mut ends = vec![reader.at()];
@@ -186,7 +186,7 @@ fn passed(bytes: &[u8]) -> Result<(Vec<u64>, Option<Damage>), JournalError> {
 }
 
 #[test]
-fn a_flipped_bit_before_whole_entries_is_damage_and_no_torn_end() {
+fn a_flipped_bit_before_whole_entries_is_damage_not_a_torn_end() {
     let (bytes, _) = small();
     let ends = passed(&bytes).unwrap().0;
     let (first, last) = (ends[0] as usize, ends[ends.len() - 2] as usize);
@@ -207,20 +207,20 @@ fn other_files_and_other_formats_are_refused_by_name() {
     let refused = |bytes: &[u8]| Reader::open(bytes).map(|_| ()).unwrap_err().to_string();
     assert_eq!(
         refused(b"timestamp,request"),
-        "no journal: it begins with \"timestam\", a journal begins with \"SEAMJRNL\""
+        "not a journal: it begins with \"timestam\", a journal begins with \"SEAMJRNL\""
     );
-    assert_eq!(refused(b""), "its head cannot be read: torn at byte 0: the last 0 bytes are no whole entry");
+    assert_eq!(refused(b""), "failed to read its header: torn at byte 0: the last 0 bytes are not a complete entry");
     assert_eq!(
         refused(b"SEAMJRNL\x03\x00"),
         "journal format 3: this program reads formats 1 to 2; a newer Seam wrote it"
     );
     assert_eq!(refused(b"SEAMJRNL\x00\x00\x01"), "journal format 0: this program reads formats 1 to 2");
-    assert!(refused(b"SEAM\x00\x00\x00\x00\x00\x00\x00\x00\x01").starts_with("no journal: "));
+    assert!(refused(b"SEAM\x00\x00\x00\x00\x00\x00\x00\x00\x01").starts_with("not a journal: "));
 }
 
 #[test]
 fn an_entry_larger_than_a_frame_is_read_whole_or_torn_from_its_beginning() {
-    // Nothing that could be packed to less than a frame.
+    // Incompressible data, so that it needs more than one frame.
     let mut random = 7_u64;
     let letter = |_| {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -247,7 +247,7 @@ fn an_entry_larger_than_a_frame_is_read_whole_or_torn_from_its_beginning() {
 }
 
 #[test]
-fn entries_that_come_together_are_packed_together_and_told_apart() {
+fn entries_share_a_pack_and_are_read_separately() {
     let (_, texts) = small();
     let (bytes, _) = small();
     let entries: Vec<Entry> = Reader::open(&bytes[..]).unwrap().map(Result::unwrap).collect();
@@ -269,9 +269,9 @@ fn entries_that_come_together_are_packed_together_and_told_apart() {
     assert_eq!((passed, from + sum), (again.len(), packed.len() as u64));
 }
 
-/// What a later version may have made of a turn: an input that is not known here, and fields.
+/// A later version may add inputs, outputs, fields and entry kinds.
 #[test]
-fn what_a_later_build_wrote_is_read_and_what_is_not_understood_is_counted() {
+fn unknown_data_of_a_later_build_is_skipped_and_counted() {
     #[derive(Serialize)]
     enum Input {
         Health(Health),
@@ -325,9 +325,9 @@ fn what_a_later_build_wrote_is_read_and_what_is_not_understood_is_counted() {
     let [Entry::Turn(turn), Entry::Unknown(unknown)] = &entries[..] else { panic!("{entries:?}") };
     assert_eq!((turn.said.len(), turn.digest), (1, 1));
     assert_eq!((unknown.part, unknown.said.len()), (Part::Health, 1));
-    // Two outputs, an input, and an entry that is none of a core.
+    // Two outputs, an input, and an entry of an unknown kind.
     assert_eq!((skipped.values, skipped.fields), (4, 0), "{skipped:?}");
-    // This very build has written nothing that it does not know.
+    // Unknown data from this exact build is damage.
     assert!(matches!(read(crate::BUILD).0[..], [Err(Damage::Entry { .. })]));
 }
 
@@ -350,7 +350,7 @@ fn a_snapshot_without_a_field_that_was_added_since_takes_its_default() {
 }
 
 #[test]
-fn a_digest_tells_outputs_apart_and_none_from_some() {
+fn digest_depends_on_outputs_and_their_order() {
     let digest = |outputs: &[health::Output]| super::digest(outputs, &mut Vec::new());
     let (frozen, thawed) = (health::Output::Frozen(true), health::Output::Frozen(false));
     assert_eq!(digest(&[]), 0);
@@ -360,7 +360,7 @@ fn a_digest_tells_outputs_apart_and_none_from_some() {
 }
 
 #[test]
-fn segments_are_listed_by_node_life_and_number_and_other_files_are_not() {
+fn list_sorts_segments_and_ignores_other_files() {
     let dir = tempfile::tempdir().unwrap();
     let [p0, p10] = ["p-0", "p-10"].map(|name| NodeName::new(name).unwrap());
     for (node, generation, number) in [(&p10, 1, 0), (&p0, 20, 0), (&p0, 3, 1_000_001), (&p0, 3, 2)] {

@@ -1,4 +1,4 @@
-//! One segment, written.
+//! The writer for one segment.
 
 use std::io::{self, Write};
 
@@ -8,8 +8,8 @@ use super::{Entry, Header, stored};
 use crate::codec;
 use crate::policy::Costs;
 
-/// Writes one segment. Entries are packed together: what was appended is in the segment after the next
-/// [`flush`](Self::flush), and is lost if it is dropped before.
+/// Writes one segment. Entries are buffered into packs: they are certain to be written only after the next
+/// [`flush`](Self::flush), and may be lost if the writer is dropped before it.
 #[must_use]
 pub struct Writer<W> {
     out: W,
@@ -19,14 +19,14 @@ pub struct Writer<W> {
     bytes: Vec<u8>,
 }
 
-/// A buffer that a large entry has left is not kept.
+/// Buffers that grew beyond this are freed after the entry.
 const KEPT: usize = 1024 * 1024;
 
 impl<W: Write> Writer<W> {
-    /// Begins a segment. `out` is best buffered.
+    /// Writes the prologue and the header. `out` should be buffered.
     ///
     /// # Errors
-    /// Those of `out`.
+    /// Writing to `out` fails.
     pub fn begin(mut out: W, header: &Header) -> io::Result<Self> {
         let mut bytes = Vec::new();
         codec::append_named("journal header", header, &mut bytes).map_err(io::Error::other)?;
@@ -34,24 +34,23 @@ impl<W: Write> Writer<W> {
         Ok(Self { out, written: written as u64, packer: Packer::new(), pieces: Vec::new(), bytes })
     }
 
-    /// Appends one entry, and says how many bytes it has before it is packed. One that is too large is not
-    /// written.
+    /// Appends one entry, and returns its uncompressed size in bytes. An oversized entry is not written.
     ///
     /// # Errors
-    /// Those of `out`; an entry of more than [`MAX_ENTRY`](super::MAX_ENTRY) bytes is
+    /// Writing to `out` fails. An entry of more than [`MAX_ENTRY`](super::MAX_ENTRY) bytes is
     /// [`InvalidInput`](io::ErrorKind::InvalidInput).
     pub fn append(&mut self, entry: &Entry) -> io::Result<u64> {
         self.append_with_costs(entry, &Costs::default())
     }
 
-    /// As [`append`](Self::append), for a turn of the policy that came with the gateway's costs.
+    /// As [`append`](Self::append), for a policy step that came with the gateway's costs.
     pub(crate) fn append_with_costs(&mut self, entry: &Entry, costs: &Costs) -> io::Result<u64> {
         self.bytes.clear();
         stored::append(entry, costs, &mut self.pieces, &mut self.bytes)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let before = self.packer.appended();
         let written = match entry {
-            // A state may be large: it is packed as it is written.
+            // A snapshot may be large, so it is streamed.
             Entry::Snapshot(snapshot) => self
                 .packer
                 .append_with(&mut self.out, &self.bytes, |body| codec::write_named("snapshot", snapshot, body))?,
@@ -67,40 +66,40 @@ impl<W: Write> Writer<W> {
         Ok(bytes)
     }
 
-    /// Packs whatever was appended, and writes it.
+    /// Writes all appended entries to `out`.
     ///
     /// # Errors
-    /// Those of `out`.
+    /// Writing to `out` fails.
     pub fn flush(&mut self) -> io::Result<()> {
         self.written += self.packer.flush(&mut self.out)? as u64;
         Ok(())
     }
 
-    /// How many bytes the segment has so far; what waits to be packed counts as it is.
+    /// The segment's size so far, in bytes. Unflushed entries count uncompressed.
     pub fn written(&self) -> u64 {
         self.written + self.packer.waiting() as u64
     }
 
-    /// What it writes to.
+    /// The underlying writer.
     pub fn get_ref(&self) -> &W {
         &self.out
     }
 
-    /// What it writes to.
+    /// The underlying writer.
     pub fn get_mut(&mut self) -> &mut W {
         &mut self.out
     }
 
-    /// What it wrote to, with everything that was appended.
+    /// Flushes, and returns the underlying writer.
     ///
     /// # Errors
-    /// Those of `out`.
+    /// Writing to `out` fails.
     pub fn finish(mut self) -> io::Result<W> {
         self.flush()?;
         Ok(self.out)
     }
 
-    /// As [`finish`](Self::finish), for what cannot fail: an error is lost.
+    /// As [`finish`](Self::finish), but ignores errors. Use it for a writer that cannot fail.
     pub fn into_inner(mut self) -> W {
         let _ = self.flush();
         self.out

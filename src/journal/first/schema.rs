@@ -1,4 +1,4 @@
-//! What the bytes of the first format mean: the names of its types' fields and variants, in their order.
+//! The schema of format 1: the names and order of its types' fields and variants.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::codec::CodecError;
 
 pub(super) const WHAT: &str = "journal entry";
-/// Bytes that an entry may take with names, for each that it has without: more than any does.
+/// The maximum factor by which names may enlarge an entry. No real entry reaches it.
 const MAX_GROWTH: usize = 64;
 
 /// The types of the first format, by name, in the form of the crate `serde-reflection`.
@@ -22,11 +22,11 @@ pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 /// Types by name.
 pub(super) struct Schema {
     types: BTreeMap<String, Form>,
-    /// Every struct gets a field that nobody knows, as a later version may add one.
+    /// For tests: add an unknown field to every struct, as a later version might.
     grown: bool,
 }
 
-/// How a value is written.
+/// A type's layout.
 #[derive(Deserialize)]
 #[serde(rename_all = "UPPERCASE", rename_all_fields = "UPPERCASE")]
 enum Form {
@@ -58,13 +58,13 @@ pub(super) fn malformed(detail: impl Into<String>) -> CodecError {
 }
 
 impl Schema {
-    /// The same, as a later version would write it.
+    /// The same schema, with an unknown field in every struct.
     #[cfg(test)]
     pub(super) fn grown() -> Self {
         Self { types: serde_json::from_str(include_str!("types.json")).unwrap(), grown: true }
     }
 
-    /// The value of the type `of` that comes next, with names, for `codec::decode_named`.
+    /// Converts the next value, of type `of`, to the named form that `codec::decode_named` reads.
     pub(super) fn named(&self, of: &str, bytes: &mut Bytes<'_>) -> Result<Vec<u8>, CodecError> {
         let mut copy = Copy { schema: self, most: bytes.0.len().saturating_mul(MAX_GROWTH), named: Vec::new() };
         copy.named(of, bytes)?;
@@ -72,10 +72,10 @@ impl Schema {
     }
 }
 
-/// A value on its way from bytes without names to bytes with them.
+/// A transcoder from bincode to named MessagePack.
 struct Copy<'s> {
     schema: &'s Schema,
-    /// Bytes that it may take.
+    /// The output limit, in bytes.
     most: usize,
     named: Vec<u8>,
 }
@@ -89,7 +89,7 @@ impl Copy<'_> {
 
     fn value(&mut self, form: &Form, bytes: &mut Bytes<'_>) -> Result<(), CodecError> {
         if self.named.len() > self.most {
-            return Err(malformed("it takes too many bytes with names"));
+            return Err(malformed("too large after adding field names"));
         }
         let to = &mut self.named;
         match form {
@@ -158,7 +158,7 @@ impl Copy<'_> {
     }
 }
 
-/// Writing to memory does not fail.
+/// Writing to memory cannot fail.
 fn done<T, E>(written: Result<T, E>) -> Result<(), CodecError> {
     written.map(drop).map_err(|_| malformed("no room"))
 }
@@ -167,25 +167,25 @@ fn count(items: usize) -> Result<u32, CodecError> {
     u32::try_from(items).map_err(|_| malformed("too many items"))
 }
 
-/// What is left to read, as bincode 2 writes it in its standard configuration.
+/// The remaining input, in bincode 2's standard configuration.
 pub(super) struct Bytes<'a>(pub(super) &'a [u8]);
 
 impl<'a> Bytes<'a> {
     fn take(&mut self, bytes: usize) -> Result<&'a [u8], CodecError> {
-        let (taken, rest) = self.0.split_at_checked(bytes).ok_or_else(|| malformed("it ends too early"))?;
+        let (taken, rest) = self.0.split_at_checked(bytes).ok_or_else(|| malformed("unexpected end of input"))?;
         self.0 = rest;
         Ok(taken)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], CodecError> {
-        self.take(N)?.try_into().map_err(|_| malformed("it ends too early"))
+        self.take(N)?.try_into().map_err(|_| malformed("unexpected end of input"))
     }
 
     fn byte(&mut self) -> Result<u8, CodecError> {
         self.array().map(|[byte]| byte)
     }
 
-    /// A number, a length or a variant: small ones are one byte, and 251, 252 and 253 say how many follow.
+    /// A varint (number, length or variant): one byte if small, else 251, 252 or 253 and then 2, 4 or 8 bytes.
     pub(super) fn number(&mut self) -> Result<u64, CodecError> {
         Ok(match self.byte()? {
             251 => u16::from_le_bytes(self.array()?).into(),
@@ -196,7 +196,7 @@ impl<'a> Bytes<'a> {
         })
     }
 
-    /// How many items follow, each of a byte at least.
+    /// An item count, checked against the remaining input: each item takes at least a byte.
     fn length(&mut self) -> Result<usize, CodecError> {
         let length = usize::try_from(self.number()?).unwrap_or(usize::MAX);
         if length > self.0.len() {
