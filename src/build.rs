@@ -1,15 +1,15 @@
-//! Tells the programs which commit they are built from (`seam::BUILD`), and with which profile.
+//! The build script, which records the commit (`seam::BUILD`) and the Cargo profile.
 //!
-//! A build whose sources are no commit's, or are not known to be one's, is named by a hash of them: two
-//! builds have one name only if they decide alike.
+//! If the sources are not known to match a commit, the build is named by their hash instead, so that two builds with
+//! one name always make the same decisions.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-/// Characters of a name, that of a commit or `src` and a hash.
+/// Length of a build's name: a commit prefix, or `src` and a hash.
 const SHORT: usize = 12;
-/// What a build is made of.
+/// The files that identify a build.
 const SOURCES: [&str; 3] = ["src", "Cargo.toml", "Cargo.lock"];
 
 fn main() {
@@ -17,8 +17,8 @@ fn main() {
         println!("cargo::rerun-if-changed={source}");
     }
     println!("cargo::rerun-if-env-changed=SEAM_COMMIT");
-    // Written whenever another commit is checked out. Cargo runs this each time if a file that it names is
-    // not there.
+    // Git writes this log on every checkout. Name it only if it exists, or Cargo would rerun this script on every
+    // build.
     if let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| Path::new(log).exists()) {
         println!("cargo::rerun-if-changed={log}");
     }
@@ -28,23 +28,23 @@ fn main() {
         None => format!("src{:09x}", hash() >> 28),
     };
     println!("cargo::rustc-env=SEAM_COMMIT={name}");
-    // Not optimised, and with checks of overflow. `debug_assertions` does not tell: the profile has none.
+    // Unoptimised, with overflow checks. `debug_assertions` cannot detect that, because the profile disables them.
     println!("cargo::rustc-check-cfg=cfg(dev_profile)");
     if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
         println!("cargo::rustc-cfg=dev_profile");
     }
 }
 
-/// The commit that a package of this crate was made from.
+/// The commit that `cargo package` recorded, unless the sources were dirty.
 fn packaged() -> Option<String> {
     let text = fs::read_to_string(".cargo_vcs_info.json").ok().filter(|text| !text.contains("\"dirty\""))?;
     let (_, rest) = text.split_once("\"sha1\": \"")?;
     rest.split_once('"').map(|(commit, _)| commit.to_owned())
 }
 
-/// The commit that is checked out, if the sources are as it has them.
+/// The checked-out commit, if the sources are unmodified.
 fn clean() -> Option<String> {
-    // A folder without a repository of its own may lie in somebody else's.
+    // A directory without its own repository may be inside another one.
     let top = git(&["rev-parse", "--show-toplevel"])?;
     let own = fs::canonicalize(top).ok()? == env::current_dir().ok()?.canonicalize().ok()?;
     let changed = git(&[&["status", "--porcelain", "--"][..], &SOURCES].concat())?;

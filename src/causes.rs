@@ -1,9 +1,9 @@
-//! What went wrong, and why, on one line.
+//! Formats an error and its causes on one line.
 
 use std::error::Error;
 
-/// An error and its causes with a colon between them, for whoever reads a program's last line. A
-/// cause whose words an error before it already has is left out: many of Seam's errors name theirs.
+/// Joins an error and its causes with colons, for a program's final message. A cause whose text already appears is
+/// skipped, because many of Seam's errors include their source.
 #[must_use]
 pub fn with_causes(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
@@ -30,14 +30,14 @@ mod tests {
         source: Option<Box<Told>>,
     }
 
-    /// An error of these words, each the cause of the one before.
+    /// An error chain in which each message is the cause of the one before.
     fn told(words: &[&'static str]) -> Told {
         let (first, rest) = words.split_first().unwrap();
         Told { words: first, source: (!rest.is_empty()).then(|| Box::new(told(rest))) }
     }
 
     #[test]
-    fn each_cause_is_told_once() {
+    fn each_cause_appears_once() {
         for (chain, expected) in [
             (&["no start"] as &[&str], "no start"),
             (&["no start", "no rail", "in use"], "no start: no rail: in use"),

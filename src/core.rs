@@ -1,4 +1,4 @@
-//! The one trait of every decision maker, and the time it is told.
+//! The `Core` trait, which every deterministic state machine implements, and its time types.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,38 +21,37 @@ impl Mono {
     }
 }
 
-/// The time of one turn, read once by the shell.
+/// The time of one step, read once by the caller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Now {
-    /// Monotonic time; never goes back between two turns.
+    /// Monotonic time; never decreases between steps.
     pub mono: Mono,
     /// Milliseconds since the Unix epoch; may jump either way.
     pub wall_ms: u64,
 }
 
-/// A pure state machine: all it knows came through [`step`](Core::step), all it wants leaves
-/// through `out`.
+/// A pure state machine (sans-I/O): all input arrives through [`step`](Core::step), and all effects leave through
+/// `out`.
 ///
-/// Deadlines that have passed fire before the input of a turn, so a process that was stopped and
-/// continued acts on its overdue deadlines first. One caller owns a core: the order of its calls
-/// is the order of its tape.
+/// Expired deadlines fire before a step's input, so a process that was suspended handles its overdue deadlines first. A
+/// core has one owner, so the order of its calls is the order of its input log.
 pub trait Core: Sized {
-    /// What the shell tells the core. It has one variant that says only that time has passed.
+    /// An input to the core. One variant is a tick, which only advances time.
     type Input: Clone + std::fmt::Debug + Serialize + serde::de::DeserializeOwned;
-    /// What the core wants done.
+    /// An effect for the caller to perform.
     type Output: Clone + std::fmt::Debug + PartialEq;
-    /// The whole state, bounded, from which an equal core can be made.
+    /// The complete, bounded state, from which an equal core can be restored.
     type Snapshot: Serialize + serde::de::DeserializeOwned;
 
-    /// Takes one input at one time and appends what follows to `out`.
+    /// Processes one input at `now`, and appends the outputs to `out`.
     fn step(&mut self, now: Now, input: Self::Input, out: &mut Vec<Self::Output>);
 
-    /// When [`step`](Core::step) must be called again even without news.
+    /// The time at which [`step`](Core::step) must be called even if there is no input.
     fn deadline(&self) -> Option<Mono>;
 
-    /// The state, to be written at the head of a tape.
+    /// The current state, for the start of an input log.
     fn snapshot(&self) -> Self::Snapshot;
 
-    /// A core that answers any further tape as the one that made `snapshot` would.
+    /// Restores a core that responds to any further inputs as the original would.
     fn restore(snapshot: Self::Snapshot) -> Self;
 }

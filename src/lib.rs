@@ -1,34 +1,34 @@
 //! Seam is an OpenAI-compatible gateway for fleets of vLLM and SGLang engines, disaggregated or not. It routes around
 //! gray failures and explains every choice. With an agent on each host it also measures the network, and decides
-//! whether *this path* should carry *this workload* right now.
+//! whether *this path* should carry *this class of request* right now.
 //!
 //! # Layers
 //!
 //! ```text
 //! agent, demo, setup, bin         sockets, time, tasks, files (from here down to the line: feature `agent`)
-//! eval, timeline                  the published evidence, made again; an incident as a picture
-//! replay                          a recorded history, decided again
-//! journal                         what the cores were told, in files
+//! eval, timeline                  reproduces the published results; charts an incident
+//! replay                          replays a recorded history
+//! journal                         the cores' inputs and outputs, in files
 //! net, transport, arena, metrics, config, trace
 //! ------------------------------------------------------------------------
-//! whatif, sim, rivals             one line decided; whole meshes in virtual time; other policies
+//! whatif, sim, rivals             single decisions; meshes in virtual time; baseline policies
 //! host                            how the cores of one host are wired
 //! routing                         the gateway's core: which endpoint serves a request
 //! health, policy, ledger, mesh    the cores of an agent; all cores are pure state machines
 //! engines                         adapters for engine kinds and KV connectors
 //! codec, api                      bytes and JSON on the wire
-//! model, core, fault, causes      words, the `Core` trait, what a faulty path draws, errors as text
+//! model, core, fault, causes      shared types, the `Core` trait, fault injection, errors as text
 //! ```
 //!
-//! Imports point downward only. A core reads no clock, draws no random number, opens no socket and
-//! iterates no hash map: everything it learns arrives through [`core::Core::step`], so a recorded
-//! tape of inputs gives the same outputs again. `cargo check --lib --no-default-features` compiles
-//! the lower half alone, which keeps it honest.
+//! Imports point downward only. A core reads no clock, draws no random number, opens no socket and iterates no hash
+//! map: every input arrives through [`core::Core::step`], so replaying recorded inputs gives the same outputs. `cargo
+//! check --lib --no-default-features` compiles the lower half alone, which checks that it does not depend on the upper
+//! half.
 //!
 //! # Stability
 //!
-//! What a release documents here keeps compiling in later ones. The hidden module `unstable` is for Seam's own two
-//! programs, and may change in any commit.
+//! Code that uses a release's documented API keeps compiling with later releases. The hidden module `unstable` is for
+//! Seam's own two programs, and may change in any commit.
 //!
 //! # Deliberately absent
 //!
@@ -91,8 +91,8 @@ pub mod unstable {
     }
 }
 
-/// This build: its version and the commit that it was made from, `0.2.0+57d8bda01234`. Two builds of one
-/// name decide alike. Sources that are no commit's are named by their hash, `0.2.0+src57d8bda01`.
+/// This build's version and commit, such as `0.2.0+57d8bda01234`. Two builds with one name make the same decisions.
+/// Sources that match no commit are named by their hash, as in `0.2.0+src57d8bda01`.
 pub const BUILD: &str = concat!(env!("CARGO_PKG_VERSION"), "+", env!("SEAM_COMMIT"));
 
 #[cfg(feature = "agent")]

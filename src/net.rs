@@ -1,8 +1,7 @@
-//! The network: identities, mutually authenticated QUIC endpoints, bounded frames.
+//! Networking between agents: identities, mutually authenticated QUIC endpoints, and bounded frames.
 //!
-//! Nothing else in the crate names quinn or rustls; what the layers above need of them is
-//! re-exported here. Every connection of this module is TLS 1.3 with certificates on both sides
-//! that chain to the cluster's CA, and carries the peer's name, read from that certificate.
+//! The mesh and the rails both connect through this module. Every connection uses TLS 1.3 with certificates on both
+//! sides that chain to the cluster's CA, and carries the peer's name from its certificate.
 
 pub mod certs;
 mod endpoint;

@@ -1,9 +1,9 @@
-//! Text for people, in lines that fit any terminal.
+//! Word wrapping for terminal output.
 
-/// No line is longer, in characters.
+/// The maximum line length, in characters.
 pub const MAX_COLUMNS: usize = 100;
 
-/// Lines, wrapped between words; what follows on hangs below the first word's indent.
+/// A text builder that wraps lines between words, and indents continuation lines by four more columns.
 #[derive(Default)]
 pub(crate) struct Page {
     text: String,
@@ -24,7 +24,7 @@ impl Page {
                     column += 1;
                 }
             }
-            // No name is split unless it is wider than a line.
+            // A word is split only if it is wider than a line.
             for letter in word.chars() {
                 if column >= MAX_COLUMNS {
                     self.text.push('\n');
@@ -37,7 +37,7 @@ impl Page {
         self.text.push('\n');
     }
 
-    /// All of it.
+    /// The finished text.
     pub(crate) fn text(self) -> String {
         self.text
     }

@@ -1,4 +1,4 @@
-//! Certificates of a cluster: one CA, one certificate a node, all with Ed25519 keys.
+//! Issues a cluster's certificates: one CA and one certificate per node, all with Ed25519 keys.
 //!
 //! A node's certificate names it by the URI `spiffe://seam/<cluster>/<name>`. The CA's own is `spiffe://seam`, since
 //! SPIFFE allows a signing certificate no path; its subject, `Seam CA of <cluster>`, is how [`issue`] knows the
@@ -37,10 +37,10 @@ pub const CA_KEY: &str = "ca-key.pem";
 
 /// The URI of a CA.
 const CA_URI: &str = "spiffe://seam";
-/// What the common name of a CA begins with; its cluster follows.
+/// The prefix of a CA's common name; the cluster's name follows.
 const CA_SUBJECT: &str = "Seam CA of ";
 
-/// Why no certificate was made. No file was changed, unless the variant says otherwise.
+/// A failure to issue a certificate. No file was changed, unless the variant says otherwise.
 #[derive(Debug, thiserror::Error)]
 pub enum CertsError {
     /// The file exists; replacing a CA or a key is left to its owner.
@@ -49,27 +49,27 @@ pub enum CertsError {
     /// A file could not be read or written. Files written before it remain.
     #[error("{}: {source}", path.display())]
     File {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// The system's word.
+        /// The cause.
         source: io::Error,
     },
-    /// A file holds something else than it should.
+    /// A file has invalid content.
     #[error("{}: {detail}", path.display())]
     Content {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// What was found and what is expected.
+        /// The content that was found, and what was expected.
         detail: String,
     },
     /// A cluster name or a subject name that cannot be used.
     #[error("{field} {found:?}: {allowed}")]
     Name {
-        /// Which argument.
+        /// The argument's name.
         field: &'static str,
-        /// What was found.
+        /// The invalid value.
         found: String,
-        /// What is allowed.
+        /// The allowed values.
         allowed: &'static str,
     },
     /// The certificate could not be built.
@@ -97,7 +97,7 @@ pub fn init_ca(dir: &Path, cluster: &str) -> Result<Issued, CertsError> {
     make_ca(dir, cluster, CA_URI)
 }
 
-/// As [`init_ca`], for a folder that agents of the first release may share: they know the cluster by the CA's URI.
+/// As [`init_ca`], for a directory shared with agents of the first release, which read the cluster from the CA's URI.
 pub(crate) fn init_shared_ca(dir: &Path, cluster: &str) -> Result<Issued, CertsError> {
     make_ca(dir, cluster, &format!("{CA_URI}/{cluster}"))
 }
@@ -121,16 +121,16 @@ fn generate_ca(cluster: &str, uri: &str) -> Result<(rcgen::Certificate, KeyPair)
     Ok((params.self_signed(&key)?, key))
 }
 
-/// Makes a certificate for `node`, valid for a year as server and client, signed by the CA in
-/// `ca_dir`: `NAME.pem` and `NAME-key.pem` in `out_dir`, and the CA's certificate beside them, so that the folder
-/// has all that the node needs. `sans` are further host names or IP addresses.
+/// Issues a server and client certificate for `node`, valid for a year and signed by the CA in `ca_dir`. Writes
+/// `NAME.pem`, `NAME-key.pem` and a copy of the CA's certificate to `out_dir`, which then has all that the node needs.
+/// `sans` are additional host names or IP addresses.
 ///
 /// # Errors
 /// Refuses to replace any file; says which file or name is at fault.
 pub fn issue(ca_dir: &Path, out_dir: &Path, node: &NodeName, sans: &[String]) -> Result<Issued, CertsError> {
     let [cert, key] = file_names(node).map(|name| out_dir.join(name));
     let cas_own = ca_dir.join(CA_CERT);
-    // A node may be called as the CA's file is.
+    // A node named `ca` would collide with the CA's file.
     let ca = Some(out_dir.join(CA_CERT)).filter(|ca| *ca != cert).unwrap_or_else(|| cas_own.clone());
     let issued = Issued { cert, key, ca };
     refuse_existing(&issued)?;
@@ -158,12 +158,12 @@ pub fn file_names(node: &NodeName) -> [String; 2] {
 /// The cluster that the CA in `ca_dir` belongs to.
 ///
 /// # Errors
-/// Says what is wrong with the CA's certificate file.
+/// The CA's certificate file is unreadable or invalid.
 pub fn cluster_of(ca_dir: &Path) -> Result<String, CertsError> {
     read_ca(&ca_dir.join(CA_CERT)).map(|(_, cluster)| cluster)
 }
 
-/// A certificate that is not in a file yet.
+/// A certificate and key in memory.
 pub(crate) struct Minted {
     pub(crate) cert: rcgen::Certificate,
     pub(crate) key: KeyPair,
@@ -284,7 +284,7 @@ fn read_ca(path: &Path) -> Result<(CertificateDer<'static>, String), CertsError>
         .map_err(|error| content(format!("not a certificate in PEM form ({error})")))?;
     let cluster = {
         let anchor = webpki::anchor_from_trusted_cert(&cert).map_err(|error| content(error.to_string()))?;
-        // The common name is all that the subject has, so it ends where that does.
+        // The subject has only a common name, so the cluster's name runs to its end.
         let found = memchr::memmem::find(&anchor.subject, CA_SUBJECT.as_bytes());
         let cluster = found.and_then(|at| anchor.subject.get(at + CA_SUBJECT.len()..));
         let cluster = cluster.and_then(|cluster| String::from_utf8(cluster.to_vec()).ok());

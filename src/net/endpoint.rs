@@ -26,13 +26,13 @@ use recheck::OpenConnections;
 use refusals::RefusalLog;
 pub use tuning::{EndpointOptions, Traffic};
 
-/// Connections of one endpoint, both directions together.
+/// Maximum connections of one endpoint, inbound and outbound together.
 const MAX_CONNECTIONS: usize = 4_096;
-/// Incoming handshakes under way at once; half of them may be from unvalidated addresses.
+/// Maximum concurrent inbound handshakes; half of them may be from unvalidated addresses.
 const MAX_HANDSHAKES: usize = 256;
-/// Verified connections that nobody has accepted yet.
+/// Maximum verified connections queued for `accept`.
 const MAX_UNACCEPTED: usize = 256;
-/// How long a handshake may take, greeting included.
+/// The handshake timeout, including the greeting.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 /// The server's first byte to a verified client: until it comes, the client does not know whether
 /// its own certificate was accepted.
@@ -44,26 +44,26 @@ const CODE_CLOSING: VarInt = VarInt::from_u32(0);
 const CODE_FULL: VarInt = VarInt::from_u32(1);
 const CODE_IDENTITY: VarInt = VarInt::from_u32(2);
 
-/// Why there is no connection, or no endpoint.
+/// A failure to bind an endpoint or to connect.
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
     /// The address could not be bound.
-    #[error("cannot listen on {addr}: {source}")]
+    #[error("failed to listen on {addr}: {source}")]
     Bind {
         /// The address.
         addr: SocketAddr,
-        /// The system's word.
+        /// The cause.
         source: io::Error,
     },
-    /// The identity makes no TLS configuration.
+    /// The identity does not yield a valid TLS configuration.
     #[error("TLS: {0}")]
     Tls(String),
-    /// Nothing answered there in time, or it went away, or it is full.
+    /// The peer timed out, closed the connection, or is at its connection limit.
     #[error("no connection to {addr}: {detail}")]
     Unreachable {
         /// The address.
         addr: SocketAddr,
-        /// The transport's own words.
+        /// The transport's error message.
         detail: String,
     },
     /// One side did not accept the other's certificate.
@@ -71,13 +71,13 @@ pub enum NetError {
     Identity {
         /// The address.
         addr: SocketAddr,
-        /// What was found.
+        /// The reason for the refusal.
         detail: String,
     },
-    /// This endpoint holds as many connections as it may.
-    #[error("{limit} connections are open already")]
+    /// This endpoint is at its connection limit.
+    #[error("connection limit reached: {limit} are open")]
     Full {
-        /// How many it may hold.
+        /// The limit.
         limit: usize,
     },
     /// This endpoint is closed.
@@ -85,30 +85,30 @@ pub enum NetError {
     Closed,
 }
 
-/// Why a running endpoint keeps the certificate it has.
+/// A failure to renew an endpoint's certificate. The previous one stays in use.
 #[derive(Debug, thiserror::Error)]
 pub enum RenewError {
-    /// A running endpoint keeps its name, its cluster and its CA.
-    #[error("{field}: the new certificate has {found}, this node runs with {expected}; that takes a restart")]
+    /// A running endpoint cannot change its name, cluster or CA.
+    #[error("{field}: the new certificate has {found}, this node runs with {expected}; changing it takes a restart")]
     OtherIdentity {
-        /// Which part of the identity differs.
+        /// The config key that differs.
         field: &'static str,
-        /// What it has.
+        /// The new certificate's value.
         found: String,
-        /// What it must have.
+        /// The running node's value.
         expected: String,
     },
-    /// The identity makes no TLS configuration.
+    /// The identity does not yield a valid TLS configuration.
     #[error(transparent)]
     Unfit(#[from] NetError),
 }
 
-/// What happened to incoming connections so far.
+/// Counters of inbound connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EndpointCounters {
-    /// Verified and handed out.
+    /// Verified and queued for `accept`.
     pub accepted: u64,
-    /// Turned away because a limit was reached.
+    /// Refused because a limit was reached.
     pub refused: u64,
     /// Handshakes that failed, for a wrong certificate among other things.
     pub failed: u64,
@@ -140,21 +140,21 @@ impl Connection {
         self.quinn.close_reason().is_none()
     }
 
-    /// Whether the peer says that it knows no such connection: it was made with an earlier life of it, and whoever
-    /// is there now has heard nothing that was said on it.
+    /// Whether the peer sent a stateless reset. The connection then belonged to an earlier incarnation, and the current
+    /// one has received nothing that was sent on it.
     #[must_use]
     pub fn is_of_earlier_life(&self) -> bool {
         matches!(self.quinn.close_reason(), Some(ConnectionError::Reset))
     }
 
-    /// Where the peer is; an IPv4 address as such, also where the socket is one for both families.
+    /// The peer's address. An IPv4-mapped address from a dual-stack socket is returned as IPv4.
     #[must_use]
     pub fn remote(&self) -> SocketAddr {
         let remote = self.quinn.remote_address();
         SocketAddr::new(remote.ip().to_canonical(), remote.port())
     }
 
-    /// Ends the connection at once; `reason` reaches the peer.
+    /// Closes the connection immediately, and sends `reason` to the peer.
     pub fn close(&self, reason: &str) {
         self.quinn.close(CODE_CLOSING, reason.as_bytes());
     }
@@ -164,7 +164,7 @@ impl Connection {
     }
 }
 
-/// A UDP socket that speaks QUIC both ways. Clones share it; it closes when the last is dropped.
+/// A QUIC client and server on one UDP socket. Clones share it; it closes when the last is dropped.
 #[derive(Clone)]
 pub struct Endpoint {
     inner: Arc<Inner>,
@@ -181,7 +181,7 @@ struct Inner {
     accepted: Mutex<mpsc::Receiver<Connection>>,
 }
 
-/// What new connections are made with, and the connections that were.
+/// The identity for new connections, and the list of open ones.
 #[derive(Clone)]
 struct Credentials {
     presented: Arc<RwLock<Arc<Presented>>>,
@@ -196,7 +196,7 @@ struct Presented {
 
 impl Credentials {
     fn get(&self) -> Arc<Presented> {
-        // Nothing panics while it holds the lock, and the value is replaced as a whole.
+        // Nothing panics under the lock, and the value is replaced as a whole.
         Arc::clone(&self.presented.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -236,7 +236,7 @@ impl Endpoint {
     /// then drives the endpoint.
     ///
     /// # Errors
-    /// [`NetError::Bind`] if the address cannot be had, [`NetError::Tls`] if the identity is unfit.
+    /// [`NetError::Bind`] if the address cannot be bound, [`NetError::Tls`] if the identity is unusable.
     pub fn bind(addr: SocketAddr, identity: &NodeIdentity, traffic: Traffic) -> Result<Self, NetError> {
         Self::bind_with(addr, identity, traffic, EndpointOptions::default())
     }
@@ -283,12 +283,12 @@ impl Endpoint {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Presents `identity` in every handshake from now on: a renewed certificate of the same node,
-    /// of the same CA. Connections that are open stay as they are. May be called from any thread,
-    /// outside a runtime too.
+    /// Presents `identity` in all further handshakes. It must be a renewed certificate of the same node, from the same
+    /// CA unless both come from cluster secrets. Open connections stay, unless the peer's secret was dropped. May be
+    /// called from any thread, even outside a runtime.
     ///
     /// # Errors
-    /// See [`RenewError`]; nothing changed then.
+    /// See [`RenewError`]; the identity is then unchanged.
     pub fn set_identity(&self, identity: &NodeIdentity) -> Result<(), RenewError> {
         let Inner { credentials, traffic, options, .. } = &*self.inner;
         let current = credentials.get();
@@ -303,24 +303,23 @@ impl Endpoint {
         Ok(())
     }
 
-    /// What it presents now.
+    /// The current identity.
     pub(crate) fn identity(&self) -> NodeIdentity {
         self.inner.credentials.get().identity.clone()
     }
 
-    /// Connects to `addr` and waits until both sides have accepted each other. With `expected`,
-    /// only that node may answer; without, any node of the cluster. Gives up after five seconds;
-    /// dropping the future gives up at once.
+    /// Connects to `addr` and waits until both sides have accepted each other. With `expected`, the peer must be that
+    /// node; otherwise it may be any node of the cluster. Times out after five seconds; dropping the future cancels it.
     ///
     /// # Errors
-    /// [`NetError::Identity`] if a certificate was refused, [`NetError::Unreachable`] if nobody
-    /// useful answered, [`NetError::Full`] and [`NetError::Closed`] for this side's own state.
+    /// [`NetError::Identity`] if a certificate was refused, [`NetError::Unreachable`] on a timeout or transport error,
+    /// and [`NetError::Full`] or [`NetError::Closed`] for this endpoint's own state.
     pub async fn connect(&self, addr: SocketAddr, expected: Option<&NodeName>) -> Result<Connection, NetError> {
         if self.inner.quinn.open_connections() >= MAX_CONNECTIONS {
             return Err(NetError::Full { limit: MAX_CONNECTIONS });
         }
         if !reaches(self.inner.local.ip(), addr.ip()) {
-            let detail = format!("from {} no address of that family is reached, from [::] both are", self.inner.local);
+            let detail = format!("{} cannot reach that address family; bind to [::] to reach both", self.inner.local);
             return Err(NetError::Unreachable { addr, detail });
         }
         let identity = &self.inner.credentials.get().identity;
@@ -340,9 +339,9 @@ impl Endpoint {
             self.inner.credentials.admit(identity, quinn).map_err(|detail| NetError::Identity { addr, detail })
         };
         let result = timeout(HANDSHAKE_LIMIT, dial).await.unwrap_or_else(|_| {
-            Err(NetError::Unreachable { addr, detail: format!("no answer within {} s", HANDSHAKE_LIMIT.as_secs()) })
+            Err(NetError::Unreachable { addr, detail: format!("timeout after {} s", HANDSHAKE_LIMIT.as_secs()) })
         });
-        // The caller reports on a seed, whose name is not known.
+        // Without `expected` the peer is a seed, and the caller logs the failure.
         if let (Err(NetError::Identity { detail, .. }), Some(_)) = (&result, expected) {
             self.inner.counters.refusal_log.report(addr, detail);
         }
@@ -354,13 +353,13 @@ impl Endpoint {
         self.inner.accepted.lock().await.recv().await
     }
 
-    /// Where it listens.
+    /// The listen address.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.inner.local
     }
 
-    /// What happened to incoming connections so far.
+    /// Counters of inbound connections.
     #[must_use]
     pub fn counters(&self) -> EndpointCounters {
         let counters = &self.inner.counters;
@@ -371,11 +370,10 @@ impl Endpoint {
         }
     }
 
-    /// Closes every connection, accepts no more, and waits (a second at most) until the peers can
-    /// have heard of it.
+    /// Closes every connection, stops accepting, and waits up to a second for the peers to be notified.
     pub async fn close(&self) {
         self.close_now();
-        // Peers that do not hear it find out by their idle timeout.
+        // Peers that miss the notification rely on their idle timeout.
         let _ = timeout(Duration::from_secs(1), self.inner.quinn.wait_idle()).await;
     }
 
@@ -407,7 +405,7 @@ fn server_crypto(identity: &NodeIdentity, traffic: Traffic) -> Result<Arc<QuicSe
     QuicServerConfig::try_from(tls).map(Arc::new).map_err(|error| NetError::Tls(error.to_string()))
 }
 
-/// Whether `new` is another certificate of the same node.
+/// Checks that `new` is another certificate of the same node.
 fn same_node(current: &NodeIdentity, new: &NodeIdentity) -> Result<(), RenewError> {
     let same = |field, found: &str, expected: &str| {
         if found == expected {
@@ -424,7 +422,7 @@ fn same_node(current: &NodeIdentity, new: &NodeIdentity) -> Result<(), RenewErro
     Err(RenewError::OtherIdentity { field: "tls.ca", found, expected })
 }
 
-/// Takes incoming connections until the endpoint closes; handshakes run side by side.
+/// Accepts inbound connections until the endpoint closes. Handshakes run concurrently.
 async fn accept_loop(
     endpoint: quinn::Endpoint,
     credentials: Credentials,
@@ -445,8 +443,8 @@ async fn accept_loop(
             continue;
         }
         if !incoming.remote_address_validated() && slots.available_permits() < MAX_HANDSHAKES / 2 {
-            // Costs the client a round trip, and a forged address its connection. Cannot fail: the
-            // address is not validated.
+            // A QUIC Retry costs a real client one round trip, and stops a spoofed address. It cannot fail, because the
+            // address is not validated yet.
             let _ = incoming.retry();
             continue;
         }
@@ -491,7 +489,7 @@ async fn greet(incoming: quinn::Incoming, credentials: &Credentials) -> Result<O
     let connection = credentials.admit(&presented.identity, quinn)?;
     let mut stream = connection.quinn.open_uni().await.map_err(|error| error.to_string())?;
     stream.write_all(&GREETING).await.map_err(|error| error.to_string())?;
-    // Nothing was reset, so there is nothing to fail.
+    // This fails only on a stream that was reset, which this one was not.
     let _ = stream.finish();
     Ok(Some(connection))
 }

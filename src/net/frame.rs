@@ -1,13 +1,13 @@
-//! Length-prefixed messages on a stream, with a bound that the reader names.
+//! Length-prefixed messages on a stream, with a size limit that the reader sets.
 
 use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-/// Bytes that a frame gets room for before they have come.
+/// Maximum bytes allocated for a frame before its data arrives.
 const TRUSTED: usize = 2_048;
 
-/// Why no frame came.
+/// A failure to read a frame.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     /// The stream ended where a frame would start.
@@ -33,7 +33,7 @@ pub(crate) async fn write_frame(stream: &mut (impl AsyncWrite + Unpin), payload:
     stream.write_all(&framed).await
 }
 
-/// The same at the end of `bytes`.
+/// Appends `payload` to `bytes`, with its length before it.
 pub(crate) fn put_frame(bytes: &mut Vec<u8>, payload: &[u8]) -> io::Result<()> {
     let length = u32::try_from(payload.len()).map_err(|_| io::Error::other("a frame above 4 GiB"))?;
     bytes.extend_from_slice(&length.to_le_bytes());
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn frames_come_out_as_they_went_in_and_then_the_end_is_seen() {
+    async fn frames_round_trip_and_the_end_is_reported() {
         let (mut a, mut b) = tokio::io::duplex(16);
         let sender = tokio::spawn(async move {
             for size in [0_usize, 1, 100] {

@@ -1,4 +1,4 @@
-//! Where a node may be: a host name or an address, with or without a port.
+//! Parsing of seed and advertised addresses: a host name or an IP address, with an optional port.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -6,24 +6,24 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A mesh endpoint's port where none is named.
+/// The default port of a mesh endpoint.
 pub const DEFAULT_MESH_PORT: u16 = 7981;
 
-/// What may stand in the place of a host, with or without a port.
+/// The accepted forms, for error messages.
 const FORMS: &str = "HOST, HOST:PORT, an IPv4 address with or without a port, an IPv6 address, [IPV6] or [IPV6]:PORT";
 
 /// A host name or an IP address, and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPort {
-    /// As a resolver takes it: a name, or an address without brackets.
+    /// A host name, or an IP address without brackets.
     pub host: String,
     /// The port, never 0.
     pub port: u16,
 }
 
-/// What a text is instead of a host and a port.
+/// A string that is not a valid host and port.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("found {found:?}, allowed {FORMS}; without a port {DEFAULT_MESH_PORT} is meant")]
+#[error("found {found:?}, allowed {FORMS}; the default port is {DEFAULT_MESH_PORT}")]
 pub struct InvalidHostPort {
     found: String,
 }
@@ -47,24 +47,24 @@ impl fmt::Display for HostPort {
     }
 }
 
-/// Where others are told to reach something that listens here, if not where it does.
+/// The address that peers use to reach a listener, if it differs from the listen address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Advertised {
-    /// As a resolver takes it: a name, or an address without brackets.
+    /// A host name, or an IP address without brackets.
     pub host: String,
-    /// The port, never 0; none stands for the one that is listened on.
+    /// The port, never 0. `None` means the bound port.
     pub port: Option<u16>,
 }
 
 impl Advertised {
-    /// The address, where no name has to be looked up for it.
+    /// The IP address, unless the host is a name.
     #[must_use]
     pub fn ip(&self) -> Option<IpAddr> {
         self.host.parse().ok()
     }
 
-    /// Whether no other host reaches it.
+    /// Whether it is `localhost` or a loopback address, which other hosts cannot reach.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         self.host == "localhost" || self.ip().is_some_and(|ip| ip.is_loopback())
@@ -89,12 +89,14 @@ impl TryFrom<String> for Advertised {
     fn try_from(text: String) -> Result<Self, String> {
         parse(&text).ok_or_else(|| {
             let found = shown(&text);
-            format!("found {found:?}, allowed where others can reach this host: {FORMS}; without a port that of bind is meant")
+            format!(
+                "found {found:?}, allowed an address that peers can reach: {FORMS}; the default port is that of bind"
+            )
         })
     }
 }
 
-/// Whether whoever listens at `own` has a way `to` an address: each family of addresses reaches its own, `[::]` both.
+/// Whether a socket bound to `own` can reach `to`: they must share an address family, unless `own` is `[::]`.
 pub(crate) fn reaches(own: IpAddr, to: IpAddr) -> bool {
     own == Ipv6Addr::UNSPECIFIED || own.to_canonical().is_ipv4() == to.to_canonical().is_ipv4()
 }
@@ -119,7 +121,7 @@ fn parse(text: &str) -> Option<Advertised> {
         None => (text, None),
     };
     let letters = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
-    // What ends in a number is a mistyped address, never a name.
+    // A host that ends in a number is a mistyped address, never a name.
     let last = host.rsplit('.').next()?;
     let number = !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit());
     let name = (1..=253).contains(&host.len()) && host.bytes().all(letters) && !number;
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_are_told_may_leave_the_port_to_what_is_listened_on() {
+    fn advertised_port_is_optional() {
         for (text, host, port) in [
             ("decode-0.example.org:7981", "decode-0.example.org", Some(7981)),
             ("decode-0.example.org", "decode-0.example.org", None),
@@ -163,11 +165,11 @@ mod tests {
             assert_eq!(String::from(told), text);
         }
         let error = Advertised::try_from("[::]:7981".to_owned()).unwrap_err();
-        assert!(error.starts_with("found \"[::]:7981\", allowed where others can reach this host: HOST"), "{error}");
+        assert!(error.starts_with("found \"[::]:7981\", allowed an address that peers can reach: HOST"), "{error}");
     }
 
     #[test]
-    fn anything_else_is_refused_in_words() {
+    fn invalid_forms_are_refused_with_an_explanation() {
         for text in [
             "",
             ":7981",

@@ -1,4 +1,4 @@
-//! The secret by which a restarted node ends the connections of its earlier life.
+//! The secret with which a restarted node resets the connections of its previous incarnation.
 //!
 //! A peer that sends into a connection which this process does not know gets a stateless reset
 //! (RFC 9000, section 10.3) and so dials again at once, instead of waiting for its idle timeout.
@@ -19,14 +19,14 @@ use ring::hmac;
 
 use super::TlsError;
 
-/// The file's name in the folder that it is kept in.
+/// The secret's file name in the data directory.
 const FILE: &str = "reset-secret";
 const BYTES: usize = 32;
-/// Between two resets of one endpoint: a restarted node resets a thousand peers in a second. Each is
-/// smaller than what provoked it.
+/// Minimum interval between an endpoint's resets, so that a restarted node can reset a thousand peers in a second. Each
+/// reset is smaller than the packet that provoked it, so there is no amplification.
 const RESET_EVERY: Duration = Duration::from_millis(1);
 
-/// A node's secret, the same in all its lives.
+/// A node's stateless reset secret, the same in all its incarnations.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ResetSecret([u8; BYTES]);
 
@@ -41,17 +41,17 @@ impl ResetSecret {
         Self(bytes)
     }
 
-    /// Reads the secret in `dir`; makes it, readable by its owner only, where there is none yet.
+    /// Reads the secret in `dir`, or creates it, readable by its owner only.
     ///
     /// # Errors
-    /// Says which file cannot be read or written, or holds something else.
+    /// The file cannot be read or written, or has the wrong length.
     pub fn load_or_create(dir: &Path) -> Result<Self, TlsError> {
         let path = dir.join(FILE);
         let failed = |source| TlsError::Unreadable { path: path.clone(), source };
         match fs::read(&path) {
             Ok(bytes) => bytes.as_slice().try_into().map(Self).map_err(|_| TlsError::Content {
                 path: path.clone(),
-                detail: format!("found {} bytes, expected {BYTES}; remove it to have a new one made", bytes.len()),
+                detail: format!("found {} bytes, expected {BYTES}; delete it to generate a new one", bytes.len()),
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let mut secret = [0; BYTES];
@@ -67,8 +67,8 @@ impl ResetSecret {
         }
     }
 
-    /// Keys for the endpoint at `addr` that speaks `alpn`. No two endpoints share them: one must
-    /// not give away the tokens of another's connections.
+    /// Sets keys derived for the endpoint at `addr` with `alpn`. No two endpoints share keys, so that one cannot leak
+    /// the reset tokens of another's connections.
     pub(super) fn apply(&self, config: &mut EndpointConfig, alpn: &[u8], addr: SocketAddr) {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, &self.0);
         let derive = |purpose: &str| {
@@ -91,14 +91,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_secret_that_the_first_release_stored_is_taken_as_it_is() {
+    fn secret_of_the_first_release_is_loaded_unchanged() {
         let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/release-57d8bda/data_dir");
         let secret = ResetSecret::load_or_create(&stored).unwrap();
         assert_eq!(secret.0.as_slice(), fs::read(stored.join(FILE)).unwrap());
     }
 
     #[test]
-    fn the_secret_is_made_once_for_its_owner_alone_and_another_content_is_named() {
+    fn secret_is_created_once_with_mode_0600_and_validated() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("data");
         let secret = ResetSecret::load_or_create(&dir).unwrap();

@@ -21,7 +21,7 @@ use super::certs::{Ca, CertsError};
 use super::{ResetSecret, TlsError};
 use crate::model::NodeName;
 
-/// What the text of every secret starts with.
+/// The prefix of every secret's text.
 const PREFIX: &str = "seam1_";
 const SALT: &[u8] = b"seam1";
 const BYTES: usize = 32;
@@ -40,7 +40,7 @@ pub struct Secrets {
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Secret([u8; BYTES]);
 
-/// Why a text is not one or two secrets. It never quotes the text.
+/// A text that is not one or two secrets. The message never quotes the text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}; allowed one or two secrets from `seamctl secret`, separated by white space")]
 pub struct InvalidSecret(String);
@@ -49,7 +49,7 @@ impl Secrets {
     /// The text of a new secret.
     ///
     /// # Errors
-    /// The system gives no random numbers.
+    /// The system's random number source failed.
     pub fn generate() -> Result<String, getrandom::Error> {
         let mut bytes = [0; BYTES];
         getrandom::fill(&mut bytes)?;

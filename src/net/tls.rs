@@ -1,7 +1,7 @@
-//! Who this node is, and what it accepts of others: certificates that chain to the cluster's CA
-//! and name a node of the cluster, over TLS 1.3 with both sides authenticated.
+//! This node's identity and its TLS configurations. Connections use mutual TLS 1.3, and accept only certificates that
+//! chain to the cluster's CA and name a node of the cluster.
 //!
-//! There is no session resumption and no 0-RTT: every connection proves both identities anew.
+//! There is no session resumption and no 0-RTT: every connection proves both identities.
 
 mod self_issued;
 mod verify;
@@ -32,23 +32,23 @@ pub(crate) use verify::{Expected, OTHER_NODE, Usage, refusal_in};
 /// The DER encoding of an Ed25519 public key, up to the key itself.
 const ED25519_SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// Why an identity cannot be used.
+/// A failure to load or create an identity.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// The file cannot be read.
     #[error("{}: {source}", path.display())]
     Unreadable {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// The system's word.
+        /// The cause.
         source: io::Error,
     },
-    /// The file does not hold what it should.
+    /// The file has invalid content.
     #[error("{}: {detail}", path.display())]
     Content {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// What was expected.
+        /// A description of the expected content.
         detail: String,
     },
     /// The certificate has another kind of key.
@@ -57,7 +57,7 @@ pub enum TlsError {
         /// The certificate.
         path: PathBuf,
     },
-    /// Key and certificate do not belong together.
+    /// The key does not match the certificate.
     #[error("{}: not the private key of {}", key.display(), cert.display())]
     KeyMismatch {
         /// The key.
@@ -65,35 +65,35 @@ pub enum TlsError {
         /// The certificate.
         cert: PathBuf,
     },
-    /// The certificate is not the CA's work.
+    /// The CA did not sign the certificate.
     #[error("{}: not signed by the CA in {} ({detail})", cert.display(), ca.display())]
     NotSigned {
         /// The certificate.
         cert: PathBuf,
         /// The CA's certificate.
         ca: PathBuf,
-        /// What the check found.
+        /// The verification error.
         detail: String,
     },
-    /// The certificate's time is over or has not come.
+    /// The certificate has expired or is not valid yet.
     #[error("{}: {detail}", path.display())]
     OutOfDate {
         /// The certificate.
         path: PathBuf,
-        /// Since when, or from when on.
+        /// The time since expiry, or until validity.
         detail: String,
     },
-    /// The certificate names something else.
+    /// The certificate names another node or cluster.
     #[error("{}: the certificate is for {found}, expected {expected}", path.display())]
     WrongName {
         /// The certificate.
         path: PathBuf,
-        /// The URI it should have.
+        /// The expected URI.
         expected: String,
-        /// What it has.
+        /// The certificate's URIs.
         found: String,
     },
-    /// The throw-away CA could not be made or used.
+    /// The development CA could not be created or used.
     #[error("development certificates: {0}")]
     Dev(#[from] CertsError),
 }
@@ -120,7 +120,7 @@ impl NodeIdentity {
     /// node's certificate first, intermediate ones after it), `key` as PKCS#8 PEM.
     ///
     /// # Errors
-    /// One for each thing that can be wrong, naming the file at fault.
+    /// A file is unreadable, invalid or inconsistent with the others. The error names the file.
     pub fn load(cluster: &str, node: &NodeName, ca: &Path, cert: &Path, key: &Path) -> Result<Self, TlsError> {
         certs::check_cluster(cluster)?;
         let ca_ders = read_certs(ca)?;
@@ -147,12 +147,12 @@ impl NodeIdentity {
         Ok(identity)
     }
 
-    /// An identity from a throw-away CA under `dir` (`dev-ca-CLUSTER`), made there on first use.
-    /// Agents of one machine that share `dir` share the CA and so accept one another. The node's
-    /// own certificate and key are new at every start and never touch the disk.
+    /// An identity from a development CA under `dir` (`dev-ca-CLUSTER`), which is created on first use. Agents on one
+    /// machine that share `dir` share the CA, and so accept each other. The node's own certificate and key are new at
+    /// every start and never touch the disk.
     ///
     /// # Errors
-    /// Says which file could not be made or read.
+    /// A file of the CA cannot be created or read.
     pub fn dev(cluster: &str, node: &NodeName, dir: &Path) -> Result<Self, TlsError> {
         certs::check_cluster(cluster)?;
         let ca_dir = dir.join(format!("dev-ca-{cluster}"));
@@ -184,9 +184,8 @@ impl NodeIdentity {
         Ok(identity)
     }
 
-    /// The same, whose endpoints end the connections of an earlier life of theirs: see
-    /// [`ResetSecret`]. Without one, peers of a process that was killed find out by their idle
-    /// timeout.
+    /// Adds a [`ResetSecret`], with which its endpoints reset the connections of an earlier incarnation. Without one,
+    /// peers of a killed process wait for their idle timeout.
     #[must_use]
     pub fn with_reset_secret(self, secret: ResetSecret) -> Self {
         Self { reset: Some(secret), ..self }
@@ -249,7 +248,7 @@ impl NodeIdentity {
         &self.key_pkcs8
     }
 
-    /// What will be the matter with its certificate, or with its CA's, in so much time; none if nothing.
+    /// The error that this certificate or its CA's will have after `time`, such as expiry; `None` if both stay valid.
     #[must_use]
     pub fn over_within(&self, time: Duration) -> Option<String> {
         let then = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()).saturating_add(time));
@@ -293,7 +292,7 @@ impl NodeIdentity {
         self.trust.member_name(cert)
     }
 
-    /// This identity's trust with the other's certificate: what only a hand-made peer has.
+    /// This identity's trusted CAs with the other's certificate, which no loaded identity can have.
     #[cfg(test)]
     pub(crate) fn presenting(&self, other: &Self) -> Self {
         Self { trust: Arc::clone(&self.trust), ..other.clone() }
@@ -345,8 +344,8 @@ fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(chosen)
 }
 
-/// Makes the CA beside its final place and moves it there whole: of several makers at once, one
-/// wins and the others use its work.
+/// Creates the CA in a temporary directory and renames it into place. If several processes race, one wins and the
+/// others use its CA.
 fn make_dev_ca(cluster: &str, dir: &Path, ca_dir: &Path) -> Result<(), TlsError> {
     let unreadable = |path: &Path| {
         let path = path.to_owned();

@@ -1,4 +1,4 @@
-//! What happens to open connections when a secret is dropped.
+//! Rechecks open connections when a cluster secret is dropped.
 //!
 //! TLS checks a certificate only in the handshake, so after a rotation most connections still rest on certificates from
 //! the old secret. Closing them all would break transfers. Instead, each such peer is dialled once more: if it shows an
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn dropping_a_secret_closes_only_the_connections_of_those_who_lack_the_new_one() {
+    async fn dropping_a_secret_closes_only_peers_without_the_new_one() {
         let [old, new] = [(); 2].map(|()| Secrets::generate().unwrap());
         let [a, rotated, left_behind, other_key] = ["a", "b", "c", "d"].map(|name| Node::start(name, &old));
         let kept = [a.connect(&rotated).await, rotated.connect(&a).await];

@@ -1,7 +1,7 @@
-//! A socket that is read one datagram to a buffer.
+//! A UDP socket with generic receive offload (GRO) disabled, so that each buffer holds one datagram.
 //!
-//! quinn has the kernel join up to 64 datagrams, and keeps room for that in each of its 32 buffers: 3 MB, more than all
-//! else that a gateway at rest has of its own. Short messages gain nothing by it.
+//! With GRO, quinn sizes each of its 32 buffers for 64 datagrams. That is 3 MB, more than the rest of an idle gateway's
+//! private memory, and short messages gain nothing from it.
 
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -15,7 +15,7 @@ use quinn::{AsyncUdpSocket, Runtime, UdpPoller};
 #[derive(Debug)]
 struct Single(Arc<dyn AsyncUdpSocket>);
 
-/// The socket for quinn; as quinn would have it where the system cannot be told to join nothing.
+/// Wraps a socket for quinn. Keeps quinn's default if GRO cannot be disabled.
 pub(super) fn wrap(runtime: &dyn Runtime, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     let same = socket.try_clone()?;
     let socket = runtime.wrap_udp_socket(socket)?;
@@ -28,7 +28,7 @@ fn join_nothing(socket: &UdpSocket) -> bool {
 
     let off: libc::c_int = 0;
     let bytes = size_of_val(&off) as libc::socklen_t;
-    // SAFETY: the descriptor is open, and the option is read from so many bytes of a value that outlives the call.
+    // SAFETY: the descriptor is open, and the pointer and length describe `off`, which outlives the call.
     unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_UDP, libc::UDP_GRO, (&raw const off).cast(), bytes) == 0 }
 }
 

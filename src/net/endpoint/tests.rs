@@ -1,4 +1,4 @@
-//! What needs the inside of connections or identities that no file can hold.
+//! Tests that need a connection's internals, or identities that cannot be loaded from files.
 
 use super::super::ResetSecret;
 use super::*;
@@ -27,13 +27,13 @@ async fn mtu_after_bulk(traffic: Traffic, enough: u16, at_most: usize) -> u16 {
 }
 
 #[tokio::test]
-async fn only_rails_over_loopback_grow_datagrams_beyond_what_any_network_carries() {
+async fn only_loopback_rails_use_a_large_mtu() {
     assert!(mtu_after_bulk(Traffic::Rail, 60_000, 1_000).await >= 60_000);
     assert!(mtu_after_bulk(Traffic::Mesh, 1_473, 50).await <= 1_472);
 }
 
 #[tokio::test]
-async fn a_client_that_accepts_the_server_still_hears_that_its_own_certificate_was_refused() {
+async fn connect_fails_if_the_server_refuses_the_client_certificate() {
     let (ours, theirs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let identity = |name: &str, dir: &tempfile::TempDir| {
         NodeIdentity::dev("c", &NodeName::new(name).unwrap(), dir.path()).unwrap()
@@ -51,14 +51,14 @@ async fn a_client_that_accepts_the_server_still_hears_that_its_own_certificate_w
     assert_eq!(server.counters().accepted, 0);
 }
 
-/// One life of an endpoint, on a runtime of its own.
+/// One incarnation of an endpoint, on its own runtime.
 struct Life {
     runtime: tokio::runtime::Runtime,
     endpoint: Endpoint,
 }
 
 impl Life {
-    /// Starts at `addr`; an earlier life may need a moment to let go of it.
+    /// Binds `addr`, retrying while an earlier incarnation releases it.
     async fn start(identity: &NodeIdentity, traffic: Traffic, addr: SocketAddr) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         for _ in 0..500 {
@@ -73,7 +73,7 @@ impl Life {
         panic!("{addr} is never free");
     }
 
-    /// Ends it as a killed process ends: nothing runs that could tell the peers.
+    /// Stops as a killed process does, without notifying peers.
     async fn kill(self) {
         let Self { runtime, endpoint } = self;
         tokio::task::spawn_blocking(move || {
@@ -85,8 +85,8 @@ impl Life {
     }
 }
 
-/// How a connection to an endpoint ends that is killed and starts anew at the same address, and how
-/// long after the new start.
+/// Kills an endpoint and restarts it at the same address. Returns how a peer's connection ended, and how long after the
+/// restart.
 async fn end_after_restart(traffic: Traffic, secrets: [ResetSecret; 2]) -> (ConnectionError, Duration) {
     let dir = tempfile::tempdir().unwrap();
     let identity = |name: &str| NodeIdentity::dev("c", &NodeName::new(name).unwrap(), dir.path()).unwrap();
@@ -103,7 +103,7 @@ async fn end_after_restart(traffic: Traffic, secrets: [ResetSecret; 2]) -> (Conn
 
     let second = Life::start(&later, traffic, addr).await;
     let started = std::time::Instant::now();
-    // A prober has something to send now and then; it is what draws the reset.
+    // Send periodically, as a prober does, to provoke the reset.
     let send = async {
         loop {
             if let Ok((mut stream, _)) = connection.quinn().open_bi().await {
@@ -124,7 +124,7 @@ async fn end_after_restart(traffic: Traffic, secrets: [ResetSecret; 2]) -> (Conn
 }
 
 #[tokio::test]
-async fn a_killed_endpoint_that_starts_again_ends_its_old_connections_by_its_secret_alone() {
+async fn restarted_endpoint_resets_old_connections_only_with_the_same_secret() {
     let dir = tempfile::tempdir().unwrap();
     let secret = |name: &str| ResetSecret::load_or_create(&dir.path().join(name)).unwrap();
     for traffic in [Traffic::Mesh, Traffic::Rail] {

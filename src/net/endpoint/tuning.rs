@@ -1,4 +1,4 @@
-//! What is set differently for control traffic and for bulk, and by how far the peer is.
+//! QUIC transport parameters, by kind of traffic and by whether the peer is on loopback.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -16,15 +16,15 @@ const MIB: u32 = 1024 * KIB;
 /// offload, whose batches must stay under 64 KiB.
 const LOOPBACK_MTU: u16 = 65_000;
 
-/// What a round trip is taken for before the first is measured. A lost first datagram costs three
-/// of them; the usual 333 ms would be a second.
+/// The round-trip time assumed before the first measurement. A lost first datagram costs three times this, which would
+/// be a second with the usual 333 ms.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
-/// What an operator may have to change for a network or a kernel.
+/// Endpoint options that an operator may need to change for a network or a kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndpointOptions {
-    /// Whether batches of datagrams are cut up by the kernel or the network card, which is four
-    /// times as fast where it works. The loopback device does without in any case.
+    /// Whether to use UDP segmentation offload (GSO) in the kernel or the NIC, which is four times as fast where it
+    /// works. Rails over loopback never use it.
     pub segmentation_offload: bool,
 }
 
@@ -34,15 +34,15 @@ impl Default for EndpointOptions {
     }
 }
 
-/// What an endpoint carries.
+/// The kind of traffic that an endpoint carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Traffic {
-    /// Small and urgent: membership, records, leases. Datagrams are enabled; a silent peer is
-    /// given up after five seconds.
+    /// Small, latency-sensitive messages: membership, records, leases. Datagrams are enabled, and the idle timeout is
+    /// five seconds.
     Mesh,
     /// KV bytes and the probes of their path: large windows.
     Rail,
-    /// What is said of KV bytes that a library of its own moves: as small and urgent as the mesh.
+    /// Control messages for KV transfers that a library performs; tuned like the mesh.
     Fabric,
 }
 
@@ -55,7 +55,7 @@ impl Traffic {
         }
     }
 
-    /// The largest datagram that is taken in.
+    /// The largest datagram accepted, in bytes.
     pub(super) fn max_payload(self) -> u16 {
         match self {
             Self::Mesh | Self::Fabric => 1_472,
@@ -69,7 +69,7 @@ impl Traffic {
             Self::Rail => 4 * MIB,
         };
         let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
-        // Wishes: the system caps the buffers, and not every system has dual-stack sockets.
+        // Best effort: the system caps the buffers, and not every system has dual-stack sockets.
         let _ = socket.set_recv_buffer_size(buffer as usize);
         let _ = socket.set_send_buffer_size(buffer as usize);
         if addr.is_ipv6() {
@@ -100,8 +100,8 @@ impl Traffic {
                 idle(&mut config, 10_000);
                 let mut cubic = CubicConfig::default();
                 cubic.initial_window(u64::from(MIB));
-                // The connection takes in several streams' worth: one that its ledger keeps waiting
-                // must not hold up the others.
+                // The connection's window covers several streams, so that one waiting for the ledger does not block the
+                // others.
                 config
                     .keep_alive_interval(Some(Duration::from_secs(3)))
                     .max_concurrent_bidi_streams(VarInt::from_u32(64))
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_operator_can_do_without_segmentation_offload_and_loopback_always_does() {
+    fn segmentation_offload_is_optional_and_always_off_on_loopback() {
         let far = IpAddr::from([10, 0, 0, 1]);
         let near = IpAddr::from([127, 0, 0, 1]);
         let offloads = |peer, segmentation_offload| {

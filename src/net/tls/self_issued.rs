@@ -19,7 +19,7 @@ const VALID: Duration = Duration::from_secs(48 * 3600);
 /// The longest time between two renewals, and the default.
 pub(crate) const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(12 * 3600);
 
-/// What a renewal needs.
+/// The state needed for renewal.
 #[derive(Clone)]
 pub(super) struct SelfIssued {
     secrets: Secrets,

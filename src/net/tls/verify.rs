@@ -1,4 +1,4 @@
-//! What makes a peer's certificate acceptable.
+//! Verification of peers' certificates in the TLS handshake.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use webpki::{EndEntityCert, KeyUsage};
 use crate::model::NodeName;
 use crate::net::secret::id_in;
 
-/// How a refusal starts if a member answered, but not the expected one.
+/// The prefix of a refusal when the peer is a member, but not the expected one.
 pub(crate) const OTHER_NODE: &str = "this is ";
 const MAX_REFUSAL_CHARS: usize = 256;
 
-/// Which node must answer.
+/// The node that the peer must be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Expected {
     /// Any node of the cluster: incoming connections, and seeds known by address only.
@@ -25,14 +25,14 @@ pub(crate) enum Expected {
     Node(NodeName),
 }
 
-/// What a certificate is used as.
+/// The role in which a certificate is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Usage {
     Server,
     Client,
 }
 
-/// Why a chain is not acceptable.
+/// The reason that a chain is refused.
 #[derive(Debug)]
 pub(crate) enum ChainFault {
     OutOfDate(String),
@@ -134,7 +134,7 @@ impl Trust {
     ) -> Result<(), rustls::Error> {
         self.check_chain(leaf, intermediates, usage, now).map_err(|fault| match fault {
             ChainFault::OutOfDate(detail) => refused(detail),
-            // CAs of one cluster's name have one name, and differ by their keys.
+            // Two CAs for the same cluster name have the same subject, and differ only by key.
             ChainFault::Other(webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey) => {
                 refused(self.explain_unknown_issuer(leaf))
             }
@@ -174,7 +174,7 @@ impl Trust {
     }
 }
 
-/// A refusal in words, which the connection error then carries.
+/// The reason for a refusal, which the connection error then carries.
 #[derive(thiserror::Error)]
 #[error("{0}")]
 struct Refusal(String);
@@ -210,7 +210,7 @@ impl MemberVerifier {
     }
 }
 
-/// What both directions check alike: TLS 1.3, and Ed25519 alone.
+/// The signature checks of both directions: TLS 1.3 and Ed25519 only.
 macro_rules! signatures {
     () => {
         fn verify_tls12_signature(
