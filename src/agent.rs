@@ -77,7 +77,7 @@ pub const REQUEST_LOG: &str = "seam::agent::serve::gateway::account";
 const MAX_WAITING: usize = 16_384;
 /// Timeout for releasing leases during shutdown.
 const HAND_BACK_LIMIT: Duration = Duration::from_secs(2);
-/// How long shutdown waits for outgoing transfers, and for incoming ones that have a lease.
+/// Shutdown's timeout for outgoing transfers, and for incoming ones that have a lease.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 
 /// Timeout for flushing the journal during shutdown.

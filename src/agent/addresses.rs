@@ -14,7 +14,7 @@ use crate::net::{Advertised, reaches};
 
 /// Timeout of one lookup.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long a starting agent waits for its names to resolve.
+/// Total timeout for resolving the names at startup.
 const START_PATIENCE: Duration = Duration::from_secs(30);
 /// Pause between attempts at startup.
 const RETRY: Duration = Duration::from_secs(1);

@@ -26,7 +26,7 @@ pub async fn reload(agent: &Agent) -> Result<Reloaded, ReloadError> {
     agent.reload_from(source).await
 }
 
-/// How long [`Agent::shutdown`] may take: the gateway's notice and drain, and a margin for all later steps.
+/// The timeout for [`Agent::shutdown`]: the gateway's notice and drain, and a margin for all later steps.
 #[must_use]
 pub fn shutdown_timeout(agent: &Agent) -> Duration {
     const MARGIN: Duration = Duration::from_secs(30);

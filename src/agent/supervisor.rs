@@ -102,7 +102,10 @@ impl Actor for Supervisor {
             // Shutdown stops the supervisor first, so this stop is unexpected.
             SupervisionEvent::ActorTerminated(actor, _, reason) => {
                 let name = kept.remove(&actor.get_id()).map(|(name, _)| name);
-                tracing::error!(actor = name, id = %actor.get_id(), reason, "actor failed: it stopped unexpectedly and will not be restarted");
+                tracing::error!(
+                    actor = name, id = %actor.get_id(), reason,
+                    "actor failed: it stopped unexpectedly and will not be restarted"
+                );
             }
             _ => {}
         }

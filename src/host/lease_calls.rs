@@ -3,8 +3,8 @@
 use crate::model::{LeaseAsk, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, NodeName};
 use crate::policy;
 
-/// How long after the policy's own timeout a grant is still accepted, in milliseconds. A late grant is then given up,
-/// instead of occupying a session for its whole TTL.
+/// Extra time after the policy's own timeout in which a grant is still received, in milliseconds. A late grant is then
+/// given up, instead of occupying a session for its whole TTL.
 const LATE_GRANT_MS: u64 = 5_000;
 /// Immediate attempts for a call about an existing lease.
 const TRIES: u32 = 3;

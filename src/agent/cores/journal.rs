@@ -220,7 +220,7 @@ impl Journal {
     }
 }
 
-/// How many segments have been opened, as the recorders see it.
+/// A counter of opened segments, which tells the recorders when a snapshot is due.
 type Epoch = Arc<AtomicU64>;
 
 fn first_epoch() -> Epoch {

@@ -128,7 +128,7 @@ impl LeaseServer for LedgerDoor {
 pub(crate) struct LedgerLanding {
     pub(crate) links: Arc<Links>,
     pub(crate) backend: BackendKind,
-    /// How long a sender that is gone may still write.
+    /// The longest time in which a sender that is gone may still write.
     pub(crate) fence_max: Duration,
 }
 

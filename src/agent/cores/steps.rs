@@ -45,7 +45,10 @@ impl Links {
                 }
                 Step::Void(lease) => self.landings.stop(&lease),
                 Step::Canary(canary) => {
-                    tracing::info!(path = %canary.path, bytes = canary.bytes, "transfers failed on this path; sending a canary");
+                    tracing::info!(
+                        path = %canary.path, bytes = canary.bytes,
+                        "transfers failed on this path; sending a canary"
+                    );
                     self.hint(|hints, _| hints.canary(canary));
                 }
                 Step::Used(path) => self.path_used(&path),

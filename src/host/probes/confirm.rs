@@ -32,7 +32,7 @@ const MAX_CROWDING: f64 = 16.0;
 const LATENESS_FACTOR: f64 = 2.0;
 const BULK_LATENESS_FACTOR: f64 = 4.0;
 
-/// What the health settings imply for confirmation.
+/// Confirmation thresholds, derived from the health settings.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Limits {
     /// The largest delay that keeps a window clean however many samples have it, in milliseconds.
@@ -55,16 +55,16 @@ impl Limits {
     }
 }
 
-/// What other than the network may have delayed a probe, apart from this host's own lateness.
+/// Causes of delay other than the network and this host's own lateness.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Interference {
-    /// How long the responder was stalled meanwhile, in milliseconds.
+    /// The responder's stall time during the probe, in milliseconds.
     pub(crate) responder_late_ms: f64,
     /// Whether another bulk probe was in flight at either end.
     pub(crate) has_bulk_probe: bool,
 }
 
-/// How long a probe should take.
+/// A probe's expected duration.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Expected {
     usual_ms: f64,
@@ -99,11 +99,11 @@ pub(super) struct Reading {
     measured: Measured,
     /// Its time without that of this host's other bytes on the rail, in milliseconds; infinite if this host was late.
     time_ms: f64,
-    /// It took longer than expected, for whatever reason.
+    /// The probe took longer than expected, for whatever reason.
     is_suspect: bool,
     /// As a sample, it could degrade the path.
     is_harmful: bool,
-    /// It is harmful, and only the network explains that.
+    /// The probe is harmful, and only the network explains that.
     is_slow: bool,
 }
 

@@ -6,7 +6,7 @@ use crate::core::Mono;
 use crate::health::Canary;
 use crate::model::PathId;
 
-/// How long a path counts as in use after it was chosen or moved data, in milliseconds.
+/// The time for which a path counts as in use after it was chosen or moved data, in milliseconds.
 const IN_USE_MS: u64 = 60_000;
 /// Maximum paths tracked as in use.
 const MAX_USED: usize = 4_096;

@@ -1,4 +1,4 @@
-//! What the prober does when a probe ends: it reports a sample, or sends another probe to [confirm](super::confirm) it.
+//! Handles a finished probe: reports a sample, or sends another probe to [confirm](super::confirm) it.
 
 use super::confirm::{Interference, Limits, Reading, Step};
 use super::{Probe, Probed, Prober};

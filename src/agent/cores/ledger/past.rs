@@ -40,7 +40,10 @@ impl Past {
             Err(missing) if missing.kind() == ErrorKind::NotFound => return None,
             Err(other) => other.to_string(),
         };
-        tracing::warn!(file = %path.display(), %detail, "failed to read the lease marker; assuming the maximum lease TTL");
+        tracing::warn!(
+            file = %path.display(), %detail,
+            "failed to read the lease marker; assuming the maximum lease TTL"
+        );
         Some(LongestLease { ttl_ms: MAX_LEASE_TTL_MS, fence_max_ms: 0 })
     }
 
@@ -55,7 +58,10 @@ impl Past {
             file.persist(path).map_err(|persist| persist.error)
         };
         if let Err(error) = write() {
-            tracing::error!(file = %path.display(), %error, "failed to write the lease marker; crash recovery may be skipped");
+            tracing::error!(
+                file = %path.display(), %error,
+                "failed to write the lease marker; crash recovery may be skipped"
+            );
         }
     }
 

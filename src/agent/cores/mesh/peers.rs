@@ -22,7 +22,7 @@ const MAX_BACKLOG: usize = 16;
 const MAX_PEERS: usize = crate::mesh::MAX_MEMBERS;
 /// Two connections opened within this time count as a simultaneous dial.
 const DUEL: Duration = Duration::from_secs(2);
-/// How long a redundant connection stays open to finish its streams.
+/// Grace period in which a redundant connection may finish its streams.
 const GRACE: Duration = Duration::from_secs(3);
 /// Backoff after a failed dial.
 const REDIAL: Duration = Duration::from_millis(500);

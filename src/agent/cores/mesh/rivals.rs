@@ -17,8 +17,8 @@ use super::seeds::{Own, hello};
 use crate::model::NodeName;
 use crate::net::Endpoint;
 
-/// How long after startup a node checks for an older process with its name. After that it assumes that it is the older
-/// one.
+/// The period after startup in which a node checks for an older process with its name. After that it assumes that it is
+/// the older one.
 const JOIN_PHASE: Duration = Duration::from_secs(120);
 /// Minimum interval between checks.
 const PAUSE: Duration = Duration::from_secs(1);

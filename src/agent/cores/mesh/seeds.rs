@@ -21,7 +21,7 @@ use crate::mesh::Input;
 use crate::model::{Generation, NodeName};
 use crate::net::{Connection, Endpoint, HostPort, NetError, reaches};
 
-/// How long a starting node waits for its seeds to respond.
+/// Timeout for the seeds' responses at startup.
 const START_PATIENCE: Duration = Duration::from_secs(1);
 /// Timeout for connecting to a process that is reported to have this node's name.
 const HOLDER_PATIENCE: Duration = Duration::from_millis(400);
@@ -34,7 +34,7 @@ const EAGER_RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration:
 const LOOK: Duration = Duration::from_secs(10);
 /// Interval between checks that a seed's connection is open.
 const CHECK: Duration = Duration::from_secs(1);
-/// What Debian's /etc/hosts gives the host's own name.
+/// The address that Debian's /etc/hosts gives the host's own name.
 const DEBIAN_HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1));
 /// Maximum addresses tried for one seed.
 const MAX_ADDRS: usize = 8;

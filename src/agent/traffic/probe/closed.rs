@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::agent::cores::mesh::MeshHandle;
 use crate::model::{BackendKind, NodeName, PathSpec};
 
-/// How long a port counts as closed after a lost probe.
+/// The time for which a port counts as closed after a lost probe.
 const CLOSED_FOR: Duration = Duration::from_secs(60);
 /// Maximum hosts tracked.
 const MAX_HOSTS: usize = 4_096;

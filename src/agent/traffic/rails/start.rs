@@ -52,7 +52,10 @@ pub(crate) fn start(
                 (Arc::new(rail), endpoint, None)
             }
             Err(detail) => {
-                tracing::error!(rail = %rail.name, backend = %rail.backend, %detail, "rail failed to start; skipping it");
+                tracing::error!(
+                    rail = %rail.name, backend = %rail.backend, %detail,
+                    "rail failed to start; skipping it"
+                );
                 failed = Some(StartError::Backend { rail: name, detail });
                 continue;
             }

@@ -9,7 +9,7 @@ use crate::model::{PathSpec, PathState};
 
 const SMALL_MS: f64 = 0.4;
 
-/// How a probe is answered.
+/// A scripted response to a probe.
 #[derive(Clone, Copy)]
 struct Answer {
     ended: Ended,
@@ -41,7 +41,7 @@ struct Bench {
     alarms: Vec<Mono>,
     probes: usize,
     samples: usize,
-    /// How long a bulk probe takes on this backend when nothing is wrong.
+    /// A bulk probe's normal duration on this backend.
     bulk_ms: f64,
 }
 
