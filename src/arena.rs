@@ -1,9 +1,8 @@
 //! A host's registered KV memory: a file that the engine and the agent both map.
 //!
-//! Other processes may read and write it at any time, so no reference into the map ever exists:
-//! bytes are copied in and out by bounds-checked calls. Who may touch which extent when is the
-//! ledger's business. Other unsafe code is only where a library is called: in `transport`, and where
-//! the doctor asks the kernel about the clock.
+//! Other processes may read and write it at any time, so no reference into the map ever exists: bytes are copied in and
+//! out by bounds-checked calls. The ledger decides who may access which extent and when. The only other unsafe code
+//! calls C libraries: in `transport`, and in the doctor's clock check.
 
 mod run;
 
@@ -22,17 +21,17 @@ pub use run::{BadExtents, Run};
 /// Bytes copied at a time where a buffer is needed.
 const CHUNK: usize = 64 * 1024;
 
-/// Why there is no arena.
+/// An error opening an arena.
 #[derive(Debug, thiserror::Error)]
 pub enum ArenaError {
     /// A size that cannot be mapped.
     #[error("arena size {bytes} is not allowed: 1 byte to {} bytes", isize::MAX)]
     Size {
-        /// What was asked for.
+        /// The requested size in bytes.
         bytes: u64,
     },
-    /// The file exists with another size; whoever maps it now would lose its end.
-    #[error("{} exists with {found} bytes, configured are {expected}; remove it or change the size", path.display())]
+    /// The file exists with another size. Resizing it could truncate another process's mapping.
+    #[error("{} has {found} bytes but {expected} are configured; remove it or change the size", path.display())]
     OtherSize {
         /// The file.
         path: PathBuf,
@@ -41,14 +40,14 @@ pub enum ArenaError {
         /// The configured size.
         expected: u64,
     },
-    /// The memory is not there, or the file cannot be made or mapped.
+    /// Memory is short, or the file cannot be created or mapped.
     #[error("arena {} of {bytes} bytes: {source}", path.display())]
     Io {
         /// The file.
         path: PathBuf,
         /// Its intended size.
         bytes: u64,
-        /// The system's word.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -57,22 +56,22 @@ pub enum ArenaError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{bytes} bytes at offset {offset} are not within the arena's {size}")]
 pub struct OutOfArena {
-    /// First byte asked for.
+    /// The start of the range.
     pub offset: u64,
-    /// How many.
+    /// The length of the range.
     pub bytes: u64,
-    /// How many the arena has.
+    /// The size of the arena in bytes.
     pub size: u64,
 }
 
-/// What memory bytes are in, as transports must be told.
+/// The kind of memory that holds the bytes, which transports need to know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Segment {
-    /// The host's.
+    /// Host memory.
     Dram,
-    /// That of one of its GPUs.
+    /// GPU memory.
     Vram {
-        /// Its number on that host.
+        /// The GPU's index on its host.
         device: u32,
     },
 }
@@ -85,10 +84,9 @@ pub struct Arena {
 }
 
 impl Arena {
-    /// Maps the file at `path`, of exactly `bytes` bytes; makes it (readable and writable by its
-    /// owner only) if it does not exist. All its memory is reserved and touched before this
-    /// returns, so that no later access can fail for want of memory or be slow for being first:
-    /// that takes about a second for 4 GiB.
+    /// Maps the file at `path`, of exactly `bytes` bytes, creating it with mode 0600 if it does not exist. All memory
+    /// is reserved and pre-faulted before this returns, so that no later access can run out of memory or pay for a
+    /// first touch. That takes about a second for 4 GiB.
     ///
     /// # Errors
     /// [`ArenaError`] says whether the size, an existing file or the system is at fault.
@@ -109,13 +107,13 @@ impl Arena {
         }
         let arena = Self::map(&file, path, bytes);
         if arena.is_err() && found == 0 {
-            // Best effort: what was reserved of a new file goes back.
+            // Best effort: release what was reserved for a new file.
             let _ = file.set_len(0);
         }
         arena
     }
 
-    /// An arena that no other process can find and that ends with this value.
+    /// Creates an arena that no other process can open and that is freed on drop.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -143,14 +141,14 @@ impl Arena {
         self.size
     }
 
-    /// Where it is in this process's memory, for libraries that read and write it themselves: only
-    /// what the ledger has opened, and only as long as this value lives.
+    /// The base address, for libraries that access the memory directly. They may touch only extents that the ledger has
+    /// opened, and only while this value lives.
     #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
     pub(crate) fn address(&self) -> usize {
         self.map.as_ptr() as usize
     }
 
-    /// What memory it is in: host memory, until an engine can hand over a GPU's.
+    /// The kind of memory that backs the arena; always host memory.
     #[must_use]
     pub fn segment(&self) -> Segment {
         Segment::Dram
@@ -196,7 +194,7 @@ impl Arena {
     pub(crate) fn hash_run(&self, run: &mut Run, bytes: u64, hasher: &mut blake3::Hasher) -> Result<(), OutOfArena> {
         let mut left = bytes;
         loop {
-            // Whole chunks, whatever the extents: BLAKE3 is quick only on many blocks at once.
+            // Hash whole chunks regardless of extent boundaries: BLAKE3 is fast only on many blocks at once.
             let chunk = self.gather(run, usize::try_from(left).map_or(CHUNK, |left| left.min(CHUNK)))?;
             if chunk.is_empty() {
                 return Ok(());
@@ -206,16 +204,16 @@ impl Arena {
         }
     }
 
-    /// A copy of the next bytes of `run`, `most` of them at most.
+    /// Copies out up to `most` of the next bytes of `run`.
     pub(crate) fn gather(&self, run: &mut Run, most: usize) -> Result<Vec<u8>, OutOfArena> {
         let wanted = usize::try_from(run.left()).map_or(most, |left| left.min(most));
         let mut bytes = Vec::<u8>::with_capacity(wanted);
         while let Some(piece) = run.next((wanted - bytes.len()) as u64) {
-            // A piece is at most as long as what is missing.
+            // A piece is never longer than the bytes still wanted.
             let length = usize::try_from(piece.bytes).unwrap_or_default().min(wanted - bytes.len());
             let start = self.range(piece.offset, length)?;
-            // SAFETY: as in `read_into`. The vector has room for `wanted` bytes, which `length` more do not exceed,
-            // and counts them once they are written.
+            // SAFETY: as in `read_into`. The vector has capacity for `wanted` bytes, which `length` more do not exceed,
+            // and its length grows only after they are written.
             unsafe {
                 std::ptr::copy_nonoverlapping(
                     self.map.as_ptr().add(start),
@@ -228,7 +226,7 @@ impl Arena {
         Ok(bytes)
     }
 
-    /// Copies `bytes` to the next places of `run`, as many as it has; says how many.
+    /// Copies as much of `bytes` as fits into the rest of `run`. Returns the number copied.
     pub(crate) fn scatter(&self, run: &mut Run, bytes: &[u8]) -> Result<usize, OutOfArena> {
         let mut done = 0;
         while let Some(rest) = bytes.get(done..).filter(|rest| !rest.is_empty()) {
@@ -252,8 +250,7 @@ fn mappable(bytes: u64) -> Result<usize, ArenaError> {
     length.ok_or(ArenaError::Size { bytes })
 }
 
-/// Gives `file` its size and its memory now: a write into an unreserved page of a full file system
-/// would be a fatal signal.
+/// Sizes `file` and allocates its pages: writing to an unallocated page on a full file system would raise SIGBUS.
 fn reserve(file: &File, bytes: u64) -> io::Result<()> {
     let length = libc::off_t::try_from(bytes).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
     // SAFETY: a plain system call on a descriptor that `file` keeps open; no memory is passed.
@@ -272,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_mapping_writes_another_reads() {
+    fn writes_are_visible_through_another_mapping() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("arena");
         let ours = Arena::open(&path, 10_000).unwrap();

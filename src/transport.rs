@@ -1,9 +1,9 @@
-//! The port that every backend implements, one file a backend.
+//! The interface that every transport backend implements, with one module per backend.
 //!
-//! A backend measures and moves; it decides nothing. It has its own deadline on everything, says
-//! of every error what it tells about the path, and writes only into extents that the receiving
-//! side's [`Landing`] has confirmed for that lease. Over QUIC the receiving side sees to that; a library
-//! that writes into its memory by itself trusts every member with it.
+//! A backend probes paths and moves KV bytes once a request has been routed; it makes no decisions. It puts a deadline
+//! on every operation, classifies each error by what it means for the path, and writes only into extents that the
+//! receiver's [`Landing`] has confirmed for the lease. Over QUIC the receiver enforces that; a library that writes to
+//! remote memory directly must trust every mesh member to respect it.
 
 #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
 mod bell;
@@ -39,63 +39,65 @@ pub const MAX_PROBE_BYTES: u32 = 16 * 1024 * 1024;
 fn check_probe(payload_bytes: u32) -> Result<(), PathError> {
     match payload_bytes {
         0..=MAX_PROBE_BYTES => Ok(()),
-        _ => Err(PathError::Local(format!("a probe of {payload_bytes} bytes, at most {MAX_PROBE_BYTES}"))),
+        _ => {
+            Err(PathError::Local(format!("probe size: found {payload_bytes} bytes, allowed at most {MAX_PROBE_BYTES}")))
+        }
     }
 }
 
 /// A boxed future, so that backends can be chosen at run time.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The far end of a path.
+/// The remote end of a path.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Peer {
-    /// Who must answer there; checked against its certificate.
+    /// The expected node, checked against the peer's certificate.
     pub node: NodeName,
-    /// Where, in the backend's own words.
+    /// Its address, in the backend's own format.
     pub address: String,
 }
 
-/// What went wrong on a path, by what it says about the path.
+/// A failed operation, classified by what it means for the path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
-    /// Nothing came back in time. Counts as lost.
+    /// No response arrived before the deadline. Counts as lost.
     #[error("no answer from {peer} within {limit_ms} ms{}", doubt.as_ref().map(|doubt| format!("; {doubt}")).unwrap_or_default())]
     TimedOut {
-        /// The far end.
+        /// The remote node.
         peer: NodeName,
-        /// The deadline.
+        /// The deadline in milliseconds.
         limit_ms: u64,
-        /// What may be the matter, where something is known to be unusual.
+        /// A possible cause, such as a library version mismatch.
         doubt: Option<String>,
     },
-    /// The far end cannot be reached, or went away. Counts as failed.
+    /// The peer is unreachable or has disconnected. Counts as failed.
     #[error("{peer} is gone: {detail}")]
     PeerGone {
-        /// The far end.
+        /// The remote node.
         peer: NodeName,
-        /// The transport's own words.
+        /// The transport's error message.
         detail: String,
     },
-    /// The far end answered, and refused: not the path's fault.
+    /// The peer refused the request, which is not the path's fault.
     #[error("{peer} refused: {detail}")]
     Refused {
-        /// The far end.
+        /// The remote node.
         peer: NodeName,
-        /// Its reason.
+        /// The peer's reason.
         detail: String,
     },
-    /// What landed is not what was sent. Counts as failed.
-    #[error("{peer} received other bytes than were sent")]
+    /// The received bytes differ from those sent. Counts as failed.
+    #[error("{peer} received corrupt data")]
     Corrupt {
-        /// The far end.
+        /// The remote node.
         peer: NodeName,
     },
-    /// This host is at fault (memory, descriptors, arguments): never a sample.
+    /// This host is at fault (memory, file descriptors, arguments). Never used as a sample of the path.
     #[error("local fault: {0}")]
     Local(String),
 }
 
-/// How an operation on a path ended, by what came back.
+/// Maps the result of an operation on a path to its outcome code.
 pub(crate) fn ended<T>(result: &Result<T, PathError>) -> Ended {
     match result {
         Ok(_) => Ended::Landed,
@@ -114,36 +116,34 @@ pub struct Write {
     pub lease: LeaseId,
     /// Blocks of the local arena, checked against its size.
     pub blocks: Blocks,
-    /// How long it may take, not counting what it waits for its source.
+    /// The time allowed, excluding time spent waiting for the source.
     pub deadline: Duration,
 }
 
-/// What a finished transfer knows of itself.
+/// The measurements of a completed transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
     /// Bytes moved.
     pub bytes: u64,
-    /// BLAKE3 of them, computed at both ends and found equal.
+    /// Their BLAKE3 hash, which matched at both ends.
     pub hash: [u8; 32],
-    /// From the first byte sent to the far end's confirmation, without the time in which nothing was
-    /// under way because the source had not written more.
+    /// The time from the first byte sent to the peer's confirmation, excluding idle time spent waiting for the source.
     pub elapsed: Duration,
-    /// Bytes of other writes that came to the far end on the same rail meanwhile; 0 where the
-    /// backend cannot say.
+    /// Bytes of other writes that the peer received on the same rail meanwhile; 0 if the backend cannot tell.
     pub shared_bytes: u64,
 }
 
-/// A way to move bytes between arenas.
+/// A transport that moves bytes between arenas.
 ///
-/// Dropping a future of this trait cancels what it does: no byte is written after the far end has
-/// noticed, and the far end reports the lease quiet.
+/// Dropping a future of this trait cancels the operation: no byte is written after the peer has noticed, and the peer
+/// reports the lease quiet.
 pub trait Backend: Send + Sync + 'static {
-    /// Where this side listens, in the backend's own words; goes into the node record, unless others are told another
-    /// address.
+    /// The listen address, in the backend's own format. Published in the node record unless another address is
+    /// advertised.
     fn address(&self) -> String;
 
-    /// Sends `payload_bytes` on the path and waits for the echo. The deadline covers setting up a
-    /// connection where there is none yet; the time returned does not.
+    /// Sends `payload_bytes` on the path and waits for the echo. The deadline includes connection setup; the returned
+    /// time does not.
     fn probe<'a>(
         &'a self,
         peer: &'a Peer,
@@ -151,26 +151,25 @@ pub trait Backend: Send + Sync + 'static {
         deadline: Duration,
     ) -> BoxFuture<'a, Result<Duration, PathError>>;
 
-    /// Moves bytes into a lease and waits until the far end has verified them.
+    /// Moves bytes into a lease and waits until the peer has verified them.
     fn write<'a>(&'a self, peer: &'a Peer, write: Write) -> BoxFuture<'a, Result<Written, PathError>>;
 
-    /// What it has turned away or given up so far, by reason: a few fixed words, each once.
+    /// Counts of refused or aborted requests by reason. The reasons are a small fixed set, each listed once.
     fn refusals(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
 
-    /// What its device has counted of errors since it was started: a few fixed words, each once.
+    /// The device's error counters since start. The names are a small fixed set, each listed once.
     fn device_errors(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
 
-    /// A peer has another life than before, or none: connections to it are opened anew. What is under way goes on
-    /// and finds out by itself.
+    /// Drops cached connections to a peer that has restarted or left. Operations in flight continue until they fail.
     fn forget(&self, node: &NodeName) {
         let _ = node;
     }
 
-    /// Stops answering and closes every connection.
+    /// Stops serving and closes every connection.
     fn close(&self) -> BoxFuture<'_, ()>;
 }
 
@@ -209,10 +208,10 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
     }
 }
 
-/// The receiving side's authority: the ledger, as a backend sees it.
+/// The receiver's ledger, as a backend sees it.
 pub trait Landing: Send + Sync + 'static {
-    /// `sender` wants to write `bytes` into `lease`: where may they go? An `Err` says why not, in
-    /// words for the sender. A lease can be opened once at a time, by its holder only.
+    /// Opens `lease` for a write of `bytes` by `sender` and returns the target extents, or a refusal message for the
+    /// sender. Only the holder can open a lease, and only for one write at a time.
     fn open<'a>(
         &'a self,
         lease: &'a LeaseId,
@@ -220,24 +219,22 @@ pub trait Landing: Send + Sync + 'static {
         bytes: u64,
     ) -> BoxFuture<'a, Result<Vec<Extent>, String>>;
 
-    /// All bytes landed and their hash is `hash`. An `Err` says that the lease ended meanwhile:
-    /// the transfer must then fail.
+    /// Reports that all bytes have landed with this `hash`. An `Err` means that the lease ended meanwhile, and the
+    /// transfer must fail.
     fn delivered<'a>(&'a self, lease: &'a LeaseId, bytes: u64, hash: [u8; 32]) -> BoxFuture<'a, Result<(), String>>;
 
-    /// Resolves once an open lease is void: what still writes into it must stop, and say so with
+    /// Resolves once an open lease is voided. The backend must then stop writing into it and call
     /// [`quiet`](Self::quiet).
     fn voided<'a>(&'a self, lease: &'a LeaseId) -> BoxFuture<'a, ()> {
         let _ = lease;
         Box::pin(std::future::pending())
     }
 
-    /// Nobody knows whether bytes may still land in an open lease: its sender is gone, and its library
-    /// keeps nobody out. The lease must stay closed to others until none can. Comes instead of
-    /// [`quiet`](Self::quiet).
+    /// Reports that bytes may still land in an open lease: its sender is gone and the library cannot fence it. The
+    /// pages must not be reused until no write can land. Called instead of [`quiet`](Self::quiet).
     fn unfinished<'a>(&'a self, lease: &'a LeaseId) -> BoxFuture<'a, ()>;
 
-    /// The stream that wrote into `lease` is closed; no later write of it can land. Comes once for
-    /// every `open` that succeeded, after `delivered` where there is one, and before the sender
-    /// hears the outcome.
+    /// Reports that the stream into `lease` is closed and none of its writes can still land. Called once per successful
+    /// `open`, after any `delivered`, and before the sender is sent the outcome.
     fn quiet<'a>(&'a self, lease: &'a LeaseId) -> BoxFuture<'a, ()>;
 }

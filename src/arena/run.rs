@@ -1,4 +1,4 @@
-//! Extents walked as one run of bytes.
+//! A cursor over a list of extents, treated as one sequence of bytes.
 
 use super::OutOfArena;
 use crate::model::Extent;
@@ -6,22 +6,22 @@ use crate::model::Extent;
 /// Extents that cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadExtents {
-    /// One reaches outside the arena.
+    /// An extent reaches outside the arena.
     #[error(transparent)]
     Outside(#[from] OutOfArena),
-    /// One holds no bytes.
+    /// An extent is empty.
     #[error("the extent at offset {offset} is empty")]
     Empty {
-        /// Where.
+        /// The extent's offset.
         offset: u64,
     },
-    /// Together they hold fewer bytes than are to be moved, or their sum is no number.
+    /// The extents hold fewer bytes than are to be moved, or their total overflows.
     #[error("{bytes} bytes do not fit the extents")]
     TooSmall {
-        /// How many are to be moved.
+        /// The number of bytes to move.
         bytes: u64,
     },
-    /// Two of them share bytes.
+    /// Two extents overlap.
     #[error("extents overlap at offset {offset}")]
     Overlap {
         /// The first shared byte.
@@ -29,7 +29,7 @@ pub enum BadExtents {
     },
 }
 
-/// The first bytes of some extents, in order, and how far one has walked.
+/// A cursor over the first bytes of a list of extents.
 #[derive(Clone, Debug)]
 pub struct Run {
     extents: Vec<Extent>,
@@ -75,8 +75,8 @@ impl Run {
         self.left
     }
 
-    /// Walks over the next contiguous piece, of at most `at_most` bytes; `None` at the end, or if
-    /// `at_most` is 0.
+    /// Advances over the next contiguous piece, of at most `at_most` bytes. Returns `None` at the end or if `at_most`
+    /// is 0.
     pub fn next(&mut self, at_most: u64) -> Option<Extent> {
         let extent = self.extents.get(self.index)?;
         let rest = extent.bytes - self.within;
@@ -96,7 +96,7 @@ impl Run {
     }
 }
 
-/// How many bytes `extents` of an arena of `size` bytes hold.
+/// Validates `extents` against an arena of `size` bytes and returns their total length.
 fn total(extents: &[Extent], size: u64) -> Result<u64, BadExtents> {
     extents.iter().try_fold(0_u64, |sum, extent| {
         let Extent { offset, bytes } = *extent;
@@ -134,7 +134,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_the_steps_every_byte_is_walked_once_and_in_order(
+        fn every_byte_is_walked_once_and_in_order_for_any_step_sizes(
             extents in prop::collection::vec((0..100_u64, 1..50_u64), 0..10),
             steps in prop::collection::vec(1..70_u64, 1..20),
             share in 0..=100_u64,

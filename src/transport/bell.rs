@@ -1,4 +1,4 @@
-//! What wakes a thread that waits for a library or a device.
+//! Wakes a thread that is polling a library or a device.
 
 use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 
-/// Rung by anybody, heard by one thread.
+/// An eventfd that any thread can signal and one thread waits on.
 pub(super) struct Bell(OwnedFd);
 
 impl Bell {
@@ -15,13 +15,13 @@ impl Bell {
     }
 
     pub(super) fn ring(&self) {
-        // Fails only if it rings so loudly already that one more cannot be counted.
+        // Fails only if the counter is full, in which case it is already signalled.
         let _ = rustix::io::write(&self.0, &1_u64.to_ne_bytes());
     }
 
-    /// It rings no more until it is rung again.
+    /// Clears the signal.
     pub(super) fn hush(&self) {
-        // Fails if it does not ring.
+        // Fails if it is not signalled.
         let _ = rustix::io::read(&self.0, &mut [0; 8]);
     }
 
@@ -30,11 +30,11 @@ impl Bell {
     }
 }
 
-/// Waits until one of these can be read, or the time is over; says which. May end earlier.
+/// Waits until a descriptor is readable or `limit` has passed, and returns which are readable. May return early.
 pub(super) fn wait<const N: usize>(descriptors: [BorrowedFd<'_>; N], limit: Option<Duration>) -> [bool; N] {
     let mut polled = descriptors.map(|descriptor| PollFd::from_borrowed_fd(descriptor, PollFlags::IN));
     let limit = limit.and_then(|limit| Timespec::try_from(limit).ok());
-    // A signal ends it early: then there is one look for nothing.
+    // A signal ends the poll early, which costs one spurious wake-up.
     let _ = poll(&mut polled, limit.as_ref());
     polled.map(|descriptor| !descriptor.revents().is_empty())
 }
@@ -44,13 +44,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bell_that_was_rung_is_heard_once() {
+    fn repeated_signals_cause_one_wake_up() {
         let (bell, other) = (Bell::new().unwrap(), Bell::new().unwrap());
         bell.hush();
         for _ in 0..3 {
             bell.ring();
         }
-        // Would wait for ever.
+        // Would block for ever without the signal.
         assert_eq!(wait([other.as_fd(), bell.as_fd()], None), [false, true]);
         bell.hush();
         let before = std::time::Instant::now();

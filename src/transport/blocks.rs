@@ -1,5 +1,5 @@
-//! What a write moves: blocks of the local arena, all at once or one after the other as their source
-//! writes them, and deadlines in which waiting for that source does not count.
+//! The source of a write: blocks of the local arena, given all at once or streamed as the engine produces them. Also
+//! deadlines that pause while a write waits for its source.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,10 +12,10 @@ use super::PathError;
 use crate::arena::{Arena, Run};
 use crate::model::Extent;
 
-/// How long a deadline that stands still, with next to nothing left, is not looked at.
+/// The minimum interval between checks of a paused deadline, so that a nearly expired one does not spin.
 const GLANCE: Duration = Duration::from_millis(10);
 
-/// Blocks that are read together at most: all chunks of a long prompt have millions.
+/// The most blocks read at a time; the chunks of a long prompt add up to millions.
 const MAX_PART: usize = 100_000;
 
 /// Blocks of the local arena, in order.
@@ -23,7 +23,7 @@ const MAX_PART: usize = 100_000;
 pub struct Blocks {
     bytes: u64,
     given: watch::Receiver<Given>,
-    /// How long their source was waited for; none if all were there from the beginning.
+    /// Time spent waiting for the source; `None` if all blocks were given up front.
     waits: Option<Arc<Waits>>,
 }
 
@@ -38,15 +38,15 @@ fn sum(extents: &[Extent]) -> u64 {
     extents.iter().fold(0, |sum, block| sum.saturating_add(block.bytes))
 }
 
-/// Where the blocks come from that are not there yet.
+/// The producer's handle for supplying the remaining blocks of a streamed write.
 #[derive(Debug)]
 pub struct Feed {
     given: watch::Sender<Given>,
 }
 
 impl Blocks {
-    /// Blocks of `bytes` bytes in all, the first of which are there. A write of them waits for the rest;
-    /// it fails if the feed is dropped before it has given the last.
+    /// Starts a stream of `bytes` bytes in total with the blocks in `first`. A write waits for the rest, and fails if
+    /// the feed is dropped before the last block.
     #[must_use]
     pub fn coming(bytes: u64, first: Vec<Extent>) -> (Feed, Self) {
         let (sender, given) = watch::channel(Given { bytes: sum(&first), extents: first, whole: false });
@@ -54,49 +54,48 @@ impl Blocks {
         (Feed { given: sender }, Self { bytes, given, waits: Some(waits) })
     }
 
-    /// How many bytes they hold.
+    /// The total size in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Those that have come so far.
+    /// The blocks supplied so far.
     #[must_use]
     pub fn so_far(&self) -> Vec<Extent> {
         self.given.borrow().extents.clone()
     }
 
-    /// Bytes of those that have come so far.
+    /// The size in bytes of the blocks supplied so far.
     #[must_use]
     pub fn bytes_so_far(&self) -> u64 {
         self.given.borrow().bytes
     }
 
-    /// Tells of every time that a write begins or ends to wait for its source; nothing if all blocks were
-    /// there from the beginning.
+    /// Subscribes to whether a write is waiting for its source; `None` if all blocks were given up front.
     #[must_use]
     pub fn waits(&self) -> Option<watch::Receiver<bool>> {
         self.waits.as_ref().map(|waits| waits.told.subscribe())
     }
 
-    /// How long writes have waited for their source so far.
+    /// The total time that writes have waited for the source.
     #[must_use]
     pub fn waited(&self) -> Duration {
         self.waits.as_ref().map_or(Duration::ZERO, |waits| waits.so_far())
     }
 
-    /// How long one has been waiting for it now, if one is.
+    /// The length of the current wait for the source, if any.
     #[must_use]
     pub fn waiting(&self) -> Option<Duration> {
         self.waits.as_ref()?.now()
     }
 
-    /// Whether all of them were there from the beginning.
+    /// Whether all blocks were given up front.
     pub(super) fn at_once(&self) -> bool {
         self.waits.is_none()
     }
 
-    /// Reads them from the beginning.
+    /// Returns a reader that starts at the first block.
     pub(super) fn read(&self) -> Reader {
         Reader { given: self.given.clone(), taken: 0, left: self.bytes, waits: self.waits.clone() }
     }
@@ -111,7 +110,7 @@ impl From<Vec<Extent>> for Blocks {
 }
 
 impl Feed {
-    /// The next blocks are there, and no more will come if they are the last.
+    /// Appends blocks. `last` marks the end of the stream.
     pub fn give(&self, extents: &[Extent], last: bool) {
         self.given.send_modify(|given| {
             given.extents.extend_from_slice(extents);
@@ -125,31 +124,30 @@ impl Feed {
 pub(super) struct Reader {
     given: watch::Receiver<Given>,
     taken: usize,
-    /// Bytes of those that it has not read.
+    /// Bytes not read yet.
     left: u64,
     waits: Option<Arc<Waits>>,
 }
 
-/// Blocks that came together. There may be none where they are the last.
+/// A batch of blocks. The last batch may be empty.
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) run: Run,
-    /// None come after them.
+    /// No more blocks follow.
     pub(super) last: bool,
 }
 
 impl Reader {
-    /// Those that have come meanwhile; waits if there are none.
+    /// Returns the next batch, waiting for one if necessary.
     ///
     /// # Errors
-    /// They are not within `arena`, or not as many bytes in all as was said, or their source has
-    /// withdrawn the rest.
+    /// If a block is outside `arena`, the total differs from the declared size, or the source withdrew the rest.
     pub(super) async fn next(&mut self, arena: &Arena) -> Result<Part, PathError> {
         let taken = self.taken;
         let is_there = |given: &Given| given.whole || given.extents.len() > taken;
         let waits = self.waits.as_deref().filter(|_| !is_there(&self.given.borrow()));
         let _until_it_is_there = waits.map(Waits::begin);
-        let withdrawn = |_| PathError::Local("the rest of what was to be moved was withdrawn".to_owned());
+        let withdrawn = |_| PathError::Local("the source withdrew the remaining blocks".to_owned());
         let given = self.given.wait_for(is_there).await.map_err(withdrawn)?;
         let left = given.extents.get(taken..).unwrap_or_default();
         let extents = left.get(..MAX_PART).unwrap_or(left);
@@ -158,8 +156,7 @@ impl Reader {
         let run = Run::new(extents, bytes, arena.size()).map_err(|error| PathError::Local(error.to_string()))?;
         let left = self.left.checked_sub(bytes).filter(|left| *left == 0 || !last);
         self.taken += extents.len();
-        self.left =
-            left.ok_or_else(|| PathError::Local("the blocks do not hold as many bytes as was said".to_owned()))?;
+        self.left = left.ok_or_else(|| PathError::Local("the blocks do not add up to the declared size".to_owned()))?;
         Ok(Part { run, last })
     }
 
@@ -170,11 +167,11 @@ impl Reader {
     }
 }
 
-/// How long something was waited for, by anybody.
+/// Tracks the time during which at least one write waits for the source.
 #[derive(Debug, Default)]
 pub(super) struct Waits {
     waited: Mutex<Waited>,
-    /// Whether it is waited for.
+    /// Whether any write is waiting.
     told: watch::Sender<bool>,
 }
 
@@ -182,7 +179,7 @@ pub(super) struct Waits {
 struct Waited {
     before: Duration,
     since: Option<Instant>,
-    /// A write that was stopped may wait on until it hears of that.
+    /// There can be several: a cancelled write may keep waiting until it notices.
     waiters: usize,
 }
 
@@ -217,7 +214,7 @@ impl Waits {
     }
 
     fn lock(&self) -> MutexGuard<'_, Waited> {
-        // Every change is whole before anything can panic.
+        // No update can panic halfway, so a poisoned lock is safe to use.
         self.waited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -231,11 +228,11 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// The end of the time that something may take, not counting what it waits for its source.
+/// A deadline that excludes time spent waiting for the source.
 #[derive(Clone)]
 pub(super) struct Deadline {
     begun: Instant,
-    /// As the caller gave it.
+    /// The time limit that the caller gave.
     pub(super) limit: Duration,
     waits: Option<(Arc<Waits>, Duration)>,
 }
@@ -246,7 +243,7 @@ impl From<Duration> for Deadline {
     }
 }
 
-/// It was not done in time.
+/// The deadline has passed.
 #[derive(Debug)]
 pub(super) struct Late;
 
@@ -257,27 +254,27 @@ impl Deadline {
         Self { begun: Instant::now(), limit, waits }
     }
 
-    /// Time that counts, since the beginning.
+    /// The elapsed time that counts against the limit.
     pub(super) fn spent(&self) -> Duration {
         self.begun.elapsed().saturating_sub(self.waited())
     }
 
-    /// What is left of it.
+    /// The remaining time.
     pub(super) fn left(&self) -> Duration {
         self.limit.saturating_sub(self.spent())
     }
 
-    /// Does `work`, which may take `grace` longer than this.
+    /// Runs `work` until the deadline plus `grace`.
     pub(super) async fn within<T>(&self, grace: Duration, work: impl Future<Output = T>) -> Result<T, Late> {
         let mut work = std::pin::pin!(work);
         loop {
             let glance = if self.waits() { GLANCE } else { Duration::ZERO };
             let until = self.begun + self.limit + grace + self.waited() + glance;
             tokio::select! {
-                // Work that ends at the same deadline knows better what that means.
+                // Prefer the result of work that ends at the same deadline: it is more specific.
                 biased;
                 done = &mut work => return Ok(done),
-                // The source may have been waited for meanwhile: then there is time left.
+                // Waiting for the source may have extended the deadline meanwhile.
                 () = sleep_until(until) => {
                     if self.spent() >= self.limit + grace {
                         return Err(Late);
@@ -287,7 +284,7 @@ impl Deadline {
         }
     }
 
-    /// Whether the source is being waited for.
+    /// Whether a write is waiting for the source.
     fn waits(&self) -> bool {
         self.waits.as_ref().is_some_and(|(waits, _)| waits.now().is_some())
     }
@@ -315,7 +312,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn blocks_are_read_as_they_come_from_the_beginning_by_every_reader() {
+    async fn every_reader_gets_all_blocks_as_they_are_supplied() {
         let (feed, blocks) = Blocks::coming(9, vec![extent(0, 4)]);
         assert_eq!((blocks.bytes(), blocks.at_once()), (9, false));
         let (mut reader, arena) = (blocks.read(), arena());
@@ -336,13 +333,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn blocks_that_are_withdrawn_outside_or_not_as_many_as_was_said_end_a_read() {
+    async fn read_fails_on_withdrawn_out_of_range_or_miscounted_blocks() {
         let (feed, blocks) = Blocks::coming(9, vec![extent(0, 4)]);
         let (mut reader, arena) = (blocks.read(), arena());
         reader.next(&arena).await.unwrap();
         drop(feed);
         let words = |part: Result<Part, PathError>| part.unwrap_err().to_string();
-        assert_eq!(words(reader.next(&arena).await), "local fault: the rest of what was to be moved was withdrawn");
+        assert_eq!(words(reader.next(&arena).await), "local fault: the source withdrew the remaining blocks");
         for (first, more) in [(extent(0, 10), None), (extent(0, 4), Some(extent(5, 4))), (extent(99, 2), None)] {
             let (feed, blocks) = Blocks::coming(9, vec![first]);
             if let Some(more) = more {
@@ -356,7 +353,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_very_many_blocks_a_bounded_number_is_read_at_a_time() {
+    async fn the_number_of_blocks_per_batch_is_bounded() {
         let (arena, count) = (Arena::anonymous(2 * MAX_PART as u64).unwrap(), MAX_PART as u64 + 1);
         let blocks = Blocks::from((0..count).map(|offset| extent(offset, 1)).collect::<Vec<_>>());
         let mut reader = blocks.read();
@@ -366,7 +363,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn two_who_wait_at_once_are_one_wait_and_no_time_is_lost_or_counted_twice() {
+    async fn overlapping_waits_are_counted_once() {
         let (_feed, blocks) = Blocks::coming(2, vec![extent(0, 1)]);
         let (waits, second) = (blocks.waits.clone().unwrap(), Duration::from_secs(1));
         let old = waits.begin();
@@ -381,7 +378,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_deadline_does_not_run_while_the_source_is_waited_for() {
+    async fn a_deadline_pauses_while_waiting_for_the_source() {
         let (feed, blocks) = Blocks::coming(2, vec![extent(0, 1)]);
         let (deadline, arena) = (Deadline::of_write(Duration::from_secs(1), &blocks), arena());
         let give = async {
@@ -398,7 +395,7 @@ mod tests {
             left
         };
         let (left, ()) = tokio::join!(deadline.within(Duration::ZERO, work), give);
-        // The source is ready 30 s after the beginning: it was waited for from 0.9 s on.
+        // The source is ready at 30 s, and the wait for it starts at 0.9 s.
         assert_eq!(left.unwrap(), Duration::from_millis(100));
         let never = std::future::pending::<()>();
         let before = Instant::now();

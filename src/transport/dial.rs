@@ -1,4 +1,4 @@
-//! The connections that a rail opens: kept, dialed once at a time, given up when silent.
+//! A rail's pool of outgoing QUIC connections: one dial at a time per key, and silent connections are dropped.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use super::{PathError, Peer};
 use crate::model::NodeName;
 use crate::net::{Connection, Endpoint, NetError};
 
-/// Connections kept; the least recently used makes room.
+/// The size of the pool; the least recently used connection is evicted.
 const MAX_KEPT: usize = 2_048;
 
-/// What a connection is for. Each purpose has one of its own.
+/// The use of a connection. Each purpose has a separate connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Purpose {
     /// Small messages and probes, which bulk must not delay.
@@ -32,10 +32,9 @@ impl Dialer {
         Self { endpoint, kept: Slots::new(MAX_KEPT) }
     }
 
-    /// Runs `work` on the connection to `peer` for `purpose`, dialing it first if there is none;
-    /// all of it within `deadline`. Once more, on a new connection, if the one that was there led to an earlier
-    /// life of the peer. A connection on which nothing at all arrived while `work` ran
-    /// into its deadline is forgotten: the peer may have restarted without it.
+    /// Runs `work` on the connection to `peer` for `purpose`, dialling first if needed, all within `deadline`. Retries
+    /// once on a new connection if the cached one led to an earlier incarnation of the peer. If `work` times out and
+    /// nothing at all arrived meanwhile, the connection is dropped: the peer may have restarted.
     pub(super) async fn run<T>(
         &self,
         peer: &Peer,
@@ -72,12 +71,12 @@ impl Dialer {
         })
     }
 
-    /// Forgets the connections to a peer: an earlier life of it would answer that they are over, and no more.
+    /// Drops the cached connections to a peer, which are useless once it has restarted.
     pub(super) fn forget(&self, node: &NodeName) {
         self.kept.forget(|(peer, _, _)| peer == node);
     }
 
-    /// Forgets every connection.
+    /// Drops every cached connection.
     pub(super) fn clear(&self) {
         self.kept.clear();
     }

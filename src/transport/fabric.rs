@@ -1,5 +1,5 @@
-//! Rails whose bytes are moved by a library that writes into a peer's memory by itself: what such a
-//! library must offer, and the rail that every one of them makes with it.
+//! Rails whose payload is moved by a library that writes directly into a peer's memory (verbs, NIXL, UCX). Defines the
+//! traits that such a library implements, and the rail built on them.
 //!
 //! ```text
 //! sender                      QUIC                     receiver
@@ -12,11 +12,10 @@
 //!       ◀─────────────────────────────────── landed
 //! ```
 //!
-//! Everything but the bytes goes over the rail's own QUIC endpoint, which also says who the peer
-//! is: no such library does. A session lives as long as its stream. Libraries do not fence: what a
-//! dead peer has put may land after its session has ended, unless the library's entry can be closed
-//! against it. Where it cannot, a lease whose sender has not said that its put is over is reported
-//! unfinished, and kept fenced until it is safe.
+//! Everything except the payload goes over the rail's own QUIC endpoint, which also authenticates the peer; none of the
+//! libraries does. A session lasts as long as its stream. Libraries do not fence: a dead peer's put may land after its
+//! session has ended, unless the library's entry can be closed against it. Otherwise, a lease whose sender has not
+//! confirmed the end of its put is reported unfinished and stays fenced until reuse is safe.
 
 #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
 mod arrivals;
@@ -41,23 +40,22 @@ pub use rail::FabricRail;
 /// The longest greeting or welcome, in bytes.
 pub const MAX_GREETING: usize = 64 * 1024;
 
-/// What a library registers beside the arena: memory for probes, one half of it to read from, the other for
-/// peers to write to.
+/// The size of the probe memory registered beside the arena. Probes read from one half; peers write to the other.
 pub(crate) const SCRATCH_BYTES: u64 = 2 * 1024 * 1024;
 
-/// Why a library could not do what it was asked, by what that says about the path.
+/// A library's error, classified by what it means for the path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FabricError {
-    /// The far end is gone, or the network between.
+    /// The peer or the network is down.
     #[error("{0}")]
     PeerGone(String),
-    /// It did not end in time.
-    #[error("no end in time")]
+    /// The operation timed out.
+    #[error("timed out")]
     TimedOut,
-    /// The far end's memory may not be written like that: a wrong key, or outside of what it gave.
+    /// A remote access violation: a wrong key, or an address outside the peer's registered memory.
     #[error("{0}")]
     Protection(String),
-    /// The two libraries do not understand each other.
+    /// The two sides' libraries are incompatible.
     #[error("{0}")]
     Skew(String),
     /// The caller cancelled it.
@@ -68,29 +66,29 @@ pub enum FabricError {
     Local(String),
 }
 
-/// Bytes of this host's arena and where they go in the peer's.
+/// A range of the local arena and its destination in the peer's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// Where they are.
+    /// The offset in the local arena.
     pub local: u64,
-    /// Where they go.
+    /// The offset in the peer's arena.
     pub remote: u64,
-    /// How many; at least 1.
+    /// The length; at least 1.
     pub bytes: u64,
 }
 
-/// What a put came to.
+/// The result of a put.
 #[derive(Debug)]
 pub struct Put {
     /// Whether the bytes are in the peer's memory.
     pub result: Result<(), FabricError>,
-    /// Nothing of it will be written from here on. Always so after success.
+    /// No further byte of the put can land. Always true after success.
     pub over: bool,
 }
 
 #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
 impl Put {
-    /// The refusal of pieces that are not all within a peer's arena of so many bytes; none if they are.
+    /// Returns a failed put if any piece lies outside a peer's arena of `arena_bytes`.
     pub(crate) fn outside(pieces: &[Piece], arena_bytes: u64) -> Option<Self> {
         let is_outside = |piece: &&Piece| piece.remote.checked_add(piece.bytes).is_none_or(|end| end > arena_bytes);
         let piece = pieces.iter().find(is_outside)?;
@@ -101,51 +99,51 @@ impl Put {
 
 /// A library, with this host's arena registered in it.
 pub trait Fabric: Send + Sync + 'static {
-    /// Its name and version, for people.
+    /// The library's name and version, for display.
     fn name(&self) -> String;
 
     /// Begins a link to a peer.
     fn greet<'a>(&'a self, peer: &'a NodeName) -> BoxFuture<'a, Result<Greeting, FabricError>>;
 
-    /// A peer wants a link to this side, and this is its greeting.
+    /// Accepts a peer's greeting and creates the receiving end of its link.
     fn welcome<'a>(&'a self, peer: &'a NodeName, greeting: Vec<u8>) -> BoxFuture<'a, Result<Welcome, FabricError>>;
 
-    /// What its device has counted of errors since it was started: a few fixed words, each once.
+    /// The device's error counters since start. The names are a small fixed set, each listed once.
     fn device_errors(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
 
-    /// Lets go of everything.
+    /// Releases all resources.
     fn close(&self) -> BoxFuture<'_, ()>;
 }
 
-/// The beginning of a link.
+/// The sender's half of the link handshake.
 pub struct Greeting {
-    /// What the peer must know of this side, at most [`MAX_GREETING`] bytes.
+    /// Connection data for the peer, at most [`MAX_GREETING`] bytes.
     pub words: Vec<u8>,
-    /// The link to be.
+    /// The pending link.
     pub opening: Box<dyn Opening>,
 }
 
-/// The answer to a greeting.
+/// The receiver's half of the link handshake.
 pub struct Welcome {
-    /// What the peer must know of this side, at most [`MAX_GREETING`] bytes.
+    /// Connection data for the peer, at most [`MAX_GREETING`] bytes.
     pub words: Vec<u8>,
-    /// What receives its puts.
+    /// The receiving end for the peer's puts.
     pub entry: Arc<dyn Entry>,
 }
 
 /// A link that waits for the peer's welcome.
 pub trait Opening: Send {
-    /// Makes the link.
+    /// Completes the link with the peer's welcome.
     fn connect(self: Box<Self>, welcome: Vec<u8>) -> BoxFuture<'static, Result<Arc<dyn Link>, FabricError>>;
 }
 
 /// The sending end.
 pub trait Link: Send + Sync {
-    /// Puts the pieces into the peer's arena, then announces the arrival of `number` there, if there is
-    /// one: of everything that was put before, too. Pieces are within both arenas, as far as the peer
-    /// was believed; there may be none where there is a number. Ends soon after `cancel` or the deadline.
+    /// Puts the pieces into the peer's arena. If `number` is given, then announces it to the peer, which confirms this
+    /// put and all earlier ones; `pieces` may be empty in that case. Pieces must be within both arenas, going by the
+    /// extents that the peer sent. Returns soon after `cancel` or the deadline.
     fn put<'a>(
         &'a self,
         pieces: Vec<Piece>,
@@ -154,15 +152,15 @@ pub trait Link: Send + Sync {
         cancel: &'a CancellationToken,
     ) -> BoxFuture<'a, Put>;
 
-    /// Puts so many bytes into memory that the peer keeps for it, and waits until they are there.
+    /// Puts `payload_bytes` into the peer's probe memory and waits for completion.
     fn probe(&self, payload_bytes: u32, deadline: Duration) -> BoxFuture<'_, Result<(), FabricError>>;
 
-    /// What may be the matter where nothing ever ends.
+    /// A possible cause to report with a timeout, such as a version mismatch.
     fn doubt(&self) -> Option<String> {
         None
     }
 
-    /// Whether it has failed for good, so that another must be made.
+    /// Whether the link has failed permanently and must be replaced.
     fn is_over(&self) -> bool {
         false
     }
@@ -173,6 +171,6 @@ pub trait Entry: Send + Sync {
     /// Resolves once everything that was put before the announcement of `number` is in the arena.
     fn arrived(&self, number: u64) -> BoxFuture<'_, ()>;
 
-    /// Closes it. True if nothing that the peer has put can land after that.
+    /// Closes the entry. Returns true if none of the peer's puts can land afterwards.
     fn close(&self) -> BoxFuture<'_, bool>;
 }

@@ -8,12 +8,12 @@ use libloading::Library;
 /// Opens a library.
 ///
 /// # Errors
-/// The loader's own words, which name the file.
+/// The dynamic loader's message, which names the file.
 pub(super) fn open(path: &Path) -> Result<Library, String> {
     // SAFETY: the library's initialisers run. It is the one that the operator named, or the one installed
     // on this host, and is trusted like any other part of the program.
     let opened = unsafe { Library::new(path) };
-    // The error itself says only which call has failed; what the loader said is its source.
+    // The error only names the failed call; its source holds the loader's message.
     opened.map_err(|error| error.source().map_or_else(|| error.to_string(), ToString::to_string))
 }
 
@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_there_is_said_in_the_loaders_words() {
+    fn a_missing_library_is_reported_with_the_loaders_message() {
         let words = open(Path::new("libseam-nowhere.so.0")).unwrap_err();
         assert!(words.starts_with("libseam-nowhere.so.0: ") && words.contains("No such file"), "{words}");
     }

@@ -1,4 +1,4 @@
-//! Faults that may be switched on at run time, in front of any backend.
+//! Fault injection: a wrapper around any backend whose faults can be switched at run time.
 
 mod faults;
 
@@ -13,7 +13,7 @@ use super::{Backend, BoxFuture, PathError, Peer, Write, Written};
 use crate::model::NodeName;
 pub use faults::{Fault, FaultMode, Faults, InvalidFaults};
 
-/// The faults of one rail, as seen by whoever switches them. Clones share them.
+/// A handle that controls one rail's injected faults. Clones share the state.
 #[derive(Clone, Default)]
 pub struct FaultSwitch {
     active: Arc<Mutex<Option<Active>>>,
@@ -25,17 +25,16 @@ struct Active {
 }
 
 impl FaultSwitch {
-    /// No faults yet.
+    /// Creates a switch with no faults.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Replaces the faults, with `None` by none; the random sequence starts anew. Operations under
-    /// way keep what they have drawn.
+    /// Replaces the faults (`None` clears them) and reseeds the random sequence. Operations in flight are unaffected.
     ///
     /// # Errors
-    /// Names the field at fault; nothing has changed then.
+    /// If a field is invalid; the faults are then unchanged.
     pub fn set(&self, faults: Option<Faults>) -> Result<(), InvalidFaults> {
         if let Some(faults) = &faults {
             faults.validate()?;
@@ -44,13 +43,13 @@ impl FaultSwitch {
         Ok(())
     }
 
-    /// The faults now.
+    /// The current faults.
     #[must_use]
     pub fn get(&self) -> Option<Faults> {
         self.active().as_ref().map(|active| active.faults.clone())
     }
 
-    /// What happens to the next operation of `bytes` bytes with `peer`.
+    /// Draws the fault for the next operation of `bytes` bytes with `peer`.
     fn draw(&self, peer: &NodeName, bytes: u64) -> Fault {
         match self.active().as_mut() {
             Some(Active { faults, rng }) if faults.concerns(peer) => faults.sample(bytes, rng),
@@ -59,25 +58,25 @@ impl FaultSwitch {
     }
 
     fn active(&self) -> MutexGuard<'_, Option<Active>> {
-        // A whole value is replaced at once: a panic elsewhere leaves nothing half done.
+        // The value is replaced in one step, so a poisoned lock is safe to use.
         self.active.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A backend with faults in front of it. They meet what this side starts: probes and writes, once
-/// each; what it serves is left alone. Injected delay is part of the times that are reported.
+/// A backend with fault injection. One fault is drawn per outgoing probe or write; incoming requests are unaffected.
+/// Reported times include the injected delay.
 pub struct Faulty<B> {
     inner: B,
     switch: FaultSwitch,
 }
 
 impl<B: Backend> Faulty<B> {
-    /// Puts the faults of `switch` in front of `inner`.
+    /// Wraps `inner` with the faults of `switch`.
     pub fn new(inner: B, switch: FaultSwitch) -> Self {
         Self { inner, switch }
     }
 
-    /// The backend behind the faults.
+    /// The wrapped backend.
     pub fn inner(&self) -> &B {
         &self.inner
     }
@@ -100,7 +99,7 @@ impl<B: Backend> Backend for Faulty<B> {
     ) -> BoxFuture<'a, Result<Duration, PathError>> {
         Box::pin(async move {
             let delay = match self.switch.draw(&peer.node, payload_bytes.into()) {
-                // The echo of a lost probe is waited for until the end.
+                // A lost probe waits for its echo until the deadline.
                 Fault::Lost(_) | Fault::Stall => return Err(timed_out(peer, deadline).await),
                 Fault::Refuse => return Err(refused(peer)),
                 Fault::Delay(delay) => delay,
@@ -152,7 +151,7 @@ impl<B: Backend> Backend for Faulty<B> {
     }
 }
 
-/// Waits for `delay` and says what is left of `deadline`.
+/// Sleeps for `delay` and returns the rest of `deadline`, or times out.
 async fn bear(peer: &Peer, delay: Duration, deadline: Duration) -> Result<Duration, PathError> {
     if delay.is_zero() {
         return Ok(deadline);
@@ -179,7 +178,7 @@ fn refused(peer: &Peer) -> PathError {
     PathError::Refused { peer: peer.node.clone(), detail: "injected fault: refused".to_owned() }
 }
 
-/// A timeout names the deadline that the caller gave, not what the delay had left of it.
+/// Makes a timeout report the caller's deadline rather than the remainder after the injected delay.
 fn whole(error: PathError, deadline: Duration) -> PathError {
     match error {
         PathError::TimedOut { peer, doubt, .. } => {

@@ -1,12 +1,10 @@
-//! A fabric over NIXL, whose C library is loaded at run time: nothing of it is needed to build.
+//! The NIXL backend: a fabric over NIXL's C library, which is loaded at run time and not needed to build.
 //!
-//! NIXL's objects belong to one thread, which posts what is to be put in chunks, so that no copy is
-//! so long that nothing else gets its turn, and looks after what is under way. NIXL keeps nobody
-//! out: what was posted lands, also after the memory was deregistered. A put that is given up is
-//! therefore waited for until its last chunk has ended, and a closed entry promises nothing.
+//! One worker thread owns NIXL's objects. It posts puts in chunks, so that no long copy blocks other work, and polls
+//! the requests in flight. NIXL cannot fence a peer: a posted write lands even after the memory is deregistered. An
+//! aborted put is therefore drained to its last chunk, and closing an entry guarantees nothing.
 //!
-//! What an operator configures, and where the library is, is known to every build; the rest needs
-//! the feature `nixl`.
+//! The configuration and the library search are in every build; the rest needs the feature `nixl`.
 
 #[cfg(feature = "nixl")]
 mod api;
@@ -29,16 +27,16 @@ pub use fabric::{Nixl, NixlError};
 pub use library::try_load;
 pub use library::{Found, LibraryError, find};
 
-/// What an operator may have to say about NIXL.
+/// The `rails.nixl` table of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NixlConfig {
-    /// `libnixl_capi.so`, or the folder that it is in. Looked for where it usually is if absent.
+    /// The path of `libnixl_capi.so` or of its directory. By default the usual locations are searched.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub library: Option<PathBuf>,
     /// The plugin that moves the bytes.
     pub plugin: String,
-    /// Its parameters.
+    /// The plugin's parameters.
     pub params: BTreeMap<String, String>,
 }
 

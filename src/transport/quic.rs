@@ -1,9 +1,8 @@
-//! Paths over QUIC: any network that carries UDP, with nothing to install.
+//! The QUIC backend: works on any network that carries UDP, with nothing to install.
 //!
-//! A rail is one endpoint. Towards each peer it keeps two connections, one for small probes and
-//! one for bulk, so that bulk does not make probes lie. A probe is echoed on a stream of its own.
-//! A write is one stream: the request, the bytes of the blocks in order, their hash; the answer
-//! comes back on the same stream and may come early, as a refusal.
+//! A rail is one endpoint. It keeps two connections to each peer, one for small probes and one for bulk data, so that
+//! bulk data does not distort probe latency. Each probe is echoed on its own stream. A write is one stream: the
+//! request, the blocks in order, then their hash. The response comes back on the same stream, early if it is a refusal.
 
 mod load;
 mod receive;
@@ -25,25 +24,25 @@ use crate::model::NodeName;
 use crate::net::{Endpoint, EndpointCounters, EndpointOptions, NetError, NodeIdentity, Traffic};
 use load::{LoadLog, ResponderLoad};
 
-/// Probes above this many bytes go with the bulk: they would delay the small ones.
+/// Larger probes use the bulk connection, so that they do not delay small ones.
 const SMALL_PROBE_BYTES: u32 = 64 * 1024;
-/// How long [`Backend::close`] waits for the streams that it ended.
+/// The time that [`Backend::close`] waits for its streams to end.
 const CLOSE_LIMIT: Duration = Duration::from_secs(2);
-/// How long it lets writes go on before it ends them: the sender of one whose bytes are there is still to hear so.
+/// The time that it first gives incoming writes, so that the sender of a delivered write still gets its response.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
 
-/// What a rail has served and refused so far.
+/// Counters of the requests that a rail has served and refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RailCounters {
     /// Probes echoed.
     pub probes: u64,
     /// Writes that landed and were verified.
     pub landed: u64,
-    /// Bytes of them.
+    /// The total size of those writes.
     pub landed_bytes: u64,
-    /// Requests refused, in words, to their senders.
+    /// Requests refused with a reason.
     pub refused: u64,
-    /// Streams given up or broken half way.
+    /// Streams that were cancelled, timed out or broke.
     pub broken: u64,
     /// Streams that carried no request.
     pub malformed: u64,
@@ -54,24 +53,24 @@ struct Counters {
     probes: AtomicU64,
     landed: AtomicU64,
     landed_bytes: AtomicU64,
-    /// Bytes of writes that came, whatever became of them.
+    /// Payload bytes received, whatever the outcome of their write.
     came_bytes: AtomicU64,
     refused: AtomicU64,
     broken: AtomicU64,
     malformed: AtomicU64,
 }
 
-/// What the two directions share.
+/// State shared by the sending and receiving sides.
 struct Shared {
     arena: Arc<Arena>,
     landing: Arc<dyn Landing>,
     counters: Counters,
     load: LoadLog,
-    /// One token a write, until its sender has heard what became of it.
+    /// One token per incoming write, held until its sender has acknowledged the response.
     writes: TaskTracker,
 }
 
-/// One QUIC rail: probes and writes to its peers, and serves theirs.
+/// A QUIC rail, which sends probes and writes to peers and serves theirs.
 pub struct QuicRail {
     endpoint: Endpoint,
     dialer: Dialer,
@@ -80,11 +79,11 @@ pub struct QuicRail {
 }
 
 impl QuicRail {
-    /// Listens on `bind` and serves at once: writes land in `arena` where `landing` says. Must be
+    /// Listens on `bind` and starts serving. Writes land in `arena` at the extents that `landing` grants. Must be
     /// called within a tokio runtime.
     ///
     /// # Errors
-    /// If the address cannot be had, or the identity is unfit.
+    /// If the address cannot be bound or the identity is invalid.
     pub fn start(
         bind: SocketAddr,
         identity: &NodeIdentity,
@@ -118,30 +117,30 @@ impl QuicRail {
         let _ = self.shared.load.stalled_since.set(Box::new(stalled_since));
     }
 
-    /// Asks a peer what has kept it busy since `start`. None if it does not answer in time, or is of an earlier release.
+    /// Queries a peer's load since `start`. `None` on a timeout, or if the peer's version lacks the query.
     pub(crate) async fn load_of(&self, peer: &Peer, start: Instant, deadline: Duration) -> Option<ResponderLoad> {
         load::query(&self.dialer, peer, start, deadline).await
     }
 
-    /// Where it listens.
+    /// The listen address.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.endpoint.local_addr()
     }
 
-    /// Its endpoint, for what concerns all connections at once.
+    /// The QUIC endpoint, for operations on all of its connections.
     #[must_use]
     pub fn endpoint(&self) -> Endpoint {
         self.endpoint.clone()
     }
 
-    /// What happened to the connections that its peers opened.
+    /// Counters of incoming connections.
     #[must_use]
     pub fn connections(&self) -> EndpointCounters {
         self.endpoint.counters()
     }
 
-    /// What it has served and refused so far.
+    /// Counters of the requests served and refused.
     #[must_use]
     pub fn counters(&self) -> RailCounters {
         let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -199,7 +198,7 @@ impl Backend for QuicRail {
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             self.shared.writes.close();
-            // The others find out by the end of their connections.
+            // Senders of writes that take longer see their connection close.
             let _ = tokio::time::timeout(ANSWER_LIMIT, self.shared.writes.wait()).await;
             self.dialer.clear();
             self.endpoint.close().await;

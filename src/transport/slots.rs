@@ -1,13 +1,13 @@
-//! Values made once at a time for each key and kept, the least recently used making room.
+//! An LRU cache whose values are created by one task at a time per key. Holds connections and links.
 
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// One value's place. The async lock is held while it is being made.
+/// A cache entry. The async lock is held while its value is being created.
 pub(super) type Slot<V> = Arc<tokio::sync::Mutex<Option<V>>>;
 
-/// Places by key, at most so many.
+/// A bounded map of entries.
 pub(super) struct Slots<K, V> {
     most: usize,
     table: Mutex<Table<K, V>>,
@@ -28,7 +28,7 @@ impl<K: Clone + Eq + Hash, V> Slots<K, V> {
         Self { most, table: Mutex::new(Table { kept: HashMap::new(), uses: 0 }) }
     }
 
-    /// The place of `key`.
+    /// Returns the entry for `key`, inserting an empty one if needed.
     pub(super) fn slot(&self, key: K) -> Slot<V> {
         let mut table = self.table();
         table.uses += 1;
@@ -48,18 +48,18 @@ impl<K: Clone + Eq + Hash, V> Slots<K, V> {
         slot
     }
 
-    /// Forgets the values of some keys.
+    /// Removes the entries whose key matches `gone`.
     pub(super) fn forget(&self, gone: impl Fn(&K) -> bool) {
         self.table().kept.retain(|key, _| !gone(key));
     }
 
-    /// Forgets every value.
+    /// Removes every entry.
     pub(super) fn clear(&self) {
         self.table().kept.clear();
     }
 
     fn table(&self) -> MutexGuard<'_, Table<K, V>> {
-        // Every change of the table is whole before anything can panic.
+        // No update can panic halfway, so a poisoned lock is safe to use.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_least_recently_used_makes_room() {
+    async fn the_least_recently_used_entry_is_evicted() {
         let slots: Slots<u8, u8> = Slots::new(2);
         for key in [1, 2] {
             *slots.slot(key).lock().await = Some(key);

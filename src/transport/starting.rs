@@ -1,15 +1,14 @@
-//! Waiting for a library's thread to begin.
+//! Waits, with a timeout, for a library's thread to start.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-/// How long a library may take to start.
+/// The base timeout for starting a library.
 const LIMIT: Duration = Duration::from_secs(30);
-/// How long it may take beyond that for so much of an arena: registering memory that was never touched makes
-/// the kernel clear it.
+/// The extra time per GiB of arena: registering untouched memory makes the kernel zero it.
 const LIMIT_PER_GIB: Duration = Duration::from_secs(1);
 
-/// What the thread of `library` says once it has started, or why it never will.
+/// Returns the start-up result from the thread of `library`, or an error if it times out or exits.
 pub(super) fn started<T>(said: &Receiver<T>, library: &str, arena_bytes: u64) -> Result<T, String> {
     within(said, library, limit(arena_bytes))
 }
@@ -19,7 +18,7 @@ fn limit(arena_bytes: u64) -> Duration {
     LIMIT.saturating_add(LIMIT_PER_GIB.saturating_mul(gib))
 }
 
-/// One that is late ends once it finds nobody waiting.
+/// A thread that starts too late exits when it finds the channel closed.
 fn within<T>(said: &Receiver<T>, library: &str, limit: Duration) -> Result<T, String> {
     said.recv_timeout(limit).map_err(|error| match error {
         RecvTimeoutError::Timeout => {
@@ -36,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_library_that_does_not_start_is_waited_for_no_longer_than_the_limit() {
+    fn waiting_for_a_library_to_start_times_out() {
         let (ready, said) = channel::<u32>();
         let late = within(&said, "NIXL", Duration::from_millis(1)).unwrap_err();
         assert_eq!(late, "NIXL has not started within 1ms: its thread is left behind");

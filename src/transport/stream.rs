@@ -1,4 +1,4 @@
-//! Exchanges on streams: messages, and what broken ones say about the path.
+//! Helpers for request/response exchanges on QUIC streams, and the mapping of stream errors to path errors.
 
 use std::ops::{Deref, DerefMut};
 
@@ -8,29 +8,29 @@ use crate::model::NodeName;
 use crate::net::frame::{FrameError, read_frame, write_frame};
 use crate::net::{Connection, ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
 
-/// The stream was given up by its owner, and nothing of what it is about will be written any more.
+/// Reset code: the operation was cancelled, and none of its bytes can still land.
 pub(super) const CODE_CANCELLED: VarInt = VarInt::from_u32(1);
-/// What came on the stream is no request.
+/// Reset code: the stream did not carry a valid request.
 pub(super) const CODE_MALFORMED: VarInt = VarInt::from_u32(2);
-/// Nothing more of the stream is wanted; the answer says why.
+/// Reset code: no more data is wanted; the response says why.
 pub(super) const CODE_ANSWERED: VarInt = VarInt::from_u32(3);
-/// The stream was given up while what it is about was being written by other means.
+/// Reset code: the operation was aborted while a library was still writing its bytes.
 pub(super) const CODE_UNFINISHED: VarInt = VarInt::from_u32(4);
 
-/// A stream that is reset when it is dropped before the peer has answered all of it, so that
-/// nothing that was cut short looks finished to the peer.
+/// A send stream that is reset if dropped before the peer's final response, so that the peer never mistakes a truncated
+/// stream for a complete one.
 pub(super) struct Outgoing {
     stream: SendStream,
-    /// The peer has answered all of it.
+    /// The peer's final response has arrived.
     pub(super) answered: bool,
-    /// What it is reset with.
+    /// The code to reset it with.
     pub(super) code: VarInt,
 }
 
 impl Outgoing {
-    /// Nothing more will be sent.
+    /// Finishes the stream.
     pub(super) fn done(&mut self) {
-        // Fails only if the peer wants no more; its answer says why.
+        // Fails only if the peer has stopped the stream; its response says why.
         let _ = self.stream.finish();
     }
 }
@@ -57,7 +57,7 @@ impl Drop for Outgoing {
     }
 }
 
-/// A stream of its own.
+/// Opens a bidirectional stream.
 pub(super) async fn open(peer: &NodeName, connection: &Connection) -> Result<(Outgoing, RecvStream), PathError> {
     let (out, back) = connection.quinn().open_bi().await.map_err(|error| connection_error(peer, error))?;
     Ok((Outgoing { stream: out, answered: false, code: CODE_CANCELLED }, back))
@@ -72,10 +72,10 @@ pub(super) async fn say(peer: &NodeName, out: &mut SendStream, message: &impl Wi
 /// Receives one message.
 pub(super) async fn hear<M: Wire>(peer: &NodeName, back: &mut RecvStream) -> Result<M, PathError> {
     let frame = read_frame(back, M::LIMIT).await.map_err(|error| match error {
-        FrameError::Ended => gone(peer, "ended the stream without an answer".to_owned()),
+        FrameError::Ended => gone(peer, "ended the stream without a response".to_owned()),
         other => gone(peer, other.to_string()),
     })?;
-    codec::decode(&frame).map_err(|error| gone(peer, format!("answered something else: {error}")))
+    codec::decode(&frame).map_err(|error| gone(peer, format!("invalid response: {error}")))
 }
 
 pub(super) fn gone(peer: &NodeName, detail: String) -> PathError {

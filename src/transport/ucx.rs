@@ -1,16 +1,14 @@
-//! A fabric over UCX, whose library libucp is loaded at run time: nothing of it is needed to build.
+//! The UCX backend: a fabric over libucp, which is loaded at run time and not needed to build.
 //!
-//! UCX's objects belong to one thread, which puts in chunks, flushes, and then announces by an active
-//! message. It sleeps on UCX's own descriptor, so that bytes which a peer sends over TCP land while
-//! nothing else goes on here. UCX chooses its transports by itself: which it took is said once a
-//! link, and loudly where RDMA was to be expected and is not among them.
+//! One worker thread owns UCX's objects. It puts in chunks, flushes, and then announces with an active message. It
+//! sleeps on UCX's event descriptor, so that bytes sent over TCP land even while this host is otherwise idle. UCX
+//! chooses its own transports: the choice is logged once per link, with a warning if RDMA was expected and not chosen.
 //!
-//! UCX keeps nobody out: a key that was given stays good as long as its memory is registered, and
-//! bytes in a socket's buffers land whenever they are read. A put that is given up is flushed before it
-//! counts as over, and a closed entry promises nothing.
+//! UCX cannot fence a peer: a remote key stays valid while its memory is registered, and bytes in a socket's buffers
+//! land whenever they are read. An aborted put counts as over only after a flush, and closing an entry guarantees
+//! nothing.
 //!
-//! What an operator configures, and where the library is, is known to every build; the rest needs
-//! the feature `ucx`.
+//! The configuration is in every build; the rest needs the feature `ucx`.
 
 #[cfg(feature = "ucx")]
 mod api;
@@ -37,13 +35,13 @@ pub use fabric::{Expected, Ucx, UcxError};
 #[cfg(feature = "ucx")]
 pub use library::{Found, LibraryError, find};
 
-/// What an operator may have to say about UCX.
+/// The `rails.ucx` table of the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct UcxConfig {
-    /// `libucp.so.0`, or the folder that it is in. Looked for where it usually is if absent.
+    /// The path of `libucp.so.0` or of its directory. By default the usual locations are searched.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub library: Option<PathBuf>,
-    /// UCX's settings, without their prefix `UCX_`. They go before the environment's.
+    /// UCX settings, without the `UCX_` prefix. They override the environment.
     pub params: BTreeMap<String, String>,
 }

@@ -1,12 +1,10 @@
-//! A fabric over RDMA verbs: one queue pair a link, and writes straight into the peer's arena.
+//! The RDMA verbs backend: one queue pair per link, with writes straight into the peer's arena.
 //!
-//! libibverbs is loaded at run time, so that a host without it starts all the same. Its objects belong to
-//! one thread, which sleeps until the device has something to say; a second one watches the port. Unlike
-//! other libraries a device keeps peers out: each session has a queue pair of its own at the receiving
-//! side, and nothing that came over it can land once that is destroyed.
+//! libibverbs is loaded at run time, so that a host without it still starts. One thread owns its objects and sleeps
+//! until the device has a completion; a second thread watches the port. Unlike NIXL and UCX, verbs can fence a peer:
+//! each session has its own queue pair at the receiver, and nothing sent over it can land once that is destroyed.
 //!
-//! What an operator configures, and what the kernel says of the devices of this host, is known to every
-//! build; the rest needs the feature `verbs`.
+//! The configuration and device discovery through sysfs are in every build; the rest needs the feature `verbs`.
 
 #[cfg(feature = "verbs")]
 mod api;
@@ -43,31 +41,31 @@ pub use device::{VerbsError, try_load};
 #[cfg(feature = "verbs")]
 pub use fabric::Verbs;
 
-/// DSCP 26 with ECN: what networks for RoCE are commonly set up for.
+/// DSCP 26 with ECN, which RoCE networks are commonly configured for.
 #[cfg(any(test, feature = "verbs"))]
 const ROCE_TRAFFIC_CLASS: u8 = 106;
 
-/// What an operator may have to say about the device.
+/// The `rails.verbs` table of the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct VerbsConfig {
-    /// Its name; the first that can be used if absent.
+    /// The RDMA device's name. Defaults to the first usable one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub device: Option<String>,
-    /// Its port, 1 to 255; the first that can be used if absent.
+    /// The device's port, 1 to 255. Defaults to the first usable one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u8>,
-    /// Which of the port's addresses; the first of a fitting type if absent.
+    /// The index of the port's address (GID). Defaults to the best one of a suitable type.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gid_index: Option<u8>,
-    /// The traffic class of its packets, by which networks know what must not be lost: on Ethernet the DSCP in its upper
-    /// six bits, and ECN in the lower two. 106 there if absent, as UCX has it, and 0 on InfiniBand.
+    /// The packets' traffic class, by which the network recognises lossless traffic. On Ethernet, the upper six bits
+    /// are the DSCP and the lower two are ECN. Defaults to 106 on Ethernet, as in UCX, and to 0 on InfiniBand.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub traffic_class: Option<u8>,
-    /// Their service level, 0 to 15, on Ethernet the priority in a VLAN; 0 if absent.
+    /// The service level, 0 to 15, which on Ethernet is the VLAN priority. Defaults to 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_level: Option<u8>,
-    /// `libibverbs.so.1`, or the folder that it is in. The system's own if absent.
+    /// The path of `libibverbs.so.1` or of its directory. Defaults to the system's library.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub library: Option<PathBuf>,
 }

@@ -1,5 +1,5 @@
-//! The thread that owns a library's objects, for libraries that are not to be called from two
-//! threads: commands go in, puts are taken further chunk by chunk, and announcements come out.
+//! The worker thread that owns a single-threaded library (NIXL, UCX) for a fabric rail. It takes commands, advances
+//! puts chunk by chunk, and delivers peers' announcements.
 
 mod fabric;
 mod inside;
@@ -33,20 +33,20 @@ use inside::Inside;
 pub(super) use members::{Announcement, Members};
 use put::{Asker, Job};
 
-/// What waits for the thread at most; one more is refused.
+/// The capacity of the command queue; further commands are refused.
 const MAX_WAITING: usize = 1_024;
 
-/// Peers of another version that are remembered as told of; beyond that all are told of once more.
+/// The most peers remembered as warned about for a version mismatch. Beyond that, the warnings repeat.
 const MAX_SKEWS: usize = 1_024;
 
-/// How a request stands.
+/// The state of a library request.
 pub(super) enum Progress {
     UnderWay,
     Done,
     Failed(FabricError),
 }
 
-/// Which of the two memories bytes are of, here and at the peer.
+/// The memory that a put reads locally and writes at the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
     Arena,
@@ -54,7 +54,7 @@ pub(super) enum Place {
     Scratch,
 }
 
-/// What bytes are written between.
+/// The source and destination memory of a put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ends {
     pub(super) place: Place,
@@ -62,7 +62,7 @@ pub(super) struct Ends {
     pub(super) to: Segment,
 }
 
-/// Memory that is registered: where it is, and how much.
+/// A registered memory region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Region {
     pub(super) segment: Segment,
@@ -70,33 +70,33 @@ pub(super) struct Region {
     pub(super) bytes: usize,
 }
 
-/// Where bytes are, where they go, and how many: addresses.
+/// Local address, remote address and length.
 pub(super) type Span = (usize, usize, usize);
 
-/// A library, as its thread uses it.
+/// A transfer library, as its worker thread drives it.
 pub(super) trait Engine: Sized + 'static {
-    /// A peer that it knows.
+    /// The library's handle for a peer.
     type Peer: Clone + Eq + Hash + Send + Sync + 'static;
-    /// What it must be told to know one, and what peers are told of this side.
+    /// The connection data that peers exchange.
     type Words: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
-    /// What is under way. One that is dropped is given up: its bytes may still land.
+    /// A request in flight. Dropping it abandons it, and its bytes may still land.
     type Request;
 
-    /// Its name, for people.
+    /// The library's name, for display.
     const NAME: &'static str;
-    /// What errors call that which its peers are told.
+    /// The name of its welcome message in errors.
     const WELCOME: &'static str;
-    /// How long the thread sleeps at most while something is under way.
+    /// The longest sleep while a put is in flight.
     const NAP: Duration;
-    /// The same while it only waits for an announcement.
+    /// The longest sleep while only waiting for an announcement.
     const WAIT: Duration;
 
-    /// Which versions may be connected, if these two may not.
+    /// Returns the compatibility rule if these two versions must not be connected.
     fn refuses(_ours: &str, _theirs: &str) -> Option<&'static str> {
         None
     }
 
-    /// Makes a peer known.
+    /// Registers a peer with the library.
     fn know(
         &mut self,
         words: &Self::Words,
@@ -104,50 +104,50 @@ pub(super) trait Engine: Sized + 'static {
         is_used: impl Fn(&Self::Peer) -> bool,
     ) -> Result<Self::Peer, FabricError>;
 
-    /// Forgets a peer and its connections. Nothing to it is under way any more.
+    /// Removes a peer and its connections. Nothing to it may be in flight.
     fn forget(&mut self, peer: &Self::Peer);
 
-    /// Something to this peer did not come to its end in time. What is left of it is dropped next.
+    /// Aborts a peer whose requests did not drain in time. Its remaining requests are dropped next.
     fn give_up(&mut self, _peer: &Self::Peer) {}
 
-    /// Begins to write spans into a peer's memory. An error says that nothing was begun: what fails later is a
-    /// request that has failed.
+    /// Starts writing spans into a peer's memory. An error means that nothing was started; later failures are reported
+    /// through the request.
     ///
     /// # Safety
-    /// Local addresses must be within this host's memory of that place, which stays until the engine
-    /// is dropped.
+    /// Local addresses must be within this host's memory for `ends.place`, which must stay mapped until the engine is
+    /// dropped.
     unsafe fn post(&mut self, peer: &Self::Peer, ends: Ends, spans: &[Span]) -> Result<Self::Request, FabricError>;
 
-    /// How it stands.
+    /// Polls a request.
     fn progress(&self, request: &mut Self::Request) -> Progress;
 
-    /// Begins to wait until everything that was written is in the peer's memory; none if a request
-    /// that is done says so already.
+    /// Starts a flush, which completes once all writes are in the peer's memory. `None` if completed writes already
+    /// guarantee that.
     fn flush(&mut self, peer: &Self::Peer) -> Result<Option<Self::Request>, FabricError>;
 
-    /// Begins to announce something to a peer; none if that is done.
+    /// Starts sending an announcement to a peer. `None` if it completed immediately.
     fn announce(
         &mut self,
         peer: &Self::Peer,
         announcement: &Announcement,
     ) -> Result<Option<Self::Request>, FabricError>;
 
-    /// Takes the library a step further, and hands on what was announced here. `looks`: somebody waits
-    /// for that. Whether something has moved.
+    /// Drives the library's progress and delivers received announcements; `looks` says that some are expected. Returns
+    /// whether anything progressed.
     fn turn(&mut self, members: &Members, looks: bool) -> bool;
 
-    /// Whether something of its own has not ended.
+    /// Whether the library has internal work pending.
     fn is_busy(&self) -> bool {
         false
     }
 
-    /// Sleeps until the bell rings or the time is over, or until there is something to do.
+    /// Sleeps until the bell is signalled, `limit` has passed, or the library has work.
     fn rest(&mut self, bell: BorrowedFd<'_>, limit: Option<Duration>) {
         wait([bell], limit);
     }
 }
 
-/// What is registered in a library; stays where it is as long as this value.
+/// The memory registered with a library. Stays mapped while this value lives.
 pub(super) struct Memory {
     arena: Arc<Arena>,
     scratch: MmapRaw,
@@ -157,7 +157,7 @@ impl Memory {
     pub(super) fn region(&self, place: Place) -> Region {
         let Self { arena, scratch } = self;
         match place {
-            // The whole arena is mapped, so its size is one of memory.
+            // The whole arena is mapped, so its size fits a `usize`.
             Place::Arena => Region { segment: arena.segment(), address: arena.address(), bytes: arena.size() as usize },
             Place::Scratch => {
                 Region { segment: Segment::Dram, address: scratch.as_mut_ptr() as usize, bytes: scratch.len() }
@@ -165,18 +165,18 @@ impl Memory {
         }
     }
 
-    /// Where peers' probes go.
+    /// The address that peers' probes write to.
     fn probed(&self) -> u64 {
         self.scratch.as_mut_ptr() as u64 + u64::from(scratch::HALF)
     }
 }
 
-/// A peer that is known to the library; forgotten with the last copy.
+/// A peer registered with the library; removed when the last reference is dropped.
 struct Remote<E: Engine>(Arc<Known<E>>);
 
 struct Known<E: Engine> {
     peer: E::Peer,
-    /// It can be spoken to no more.
+    /// The link to the peer has failed permanently.
     over: Arc<AtomicBool>,
     line: Arc<Line<E>>,
 }
@@ -189,20 +189,20 @@ impl<E: Engine> Remote<E> {
 
 impl<E: Engine> Drop for Known<E> {
     fn drop(&mut self) {
-        // A thread with too much to do keeps it a little longer: until its next life.
+        // If the command queue is full, the peer stays registered until the worker restarts.
         let _ = self.line.tell(Command::Forget(self.peer.clone()));
     }
 }
 
 enum Command<E: Engine> {
-    /// A peer's words, and who that must be.
+    /// Registers a peer, given its connection data and its authenticated name.
     Know(E::Words, NodeName, oneshot::Sender<Result<E::Peer, FabricError>>),
     Forget(E::Peer),
     Put(E::Peer, Job, Asker),
     Close(oneshot::Sender<()>),
 }
 
-/// The way to the thread, which ends with its last holder.
+/// The command channel to the worker thread, which exits when this is dropped.
 struct Line<E: Engine> {
     commands: Option<SyncSender<Command<E>>>,
     bell: Arc<Bell>,
@@ -212,7 +212,9 @@ impl<E: Engine> Line<E> {
     fn tell(&self, command: Command<E>) -> Result<(), FabricError> {
         let commands = self.commands.as_ref().ok_or_else(ended::<E>)?;
         commands.try_send(command).map_err(|error| match error {
-            TrySendError::Full(_) => FabricError::Local(format!("{MAX_WAITING} calls wait for {}'s thread", E::NAME)),
+            TrySendError::Full(_) => {
+                FabricError::Local(format!("the {} worker's queue is full ({MAX_WAITING} calls)", E::NAME))
+            }
             TrySendError::Disconnected(_) => ended::<E>(),
         })?;
         self.bell.ring();
@@ -231,25 +233,25 @@ fn ended<E: Engine>() -> FabricError {
     FabricError::Local(format!("{} was closed", E::NAME))
 }
 
-/// The thread, seen from outside.
+/// A handle to the worker thread.
 pub(super) struct Worker<E: Engine> {
     line: Arc<Line<E>>,
     members: Arc<Members>,
     arena: Arc<Arena>,
-    /// Where peers' probes go.
+    /// The address that peers' probes write to.
     scratch: u64,
     /// Peers put into the arena.
     receives: bool,
-    /// The library's.
+    /// The library's version.
     version: String,
     words: E::Words,
-    /// What was said last of each peer's version: said once, however often it is dialled.
+    /// The last version warning per peer, so that redialling does not repeat it.
     skews: Mutex<BTreeMap<NodeName, String>>,
 }
 
 impl<E: Engine> Worker<E> {
-    /// Starts the thread; there, `make` loads the library, which is of `version`, and registers memory in it.
-    /// `receives`: peers will put into the arena. `system` is what the host's own faults become.
+    /// Starts the thread, on which `make` loads the library of `version` and registers memory. `receives` says whether
+    /// peers will put into the arena. `system` wraps local system errors.
     pub(super) fn start<X: Send + 'static>(
         arena: Arc<Arena>,
         receives: bool,
@@ -263,14 +265,14 @@ impl<E: Engine> Worker<E> {
         let (ready, started) = std::sync::mpsc::channel();
         let (inner_bell, shared, registered) = (Arc::clone(&bell), Arc::clone(&members), Arc::clone(&arena));
         let run = move || {
-            let scratch = scratch::map().map_err(|error| system(format!("memory for probes: {error}")));
+            let scratch = scratch::map().map_err(|error| system(format!("mapping probe memory failed: {error}")));
             let made = scratch.and_then(|scratch| {
                 let memory = Rc::new(Memory { arena: registered, scratch });
                 Ok((make(&memory)?, memory))
             });
             match made {
                 Ok(((engine, words), memory)) => {
-                    // Fails only if the caller is gone; then the channel of commands is, too.
+                    // Fails only if the caller is gone, in which case the command channel is closed too.
                     let _ = ready.send(Ok((words, memory.probed())));
                     Inside::new(engine, memory, shared).run(&received, &inner_bell);
                 }
@@ -286,19 +288,19 @@ impl<E: Engine> Worker<E> {
         Ok(Arc::new(Self { line, members, arena, scratch, receives, version, words, skews: Mutex::default() }))
     }
 
-    /// Tells the operator, who sees nothing of a probe but that it fails.
+    /// Logs a version mismatch once per peer; otherwise the operator would see only failing probes.
     fn warn_of(&self, peer: &NodeName, skew: &str) {
-        // Every change of the table is whole before anything can panic.
+        // No update can panic halfway, so a poisoned lock is safe to use.
         let mut skews = self.skews.lock().unwrap_or_else(PoisonError::into_inner);
         if skews.len() >= MAX_SKEWS {
             skews.clear();
         }
         if skews.insert(peer.clone(), skew.to_owned()).is_none_or(|said| said != skew) {
-            tracing::warn!(%peer, skew, "the peer's library is of another version: they may not understand each other");
+            tracing::warn!(%peer, skew, "the peer's library is of another version and may be incompatible");
         }
     }
 
-    /// Makes a peer known.
+    /// Registers a peer with the library.
     async fn know(&self, words: E::Words, node: NodeName) -> Result<Remote<E>, FabricError> {
         let (answer, answered) = oneshot::channel();
         self.line.tell(Command::Know(words, node, answer))?;
@@ -316,7 +318,7 @@ impl<E: Engine> Worker<E> {
         }
     }
 
-    /// Puts so many bytes from this side's scratch memory to the peer's, which is there.
+    /// Puts `bytes` from the local probe memory to the peer's, which is at `scratch`.
     async fn probe(&self, remote: &Remote<E>, bytes: u32, scratch: u64, deadline: Duration) -> Result<(), FabricError> {
         let job = Job {
             pieces: scratch::pieces(bytes),
@@ -325,13 +327,13 @@ impl<E: Engine> Worker<E> {
             announcement: None,
             deadline,
         };
-        // Dropped with this future: what is under way then comes to its end by itself.
+        // Dropping this future cancels the put; chunks in flight then drain.
         let cancel = CancellationToken::new();
         let _cancelled_when_dropped = cancel.clone().drop_guard();
         self.put(remote, job, cancel).await.result
     }
 
-    /// Lets everything go.
+    /// Stops the thread and waits until it has released the library.
     async fn close(&self) {
         let (done, closed) = oneshot::channel();
         if self.line.tell(Command::Close(done)).is_ok() {

@@ -1,4 +1,4 @@
-//! Announcements of one peer that somebody waits for, and those that came before.
+//! Matches one peer's completion announcements with the tasks that wait for them.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
-/// Announcements that came before anybody waited for them, at most; the oldest is forgotten.
+/// The most announcements kept that arrived before their waiter; the oldest is dropped.
 const MAX_EARLY: usize = 1_024;
 
-/// Who waits for which number, and which have come.
+/// The waiters and the early announcements, by number.
 #[derive(Default)]
 pub(crate) struct Arrivals {
     inner: Mutex<Inner>,
-    /// How many wait, of all who share this count.
+    /// The number of waiters, which may be shared between instances.
     awaited: Arc<AtomicUsize>,
 }
 
@@ -24,13 +24,13 @@ struct Inner {
 }
 
 impl Arrivals {
-    /// Whoever waits is counted in `awaited`.
+    /// Creates an instance that counts its waiters in `awaited`.
     #[cfg(any(feature = "nixl", feature = "ucx"))]
     pub(crate) fn counted(awaited: &Arc<AtomicUsize>) -> Self {
         Self { inner: Mutex::default(), awaited: Arc::clone(awaited) }
     }
 
-    /// Waits for a number, which nobody else does; `known` is called once whoever brings announcements can see that.
+    /// Waits for `number`, which must have no other waiter. Calls `known` once the waiter is registered.
     pub(crate) async fn arrived(&self, number: u64, known: impl FnOnce()) {
         let (come, comes) = oneshot::channel();
         {
@@ -46,18 +46,18 @@ impl Arrivals {
         let _no_longer = Waiting { arrivals: self, number };
         known();
         if comes.await.is_err() {
-            // Nothing will come any more. Whoever waits has a deadline.
+            // Nothing will arrive. The caller has a deadline.
             std::future::pending::<()>().await;
         }
     }
 
-    /// It has come.
+    /// Records an announcement and wakes its waiter.
     pub(crate) fn come(&self, number: u64) {
         let mut inner = self.lock();
         match inner.waiting.remove(&number) {
             Some(come) => {
                 self.awaited.fetch_sub(1, Ordering::Relaxed);
-                // Fails only if whoever waited has just given up.
+                // Fails only if the waiter has just given up.
                 let _ = come.send(());
             }
             None => {
@@ -69,7 +69,7 @@ impl Arrivals {
         }
     }
 
-    /// Whether it has come, without waiting for it.
+    /// Whether `number` has been announced. Does not wait.
     #[cfg(test)]
     pub(crate) async fn has_come(&self, number: u64) -> bool {
         tokio::select! {
@@ -80,12 +80,12 @@ impl Arrivals {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Every change is whole before anything can panic.
+        // No update can panic halfway, so a poisoned lock is safe to use.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Takes the place back when nobody waits any more.
+/// Deregisters a waiter on drop.
 struct Waiting<'a> {
     arrivals: &'a Arrivals,
     number: u64,
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_number_is_heard_once_be_it_early_or_awaited() {
+    async fn an_announcement_is_delivered_once_whether_early_or_awaited() {
         let arrivals = Arrivals::default();
         arrivals.come(7);
         assert!(arrivals.has_come(7).await);
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_oldest_of_too_many_is_forgotten_whatever_its_number() {
+    async fn the_oldest_early_announcement_is_evicted_first() {
         let arrivals = Arrivals::default();
         (0..=MAX_EARLY as u64).rev().for_each(|number| arrivals.come(number));
         assert!(!arrivals.has_come(MAX_EARLY as u64).await && arrivals.has_come(0).await);

@@ -1,4 +1,4 @@
-//! The rail: one QUIC endpoint beside one library.
+//! The fabric backend: a QUIC endpoint for control messages and a library for the payload.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -18,31 +18,31 @@ use crate::transport::dial::Dialer;
 use crate::transport::slots::Slots;
 use crate::transport::{Backend, BoxFuture, Landing, PathError, Peer, Write, Written};
 
-/// Links kept; the least recently used makes room.
+/// The most cached links; the least recently used is evicted.
 const MAX_LINKS: usize = 1_024;
-/// Sessions of peers at once; one more is refused.
+/// The most incoming sessions; further ones are refused.
 pub(super) const MAX_SESSIONS: usize = 1_024;
-/// Of them of one peer, which needs one, and another while it has not noticed that the first is over.
+/// The most sessions per peer. A peer needs one, plus replacements for any whose end has not been noticed yet.
 pub(super) const MAX_PEER_SESSIONS: usize = 8;
-/// How long [`Backend::close`] waits for what it ended.
+/// The time that [`Backend::close`] waits for the rail's tasks to end.
 const CLOSE_LIMIT: Duration = Duration::from_secs(2);
-/// How long it then waits for the library, which may take its time with peers that are gone (UCX 2 s).
+/// The time that it then waits for the library, which can be slow with dead peers (2 s for UCX).
 const LIBRARY_LIMIT: Duration = Duration::from_secs(4);
 
-/// What happened so far.
+/// Counters of incoming writes and streams.
 #[derive(Default)]
 pub(super) struct Counters {
-    /// Bytes of writes that came, whatever became of them.
+    /// Payload bytes received, whatever the outcome of their write.
     pub(super) came_bytes: AtomicU64,
     pub(super) landed: AtomicU64,
     pub(super) refused: AtomicU64,
     pub(super) broken: AtomicU64,
     pub(super) malformed: AtomicU64,
-    /// Writes that ended without anybody knowing whether bytes of theirs may still land.
+    /// Writes that ended while their bytes might still land.
     pub(super) fenced: AtomicU64,
 }
 
-/// What both directions share.
+/// State shared by the sending and receiving sides.
 pub(super) struct Shared {
     pub(super) fabric: Arc<dyn Fabric>,
     pub(super) arena: Arc<Arena>,
@@ -56,29 +56,29 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// A number that this rail has not given before.
+    /// Returns a number that is unique on this rail.
     pub(super) fn number(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
     pub(super) fn sessions(&self) -> MutexGuard<'_, HashMap<u64, Arc<Session>>> {
-        // Every change of the table is whole before anything can panic.
+        // No update can panic halfway, so a poisoned lock is safe to use.
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// One rail: a library moves its bytes, and its QUIC endpoint everything else.
+/// A rail whose payload goes through a library and whose control messages go over QUIC.
 pub struct FabricRail {
     endpoint: Endpoint,
     shared: Arc<Shared>,
 }
 
 impl FabricRail {
-    /// Listens on `bind` and serves at once: puts land in `arena`, which is registered in `fabric`,
-    /// where `landing` says. Must be called within a tokio runtime.
+    /// Listens on `bind` and starts serving. Puts land in `arena`, which must be registered with `fabric`, at the
+    /// extents that `landing` grants. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// If the address cannot be had, or the identity is unfit.
+    /// If the address cannot be bound or the identity is invalid.
     pub fn start(
         bind: SocketAddr,
         identity: &NodeIdentity,
@@ -103,13 +103,13 @@ impl FabricRail {
         Ok(Self { endpoint, shared })
     }
 
-    /// Its endpoint, for what concerns all connections at once.
+    /// The QUIC endpoint, for operations on all of its connections.
     #[must_use]
     pub fn endpoint(&self) -> Endpoint {
         self.endpoint.clone()
     }
 
-    /// Where it listens.
+    /// The listen address.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.endpoint.local_addr()
@@ -169,18 +169,18 @@ impl Backend for FabricRail {
             self.endpoint.close().await;
             self.shared.tasks.close();
             if tokio::time::timeout(CLOSE_LIMIT, self.shared.tasks.wait()).await.is_err() {
-                tracing::warn!(left = self.shared.tasks.len(), "rail closed while something of it still waits");
+                tracing::warn!(left = self.shared.tasks.len(), "rail closed with tasks still running");
             }
             close(&*self.shared.fabric, &self.address()).await;
         })
     }
 }
 
-/// Lets go of the library, as far as it lets go.
+/// Closes the library, abandoning it if that times out.
 async fn close(fabric: &dyn Fabric, rail: &str) {
     if tokio::time::timeout(LIBRARY_LIMIT, fabric.close()).await.is_err() {
         let library = fabric.name();
-        tracing::warn!(rail, library, "the library does not let go: its thread is left behind");
+        tracing::warn!(rail, library, "library shutdown failed: timed out; abandoning its thread");
     }
 }
 
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_library_that_does_not_let_go_is_left_behind() {
+    async fn a_library_that_hangs_on_close_is_abandoned() {
         let begun = tokio::time::Instant::now();
         close(&Hangs, "127.0.0.1:7982").await;
         assert!(begun.elapsed() >= LIBRARY_LIMIT);

@@ -1,4 +1,4 @@
-//! The receiving side: sessions of peers, and what they put into leases.
+//! The receiving side of a fabric rail: accepts sessions, opens leases for peers' puts, and verifies what lands.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,18 +18,18 @@ use crate::net::frame::{FrameError, read_frame};
 use crate::net::{Connection, Endpoint, ReadError, RecvStream, SendStream};
 use crate::transport::stream::{CODE_ANSWERED, CODE_CANCELLED, CODE_MALFORMED, hear, say};
 
-/// How long a stream may take to say what it wants, and an answer to be taken.
+/// The timeout for reading a request or writing a response.
 const TALK_LIMIT: Duration = Duration::from_secs(10);
-/// No transfer is waited for longer, whatever its sender wants.
+/// The cap on the deadline that a sender may ask for.
 const LONGEST_DEADLINE: Duration = Duration::from_secs(3_600);
-/// A sender gives up at its own deadline and says so; only one that cannot is given up here.
+/// Added to the sender's deadline: a live sender cancels first, so this only catches one that cannot.
 const GRACE: Duration = Duration::from_millis(500);
-/// How long a sender may take to stop, once its lease is void or its deadline is over, and an
-/// announcement to follow it. A little longer than a sender waits for its library.
+/// The time that a sender has to stop after its lease is voided or its deadline passes, and that an announcement may
+/// lag. Slightly longer than a sender waits for its library.
 const STOP_LIMIT: Duration = Duration::from_secs(6);
-/// Many times what bytes take from a device to memory.
+/// The delay before rehashing; many times the latency from a device to memory.
 const SETTLES: Duration = Duration::from_millis(1);
-/// Bytes hashed between two looks at what else is to be done.
+/// Bytes hashed between yields to the runtime.
 const HASHED_AT_ONCE: u64 = 256 * 1024;
 
 /// One peer's session.
@@ -65,8 +65,8 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
         }
         Ok(Err(error)) => {
             count(&shared.counters.malformed);
-            tracing::debug!(%peer, %error, "no request on a fabric stream");
-            // Fails only if the peer has ended it already.
+            tracing::debug!(%peer, %error, "reading a request from a fabric stream failed");
+            // Fails only if the peer has already ended the stream.
             let _ = (out.reset(CODE_MALFORMED), incoming.stop(CODE_MALFORMED));
         }
         Err(_) => count(&shared.counters.broken),
@@ -79,7 +79,7 @@ async fn session(shared: &Shared, peer: &NodeName, greeting: Vec<u8>, out: &mut 
         count(&shared.counters.refused);
         answer(peer, out, &Reply::Refused(cut(&words))).await;
     };
-    // Before a library has any work with it, and once more when it has done that.
+    // Check the session limits before the library does any work, and again afterwards.
     let room = full(&shared.sessions(), peer);
     if let Some(words) = room {
         return refused(out, words).await;
@@ -87,7 +87,8 @@ async fn session(shared: &Shared, peer: &NodeName, greeting: Vec<u8>, out: &mut 
     let (welcome, entry) = match shared.fabric.welcome(peer, greeting).await {
         Ok(Welcome { words, entry }) if words.len() <= MAX_GREETING => (words, entry),
         Ok(Welcome { words, .. }) => {
-            return refused(out, format!("a welcome of {} bytes, at most {MAX_GREETING}", words.len())).await;
+            return refused(out, format!("welcome size: found {} bytes, allowed at most {MAX_GREETING}", words.len()))
+                .await;
         }
         Err(error) => return refused(out, error.to_string()).await,
     };
@@ -107,7 +108,7 @@ async fn session(shared: &Shared, peer: &NodeName, greeting: Vec<u8>, out: &mut 
     }
     let welcomed = timeout(TALK_LIMIT, say(peer, out, &Reply::Welcome { session: number, welcome })).await;
     if matches!(welcomed, Ok(Ok(()))) {
-        // The peer says nothing more: whatever comes is the end.
+        // The peer sends nothing more, so any event ends the session.
         let _ = incoming.read_chunk(1, true).await;
     }
     shared.sessions().remove(&number);
@@ -116,7 +117,7 @@ async fn session(shared: &Shared, peer: &NodeName, greeting: Vec<u8>, out: &mut 
     let _ = out.reset(CODE_ANSWERED);
 }
 
-/// Why there is no room for one more session of a peer.
+/// Returns the refusal message if a session limit has been reached.
 fn full(sessions: &HashMap<u64, Arc<Session>>, peer: &NodeName) -> Option<String> {
     let of_peer = sessions.values().filter(|session| session.peer == *peer).count();
     match (sessions.len(), of_peer) {
@@ -135,13 +136,13 @@ struct Offer<'a> {
     limit: Duration,
 }
 
-/// How the waiting for a put has ended.
+/// The outcome of waiting for a put.
 enum Ended {
-    /// The sender says that it is done, and its announcement has come.
+    /// The sender reported completion, and its announcement has arrived.
     Arrived(Done),
-    /// Nothing of it will be written any more.
+    /// The put was aborted, and no further byte can land.
     Over,
-    /// Nobody knows.
+    /// Bytes may still land.
     Unknown,
 }
 
@@ -157,7 +158,7 @@ impl Offer<'_> {
                 return answer(peer, out, &Reply::Refused(cut(&words))).await;
             }
         };
-        // From here on every way leads to `quiet`, or to a fence.
+        // Every path from here must end in `quiet` or a fence.
         let run = match Run::disjoint(&extents, self.bytes, self.shared.arena.size()) {
             Ok(run) => run,
             Err(error) => {
@@ -182,7 +183,7 @@ impl Offer<'_> {
                         let words = "the lease was voided while its bytes came".to_owned();
                         answer(peer, out, &Outcome::Refused(words)).await;
                         match timeout(STOP_LIMIT, heard).await {
-                            // What was done before it heard is over as well.
+                            // A put that completed before the sender saw the refusal is also over.
                             Ok(Ended::Arrived(_) | Ended::Over) => Ended::Over,
                             Ok(Ended::Unknown) | Err(_) => Ended::Unknown,
                         }
@@ -190,7 +191,7 @@ impl Offer<'_> {
                     ended = &mut heard => ended,
                 }
             }
-            // Whoever does not hear where its bytes go puts them nowhere.
+            // A sender that never got the extents cannot have written to them.
             _ => Ended::Over,
         };
         let outcome = match ended {
@@ -200,7 +201,7 @@ impl Offer<'_> {
                 count(&counters.broken);
                 if !session.entry.close().await {
                     count(&counters.fenced);
-                    tracing::warn!(lease = %self.lease, %peer, "bytes may still land: the lease stays fenced");
+                    tracing::warn!(lease = %self.lease, %peer, "incoming transfer failed and bytes may still land; the lease stays fenced");
                     return self.shared.landing.unfinished(&self.lease).await;
                 }
                 None
@@ -215,8 +216,8 @@ impl Offer<'_> {
         }
     }
 
-    /// Waits for what is put there, longer than the sender does: one that gives up says so once the
-    /// last of it has ended.
+    /// Waits for the put to end. Outlasts the sender's deadline, because a sender reports an abort only after its last
+    /// chunk has ended.
     async fn heard(&self, session: &Session, number: u64, incoming: &mut RecvStream) -> Ended {
         let heard = async {
             let done = match timeout(self.limit + STOP_LIMIT, said(incoming)).await {
@@ -224,7 +225,7 @@ impl Offer<'_> {
                 Ok(ended) => return ended,
                 Err(_) => return Ended::Unknown,
             };
-            // What is announced has come: the library's word and the sender's go different ways.
+            // Wait for the announcement too: it travels through the library, while `Done` travels over QUIC.
             match timeout(STOP_LIMIT, session.entry.arrived(number)).await {
                 Ok(()) => Ended::Arrived(done),
                 Err(_) => Ended::Unknown,
@@ -236,7 +237,7 @@ impl Offer<'_> {
         }
     }
 
-    /// Compares what the arena holds with what the sender says that it put.
+    /// Verifies the arena's contents against the sender's hash and reports delivery to the ledger.
     async fn landed(&self, run: Run, done: Done, came_before: u64) -> Outcome {
         let Shared { landing, arena, counters, .. } = self.shared;
         counters.came_bytes.fetch_add(self.bytes, Ordering::Relaxed);
@@ -261,14 +262,14 @@ async fn hash(arena: &Arena, mut run: Run) -> Result<[u8; 32], OutOfArena> {
     while run.left() > 0 {
         let bytes = run.left().min(HASHED_AT_ONCE);
         arena.hash_run(&mut run, bytes, &mut hasher)?;
-        // Hashing takes its time: others of this thread want theirs.
+        // Hashing is CPU-bound, so let other tasks run.
         tokio::task::yield_now().await;
     }
     Ok(hasher.finalize().into())
 }
 
-/// Whether memory holds what was sent, by its hash. With relaxed ordering on the bus a device's last bytes may land after
-/// the word that they have: what differs is looked at once more.
+/// Whether the arena's hash matches `sent`. With relaxed ordering on the bus, a device's last bytes may land after its
+/// completion, so a mismatch is checked once more.
 async fn is_there<E>(
     sent: [u8; 32],
     [first, second]: [impl Future<Output = Result<[u8; 32], E>>; 2],
@@ -280,7 +281,7 @@ async fn is_there<E>(
     Ok(second.await? == sent)
 }
 
-/// What the sender says of its put.
+/// Reads the sender's report on its put.
 async fn said(incoming: &mut RecvStream) -> Ended {
     let frame = match read_frame(incoming, Done::LIMIT).await {
         Ok(frame) => frame,
@@ -296,7 +297,7 @@ async fn said(incoming: &mut RecvStream) -> Ended {
     codec::decode(&frame).map_or(Ended::Unknown, Ended::Arrived)
 }
 
-/// The peer may be gone; then nobody listens.
+/// Sends a final reply. Errors are ignored, since the peer may be gone.
 async fn answer(peer: &NodeName, out: &mut SendStream, reply: &impl Wire) {
     if matches!(timeout(TALK_LIMIT, say(peer, out, reply)).await, Ok(Ok(()))) {
         let _ = out.finish();
@@ -312,7 +313,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn bytes_that_land_after_their_end_was_told_are_no_corruption() {
+    async fn bytes_that_land_just_after_the_completion_are_not_corruption() {
         let (sent, late, wrong) = (Ok([1; 32]), Ok([2; 32]), Ok([3; 32]));
         let cases = [
             ([sent, wrong], Ok(true)),

@@ -9,12 +9,12 @@ use super::{Piece, SCRATCH_BYTES};
 /// One half, in bytes.
 pub(crate) const HALF: u32 = (SCRATCH_BYTES / 2) as u32;
 
-/// Both halves. No reference into them ever exists: peers write whenever they like.
+/// Maps both halves. No reference into them may exist, because peers write at any time.
 pub(crate) fn map() -> io::Result<MmapRaw> {
     MmapOptions::new().len(2 * HALF as usize).map_anon().map(MmapRaw::from)
 }
 
-/// The pieces of a probe, each from one half to the other's beginning.
+/// Splits a probe into pieces, each from the start of the local half to the start of the peer's.
 pub(crate) fn pieces(bytes: u32) -> Vec<Piece> {
     let whole = (0..bytes / HALF).map(|_| HALF);
     let rest = Some(bytes % HALF).filter(|rest| *rest > 0);

@@ -1,4 +1,4 @@
-//! The sending side: links to peers, probes and writes through them.
+//! The sending side of a fabric rail: sets up links to peers, and probes and writes through them.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,19 +19,19 @@ use crate::transport::dial::{Purpose, millis};
 use crate::transport::stream::{CODE_CANCELLED, CODE_UNFINISHED, Outgoing, gone, hear, open, say};
 use crate::transport::{PathError, Peer, Write, Written, check_probe};
 
-/// Bytes hashed between two looks at what else is to be done.
+/// Bytes hashed between yields to the runtime.
 const HASHED_AT_ONCE: u64 = 256 * 1024;
 const NO_GRACE: Duration = Duration::ZERO;
-/// How long a put that was given up may take to come to its end.
+/// The time that an aborted put has to drain.
 const DRAIN: Duration = Duration::from_secs(5);
 
 /// A link to a peer, and the session that it is part of.
 pub(super) struct Outbound {
     session: u64,
     link: Arc<dyn Link>,
-    /// The session's stream: the session ends with it.
+    /// The session's stream; dropping it ends the session.
     _stream: Outgoing,
-    /// The peer has ended it, or it has failed here.
+    /// The peer has ended the session, or the link has failed.
     over: Arc<AtomicBool>,
 }
 
@@ -40,7 +40,7 @@ impl Outbound {
         self.over.load(Ordering::Relaxed) || self.link.is_over()
     }
 
-    /// Nobody begins anything on it any more.
+    /// Marks the link as unusable for new operations.
     fn end(&self) {
         self.over.store(true, Ordering::Relaxed);
     }
@@ -71,11 +71,11 @@ pub(super) async fn probe(
 pub(super) async fn write(shared: &Arc<Shared>, peer: &Peer, write: Write) -> Result<Written, PathError> {
     let Write { lease, blocks, deadline } = write;
     if blocks.bytes() == 0 {
-        return Err(PathError::Local("a write of no bytes".to_owned()));
+        return Err(PathError::Local("the write is empty".to_owned()));
     }
     let deadline = Deadline::of_write(deadline, &blocks);
     let mut source = blocks.read();
-    // What is there is checked before anything is said; what comes later, when it comes.
+    // Validate the available blocks before contacting the peer; later ones are validated as they come.
     let first = match source.is_ready() {
         true => Some(source.next(&shared.arena).await?),
         false => None,
@@ -92,9 +92,9 @@ pub(super) async fn write(shared: &Arc<Shared>, peer: &Peer, write: Write) -> Re
         cancel: cancel.clone(),
         deadline: deadline.clone(),
     };
-    // In a task of its own: whoever drops the write must not drop what is said of its end.
+    // Use a separate task, so that the peer still learns how the put ended if the caller drops the write.
     shared.tasks.spawn(async move {
-        // Fails only if nobody waits any more.
+        // Fails only if the caller has stopped waiting.
         let _ = done.send(job.run(lease, first, source).await);
     });
     let _cancelled_when_dropped = cancel.drop_guard();
@@ -103,8 +103,7 @@ pub(super) async fn write(shared: &Arc<Shared>, peer: &Peer, write: Write) -> Re
     written.map_err(|error| doubted(error, || link.get().and_then(|link| link.doubt())))
 }
 
-/// A write or a probe that is late ends at its deadline, whatever its link would have said: what that knows of
-/// its peer is said with it.
+/// Adds the link's suspected cause to a timeout. The deadline fires before the link could report it itself.
 fn doubted(error: PathError, what: impl FnOnce() -> Option<String>) -> PathError {
     match error {
         PathError::TimedOut { peer, limit_ms, doubt: None } => PathError::TimedOut { peer, limit_ms, doubt: what() },
@@ -113,7 +112,7 @@ fn doubted(error: PathError, what: impl FnOnce() -> Option<String>) -> PathError
 }
 
 struct Job {
-    /// The link that was taken, for whoever waits.
+    /// The link in use, shared with the caller for error reporting.
     link: Arc<OnceLock<Arc<dyn Link>>>,
     shared: Arc<Shared>,
     peer: Peer,
@@ -123,7 +122,7 @@ struct Job {
     deadline: Deadline,
 }
 
-/// A place for the bytes.
+/// An accepted offer: the target extents and the stream to report on.
 struct Offered {
     outbound: Arc<Outbound>,
     out: Outgoing,
@@ -132,11 +131,11 @@ struct Offered {
     number: u64,
 }
 
-/// What the puts of a write have come to.
+/// The combined result of a write's puts.
 struct Moved {
-    /// The hash of everything.
+    /// The hash of the whole payload.
     result: Result<[u8; 32], FabricError>,
-    /// Nothing of it will be written from here on.
+    /// No further byte can land.
     over: bool,
 }
 
@@ -144,18 +143,18 @@ impl Job {
     async fn run(self, lease: LeaseId, first: Option<Part>, source: Reader) -> Result<Written, PathError> {
         let offered = tokio::select! {
             biased;
-            // Dropped with what was said so far: that it is cancelled.
+            // Dropping the offer resets its stream as cancelled.
             () = self.cancel.cancelled() => Err(path_error(&self.peer.node, &self.deadline, FabricError::Cancelled)),
             offered = in_time(&self.peer, &self.deadline, NO_GRACE, self.offered(&lease)) => offered,
         }?;
-        // From its own deadline on a put only has to come to its end.
+        // After the deadline, the put gets extra time only to drain.
         in_time(&self.peer, &self.deadline, DRAIN, self.moved(offered, first, source)).await
     }
 
-    /// Gets a place for the bytes; once more if the session has ended meanwhile.
+    /// Requests the target extents, retrying once if the session has ended meanwhile.
     async fn offered(&self, lease: &LeaseId) -> Result<Offered, PathError> {
         let node = &self.peer.node;
-        // How long a source takes nobody knows; the lease's end is its end.
+        // A streamed source has no known duration, so the lease's expiry bounds it.
         let deadline_ms = if self.at_once { millis(self.deadline.limit) } else { u64::MAX };
         for _ in 0..2 {
             let outbound = outbound(&self.shared, &self.peer, &self.deadline).await?;
@@ -178,20 +177,22 @@ impl Job {
                     out.answered = true;
                     return Err(PathError::Refused { peer: node.clone(), detail });
                 }
-                Reply::Welcome { .. } => return Err(gone(node, "answered an offer with a welcome".to_owned())),
+                Reply::Welcome { .. } => {
+                    return Err(gone(node, "unexpected response to an offer: a welcome".to_owned()));
+                }
             }
         }
-        Err(gone(node, "ended two sessions at once".to_owned()))
+        Err(gone(node, "ended two sessions in a row".to_owned()))
     }
 
-    /// Puts the bytes and learns what became of them.
+    /// Puts the bytes and waits for the receiver's verdict.
     async fn moved(&self, offered: Offered, first: Option<Part>, source: Reader) -> Result<Written, PathError> {
         let node = &self.peer.node;
         let Offered { outbound, mut out, mut back, extents, number } = offered;
-        // Fails only if it was told before: there is one a write.
+        // Cannot fail: it is set once per write.
         let _ = self.link.set(Arc::clone(&outbound.link));
         let Ok(remote) = Run::new(&extents, self.bytes, u64::MAX) else {
-            return Err(gone(node, format!("gave extents of fewer than {} bytes", self.bytes)));
+            return Err(gone(node, format!("granted extents of fewer than {} bytes", self.bytes)));
         };
         let begun = self.deadline.spent();
         let cancel = self.cancel.child_token();
@@ -200,7 +201,7 @@ impl Job {
             let mut work = std::pin::pin!(self.put(&outbound, first, source, remote, number, &cancel));
             tokio::select! {
                 moved = &mut work => (moved, None),
-                // An answer before the end is a refusal: nothing more is wanted.
+                // An early response is a refusal, so stop sending.
                 early = hear::<Outcome>(node, &mut back) => {
                     cancel.cancel();
                     (work.await, Some(early))
@@ -235,8 +236,8 @@ impl Job {
         })
     }
 
-    /// Puts everything, as it comes; the last put announces `number`. The source is waited for while
-    /// nothing is under way.
+    /// Puts each batch as the source supplies it; the last put announces `number`. Waits for the source only while
+    /// nothing is in flight.
     async fn put(
         &self,
         outbound: &Outbound,
@@ -274,7 +275,7 @@ impl Job {
     }
 }
 
-/// The pieces of `local`, each with its place in the peer's extents, which hold as many bytes.
+/// Pairs the pieces of `local` with their destinations in `remote`, which must hold at least as many bytes.
 fn pieces(mut local: Run, remote: &mut Run) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut rest: Option<Extent> = None;
@@ -289,7 +290,7 @@ fn pieces(mut local: Run, remote: &mut Run) -> Vec<Piece> {
     pieces
 }
 
-/// A put and the hash of what it puts, at the same time. Nobody needs the hash of a put that failed.
+/// Runs a put and the hashing of its bytes concurrently. Stops hashing if the put fails.
 async fn hashed<H>(put: impl Future<Output = Put>, hash: impl Future<Output = H>) -> (Put, Option<H>) {
     let (mut put, mut hash) = (std::pin::pin!(put), std::pin::pin!(hash));
     tokio::select! {
@@ -305,13 +306,13 @@ async fn hash(arena: &Arena, mut run: Run, hasher: &mut blake3::Hasher) -> Resul
     while run.left() > 0 {
         let bytes = run.left().min(HASHED_AT_ONCE);
         arena.hash_run(&mut run, bytes, hasher).map_err(|error| FabricError::Local(error.to_string()))?;
-        // Hashing takes its time: others of this thread want theirs.
+        // Hashing is CPU-bound, so let other tasks run.
         tokio::task::yield_now().await;
     }
     Ok(())
 }
 
-/// The link to a peer, made if there is none.
+/// Returns the cached link to a peer, or sets up a new one.
 async fn outbound(shared: &Arc<Shared>, peer: &Peer, deadline: &Deadline) -> Result<Arc<Outbound>, PathError> {
     let slot = shared.links.slot((peer.node.clone(), peer.address.clone()));
     let mut kept = slot.lock().await;
@@ -329,9 +330,7 @@ async fn outbound(shared: &Arc<Shared>, peer: &Peer, deadline: &Deadline) -> Res
         match hear(node, &mut back).await? {
             Reply::Welcome { session, welcome } => Ok((session, welcome, out, back)),
             Reply::Refused(detail) => Err(PathError::Refused { peer: node.clone(), detail }),
-            Reply::Place { .. } | Reply::NoSession => {
-                Err(gone(node, "answered a hello with something else".to_owned()))
-            }
+            Reply::Place { .. } | Reply::NoSession => Err(gone(node, "unexpected response to a hello".to_owned())),
         }
     };
     let (session, welcome, out, mut back) = shared.dialer.run(peer, Purpose::Small, deadline, hello).await?;
@@ -339,7 +338,7 @@ async fn outbound(shared: &Arc<Shared>, peer: &Peer, deadline: &Deadline) -> Res
     let over = Arc::new(AtomicBool::new(false));
     let ended = Arc::clone(&over);
     shared.tasks.spawn(async move {
-        // The peer says nothing more: whatever comes is the end.
+        // The peer sends nothing more, so any event ends the session.
         let _ = back.read_chunk(1, true).await;
         ended.store(true, Ordering::Relaxed);
     });
@@ -358,7 +357,7 @@ async fn in_time<T>(
     deadline.within(grace, work).await.unwrap_or_else(|elapsed| Err(late(elapsed)))
 }
 
-/// What a library's word says about the path.
+/// Converts a library's error to a path error.
 fn path_error(peer: &NodeName, deadline: &Deadline, error: FabricError) -> PathError {
     match error {
         FabricError::TimedOut => {

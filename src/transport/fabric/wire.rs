@@ -7,7 +7,7 @@ use crate::codec::Wire;
 use crate::mesh::first::Extent;
 use crate::model::LeaseId;
 
-/// The longest refusal, in characters; longer ones are cut.
+/// The longest refusal message, in characters; longer ones are truncated.
 const MAX_WORDS: usize = 256;
 
 /// The first message of a stream.
@@ -15,69 +15,68 @@ const MAX_WORDS: usize = 256;
 pub(super) enum Request {
     /// Open a session; it lives as long as this stream.
     Hello {
-        /// The fabric's word, for the peer's.
+        /// Opaque connection data for the peer's library.
         greeting: Vec<u8>,
     },
     /// `bytes` are to be put into `lease` on an open session.
     Offer {
-        /// Which.
+        /// The session's number.
         session: u64,
-        /// Into which lease.
+        /// The target lease.
         lease: LeaseId,
-        /// How many.
+        /// The size of the payload.
         bytes: u64,
         /// How long the sender waits, in milliseconds.
         deadline_ms: u64,
     },
 }
 
-/// The first answer.
+/// The first response on a stream.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Reply {
     /// To a hello.
     Welcome {
         /// The session's number.
         session: u64,
-        /// The fabric's word, for the peer's.
+        /// Opaque connection data for the peer's library.
         welcome: Vec<u8>,
     },
-    /// To an offer: put them there, in order, and announce `number`.
+    /// To an offer: put the bytes into `extents`, in order, then announce `number`.
     Place {
-        /// Where.
+        /// The target extents in the receiver's arena.
         extents: Vec<Extent>,
-        /// What to announce.
+        /// The number to announce.
         number: u64,
     },
-    /// To an offer: there is no such session any more.
+    /// To an offer: the session does not exist.
     NoSession,
-    /// No, and why.
+    /// A refusal, with its reason.
     Refused(String),
 }
 
-/// The sender's word that its put is done. One that is given up resets its stream instead, by a code
-/// that says whether bytes of it may still land.
+/// The sender's report that its put is complete. An aborted put resets the stream instead, with a code that says
+/// whether its bytes may still land.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Done {
     /// BLAKE3 of what was put.
     pub(super) hash: [u8; 32],
 }
 
-/// The last answer to an offer.
+/// The final response to an offer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Outcome {
-    /// All bytes are in memory, with the same hash, and the ledger knows. So many bytes of other
-    /// writes came on this rail meanwhile.
+    /// All bytes are in memory, the hash matches, and the ledger has recorded the delivery.
     Landed {
-        /// How many.
+        /// Bytes of other writes received on this rail meanwhile.
         shared_bytes: u64,
     },
-    /// The bytes in memory have another hash.
+    /// The hash of the received bytes does not match.
     Corrupt,
-    /// No, and why.
+    /// A refusal, with its reason.
     Refused(String),
 }
 
-/// Words that fit a message.
+/// Truncates a refusal to fit in a message.
 pub(super) fn cut(words: &str) -> String {
     words.chars().take(MAX_WORDS).collect()
 }
@@ -110,7 +109,7 @@ mod tests {
     use crate::codec::{decode, encode};
 
     #[test]
-    fn the_bytes_of_every_message_stay_as_they_are() {
+    fn the_wire_encoding_is_stable() {
         let offer = Request::Offer { session: 3, lease: "d.7.300".parse().unwrap(), bytes: 70_000, deadline_ms: 5 };
         let place = Reply::Place { extents: vec![Extent { offset: 4_096, bytes: 9 }], number: 2 };
         let cases: [(Vec<u8>, &[u8]); 7] = [

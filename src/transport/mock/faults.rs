@@ -1,4 +1,4 @@
-//! The fault modes, and what one operation draws from them.
+//! The fault modes, and the sampling of one operation's fault.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use crate::model::{NodeName, coded};
 const MAX_BASE_MS: f64 = 60_000.0;
 const MAX_BANDWIDTH_GBPS: f64 = 10_000.0;
 const MAX_PEERS: usize = 1_024;
-/// No injected delay is longer: an operation's own deadline comes first.
+/// The cap on an injected delay; an operation's own deadline expires sooner.
 const MAX_DELAY_MS: f64 = 3_600_000.0;
 
 coded!(
-    /// How a path misbehaves. `b` is `base_ms`; delays are in milliseconds and at least 0.1.
+    /// The way a path misbehaves. `b` is `base_ms`; delays are in milliseconds and at least 0.1.
     FaultMode {
-        /// Delay normal (b, 0.3): a sound path.
+        /// Delay normal (b, 0.3): a healthy path.
         Clean = "clean",
-        /// 5 % of delays b times 4 to 8, the others normal (1.5 b, 0.8).
+        /// 5 % of delays are 4 to 8 times b, the others normal (1.5 b, 0.8).
         Degraded = "degraded",
         /// Delay normal (b, 1.2 b).
         Jitter = "jitter",
@@ -27,11 +27,11 @@ coded!(
         Drops = "drops",
         /// As clean, plus the time that the bytes take at `bandwidth_gbps`.
         Collapse = "collapse",
-        /// Nothing ever comes back.
+        /// No response ever arrives.
         Stall = "stall",
         /// Everything is refused.
         Refuse = "refuse",
-        /// What is written arrives, and its answer does not; probes are well.
+        /// Writes arrive but their responses are lost; probes are unaffected.
         Unanswered = "unanswered",
     }
 );
@@ -40,19 +40,19 @@ coded!(
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Faults {
-    /// How.
+    /// The kind of fault.
     pub mode: FaultMode,
     /// The base latency in milliseconds, 0 to 60,000.
     #[serde(default = "default_base_ms")]
     pub base_ms: f64,
-    /// What is left of the bandwidth, above 0 and at most 10,000 gigabits per second: required for
-    /// `collapse`, allowed nowhere else.
+    /// The remaining bandwidth, above 0 and at most 10,000 gigabits per second. Required for `collapse`, and not
+    /// allowed for other modes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bandwidth_gbps: Option<f64>,
     /// Equal seeds draw equal sequences.
     #[serde(default)]
     pub seed: u64,
-    /// Towards which peers, at most 1,024; empty for all.
+    /// The affected peers, at most 1,024; empty for all.
     #[serde(default)]
     pub peers: Vec<NodeName>,
 }
@@ -61,30 +61,30 @@ fn default_base_ms() -> f64 {
     2.0
 }
 
-/// Faults that make no sense.
+/// An invalid fault configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("faults.{field}: found {found}, allowed is {allowed}")]
 pub struct InvalidFaults {
-    /// Which field.
+    /// The name of the invalid field.
     pub field: &'static str,
-    /// What was found.
+    /// The configured value.
     pub found: String,
-    /// What is allowed.
+    /// A description of the allowed values.
     pub allowed: &'static str,
 }
 
-/// What happens to one operation.
+/// The fault injected into one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It takes this much longer.
+    /// The operation takes this much longer.
     Delay(Duration),
-    /// It is lost, which a write notices after this delay.
+    /// The operation is lost; a write fails after this delay.
     Lost(Duration),
-    /// Nothing comes back.
+    /// No response arrives.
     Stall,
-    /// It is refused.
+    /// The operation is refused.
     Refuse,
-    /// A write is done, and nobody hears of it.
+    /// A write completes, but its response is lost.
     Unanswered,
 }
 
@@ -117,13 +117,13 @@ impl Faults {
         }
     }
 
-    /// Whether operations with `peer` are meant.
+    /// Whether the faults apply to `peer`.
     #[must_use]
     pub fn concerns(&self, peer: &NodeName) -> bool {
         self.peers.is_empty() || self.peers.contains(peer)
     }
 
-    /// Draws what happens to one operation of `bytes` bytes.
+    /// Draws the fault for one operation of `bytes` bytes.
     pub fn sample(&self, bytes: u64, rng: &mut impl Rng) -> Fault {
         match self.mode {
             FaultMode::Clean => FaultPattern::Clean.draw(self.base_ms, rng).into(),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn each_mode_of_a_pattern_draws_from_the_pattern_of_its_name() {
+    fn each_mode_draws_from_the_pattern_of_the_same_name() {
         for pattern in FaultPattern::ALL {
             let mode = FaultMode::ALL.iter().find(|mode| mode.as_str() == pattern.as_str()).unwrap();
             let mut rng = ChaCha8Rng::seed_from_u64(7);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn collapse_takes_the_time_of_the_bytes_at_the_bandwidth_that_is_left() {
+    fn collapse_adds_the_transfer_time_at_the_remaining_bandwidth() {
         let faults = Faults { bandwidth_gbps: Some(2.0), ..of(FaultMode::Collapse, 2.0) };
         // 64 MB at 2 Gb/s take 256 ms.
         let delays = delays_ms(&faults, 64_000_000);
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn each_wrong_field_is_named_with_what_is_allowed() {
+    fn validation_names_the_invalid_field() {
         let clean = Faults::new(FaultMode::Clean);
         let peer = NodeName::new("d0").unwrap();
         let cases = [

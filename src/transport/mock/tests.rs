@@ -1,4 +1,4 @@
-//! The decorator over a backend that answers at once.
+//! Tests of fault injection around a backend that responds immediately.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -62,7 +62,7 @@ async fn without_faults_nothing_is_added() {
 }
 
 #[test]
-fn what_the_backend_refused_shows_through_the_faults_and_the_port() {
+fn refusal_counts_pass_through_the_wrappers() {
     let backend: Arc<dyn Backend> = Arc::new(faulty(None));
     assert_eq!(Arc::new(backend).refusals(), [("refused", 3)]);
 }
@@ -102,7 +102,7 @@ async fn a_refusal_comes_at_once_and_only_from_the_peers_that_are_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_without_an_answer_is_done_and_takes_exactly_the_deadline_and_probes_are_well() {
+async fn an_unanswered_write_lands_and_times_out_while_probes_succeed() {
     let backend = faulty(Some(Faults::new(FaultMode::Unanswered)));
     let started = Instant::now();
     assert_eq!(backend.probe(&peer("d"), 64, DEADLINE).await, Ok(INNER));
@@ -136,7 +136,7 @@ async fn a_lost_probe_takes_its_deadline_and_a_lost_write_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn faults_are_switched_while_in_use_and_wrong_ones_change_nothing() {
+async fn faults_switch_at_run_time_and_invalid_ones_change_nothing() {
     let backend = faulty(None);
     let switch = backend.switch.clone();
     switch.set(Some(Faults::new(FaultMode::Refuse))).unwrap();

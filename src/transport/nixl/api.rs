@@ -7,9 +7,9 @@ use libloading::Library;
 
 use crate::transport::loader;
 
-/// An object of the library.
+/// An opaque NIXL object.
 pub(super) type Handle = *mut c_void;
-/// What a call says: 0 well, 1 under way, below 0 an error.
+/// A call's status: 0 for success, 1 for in progress, negative for an error.
 pub(super) type Status = c_int;
 
 pub(super) const SUCCESS: Status = 0;
@@ -21,7 +21,7 @@ pub(super) const DRAM: c_int = 0;
 pub(super) const VRAM: c_int = 1;
 pub(super) const WRITE: c_int = 1;
 
-/// How an agent is made.
+/// The settings for creating a NIXL agent.
 #[repr(C)]
 pub(super) struct AgentConfig {
     pub(super) enable_prog_thread: bool,
@@ -36,7 +36,7 @@ pub(super) struct AgentConfig {
 
 macro_rules! functions {
     ($($name:ident($($argument:ty),*);)+) => {
-        /// The loaded functions, each without its prefix. They stay valid as long as this value.
+        /// The loaded functions, named without their prefix. Valid while this value lives.
         pub(super) struct Api {
             $(pub(super) $name: unsafe extern "C" fn($($argument),*) -> Status,)+
             _library: Library,
@@ -46,16 +46,15 @@ macro_rules! functions {
             /// Loads the library and finds every function.
             ///
             /// # Errors
-            /// The loader's words, or the name of what is missing.
+            /// The dynamic loader's message, or the name of the missing symbol.
             pub(super) fn load(path: &Path) -> Result<Self, String> {
                 let library = loader::open(path)?;
                 Ok(Self {
                     $($name: {
                         let symbol = concat!("nixl_capi_", stringify!($name));
-                        // SAFETY: these are the arguments that the header of 1.5 declares. Wheels from
-                        // 0.10.1 on export the same names and were found to work with them; one that
-                        // says that it is older than 1.0 is refused before, and one that does not say
-                        // is the operator's to choose.
+                        // SAFETY: these are the signatures in the 1.5 header. Wheels from 0.10.1 on export the same
+                        // names and were found to work with them. A library known to be older than 1.0 has already been
+                        // refused, and one of unknown version is the operator's choice.
                         *unsafe { library.get(symbol.as_bytes()) }.map_err(|_| format!("{symbol} is missing"))?
                     },)+
                     _library: library,
@@ -108,17 +107,17 @@ functions! {
     notif_map_clear(Handle);
 }
 
-/// A status in words.
+/// Describes a status.
 pub(super) fn words(status: Status) -> &'static str {
     match status {
-        SUCCESS => "well",
-        IN_PROGRESS => "under way",
-        INVALID_PARAM => "a parameter is not allowed",
-        -2 => "its backend failed",
-        INVALID_STATE => "not in this state",
-        -4 => "an exception inside",
+        SUCCESS => "success",
+        IN_PROGRESS => "in progress",
+        INVALID_PARAM => "invalid parameter",
+        -2 => "backend error",
+        INVALID_STATE => "invalid state",
+        -4 => "internal exception",
         -5 => "no telemetry",
         -6 => "not found",
-        _ => "an error that this version of Seam does not know",
+        _ => "unknown error",
     }
 }

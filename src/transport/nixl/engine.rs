@@ -1,4 +1,4 @@
-//! The library as its thread uses it.
+//! NIXL as the worker thread drives it.
 
 use std::ffi::CString;
 use std::rc::Rc;
@@ -12,14 +12,14 @@ use crate::model::NodeName;
 use crate::transport::fabric::FabricError;
 use crate::transport::worker::{Announcement, Ends, Engine, Members, Memory, Place, Progress, Span};
 
-/// An agent with memory registered. Fields are let go of in this order.
+/// A NIXL agent and its registered memory. The field order is the drop order.
 pub(crate) struct NixlEngine {
     _registered: [Registered; 2],
     agent: Rc<Agent>,
 }
 
 impl NixlEngine {
-    /// Loads the library and registers memory in it; says what peers must know of it.
+    /// Loads the library and registers memory. Also returns the metadata that peers need.
     pub(super) fn new(
         found: &Found,
         node: &NodeName,
@@ -29,7 +29,7 @@ impl NixlEngine {
     ) -> Result<(Self, Vec<u8>), NixlError> {
         let mut random = [0; 8];
         getrandom::fill(&mut random).map_err(|error| NixlError::System(error.to_string()))?;
-        // Each life has a name of its own: what peers know of an earlier one is of no use to them.
+        // Each incarnation gets a new name, since peers' metadata for an earlier one is stale.
         let name = format!("{node}.{:016x}", u64::from_le_bytes(random));
         let api = Rc::new(library::load(found)?);
         let agent = Rc::new(Agent::new(api, &name, receives, config)?);
@@ -60,13 +60,13 @@ impl Engine for NixlEngine {
         is_used: impl Fn(&CString) -> bool,
     ) -> Result<CString, FabricError> {
         let name = self.agent.load(metadata)?;
-        // Metadata says by itself whose it is; only the peer's certificate says who the peer is.
+        // The name in the metadata is self-declared, so check it against the peer's certificate.
         let owner = name.to_str().ok().and_then(|name| name.rsplit_once('.')).map(|(owner, _)| owner);
         if owner != Some(node.as_str()) {
             if !is_used(&name) {
                 self.agent.forget(&name);
             }
-            return Err(FabricError::Protection(format!("{node} gave the metadata of {}", name.to_string_lossy())));
+            return Err(FabricError::Protection(format!("{node} sent the metadata of {}", name.to_string_lossy())));
         }
         Ok(name)
     }
@@ -76,7 +76,7 @@ impl Engine for NixlEngine {
     }
 
     unsafe fn post(&mut self, peer: &CString, ends: Ends, spans: &[Span]) -> Result<Request, FabricError> {
-        // SAFETY: promised by the caller: that memory is registered as long as this engine.
+        // SAFETY: guaranteed by the caller; that memory stays registered while this engine lives.
         unsafe { Request::post(&self.agent, peer, ends, spans) }
     }
 
@@ -85,7 +85,7 @@ impl Engine for NixlEngine {
     }
 
     fn flush(&mut self, _peer: &CString) -> Result<Option<Request>, FabricError> {
-        // A request that is done is done at the peer as well.
+        // A completed NIXL request has completed at the peer too.
         Ok(None)
     }
 

@@ -9,26 +9,26 @@ use crate::arena::Arena;
 use crate::model::NodeName;
 use crate::transport::worker::{Memory, Threaded, Worker};
 
-/// Why NIXL cannot be used on this host.
+/// An error starting NIXL on this host.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NixlError {
-    /// There is no library, or none that fits.
+    /// The library is missing or unusable.
     #[error(transparent)]
     Library(#[from] LibraryError),
-    /// It has no such plugin, or that does not start.
-    #[error("NIXL plugin {plugin}: {detail}; it has {available}")]
+    /// The plugin is missing or failed to start.
+    #[error("NIXL plugin {plugin}: {detail}; available plugins: {available}")]
     Plugin {
         /// The plugin.
         plugin: String,
-        /// What it says.
+        /// The cause.
         detail: String,
-        /// Those that there are.
+        /// The plugins that are available.
         available: String,
     },
-    /// One of its calls fails.
+    /// A NIXL call failed.
     #[error("NIXL: {0}")]
     Call(String),
-    /// No thread, or no memory.
+    /// A system resource, such as a thread or memory, is unavailable.
     #[error("{0}")]
     System(String),
 }
@@ -37,10 +37,10 @@ pub enum NixlError {
 pub struct Nixl(Arc<Worker<NixlEngine>>);
 
 impl Nixl {
-    /// Loads the library and registers the arena. `receives`: peers will put into it.
+    /// Loads the library and registers the arena. `receives` says whether peers will put into it.
     ///
     /// # Errors
-    /// The library, its plugin or one of its calls.
+    /// If the library or its plugin is unusable, or a NIXL call fails.
     pub fn start(node: &NodeName, config: &NixlConfig, receives: bool, arena: Arc<Arena>) -> Result<Self, NixlError> {
         let found = find(config.library.as_deref())?;
         let version = found.version.clone().unwrap_or_else(|| "of unknown version".to_owned());

@@ -1,4 +1,4 @@
-//! Where the library is, and of which version.
+//! Locates the NIXL library and determines its version.
 
 use std::env;
 use std::fs;
@@ -7,36 +7,36 @@ use std::path::{Path, PathBuf};
 #[cfg(feature = "nixl")]
 use super::api::Api;
 
-/// The file.
+/// The library's file name.
 const NAME: &str = "libnixl_capi.so";
-/// The folders of the wheels, beside the packages that they belong to.
+/// The library directory of each wheel, and the package that it belongs to.
 const WHEELS: [(&str, &str); 2] = [(".nixl_cu12.mesonpy.libs", "nixl_cu12"), (".nixl_cu13.mesonpy.libs", "nixl_cu13")];
-/// Where an installation puts it, below its prefix.
+/// The library directories under an installation prefix.
 const BELOW: [&str; 3] = ["lib/x86_64-linux-gnu", "lib64", "lib"];
-/// The oldest version whose functions are known to take these arguments.
+/// The oldest version whose function signatures are known to match.
 pub(super) const OLDEST: (u32, u32) = (1, 0);
 
-/// A library that is there.
+/// A library that was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
     /// The file.
     pub path: PathBuf,
-    /// Its version, where its package says.
+    /// The version, if its wheel's metadata gives one.
     pub version: Option<String>,
 }
 
-/// Why there is no library to use.
+/// The reason that no NIXL library can be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LibraryError {
-    /// It is in none of the places.
+    /// The library was not found.
     #[error(
-        "no {NAME} in {looked_in}; install NIXL (pip install nixl-cu12, on Debian into a virtual environment), and say where it is: rails.nixl.library, $NIXL_PREFIX"
+        "no {NAME} in {looked_in}; install NIXL (pip install nixl-cu12, on Debian into a virtual environment), and set rails.nixl.library or $NIXL_PREFIX"
     )]
     Missing {
-        /// The places, joined.
+        /// The directories searched, comma-separated.
         looked_in: String,
     },
-    /// It is too old.
+    /// The library is too old.
     #[error("{}: NIXL {version}, at least {}.{} is needed", path.display(), OLDEST.0, OLDEST.1)]
     TooOld {
         /// The file.
@@ -44,21 +44,21 @@ pub enum LibraryError {
         /// Its version.
         version: String,
     },
-    /// It cannot be loaded.
+    /// The library cannot be loaded.
     #[error("{}: {detail}", path.display())]
     Unusable {
         /// The file.
         path: PathBuf,
-        /// The loader's words.
+        /// The dynamic loader's message.
         detail: String,
     },
 }
 
-/// Looks for the library: where `configured` says, and only there; else in `$NIXL_PREFIX`, the usual
-/// prefixes, and the wheels of every Python that is installed.
+/// Finds the library at `configured` if given. Otherwise searches `$NIXL_PREFIX`, the usual prefixes, and the wheels of
+/// every installed Python.
 ///
 /// # Errors
-/// It is nowhere, or too old.
+/// If the library is missing or too old.
 pub fn find(configured: Option<&Path>) -> Result<Found, LibraryError> {
     find_in(&match configured {
         Some(path) if path.extension().is_some_and(|extension| extension == "so") => vec![path.to_owned()],
@@ -67,10 +67,10 @@ pub fn find(configured: Option<&Path>) -> Result<Found, LibraryError> {
     })
 }
 
-/// Loads the library that was found, and finds all of its functions, as a rail does. It stays loaded.
+/// Loads the library and resolves all its functions, as a rail does. It stays loaded.
 ///
 /// # Errors
-/// The loader's words, or the name of what is missing.
+/// If loading fails or a symbol is missing.
 #[cfg(feature = "nixl")]
 pub fn try_load(found: &Found) -> Result<(), LibraryError> {
     load(found).map(std::mem::forget)
@@ -106,7 +106,7 @@ fn usual() -> Vec<PathBuf> {
     installed.chain(wheels).collect()
 }
 
-/// Folders with Python packages: the active environment's, the user's, the system's.
+/// The Python package directories of the active environment, the user and the system.
 fn packages() -> Vec<PathBuf> {
     let roots = env::var_os("VIRTUAL_ENV").map(|root| PathBuf::from(root).join("lib")).into_iter();
     let roots = roots.chain(env::var_os("HOME").map(|home| PathBuf::from(home).join(".local/lib")));
@@ -126,7 +126,7 @@ fn packages() -> Vec<PathBuf> {
     found
 }
 
-/// The version of the wheel that a library belongs to: its folder of metadata has it in its name.
+/// The version of the wheel that holds the library, taken from the name of its `.dist-info` directory.
 fn version(path: &Path) -> Option<String> {
     let folder = path.parent()?;
     let name = folder.file_name()?.to_str()?;
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wheel_says_its_version_and_an_old_one_is_refused() {
+    fn a_wheels_version_is_read_and_an_old_one_is_refused() {
         let (_site, library) = wheel("1.5.1");
         let found = find(Some(&library)).unwrap();
         assert_eq!(found, Found { path: library.clone(), version: Some("1.5.1".to_owned()) });
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn where_it_is_not_is_said() {
+    fn a_missing_library_error_lists_the_directories_searched() {
         let dir = tempfile::tempdir().unwrap();
         let error = find(Some(dir.path())).unwrap_err().to_string();
         let looked = format!("no {NAME} in {};", dir.path().display());
@@ -179,7 +179,7 @@ mod tests {
 
     #[cfg(feature = "nixl")]
     #[test]
-    fn what_is_no_library_is_no_panic() {
+    fn an_invalid_library_file_is_an_error() {
         let (_site, library) = wheel("1.5.1");
         let found = find(Some(&library)).unwrap();
         let error = try_load(&found).unwrap_err().to_string();

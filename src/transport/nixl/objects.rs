@@ -1,5 +1,4 @@
-//! The library's objects, owned: each is let go of when it is dropped, and none outlives what it was
-//! made of. All of them belong to one thread.
+//! RAII wrappers for NIXL's objects. Each is released on drop and keeps its parent alive. All belong to one thread.
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr;
@@ -14,10 +13,10 @@ use crate::arena::Segment;
 use crate::transport::fabric::FabricError;
 use crate::transport::worker::{Ends, Progress, Region, Span};
 
-/// How long the library's own thread sleeps between two looks, in microseconds.
+/// The sleep between polls of NIXL's progress thread, in microseconds.
 const PROGRESS_DELAY_US: u64 = 100;
 
-/// An agent of the library, with one plugin.
+/// A NIXL agent with one plugin.
 pub(super) struct Agent {
     api: Rc<Api>,
     handle: Handle,
@@ -31,17 +30,17 @@ pub(super) struct Registered {
     list: Handle,
 }
 
-/// What is under way.
+/// A transfer request in flight.
 pub(crate) struct Request {
     agent: Rc<Agent>,
     handle: Handle,
     local: Handle,
     remote: Handle,
-    /// Why it did not begin as a whole.
+    /// The error from posting it, after which part of it may still have started.
     refused: Option<FabricError>,
 }
 
-/// What a request's status says: what was asked is at fault, or the way to the peer.
+/// Classifies a request's error status as a local fault or a path failure.
 fn fault(status: Status) -> FabricError {
     let words = format!("{} ({status})", words(status));
     match status {
@@ -58,7 +57,7 @@ impl Agent {
     pub(super) fn new(api: Rc<Api>, name: &str, receives: bool, config: &NixlConfig) -> Result<Self, NixlError> {
         let c_name = c_string(name).map_err(NixlError::Call)?;
         let settings = AgentConfig {
-            // Bytes that peers put over TCP land only while somebody looks after them.
+            // Puts over TCP land only while a thread drives progress.
             enable_prog_thread: receives,
             enable_listen_thread: false,
             listen_port: 0,
@@ -71,16 +70,16 @@ impl Agent {
         let mut handle = ptr::null_mut();
         // SAFETY: both pointers are to live values, and `handle` is where the result goes.
         let status = unsafe { (api.create_configured_agent)(c_name.as_ptr(), &raw const settings, &raw mut handle) };
-        check("its agent", status).map_err(NixlError::Call)?;
-        // Owned from here on, so that every early return lets go of it.
+        check("creating the agent failed", status).map_err(NixlError::Call)?;
+        // Owned from here on, so that an early return releases it.
         let mut agent = Self { api, handle, backend: ptr::null_mut(), options: ptr::null_mut() };
         agent.open_plugin(config)?;
         // SAFETY: `options` is where the result goes; the handles were made by this library.
         let status = unsafe { (agent.api.create_opt_args)(&raw mut agent.options) };
-        check("its options", status).map_err(NixlError::Call)?;
+        check("creating options failed", status).map_err(NixlError::Call)?;
         // SAFETY: as above.
         let status = unsafe { (agent.api.opt_args_add_backend)(agent.options, agent.backend) };
-        check("its options", status).map_err(NixlError::Call)?;
+        check("setting options failed", status).map_err(NixlError::Call)?;
         Ok(agent)
     }
 
@@ -95,20 +94,22 @@ impl Agent {
         // SAFETY: the agent lives, the name is a C string, and the two results are owned here.
         let status =
             unsafe { (self.api.get_plugin_params)(self.handle, plugin.as_ptr(), &raw mut memories, &raw mut params) };
-        check("this plugin cannot be asked what it takes", status).map_err(|detail| failed(detail, self))?;
+        check("querying its parameters failed", status).map_err(|detail| failed(detail, self))?;
         let mut result = Ok(());
         for (key, value) in &config.params {
             result = result.and_then(|()| {
                 let (key, value) = (c_string(key)?, c_string(value)?);
                 // SAFETY: `params` was made above; both texts are C strings and are copied.
-                check("a parameter", unsafe { (self.api.params_add)(params, key.as_ptr(), value.as_ptr()) })
+                check("setting a parameter failed", unsafe {
+                    (self.api.params_add)(params, key.as_ptr(), value.as_ptr())
+                })
             });
         }
         if result.is_ok() {
             // SAFETY: as above; the backend belongs to the agent.
             let status =
                 unsafe { (self.api.create_backend)(self.handle, plugin.as_ptr(), params, &raw mut self.backend) };
-            result = check("its start", status);
+            result = check("starting it failed", status);
         }
         // SAFETY: made above, used no more.
         unsafe {
@@ -118,12 +119,12 @@ impl Agent {
         result.map_err(|detail| failed(detail, self))
     }
 
-    /// The names of the plugins that there are.
+    /// The names of the available plugins.
     fn plugins(&self) -> String {
         let (mut list, mut count) = (ptr::null_mut(), 0);
         // SAFETY: `list` is where the result goes, and is destroyed below.
         if unsafe { (self.api.get_available_plugins)(self.handle, &raw mut list) } != SUCCESS {
-            return "none that it names".to_owned();
+            return "unknown".to_owned();
         }
         let mut names = Vec::new();
         // SAFETY: the list lives until it is destroyed; indices are below its size, and the texts are
@@ -142,25 +143,25 @@ impl Agent {
         if names.is_empty() { "none".to_owned() } else { names.join(", ") }
     }
 
-    /// What a peer must know to reach this agent and what is registered in it.
+    /// The metadata that a peer needs to reach this agent and its registered memory.
     pub(super) fn metadata(&self) -> Result<Vec<u8>, NixlError> {
         let (mut data, mut length) = (ptr::null_mut(), 0);
-        // SAFETY: the results are where they go.
+        // SAFETY: both out-pointers refer to live locals.
         let status = unsafe { (self.api.get_local_md)(self.handle, &raw mut data, &raw mut length) };
-        check("its metadata", status).map_err(NixlError::Call)?;
-        // SAFETY: the call went well, so `data` has `length` bytes from malloc, for the caller to free.
+        check("reading local metadata failed", status).map_err(NixlError::Call)?;
+        // SAFETY: the call succeeded, so `data` has `length` bytes from malloc, for the caller to free.
         Ok(unsafe { take_bytes(data, length) })
     }
 
-    /// Makes a peer known by its metadata; says its name.
+    /// Loads a peer's metadata and returns its agent name.
     pub(super) fn load(&self, metadata: &[u8]) -> Result<CString, FabricError> {
         let mut name: *mut c_char = ptr::null_mut();
         // SAFETY: the metadata is only read; the name is the caller's, copied, then freed.
         let status =
             unsafe { (self.api.load_remote_md)(self.handle, metadata.as_ptr().cast(), metadata.len(), &raw mut name) };
-        check("the peer's metadata", status).map_err(FabricError::Skew)?;
+        check("loading the peer's metadata failed", status).map_err(FabricError::Skew)?;
         if name.is_null() {
-            return Err(FabricError::Skew("the peer's metadata names nobody".to_owned()));
+            return Err(FabricError::Skew("the peer's metadata has no agent name".to_owned()));
         }
         // SAFETY: a C string that was allocated for the caller.
         let copy = unsafe { CStr::from_ptr(name) }.to_owned();
@@ -169,26 +170,26 @@ impl Agent {
         Ok(copy)
     }
 
-    /// Forgets a peer and its connections.
+    /// Invalidates a peer's metadata and connections.
     pub(super) fn forget(&self, name: &CStr) {
         // SAFETY: a C string; an unknown name is an error that changes nothing.
         unsafe { (self.api.invalidate_remote_md)(self.handle, name.as_ptr()) };
     }
 
-    /// Announces something to a peer.
+    /// Sends a notification to a peer.
     pub(super) fn announce(&self, peer: &CStr, words: &[u8]) -> Result<(), String> {
-        // SAFETY: the words are copied before the call returns.
+        // SAFETY: `words` is copied before the call returns.
         let status = unsafe {
             (self.api.gen_notif)(self.handle, peer.as_ptr(), words.as_ptr().cast(), words.len(), self.options)
         };
-        check("its announcement", status)
+        check("sending a notification failed", status)
     }
 
-    /// What peers have announced since the last call.
+    /// The notifications received since the last call.
     pub(super) fn announced(&self) -> Vec<Vec<u8>> {
         let (api, mut all, mut map) = (&self.api, Vec::new(), ptr::null_mut());
-        // SAFETY: the map is made, read and destroyed here; indices are below the sizes that it says,
-        // and what it points to is copied while it lives.
+        // SAFETY: the map is created, read and destroyed here; indices are below the sizes that it reports, and its
+        // contents are copied while it lives.
         unsafe {
             if (api.create_notif_map)(&raw mut map) != SUCCESS {
                 return all;
@@ -219,8 +220,8 @@ impl Agent {
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        // SAFETY: whatever was made of it holds a reference, so nothing of it is left. A handle that
-        // was never made is null and not passed on.
+        // SAFETY: every object created from the agent holds a reference to it, so none is left. A handle that was never
+        // created is null and is skipped.
         unsafe {
             if !self.options.is_null() {
                 (self.api.destroy_opt_args)(self.options);
@@ -241,13 +242,15 @@ impl Registered {
     pub(super) unsafe fn new(agent: &Rc<Agent>, region: Region) -> Result<Self, NixlError> {
         let (mut list, (kind, device)) = (ptr::null_mut(), kind(region.segment));
         // SAFETY: `list` is where the result goes.
-        check("a list", unsafe { (agent.api.create_reg_dlist)(kind, &raw mut list) }).map_err(NixlError::Call)?;
+        check("creating a list failed", unsafe { (agent.api.create_reg_dlist)(kind, &raw mut list) })
+            .map_err(NixlError::Call)?;
         let Region { address, bytes, .. } = region;
         // SAFETY: the list lives; no metadata is given.
         let added = unsafe { (agent.api.reg_dlist_add_desc)(list, address, bytes, device, ptr::null(), 0) };
         // SAFETY: the caller promises that the memory stays.
         let register = || unsafe { (agent.api.register_mem)(agent.handle, list, agent.options) };
-        let registered = check("a region", added).and_then(|()| check("its registration of memory", register()));
+        let registered =
+            check("adding a region failed", added).and_then(|()| check("registering memory failed", register()));
         if let Err(error) = registered {
             // SAFETY: made above, used no more.
             unsafe { (agent.api.destroy_reg_dlist)(list) };
@@ -269,7 +272,7 @@ impl Drop for Registered {
 }
 
 impl Request {
-    /// Begins to write spans to a peer.
+    /// Starts writing spans to a peer.
     ///
     /// # Safety
     /// Local addresses must be within memory that is registered until the request has ended.
@@ -283,7 +286,7 @@ impl Request {
             refused: None,
         };
         let well = |status: Status| if status < SUCCESS { Err(fault(status)) } else { Ok(()) };
-        let local = |status: Status| check("a list of pieces", status).map_err(FabricError::Local);
+        let local = |status: Status| check("building a descriptor list failed", status).map_err(FabricError::Local);
         let api = &agent.api;
         // SAFETY: every handle is made here and owned by `request`, which destroys it; the caller
         // promises that local memory is registered, and remote memory is the library's to check.
@@ -304,7 +307,7 @@ impl Request {
                 agent.options,
             ))?;
             let posted = (api.post_xfer_req)(agent.handle, request.handle, agent.options);
-            // A part of it may have begun.
+            // Part of the request may have started despite an error.
             request.refused = well(posted).err();
         }
         Ok(request)
@@ -314,7 +317,7 @@ impl Request {
         if let Some(error) = &self.refused {
             return Progress::Failed(error.clone());
         }
-        // SAFETY: both live.
+        // SAFETY: the agent and the request are both live.
         match unsafe { (self.agent.api.get_xfer_status)(self.agent.handle, self.handle) } {
             SUCCESS => Progress::Done,
             IN_PROGRESS => Progress::UnderWay,
@@ -326,8 +329,8 @@ impl Request {
 impl Drop for Request {
     fn drop(&mut self) {
         let api = &self.agent.api;
-        // SAFETY: made by `post`, used no more; what was not made is null and not passed on. One that
-        // is under way is given up: its bytes may still land.
+        // SAFETY: created by `post` and not used again; a handle that was never created is null and is skipped. A
+        // request in flight is abandoned, and its bytes may still land.
         unsafe {
             if !self.handle.is_null() {
                 (api.release_xfer_req)(self.agent.handle, self.handle);
@@ -342,7 +345,7 @@ impl Drop for Request {
     }
 }
 
-/// The library's word for a kind of memory, and the device that it is of.
+/// NIXL's memory type and device number for a segment.
 fn kind(segment: Segment) -> (c_int, u64) {
     match segment {
         Segment::Dram => (DRAM, 0),
@@ -351,10 +354,10 @@ fn kind(segment: Segment) -> (c_int, u64) {
 }
 
 fn c_string(text: &str) -> Result<CString, String> {
-    CString::new(text).map_err(|_| format!("{text:?} holds a zero byte"))
+    CString::new(text).map_err(|_| format!("{text:?} contains a NUL byte"))
 }
 
-/// A copy of what the library points to.
+/// Copies a buffer that the library owns.
 ///
 /// # Safety
 /// `length` bytes at `data` must be readable, or `data` null.
@@ -366,7 +369,7 @@ unsafe fn bytes(data: *const c_void, length: usize) -> Vec<u8> {
     unsafe { std::slice::from_raw_parts(data.cast(), length) }.to_vec()
 }
 
-/// A copy of what the library has allocated for the caller, which is freed.
+/// Copies and frees a buffer that the library allocated for the caller.
 ///
 /// # Safety
 /// As [`bytes`], and `data` must come from malloc and be used no more.

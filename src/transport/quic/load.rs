@@ -25,10 +25,10 @@ const MAX_PERIOD: Duration = Duration::from_secs(10);
 const MAX_FINISHED: usize = 16;
 const REPORT_BYTES: usize = 8;
 
-/// How long this process has been stalled since an instant.
+/// Returns the time that this process has been stalled since an instant.
 type StalledSince = Box<dyn Fn(Instant) -> Duration + Send + Sync>;
 
-/// What kept a responder busy during a period.
+/// A responder's load during a period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ResponderLoad {
     pub(crate) stalled: Duration,

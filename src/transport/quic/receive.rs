@@ -1,4 +1,4 @@
-//! The receiving side: echoes probes, lets writes land.
+//! The receiving side of a QUIC rail: echoes probes, and copies incoming writes into their leases.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,15 +18,15 @@ use crate::net::{Connection, Endpoint, ReadError, RecvStream, SendStream};
 use crate::transport::MAX_PROBE_BYTES;
 use crate::transport::stream::{CODE_ANSWERED, CODE_CANCELLED, CODE_MALFORMED};
 
-/// How long a stream may take to say what it wants, and an answer to be taken.
+/// The timeout for reading a request or writing a response.
 const TALK_LIMIT: Duration = Duration::from_secs(10);
-/// No transfer is waited for longer, whatever its sender wants.
+/// The cap on the deadline that a sender may ask for.
 const LONGEST_DEADLINE: Duration = Duration::from_secs(3_600);
-/// A sender gives up at its own deadline and says so; only one that cannot is given up here.
+/// Added to the sender's deadline: a live sender cancels first, so this only catches one that cannot.
 const GRACE: Duration = Duration::from_millis(500);
-/// Stream pieces taken at a time.
+/// Stream chunks read at a time.
 const PIECES: usize = 16;
-/// Bytes that land before they are read back and hashed; still in the cache then.
+/// Bytes written before they are read back and hashed; few enough to still be in the CPU cache.
 const READ_BACK_BYTES: u64 = 256 * 1024;
 const HASH_BYTES: usize = 32;
 
@@ -51,7 +51,7 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
         Ok(Ok(request)) => request,
         Ok(Err(detail)) => {
             count(&counters.malformed);
-            tracing::debug!(%peer, %detail, "no request on a rail stream");
+            tracing::debug!(%peer, %detail, "reading a request from a rail stream failed");
             abort(&mut out, &mut incoming, CODE_MALFORMED);
             return;
         }
@@ -60,7 +60,7 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
     let writing = matches!(request, Request::Write { .. } | Request::Parts { .. }).then(|| shared.writes.token());
     let reply = match request {
         Request::Probe { payload_bytes, .. } if payload_bytes > MAX_PROBE_BYTES => {
-            Some(Reply::refused(&format!("a probe of {payload_bytes} bytes, at most {MAX_PROBE_BYTES}")))
+            Some(Reply::refused(&format!("probe size: found {payload_bytes} bytes, allowed at most {MAX_PROBE_BYTES}")))
         }
         Request::Probe { payload_bytes, deadline_ms } => {
             let bulk = (payload_bytes > SMALL_PROBE_BYTES).then(|| shared.load.track_bulk_probe(peer));
@@ -85,7 +85,7 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
             let coming = Coming { incoming: &mut incoming, parts: None };
             write(shared, peer, coming, &lease, bytes, limit(deadline_ms)).await
         }
-        // How long its source takes nobody knows; the lease's end is its end.
+        // A streamed source has no known duration, so the lease's expiry bounds it.
         Request::Parts { lease, bytes } => {
             let coming = Coming { incoming: &mut incoming, parts: Some(&mut out) };
             write(shared, peer, coming, &lease, bytes, LONGEST_DEADLINE).await
@@ -96,7 +96,7 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
             if matches!(reply, Reply::Refused(_)) {
                 count(&counters.refused);
             }
-            // The sender may be gone, or may have ended the stream itself; then nobody listens.
+            // Ignore errors: the sender may be gone or may have ended the stream.
             let _ = timeout(TALK_LIMIT, answer(&mut out, &reply)).await;
             let _ = incoming.stop(CODE_ANSWERED);
             if writing.is_some() {
@@ -110,7 +110,7 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
     }
 }
 
-/// What a write comes to: the answer, or `None` if the stream broke.
+/// Receives a write. Returns the response, or `None` if the stream broke or timed out.
 async fn write(
     shared: &Shared,
     sender: &NodeName,
@@ -125,7 +125,7 @@ async fn write(
         Err(words) => return Some(Reply::refused(&words)),
     };
     let came_before = counters.came_bytes.load(Ordering::Relaxed);
-    // From here on every way leads to `quiet`.
+    // Every path from here must call `quiet`.
     let landed = tokio::select! {
         biased;
         () = landing.voided(lease) => {
@@ -148,7 +148,7 @@ async fn write(
         Ok(Err(LandError::Extents(error))) => Some(Reply::refused(&format!("the lease's extents: {error}"))),
         Ok(Err(LandError::Framing)) => Some(Reply::refused("the stream holds other than the announced bytes")),
         Ok(Err(LandError::Broken(error))) => {
-            tracing::debug!(%sender, %lease, %error, "a write broke off");
+            tracing::debug!(%sender, %lease, %error, "incoming write failed");
             None
         }
         Err(_) => None,
@@ -174,15 +174,14 @@ impl From<crate::arena::OutOfArena> for LandError {
     }
 }
 
-/// A write's bytes on their way in.
+/// The streams of an incoming write.
 struct Coming<'a> {
     incoming: &'a mut RecvStream,
-    /// Where each part is confirmed, if they come in parts.
+    /// The stream on which each part is acknowledged, if the write comes in parts.
     parts: Option<&'a mut SendStream>,
 }
 
-/// Writes what comes into the arena, straight from the connection's buffers, and hashes what the
-/// arena then holds.
+/// Copies the payload into the arena straight from the connection's buffers, and hashes it by reading it back.
 async fn land(shared: &Shared, coming: Coming<'_>, extents: &[Extent], bytes: u64) -> Result<Hashes, LandError> {
     let Shared { arena, counters, .. } = shared;
     let Coming { incoming, mut parts } = coming;
@@ -199,7 +198,7 @@ async fn land(shared: &Shared, coming: Coming<'_>, extents: &[Extent], bytes: u6
                 let landed = arena.scatter(&mut landing, &of_part)?;
                 counters.came_bytes.fetch_add(landed as u64, Ordering::Relaxed);
                 if let Some(out) = parts.as_deref_mut().filter(|_| part.is_over()) {
-                    // Fails only if the sender is gone, or has heard enough.
+                    // Fails only if the sender is gone or has stopped reading.
                     let _ = answer_frame(out, &Reply::Came).await;
                 }
             }
@@ -214,7 +213,7 @@ async fn land(shared: &Shared, coming: Coming<'_>, extents: &[Extent], bytes: u6
             tokio::task::yield_now().await;
         }
     }
-    // What never came need not be hashed.
+    // A truncated payload need not be hashed.
     if landing.left() > 0 {
         return Err(LandError::Framing);
     }
@@ -224,7 +223,7 @@ async fn land(shared: &Shared, coming: Coming<'_>, extents: &[Extent], bytes: u6
     Ok(Hashes { sent, found: hasher.finalize().into() })
 }
 
-/// How far a part has come; a write that is in one piece is one part without a head.
+/// The parser state of one part. An unsplit write is a single part without a length header.
 struct Part {
     head: Vec<u8>,
     left: u64,
@@ -235,8 +234,8 @@ impl Part {
         Self { head: Vec::with_capacity(PART_HEAD), left: left.unwrap_or_default() }
     }
 
-    /// Takes what `piece` has of this part, of which no more than `most` bytes may come. Nothing, if that
-    /// was its head.
+    /// Takes this part's payload from `piece`; returns nothing while reading the header. A part may be at most `most`
+    /// bytes long.
     fn take(&mut self, piece: &mut Bytes, most: u64) -> Result<Bytes, LandError> {
         if self.left == 0 {
             self.head.extend_from_slice(&piece.split_to(piece.len().min(PART_HEAD - self.head.len())));
@@ -254,7 +253,7 @@ impl Part {
         Ok(taken)
     }
 
-    /// Whether all of it has come, and nothing yet of the next.
+    /// Whether the part is complete and the next has not started.
     fn is_over(&self) -> bool {
         self.left == 0 && self.head.is_empty()
     }
@@ -286,7 +285,7 @@ async fn answer_frame(out: &mut SendStream, reply: &Reply) -> Result<(), ()> {
     write_frame(out, &message).await.map_err(drop)
 }
 
-/// Ends both directions; a stream that the peer has ended already stays as it is.
+/// Aborts both directions of a stream, unless the peer has already ended them.
 fn abort(out: &mut SendStream, incoming: &mut RecvStream, code: crate::net::VarInt) {
     let _ = out.reset(code);
     let _ = incoming.stop(code);

@@ -1,4 +1,4 @@
-//! The sending side: probes and writes.
+//! The sending side of a QUIC rail: probes and writes.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use crate::transport::{PathError, Peer, Write, Written, check_probe};
 
 /// Bytes that are read, hashed and handed to the connection at a time.
 const CHUNK: usize = 256 * 1024;
-/// What probes carry: a period that no power of two divides, so that no misplaced piece fits.
+/// The period of the probe payload. No power of two divides it, so a misplaced chunk is detected.
 const PATTERN_PERIOD: usize = 251;
 static PATTERN: LazyLock<Bytes> =
     LazyLock::new(|| (0..=u8::MAX).take(PATTERN_PERIOD).cycle().take(CHUNK + PATTERN_PERIOD).collect());
@@ -53,7 +53,7 @@ pub(super) async fn probe(
                 Reply::Echo => echo(&peer.node, &mut back, payload_bytes as usize).await,
                 Reply::Refused(detail) => Err(PathError::Refused { peer: peer.node.clone(), detail }),
                 other @ (Reply::Landed { .. } | Reply::Corrupt | Reply::Came) => {
-                    Err(gone(&peer.node, format!("answered {other:?}")))
+                    Err(gone(&peer.node, format!("unexpected response to a probe: {other:?}")))
                 }
             }
         };
@@ -68,10 +68,10 @@ pub(super) async fn write(dialer: &Dialer, arena: &Arena, peer: &Peer, write: Wr
     let Write { lease, blocks, deadline } = write;
     let (bytes, at_once) = (blocks.bytes(), blocks.at_once());
     if bytes == 0 {
-        return Err(PathError::Local("a write of no bytes".to_owned()));
+        return Err(PathError::Local("the write is empty".to_owned()));
     }
     let deadline = Deadline::of_write(deadline, &blocks);
-    // What is there is checked before anything is said; what comes later, when it comes.
+    // Validate the available blocks before contacting the peer; later ones are validated as they come.
     let mut there = blocks.read();
     if there.is_ready() {
         there.next(arena).await?;
@@ -99,7 +99,7 @@ pub(super) async fn write(dialer: &Dialer, arena: &Arena, peer: &Peer, write: Wr
                     Reply::Came => came.send_modify(|parts| *parts += 1),
                     Reply::Corrupt => return Err(PathError::Corrupt { peer: peer.node.clone() }),
                     Reply::Refused(detail) => return Err(PathError::Refused { peer: peer.node.clone(), detail }),
-                    Reply::Echo => return Err(gone(&peer.node, "answered a write with an echo".to_owned())),
+                    Reply::Echo => return Err(gone(&peer.node, "unexpected response to a write: an echo".to_owned())),
                 }
             }
         };
@@ -110,7 +110,7 @@ pub(super) async fn write(dialer: &Dialer, arena: &Arena, peer: &Peer, write: Wr
     dialer.run(peer, Purpose::Bulk, &deadline, transfer).await
 }
 
-/// The bytes of a write on their way.
+/// The sender of one write's payload.
 struct Stream<'a> {
     peer: &'a NodeName,
     arena: &'a Arena,
@@ -120,17 +120,17 @@ struct Stream<'a> {
 }
 
 impl Stream<'_> {
-    /// Sends everything, as it comes, and says its hash.
+    /// Sends each batch as the source supplies it, and returns the hash of the payload.
     async fn all(mut self, mut source: Reader, mut came: watch::Receiver<u64>) -> Result<[u8; 32], PathError> {
         let mut parts = 0;
         loop {
-            // While something is under way its time counts; only then is the source waited for.
+            // Time counts while a part is in flight, so wait for its acknowledgement before waiting for the source.
             if !source.is_ready() {
-                let ended = |_| gone(self.peer, "ended the stream in the middle".to_owned());
+                let ended = |_| gone(self.peer, "ended the stream early".to_owned());
                 came.wait_for(|came| *came >= parts).await.map_err(ended)?;
             }
             let Part { run, last } = source.next(self.arena).await?;
-            // There may be none where they are the last.
+            // The last batch may be empty.
             if run.left() > 0 {
                 parts += 1;
                 self.part(run).await?;
@@ -149,15 +149,15 @@ impl Stream<'_> {
             let piece = self.arena.gather(&mut run, CHUNK).map_err(|error| PathError::Local(error.to_string()))?;
             self.hasher.update(&piece);
             self.out.write_chunk(piece.into()).await.map_err(|error| write_error(self.peer, error))?;
-            // Hashing takes its time: others of this thread want theirs.
+            // Hashing is CPU-bound, so let other tasks run.
             tokio::task::yield_now().await;
         }
         Ok(())
     }
 }
 
-/// Runs both halves of an exchange. The answer decides: it may come before all is sent, and a
-/// peer that wants no more is asked for its reason.
+/// Runs both halves of an exchange. The response takes precedence: it may arrive before everything is sent, and if the
+/// peer stops the stream, its refusal is returned rather than the send error.
 async fn both<S, R>(
     send: impl Future<Output = Result<S, PathError>>,
     receive: impl Future<Output = Result<R, PathError>>,
@@ -166,7 +166,7 @@ async fn both<S, R>(
     tokio::select! {
         sent = &mut send => match sent {
             Ok(sent) => Ok((sent, receive.await?)),
-            // The peer knows nothing of it yet.
+            // The peer does not know of a local error, so do not wait for a response.
             Err(error @ PathError::Local(_)) => Err(error),
             Err(error) => match receive.await {
                 Err(refused @ PathError::Refused { .. }) => Err(refused),

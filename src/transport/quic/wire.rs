@@ -7,7 +7,7 @@ use crate::model::LeaseId;
 
 /// The longest message, in bytes.
 pub(super) const MAX_MESSAGE: usize = 2_048;
-/// The longest refusal, in bytes; longer ones are cut.
+/// The longest refusal message, in bytes; longer ones are truncated.
 const MAX_WORDS: usize = 1_024;
 
 /// The first message of a stream.
@@ -17,27 +17,27 @@ pub(super) enum Request {
     Probe { payload_bytes: u32, deadline_ms: u64 },
     /// `bytes` follow, for `lease`, then the 32 bytes of their BLAKE3 hash.
     Write { lease: LeaseId, bytes: u64, deadline_ms: u64 },
-    /// The same in parts, as their source writes them: each is its length, 8 bytes, the lowest first,
-    /// and so many bytes; after the last the hash of them all.
+    /// A write in parts, sent as the source produces them. Each part is its length (u64, little-endian) and its bytes;
+    /// the hash of all the bytes follows the last part.
     Parts { lease: LeaseId, bytes: u64 },
 }
 
-/// How many bytes say how long a part is.
+/// The size of a part's length header, in bytes.
 pub(super) const PART_HEAD: usize = 8;
 
-/// The answer on the same stream.
+/// The response, on the same stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Reply {
     /// To a probe: its bytes follow.
     Echo,
-    /// To a write: all bytes are in memory, with the same hash, and the ledger knows. So many bytes
-    /// of other writes came on this rail meanwhile.
+    /// To a write: all bytes are in memory, the hash matches, and the ledger has recorded the delivery. `shared_bytes`
+    /// of other writes arrived on this rail meanwhile.
     Landed { shared_bytes: u64 },
-    /// To a write: the bytes in memory have another hash.
+    /// To a write: the hash of the received bytes does not match.
     Corrupt,
-    /// No, and why.
+    /// A refusal, with its reason.
     Refused(String),
-    /// To a write in parts, once for each: it is in memory.
+    /// To a write in parts: one more part is in memory.
     Came,
 }
 
@@ -65,7 +65,7 @@ mod tests {
     use crate::codec::{CodecError, decode, encode};
 
     #[test]
-    fn the_bytes_of_every_message_stay_as_they_are() {
+    fn the_wire_encoding_is_stable() {
         let write = Request::Write { lease: "d.7.300".parse().unwrap(), bytes: 70_000, deadline_ms: 5 };
         let parts = Request::Parts { lease: "d.7.300".parse().unwrap(), bytes: 70_000 };
         let cases: [(Vec<u8>, &[u8]); 8] = [
@@ -97,7 +97,7 @@ mod tests {
         assert!(matches!(decode::<Reply>(&[2, 0]), Err(CodecError::Version { found: 2, .. })));
         assert!(matches!(decode::<Reply>(&[1, 0, 0]), Err(CodecError::Trailing { extra: 1, .. })));
         assert!(matches!(decode::<Reply>(&[1; MAX_MESSAGE + 1]), Err(CodecError::TooLong { limit: MAX_MESSAGE, .. })));
-        // An announced length of 2^63 is refused before memory is asked for.
+        // A declared length of 2^63 is refused before any allocation.
         assert!(decode::<Reply>(&[1, 3, 253, 0, 0, 0, 0, 0, 0, 0, 0x80]).is_err());
     }
 
@@ -111,7 +111,7 @@ mod tests {
         }
 
         #[test]
-        fn messages_survive(bytes in any::<u64>(), deadline_ms in any::<u64>(), number in any::<u64>()) {
+        fn messages_round_trip(bytes in any::<u64>(), deadline_ms in any::<u64>(), number in any::<u64>()) {
             let lease = LeaseId { node: "d-1.x".parse().unwrap(), generation: bytes ^ number, number };
             let request = Request::Write { lease, bytes, deadline_ms };
             prop_assert_eq!(decode::<Request>(&encode(&request).unwrap()).unwrap(), request);

@@ -1,29 +1,29 @@
 //! The functions of libucp that are used, and their structures, as its headers declare them.
 //!
-//! Sizes and offsets were compared with the headers of UCX 1.13.1 and 1.22.0 on x86-64, and both and
-//! 1.23 are run against. Newer versions only append fields, and read no field whose bit is not set in
-//! the mask: structures that the library reads may be the shorter ones of 1.13, and the one that it
-//! writes ([`EpAttr`]) is as long as the fields that are asked for.
+//! Sizes and offsets were compared with the headers of UCX 1.13.1 and 1.22.0 on x86-64, and tests run against both and
+//! 1.23. Newer versions only append fields, and read no field whose bit is not set in the mask. So structures that the
+//! library reads can have the shorter 1.13 layout, and the one that it writes ([`EpAttr`]) extends only to the
+//! requested fields.
 
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::path::Path;
 
 use crate::transport::loader;
 
-/// An object of the library.
+/// An opaque UCX object.
 pub(super) type Handle = *mut c_void;
-/// What a call says: 0 well, 1 under way, below 0 an error.
+/// A call's status: 0 for success, 1 for in progress, negative for an error.
 pub(super) type Status = i8;
-/// What a call that may take longer says: null well, an error as a number below 0, or a request.
+/// A non-blocking call's result: null for success, a negative number for an error, or a request.
 pub(super) type StatusPtr = *mut c_void;
 
 pub(super) const OK: Status = 0;
 pub(super) const IN_PROGRESS: Status = 1;
 pub(super) const BUSY: Status = -15;
-/// The last error: pointers from here on are errors.
+/// The lowest error code; pointer values from here to -1 are errors.
 const LAST_ERROR: isize = -100;
 
-/// The interface that is spoken: that of the oldest version.
+/// The API version requested, which is that of the oldest supported library.
 pub(super) const API: (c_uint, c_uint) = (1, 13);
 
 pub(super) const FEATURE_RMA: u64 = 1 << 1;
@@ -156,7 +156,7 @@ pub(super) struct RequestParam {
 }
 
 impl RequestParam {
-    /// One that says nothing.
+    /// Parameters with no field set.
     pub(super) const NONE: Self = Self {
         mask: 0,
         flags: 0,
@@ -173,8 +173,8 @@ impl RequestParam {
 
 macro_rules! functions {
     ($($name:ident($($argument:ty),*) $(-> $result:ty)?;)+) => {
-        /// The loaded functions, each without its prefix. They stay valid for ever: the library runs
-        /// threads and hooks of its own, and is therefore never unloaded.
+        /// The loaded functions, named without their prefix. Always valid: the library runs its own threads and hooks,
+        /// so it is never unloaded.
         pub(super) struct Api {
             $(pub(super) $name: unsafe extern "C" fn($($argument),*) $(-> $result)?,)+
             status_string: unsafe extern "C" fn(Status) -> *const c_char,
@@ -184,7 +184,7 @@ macro_rules! functions {
             /// Loads the library and finds every function.
             ///
             /// # Errors
-            /// The loader's words, or the name of what is missing.
+            /// The dynamic loader's message, or the name of the missing symbol.
             pub(super) fn load(path: &Path) -> Result<Self, String> {
                 let library = loader::open(path)?;
                 let api = Self {
@@ -194,7 +194,7 @@ macro_rules! functions {
                         // older versions are refused before any other function is called.
                         *unsafe { library.get(symbol.as_bytes()) }.map_err(|_| format!("{symbol} is missing"))?
                     },)+
-                    // SAFETY: as above; it is of a library that this one needs, and found through it.
+                    // SAFETY: as above; the symbol is in a dependency of this library and is found through it.
                     status_string: *unsafe { library.get(b"ucs_status_string") }
                         .map_err(|_| "ucs_status_string is missing".to_owned())?,
                 };
@@ -241,12 +241,12 @@ impl Api {
     /// Major, minor, release.
     pub(super) fn version(&self) -> (u32, u32, u32) {
         let (mut major, mut minor, mut release) = (0, 0, 0);
-        // SAFETY: three places for the result.
+        // SAFETY: all three out-pointers refer to live locals.
         unsafe { (self.get_version)(&raw mut major, &raw mut minor, &raw mut release) };
         (major, minor, release)
     }
 
-    /// A status in words.
+    /// Describes a status.
     pub(super) fn words(&self, status: Status) -> String {
         // SAFETY: a C string that lives as long as the library, for any status.
         let words = unsafe { CStr::from_ptr((self.status_string)(status)) };
@@ -254,7 +254,7 @@ impl Api {
     }
 }
 
-/// What such a pointer says.
+/// A decoded `StatusPtr`.
 pub(super) enum Said {
     Done,
     Failed(Status),
@@ -264,7 +264,7 @@ pub(super) enum Said {
 pub(super) fn said(pointer: StatusPtr) -> Said {
     match pointer as isize {
         0 => Said::Done,
-        // Such a number is one of a status: it fits.
+        // This range fits in a `Status`.
         error @ LAST_ERROR..0 => Said::Failed(error as Status),
         _ => Said::UnderWay(pointer),
     }
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn pointers_are_told_from_errors() {
+    fn request_pointers_are_distinguished_from_errors() {
         assert!(matches!(said(std::ptr::null_mut()), Said::Done));
         assert!(matches!(said(-25_isize as StatusPtr), Said::Failed(-25)));
         assert!(matches!(said(-100_isize as StatusPtr), Said::Failed(-100)));

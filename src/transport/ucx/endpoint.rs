@@ -1,4 +1,4 @@
-//! The way to one peer, and how it is closed.
+//! A UCX endpoint to one peer, and its shutdown sequence.
 
 use std::ffi::{CStr, c_void};
 use std::ptr;
@@ -15,11 +15,11 @@ use super::transports::{Chosen, printed};
 use crate::transport::fabric::FabricError;
 use crate::transport::worker::{Announcement, Place, Progress, Span};
 
-/// Transports of one endpoint that are asked for at most.
+/// The most transports queried per endpoint.
 const MAX_TRANSPORTS: usize = 32;
-/// Zeros behind what a peer has sent, in bytes.
+/// The number of zero bytes appended to a peer's address or key.
 const PADDING: usize = 4 * 1024;
-/// How long an endpoint is flushed at most before it is closed.
+/// The timeout for flushing an endpoint before closing it.
 const FLUSH_LIMIT: Duration = Duration::from_millis(500);
 
 /// An endpoint with keys to the peer's memory.
@@ -27,30 +27,30 @@ pub(super) struct Endpoint {
     ucp: Rc<Ucp>,
     handle: Handle,
     keys: Vec<(Place, Handle)>,
-    /// What the library has said of its end; written by it until it is closed.
+    /// The endpoint's error status, which the library may write until the endpoint is closed.
     failure: Box<AtomicI8>,
 }
 
 /// An endpoint that is being closed, with what must outlive it.
 pub(super) struct Closing {
     endpoint: Endpoint,
-    /// What comes before its closing, and until when at most.
+    /// The flush that precedes the close, and its deadline.
     flush: Option<(Request, Instant)>,
     request: *mut c_void,
 }
 
-/// The library says that an endpoint is of no use any more.
+/// The error callback, by which the library reports that an endpoint has failed.
 ///
 /// # Safety
-/// Called by the library, with the argument that was given for it.
+/// Must be called only by the library, with the argument registered for it.
 unsafe extern "C" fn failed(argument: *mut c_void, _endpoint: Handle, status: Status) {
-    // SAFETY: the argument is the endpoint's boxed number, which is kept until it is closed.
+    // SAFETY: the argument is the endpoint's boxed status, which is kept until the endpoint is closed.
     let failure = unsafe { &*argument.cast_const().cast::<AtomicI8>() };
     failure.store(status, Ordering::Relaxed);
 }
 
 impl Endpoint {
-    /// Begins to connect to a worker's address.
+    /// Starts connecting to a worker's address.
     pub(super) fn new(ucp: &Rc<Ucp>, address: &[u8]) -> Result<Self, FabricError> {
         let address = padded("address", address)?;
         let failure = Box::new(AtomicI8::new(OK));
@@ -68,29 +68,28 @@ impl Endpoint {
             local_socket_address: [0; 2],
         };
         let mut handle = ptr::null_mut();
-        // SAFETY: the address is read before the call returns, and is believed to be one that a library
-        // has made: it came from a member of the cluster, and zeros follow it. The handler's argument is
-        // kept.
+        // SAFETY: the address is read before the call returns. It is trusted to come from UCX, since a cluster member
+        // sent it, and it is padded with zeros. The handler's argument is kept alive.
         let status = unsafe { (ucp.api.ep_create)(ucp.worker, &raw const params, &raw mut handle) };
         if status != OK {
-            return Err(ucp.fault("an endpoint", status));
+            return Err(ucp.fault("creating an endpoint", status));
         }
         Ok(Self { ucp: Rc::clone(ucp), handle, keys: Vec::new(), failure })
     }
 
-    /// Takes a key to the peer's memory.
+    /// Unpacks a remote key to the peer's memory.
     pub(super) fn take(&mut self, place: Place, key: &[u8]) -> Result<(), FabricError> {
         let (key, mut handle) = (padded("key", key)?, ptr::null_mut());
-        // SAFETY: the key is read before the call returns, and believed like the address.
+        // SAFETY: the key is read before the call returns, and is trusted like the address.
         let status = unsafe { (self.ucp.api.ep_rkey_unpack)(self.handle, key.as_ptr().cast(), &raw mut handle) };
         if status != OK {
-            return Err(FabricError::Skew(format!("the peer's key: {}", self.ucp.api.words(status))));
+            return Err(FabricError::Skew(format!("unpacking the peer's key failed: {}", self.ucp.api.words(status))));
         }
         self.keys.push((place, handle));
         Ok(())
     }
 
-    /// Why nothing more is begun on it.
+    /// Returns an error if the endpoint has failed.
     fn check(&self, what: &str) -> Result<(), FabricError> {
         match self.failure.load(Ordering::Relaxed) {
             OK => Ok(()),
@@ -98,10 +97,10 @@ impl Endpoint {
         }
     }
 
-    /// Begins to write.
+    /// Starts writing spans.
     ///
     /// # Safety
-    /// Local addresses must be within mapped memory of that place.
+    /// Local addresses must be within the mapped memory of `place`.
     pub(super) unsafe fn post(&self, place: Place, spans: &[Span]) -> Result<Request, FabricError> {
         const WHAT: &str = "a put";
         self.check(WHAT)?;
@@ -110,8 +109,8 @@ impl Endpoint {
         let param = RequestParam { mask: OP_MEMORY, memory: self.ucp.memory(place), ..RequestParam::NONE };
         let (mut request, mut begun) = (Request::new(&self.ucp, WHAT), false);
         for (from, to, length) in spans {
-            // SAFETY: the endpoint is open and the key is of it; the caller promises the memory, and
-            // remote memory is the library's and the peer's to check.
+            // SAFETY: the endpoint is open and the key belongs to it; the caller guarantees the local memory, and the
+            // library and the peer check the remote memory.
             let put = unsafe {
                 let from = *from as *const c_void;
                 (self.ucp.api.put_nbx)(self.handle, from, *length, *to as u64, key, &raw const param)
@@ -127,7 +126,7 @@ impl Endpoint {
         }
     }
 
-    /// Begins to wait until everything that was written is there.
+    /// Starts a flush, which completes once all writes are in the peer's memory.
     pub(super) fn flush(&self) -> Result<Request, FabricError> {
         const WHAT: &str = "a flush";
         self.check(WHAT)?;
@@ -143,7 +142,7 @@ impl Endpoint {
         let mut request = Request::new(&self.ucp, WHAT);
         let words = request.keep(announcement.to_bytes());
         let param = RequestParam { mask: OP_FLAGS, flags: AM_SEND_EAGER, ..RequestParam::NONE };
-        // SAFETY: the endpoint is open, and the request keeps the words until they are sent.
+        // SAFETY: the endpoint is open, and the request keeps the message until it is sent.
         let sent = unsafe {
             let api = &self.ucp.api;
             (api.am_send_nbx)(self.handle, ANNOUNCES, words, Announcement::BYTES, ptr::null(), 0, &raw const param)
@@ -152,7 +151,7 @@ impl Endpoint {
         Ok(request)
     }
 
-    /// What the library has chosen for it.
+    /// The transports that UCX chose for this endpoint.
     pub(super) fn transports(&self) -> Vec<Chosen> {
         let mut entries = [Transport { transport: ptr::null(), device: ptr::null() }; MAX_TRANSPORTS];
         let mut attr = EpAttr {
@@ -175,11 +174,11 @@ impl Endpoint {
         if told.is_empty() { printed(&self.printed()) } else { told }
     }
 
-    /// What the library prints of it; nothing if it cannot.
+    /// The output of `ucp_ep_print_info`; empty on failure.
     fn printed(&self) -> String {
         let (mut buffer, mut length) = (ptr::null_mut(), 0);
-        // SAFETY: the stream writes to a buffer of its own, which it says and which is freed, after the
-        // stream was closed.
+        // SAFETY: the stream allocates its own buffer and reports its address and length. The buffer is read and freed
+        // only after the stream is closed.
         unsafe {
             let stream = libc::open_memstream(&raw mut buffer, &raw mut length);
             if stream.is_null() {
@@ -193,25 +192,25 @@ impl Endpoint {
         }
     }
 
-    /// Begins to close it. It is flushed first: UCX 1.13 aborts the peer's process if a connection ends
-    /// before the peer's answer to its beginning is out.
+    /// Starts closing the endpoint. Flushes first, because UCX 1.13 aborts the peer's process if a connection ends
+    /// before the peer has sent its handshake reply.
     pub(super) fn close(self) -> Closing {
         let flush = self.flush().unwrap_or_else(|_| Request::new(&self.ucp, "nothing"));
         Closing { endpoint: self, flush: Some((flush, Instant::now() + FLUSH_LIMIT)), request: ptr::null_mut() }
     }
 }
 
-/// How the closing of an endpoint stands.
+/// The progress of closing an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Closed {
     NotYet,
     Yes,
-    /// It does not close: what it uses must be kept for ever, as the library may use it.
+    /// Closing failed. Its resources must be leaked, since the library may still use them.
     Never,
 }
 
 impl Closing {
-    /// Takes it further, until it is closed.
+    /// Advances the close.
     pub(super) fn step(&mut self) -> Closed {
         if let Some((request, until)) = &mut self.flush {
             if matches!(request.progress(), Progress::UnderWay) && Instant::now() < *until {
@@ -223,16 +222,16 @@ impl Closing {
         self.wait()
     }
 
-    /// Closes it. Whatever is under way on it ends, with an error.
+    /// Force-closes the endpoint. Requests in flight on it fail.
     fn begin(&mut self) -> Closed {
         let Endpoint { ucp, handle, .. } = &self.endpoint;
         let param = RequestParam { mask: OP_FLAGS, flags: CLOSE_FORCE, ..RequestParam::NONE };
-        // SAFETY: the endpoint is open and used no more: only this value has it, and comes here once.
+        // SAFETY: the endpoint is open and not used again: only this value owns it, and this runs once.
         match said(unsafe { (ucp.api.ep_close_nbx)(*handle, &raw const param) }) {
             Said::UnderWay(request) => self.request = request,
             Said::Done => {}
             Said::Failed(status) => {
-                tracing::warn!(error = ucp.api.words(status), "UCX does not close an endpoint");
+                tracing::warn!(error = ucp.api.words(status), "closing a UCX endpoint failed");
                 return Closed::Never;
             }
         }
@@ -242,7 +241,7 @@ impl Closing {
     fn wait(&mut self) -> Closed {
         let ucp = &self.endpoint.ucp;
         if !self.request.is_null() {
-            // SAFETY: it is this value's until it is freed.
+            // SAFETY: this value owns the request until it is freed.
             if unsafe { (ucp.api.request_check_status)(self.request) } == IN_PROGRESS {
                 return Closed::NotYet;
             }
@@ -251,15 +250,14 @@ impl Closing {
             self.request = ptr::null_mut();
         }
         for (_, key) in self.endpoint.keys.drain(..) {
-            // SAFETY: nothing that uses it is under way any more.
+            // SAFETY: no request that uses the key is in flight.
             unsafe { (ucp.api.rkey_destroy)(key) };
         }
         Closed::Yes
     }
 }
 
-/// What a peer has sent, followed by zeros: the library is not told where such words end, and of shorter ones than
-/// it expects it reads on.
+/// Pads a peer's address or key with zeros. The library is not given its length, and would read past a short one.
 fn padded(what: &str, words: &[u8]) -> Result<Vec<u8>, FabricError> {
     if words.is_empty() {
         return Err(FabricError::Skew(format!("the peer's {what} is empty")));
@@ -268,7 +266,7 @@ fn padded(what: &str, words: &[u8]) -> Result<Vec<u8>, FabricError> {
 }
 
 /// # Safety
-/// Null, or a C string.
+/// `text` must be null or a C string.
 unsafe fn text(text: *const std::ffi::c_char) -> String {
     if text.is_null() {
         return String::new();

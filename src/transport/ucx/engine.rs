@@ -1,4 +1,4 @@
-//! The library as its thread uses it.
+//! UCX as the worker thread drives it.
 
 use std::collections::HashMap;
 use std::os::fd::BorrowedFd;
@@ -16,12 +16,12 @@ use crate::transport::bell::wait;
 use crate::transport::fabric::FabricError;
 use crate::transport::worker::{Announcement, Ends, Engine, Members, Memory, Place, Progress, Span};
 
-/// How long endpoints may take to close when everything is let go of.
+/// The timeout for closing all endpoints at shutdown.
 const CLOSE_LIMIT: Duration = Duration::from_secs(2);
-/// How long connections that peers are just making are looked after before the worker goes.
+/// The time given to incoming connection handshakes before the worker is destroyed.
 const SETTLE: Duration = Duration::from_millis(50);
 
-/// A worker with memory mapped, and its endpoints. Fields are let go of in this order.
+/// A UCX worker with mapped memory, and its endpoints. The field order is the drop order.
 pub(crate) struct UcxEngine {
     endpoints: HashMap<u64, Endpoint>,
     closing: Vec<Closing>,
@@ -32,7 +32,7 @@ pub(crate) struct UcxEngine {
 }
 
 impl UcxEngine {
-    /// Loads the library and maps memory; says what peers must know of it.
+    /// Loads the library and maps memory. Also returns the address and keys that peers need.
     pub(super) fn new(
         config: &UcxConfig,
         receives: bool,
@@ -40,7 +40,7 @@ impl UcxEngine {
         memory: &Rc<Memory>,
     ) -> Result<(Self, Keys), UcxError> {
         let ucp = Rc::new(Ucp::new(config, receives, memory)?);
-        // Asked for once here, so that a library without one is an error now.
+        // Fail at start-up if the library has no event descriptor.
         ucp.descriptor()?;
         let keys = Keys { address: ucp.address()?, arena: ucp.key(Place::Arena)?, scratch: ucp.key(Place::Scratch)? };
         let engine =
@@ -49,7 +49,7 @@ impl UcxEngine {
     }
 
     fn endpoint(&self, peer: u64) -> Result<&Endpoint, FabricError> {
-        self.endpoints.get(&peer).ok_or_else(|| FabricError::PeerGone("its endpoint was given up".to_owned()))
+        self.endpoints.get(&peer).ok_or_else(|| FabricError::PeerGone("its endpoint was aborted".to_owned()))
     }
 
     fn close(&mut self, peer: u64) {
@@ -61,18 +61,18 @@ impl UcxEngine {
             match closing.step() {
                 Closed::NotYet => self.closing.push(closing),
                 Closed::Yes => {}
-                // With it the worker and its memory, of which it is.
+                // This also leaks the worker and the memory that it refers to.
                 Closed::Never => std::mem::forget(closing),
             }
         }
     }
 
-    /// Says what the library has chosen, and whether that was to be expected.
+    /// Logs the transports that UCX chose, and warns if they are slower than expected.
     fn report(&self, endpoint: &Endpoint, node: &NodeName) {
         let (chosen, Expected { rail, bandwidth_gbps }) = (endpoint.transports(), &self.expected);
         tracing::info!(%rail, peer = %node, transports = listed(&chosen), "UCX has chosen its transports");
         if let Some(doubt) = doubt(&chosen, self.asked.as_deref(), *bandwidth_gbps, &Host::seen(sys())) {
-            tracing::warn!(%rail, peer = %node, found = doubt, "UCX moves bytes by less than was to be expected");
+            tracing::warn!(%rail, peer = %node, found = doubt, "UCX chose a slower transport than expected");
         }
     }
 }
@@ -84,12 +84,12 @@ impl Engine for UcxEngine {
 
     const NAME: &'static str = "UCX";
     const WELCOME: &'static str = "UCX welcome";
-    // It wakes by itself when something moves: this is how late a cancellation or a deadline is seen.
+    // UCX wakes the thread on progress, so this only bounds the delay in noticing a cancellation or deadline.
     const NAP: Duration = Duration::from_millis(1);
     const WAIT: Duration = Duration::from_millis(1);
 
     fn refuses(ours: &str, theirs: &str) -> Option<&'static str> {
-        (!are_alike(ours, theirs)).then_some("allowed are two of the same minor version")
+        (!are_alike(ours, theirs)).then_some("both must have the same minor version")
     }
 
     fn know(&mut self, keys: &Keys, node: &NodeName, _is_used: impl Fn(&u64) -> bool) -> Result<u64, FabricError> {
@@ -114,7 +114,7 @@ impl Engine for UcxEngine {
     }
 
     unsafe fn post(&mut self, peer: &u64, ends: Ends, spans: &[Span]) -> Result<Request, FabricError> {
-        // SAFETY: promised by the caller: that memory is mapped as long as this engine.
+        // SAFETY: guaranteed by the caller; that memory stays mapped while this engine lives.
         unsafe { self.endpoint(*peer)?.post(ends.place, spans) }
     }
 
@@ -146,9 +146,9 @@ impl Engine for UcxEngine {
             Ok((descriptor, true)) => {
                 wait([bell, descriptor], limit);
             }
-            // There is something to do already.
+            // Work is already pending.
             Ok((_, false)) => {}
-            // It wakes nobody: it is looked after.
+            // Without a usable descriptor, poll.
             Err(_) => {
                 wait([bell], Some(limit.unwrap_or(Self::WAIT).min(Self::WAIT)));
             }
@@ -160,14 +160,14 @@ impl Drop for UcxEngine {
     fn drop(&mut self) {
         self.closing.extend(self.endpoints.drain().map(|(_, endpoint)| endpoint.close()));
         let begun = Instant::now();
-        // UCX 1.13 aborts if a worker goes while its answer to a peer's connection is not out.
+        // UCX 1.13 aborts if a worker is destroyed before its handshake reply to a peer is sent.
         while !self.closing.is_empty() || begun.elapsed() < SETTLE {
             if !self.ucp.progress() {
                 std::thread::sleep(Self::WAIT);
             }
             self.close_further();
             if begun.elapsed() >= CLOSE_LIMIT && !self.closing.is_empty() {
-                tracing::warn!(left = self.closing.len(), "UCX does not close its endpoints; what they use is kept");
+                tracing::warn!(left = self.closing.len(), "closing UCX endpoints failed: timed out; leaking them");
                 std::mem::forget(std::mem::take(&mut self.closing));
             }
         }

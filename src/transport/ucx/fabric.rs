@@ -10,43 +10,43 @@ use super::{LibraryError, UcxConfig, find};
 use crate::arena::Arena;
 use crate::transport::worker::{Memory, Threaded, Worker};
 
-/// Why UCX cannot be used on this host.
+/// An error starting UCX on this host.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UcxError {
-    /// There is no library, or none that fits.
+    /// The library is missing or unusable.
     #[error(transparent)]
     Library(#[from] LibraryError),
-    /// It does not take a setting.
-    #[error("UCX_{key}={value}: {detail}; ucx_info -c lists what it takes")]
+    /// UCX rejected a setting.
+    #[error("UCX_{key}={value}: {detail}; ucx_info -c lists the valid settings")]
     Setting {
         /// The setting, without its prefix.
         key: String,
-        /// What it was to be.
+        /// The rejected value.
         value: String,
-        /// What it says.
+        /// The cause.
         detail: String,
     },
-    /// One of its calls fails.
+    /// A UCX call failed.
     #[error("UCX: {0}")]
     Call(String),
-    /// No thread, or no memory.
+    /// A system resource, such as a thread or memory, is unavailable.
     #[error("{0}")]
     System(String),
 }
 
-/// What is to be expected of a link, to be held against what UCX chooses.
+/// The rail's configured speed, for checking the transports that UCX chooses.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Expected {
     /// The rail, for messages.
     pub rail: String,
-    /// What it promises.
+    /// Its bandwidth in gigabits per second.
     pub bandwidth_gbps: f64,
 }
 
-/// What peers must know of the library on this side.
+/// The data that a peer needs to write to this side: the worker's address and the remote keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Keys {
-    /// Where the worker is.
+    /// The UCX worker's address.
     pub(super) address: Vec<u8>,
     pub(super) arena: Vec<u8>,
     pub(super) scratch: Vec<u8>,
@@ -56,10 +56,10 @@ pub(crate) struct Keys {
 pub struct Ucx(Arc<Worker<UcxEngine>>);
 
 impl Ucx {
-    /// Loads the library and maps the arena. `receives`: peers will put into it.
+    /// Loads the library and maps the arena. `receives` says whether peers will put into it.
     ///
     /// # Errors
-    /// The library, its settings or one of its calls.
+    /// If the library is unusable, a setting is rejected, or a UCX call fails.
     pub fn start(config: &UcxConfig, receives: bool, expected: Expected, arena: Arc<Arena>) -> Result<Self, UcxError> {
         let version = find(config.library.as_deref())?.version;
         let config = config.clone();

@@ -1,4 +1,4 @@
-//! Where the library is, and of which version.
+//! Locates the UCX library and checks its version.
 
 use std::env;
 use std::fs;
@@ -6,34 +6,32 @@ use std::path::{Path, PathBuf};
 
 use super::api::Api;
 
-/// The file.
+/// The library's file name.
 const NAME: &str = "libucp.so.0";
-/// Names the file, or its folder, where the configuration does not.
+/// The environment variable that names the file or its directory, if the configuration does not.
 const VARIABLE: &str = "SEAM_UCX_LIBRARY";
 /// The oldest version whose structures and functions are known.
 const OLDEST: (u32, u32) = (1, 13);
 
-/// A library that is there. It has been loaded, and stays so.
+/// A library that was found. It stays loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// The file; its mere name where the loader knows the place.
+    /// The file's path, or just its name if the dynamic loader found it.
     pub path: PathBuf,
-    /// What it says of itself.
+    /// The version that it reports.
     pub version: String,
 }
 
-/// Why there is no library to use.
+/// The reason that no UCX library can be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LibraryError {
-    /// It is not there.
-    #[error(
-        "no {NAME} in {looked_in}; install UCX (Debian: libucx0), or say where it is: rails.ucx.library, ${VARIABLE}"
-    )]
+    /// The library was not found.
+    #[error("no {NAME} in {looked_in}; install UCX (Debian: libucx0), or set rails.ucx.library or ${VARIABLE}")]
     Missing {
-        /// Where it was looked for.
+        /// The location searched.
         looked_in: String,
     },
-    /// It is too old, or of a generation that is not known.
+    /// The library is too old, or of an unknown major version.
     #[error("{}: UCX {version}, at least {}.{} and below 2 is needed", path.display(), OLDEST.0, OLDEST.1)]
     Unfit {
         /// The file.
@@ -41,21 +39,21 @@ pub enum LibraryError {
         /// Its version.
         version: String,
     },
-    /// It cannot be loaded.
+    /// The library cannot be loaded.
     #[error("{}: {detail}", path.display())]
     Unusable {
         /// The file.
         path: PathBuf,
-        /// The loader's words.
+        /// The dynamic loader's message.
         detail: String,
     },
 }
 
-/// Looks for the library: where `configured` says, and only there; else where `$SEAM_UCX_LIBRARY`
-/// says, and only there; else where the loader looks.
+/// Finds the library at `configured` if given, else at `$SEAM_UCX_LIBRARY` if set, else on the dynamic loader's search
+/// path.
 ///
 /// # Errors
-/// It is not there, cannot be loaded, or is of a version that does not fit.
+/// If the library is missing, cannot be loaded, or has an unsupported version.
 pub fn find(configured: Option<&Path>) -> Result<Found, LibraryError> {
     open(configured).map(|(_, found)| found)
 }
@@ -77,8 +75,8 @@ pub(super) fn open(configured: Option<&Path>) -> Result<(Api, Found), LibraryErr
 
 fn load(path: &Path) -> Result<Api, LibraryError> {
     Api::load(path).map_err(|detail| {
-        // The loader names the file that it did not find: this one, or another that this one needs. What was
-        // named is known to be there.
+        // The loader names the missing file, which is this library or one of its dependencies. An explicitly configured
+        // file is already known to exist.
         let is_missing = detail.contains("No such file") && detail.starts_with(&*path.to_string_lossy());
         match is_missing {
             true => LibraryError::Missing { looked_in: "the folders of the loader".to_owned() },
@@ -91,8 +89,8 @@ fn fits(major: u32, minor: u32) -> bool {
     major == OLDEST.0 && minor >= OLDEST.1
 }
 
-/// Whether two versions may be connected. Two that do not understand each other find out too late: 1.13
-/// aborts its process when 1.23 connects to it.
+/// Whether two versions may be connected. An incompatibility would show too late: 1.13 aborts its process when 1.23
+/// connects to it.
 pub(super) fn are_alike(ours: &str, theirs: &str) -> bool {
     fn minor(version: &str) -> Option<(&str, &str)> {
         let mut parts = version.split('.');
@@ -101,7 +99,7 @@ pub(super) fn are_alike(ours: &str, theirs: &str) -> bool {
     minor(ours).is_some_and(|ours| Some(ours) == minor(theirs))
 }
 
-/// The file itself, or the one in that folder. Wheels put a part of its hash into its name.
+/// Resolves a file or directory to the library's file. Wheels add a hash to its name.
 fn file(named: &Path) -> Result<PathBuf, LibraryError> {
     if named.is_file() {
         return Ok(named.to_owned());
@@ -110,7 +108,7 @@ fn file(named: &Path) -> Result<PathBuf, LibraryError> {
     let entries = fs::read_dir(named).into_iter().flatten().flatten();
     let mut names: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
     names.retain(|name| is_one(name));
-    // Its proper name before any other.
+    // Prefer the standard name.
     names.sort_by_key(|name| (name != NAME, name.clone()));
     let is_file = named.file_name().and_then(|name| name.to_str()).is_some_and(is_one);
     let folder = named.parent().filter(|_| is_file).unwrap_or(named);
@@ -123,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_itself_and_a_folder_has_one_by_its_proper_name_or_a_wheels() {
+    fn a_path_resolves_to_the_library_by_its_standard_or_wheel_name() {
         let dir = tempfile::tempdir().unwrap();
         let error = file(dir.path()).unwrap_err().to_string();
         let looked = format!("no libucp.so.0 in {};", dir.path().display());
@@ -142,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_library_is_no_panic() {
+    fn an_invalid_library_file_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(NAME);
         fs::write(&path, "not one").unwrap();
@@ -150,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_the_loader_does_not_find_is_missing_and_what_to_do_is_said() {
+    fn a_missing_library_error_says_how_to_install_it() {
         let error = load(Path::new("libucp-nowhere.so.0")).err().unwrap();
         assert_eq!(error, LibraryError::Missing { looked_in: "the folders of the loader".to_owned() });
         assert!(error.to_string().contains("install UCX (Debian: libucx0)"), "{error}");
     }
 
     #[test]
-    fn versions_that_are_too_old_or_of_another_generation_do_not_fit() {
+    fn old_versions_and_other_major_versions_are_refused() {
         assert_eq!(
             [(1, 12), (1, 13), (1, 23), (2, 0), (0, 99)].map(|(major, minor)| fits(major, minor)),
             [false, true, true, false, false]
@@ -165,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn only_versions_of_one_minor_are_connected() {
+    fn only_equal_minor_versions_are_connected() {
         assert!(are_alike("1.13.1", "1.13.0") && are_alike("1.23.0", "1.23.0"));
         for (ours, theirs) in
             [("1.13.1", "1.23.0"), ("1.23.0", "1.13.1"), ("1.1.0", "1.13.0"), ("1.13.1", ""), ("", "")]

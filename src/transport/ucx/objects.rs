@@ -1,5 +1,4 @@
-//! The library's objects, owned: each is let go of when it is dropped, and none outlives what it was
-//! made of. All of them belong to one thread.
+//! RAII wrappers for UCX's objects. Each is released on drop and keeps its parent alive. All belong to one thread.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -23,15 +22,14 @@ use crate::transport::worker::{Announcement, Memory, Place, Progress, Region};
 
 /// The active message that announces a put.
 pub(super) const ANNOUNCES: u32 = 0x5EA;
-/// Announcements kept between two looks; further ones are lost, and their puts with them.
+/// The most announcements buffered between polls. Further ones are lost, and their puts fail.
 const MAX_COME: usize = 65_536;
-/// Settings of Seam's own, which the environment and the configuration override. Of a dead peer on
-/// the same host nobody hears unless it is looked for. And where large messages may be fetched by their
-/// receiver, UCX asks of a transport that it can take back what it gave away, before it puts over it: TCP and
-/// shared memory cannot, and every put would be copied through small messages (openucx/ucx, issue 11929). Seam
-/// sends no message of more than a few bytes.
+/// Seam's default settings, which the environment and the configuration override. Without keepalives, a dead peer on
+/// the same host goes unnoticed. With rendezvous enabled, UCX puts only over transports that can invalidate a remote
+/// key. TCP and shared memory cannot, so every put would be copied through small messages (openucx/ucx, issue 11929).
+/// Seam's messages are only a few bytes, so it needs no rendezvous.
 const SETTINGS: [(&str, &str); 2] = [("KEEPALIVE_INTERVAL", "250ms"), ("RNDV_THRESH", "inf")];
-/// Steps in a row before others get their turn.
+/// The most progress calls in a row before other work runs.
 const STEPS: u32 = 64;
 
 /// A context with one worker, and this host's memory mapped in it.
@@ -45,10 +43,10 @@ pub(super) struct Ucp {
 }
 
 impl Ucp {
-    /// Loads the library and maps memory. `receives`: peers may write to it.
+    /// Loads the library and maps memory. `receives` says whether peers may write to it.
     pub(super) fn new(configured: &UcxConfig, receives: bool, memory: &Rc<Memory>) -> Result<Self, UcxError> {
         let (api, _) = library::open(configured.library.as_deref())?;
-        // Owned from here on, so that every early return lets go of it.
+        // Owned from here on, so that an early return releases it.
         let mut ucp = Self {
             api,
             context: ptr::null_mut(),
@@ -73,7 +71,7 @@ impl Ucp {
         let mut config = ptr::null_mut();
         // SAFETY: no prefix and no file; `config` is where the result goes, and is released below.
         let status = unsafe { (self.api.config_read)(ptr::null(), ptr::null(), &raw mut config) };
-        self.check("its settings", status)?;
+        self.check("reading settings failed", status)?;
         let params = Params {
             field_mask: PARAM_FEATURES,
             features: FEATURE_RMA | FEATURE_AM | FEATURE_WAKEUP,
@@ -91,7 +89,7 @@ impl Ucp {
             let context = &raw mut self.context;
             // SAFETY: both structures live; the result goes to `context`.
             let status = unsafe { (self.api.init_version)(major, minor, &raw const params, config, context) };
-            self.check("its context, with rails.ucx.params and UCX_… in the environment", status)
+            self.check("initialisation failed (check rails.ucx.params and UCX_… in the environment)", status)
         });
         // SAFETY: made above, used no more.
         unsafe { (self.api.config_release)(config) };
@@ -104,7 +102,7 @@ impl Ucp {
         let params = configured.params.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         for (key, value) in own.chain(params) {
             let wrong = |detail| UcxError::Setting { key: key.to_owned(), value: value.to_owned(), detail };
-            let c_string = |text: &str| CString::new(text).map_err(|_| wrong("holds a zero byte".to_owned()));
+            let c_string = |text: &str| CString::new(text).map_err(|_| wrong("contains a NUL byte".to_owned()));
             let (c_key, c_value) = (c_string(key)?, c_string(value)?);
             // SAFETY: the settings were read before; both texts are C strings and are copied.
             let status = unsafe { (self.api.config_modify)(config, c_key.as_ptr(), c_value.as_ptr()) };
@@ -130,7 +128,7 @@ impl Ucp {
         };
         // SAFETY: the context lives; the result goes to `worker`.
         let status = unsafe { (self.api.worker_create)(self.context, &raw const params, &raw mut self.worker) };
-        self.check("its worker", status)?;
+        self.check("creating the worker failed", status)?;
         let handler = AmHandler {
             field_mask: AM_ID | AM_CALLBACK | AM_ARGUMENT,
             id: ANNOUNCES,
@@ -138,10 +136,10 @@ impl Ucp {
             callback: come,
             argument: (&raw const *self.come).cast_mut().cast(),
         };
-        // SAFETY: the callback takes what the library gives, and its argument is boxed and outlives the
+        // SAFETY: the callback has the signature that the library expects, and its argument is boxed and outlives the
         // worker.
         let status = unsafe { (self.api.worker_set_am_recv_handler)(self.worker, &raw const handler) };
-        self.check("its handler of announcements", status)
+        self.check("setting the active message handler failed", status)
     }
 
     fn map(&mut self, place: Place, receives: bool) -> Result<(), UcxError> {
@@ -158,26 +156,26 @@ impl Ucp {
             },
         };
         let mut mapped = ptr::null_mut();
-        // SAFETY: memory stays where it is as long as this value, which unmaps it before.
+        // SAFETY: this value keeps the memory alive, and unmaps it before releasing it.
         let status = unsafe { (self.api.mem_map)(self.context, &raw const params, &raw mut mapped) };
-        self.check(&format!("its mapping of {length} bytes"), status)?;
+        self.check(&format!("mapping {length} bytes failed"), status)?;
         self.mapped.push((place, mapped));
         Ok(())
     }
 
-    /// The handle of mapped memory; null, which the library takes for none, if it is not mapped.
+    /// The handle of mapped memory, or null if it is not mapped, which the library accepts as none.
     pub(super) fn memory(&self, place: Place) -> Handle {
         self.mapped.iter().find(|(mapped, _)| *mapped == place).map_or(ptr::null_mut(), |(_, handle)| *handle)
     }
 
-    /// What a peer needs to write to mapped memory.
+    /// The packed remote key that a peer needs to write to `place`.
     pub(super) fn key(&self, place: Place) -> Result<Vec<u8>, UcxError> {
         let (mut buffer, mut length) = (ptr::null_mut(), 0);
         let memory = self.memory(place);
-        // SAFETY: the context and what is mapped in it live; the results go to both places.
+        // SAFETY: the context and its mapping are live; both out-pointers refer to live locals.
         let status = unsafe { (self.api.rkey_pack)(self.context, memory, &raw mut buffer, &raw mut length) };
-        self.check("its key", status)?;
-        // SAFETY: the call went well, so that many bytes are there; they are copied, then released.
+        self.check("packing the remote key failed", status)?;
+        // SAFETY: the call succeeded, so `length` bytes are readable; they are copied, then released.
         unsafe {
             let key = std::slice::from_raw_parts(buffer.cast::<u8>(), length).to_vec();
             (self.api.rkey_buffer_release)(buffer);
@@ -185,13 +183,13 @@ impl Ucp {
         }
     }
 
-    /// What a peer needs to reach the worker.
+    /// The address that a peer needs to reach the worker.
     pub(super) fn address(&self) -> Result<Vec<u8>, UcxError> {
         let (mut address, mut length) = (ptr::null_mut(), 0);
-        // SAFETY: the worker lives; the results go to both places.
+        // SAFETY: the worker is live; both out-pointers refer to live locals.
         let status = unsafe { (self.api.worker_get_address)(self.worker, &raw mut address, &raw mut length) };
-        self.check("its address", status)?;
-        // SAFETY: the call went well, so that many bytes are there; they are copied, then released.
+        self.check("reading the worker address failed", status)?;
+        // SAFETY: the call succeeded, so `length` bytes are readable; they are copied, then released.
         unsafe {
             let copy = std::slice::from_raw_parts(address.cast::<u8>(), length).to_vec();
             (self.api.worker_release_address)(self.worker, address);
@@ -199,25 +197,27 @@ impl Ucp {
         }
     }
 
-    /// Readable when there is something to do, once it was [armed](Self::arm).
+    /// The event descriptor, which becomes readable when there is work once it has been [armed](Self::arm).
     pub(super) fn descriptor(&self) -> Result<BorrowedFd<'_>, UcxError> {
         let mut descriptor = -1;
         // SAFETY: the worker lives; the result goes to `descriptor`.
-        self.check("its descriptor", unsafe { (self.api.worker_get_efd)(self.worker, &raw mut descriptor) })?;
-        // SAFETY: the call went well, so it is open, and the worker keeps it open as long as it lives.
+        self.check("getting the event descriptor failed", unsafe {
+            (self.api.worker_get_efd)(self.worker, &raw mut descriptor)
+        })?;
+        // SAFETY: the call succeeded, so the descriptor is open, and it stays open while the worker lives.
         Ok(unsafe { BorrowedFd::borrow_raw(descriptor) })
     }
 
-    /// Whether there is nothing to do at this moment.
+    /// Arms the event descriptor. Returns false if work is already pending.
     pub(super) fn arm(&self) -> Result<bool, UcxError> {
         // SAFETY: the worker lives.
         match unsafe { (self.api.worker_arm)(self.worker) } {
             BUSY => Ok(false),
-            status => self.check("its descriptor", status).map(|()| true),
+            status => self.check("arming the event descriptor failed", status).map(|()| true),
         }
     }
 
-    /// Takes everything a few steps further. Whether anything has moved.
+    /// Drives progress for a bounded number of steps. Returns whether anything progressed.
     pub(super) fn progress(&self) -> bool {
         // SAFETY: the worker lives, and this is its thread. The callbacks that are called touch only
         // what outlives it, and nothing of that is borrowed here.
@@ -229,16 +229,16 @@ impl Ucp {
         steps > 0
     }
 
-    /// What peers have announced since the last call.
+    /// The announcements received since the last call.
     pub(super) fn announced(&self) -> Vec<Announcement> {
         self.come.take()
     }
 
-    /// What a status says: what was asked is at fault, or the way to the peer.
+    /// Classifies an error status as a local fault or a path failure.
     pub(super) fn fault(&self, what: &str, status: Status) -> FabricError {
         let words = format!("{what}: {}", self.api.words(status));
         match status {
-            // No memory, a wrong parameter or address, not there, a limit, not supported.
+            // Out of memory, invalid parameter or address, not implemented, limit exceeded, unsupported.
             -4 | -5 | -7 | -8 | -19 | -21 | -22 => FabricError::Local(words),
             _ => FabricError::PeerGone(words),
         }
@@ -247,8 +247,8 @@ impl Ucp {
 
 impl Drop for Ucp {
     fn drop(&mut self) {
-        // SAFETY: whatever was made of it holds a reference, so nothing of it is left but what is let
-        // go of here, in this order. What was never made is null and not passed on.
+        // SAFETY: every object created from this one holds a reference to it, so only those released here are left, in
+        // this order. A handle that was never created is null and is skipped.
         unsafe {
             for (_, memory) in self.mapped.drain(..) {
                 (self.api.mem_unmap)(self.context, memory);
@@ -263,10 +263,10 @@ impl Drop for Ucp {
     }
 }
 
-/// An active message has come.
+/// The callback for an incoming active message.
 ///
 /// # Safety
-/// Called by the library, with the argument that was given for it.
+/// Must be called only by the library, with the argument registered for it.
 unsafe extern "C" fn come(
     argument: *mut c_void,
     header: *const c_void,
@@ -278,7 +278,7 @@ unsafe extern "C" fn come(
     if header.is_null() || length != Announcement::BYTES {
         return OK;
     }
-    // SAFETY: the library gives so many bytes for the time of this call.
+    // SAFETY: the library guarantees `length` bytes at `header` for the duration of this call.
     let words = unsafe { std::slice::from_raw_parts(header.cast::<u8>(), length) };
     // SAFETY: the argument is the boxed cell of the worker's owner, which outlives the worker.
     let all = unsafe { &*argument.cast_const().cast::<RefCell<Vec<Announcement>>>() };
@@ -290,13 +290,13 @@ unsafe extern "C" fn come(
     OK
 }
 
-/// Calls of the library that have not ended. Dropped, they are left to it.
+/// A group of non-blocking calls in flight. Dropping it leaves them to the library.
 pub(crate) struct Request {
     ucp: Rc<Ucp>,
     what: &'static str,
     under_way: VecDeque<*mut c_void>,
     failed: Option<Status>,
-    /// What the library reads until the call has ended.
+    /// A message buffer that the library reads until the call has ended.
     words: Option<Box<[u8; Announcement::BYTES]>>,
 }
 
@@ -305,7 +305,7 @@ impl Request {
         Self { ucp: Rc::clone(ucp), what, under_way: VecDeque::new(), failed: None, words: None }
     }
 
-    /// Adds what a call has said. Whether it went well so far.
+    /// Adds a call's result. Returns false if any call has failed.
     pub(super) fn add(&mut self, pointer: StatusPtr) -> bool {
         match said(pointer) {
             Said::Done => {}
@@ -315,21 +315,21 @@ impl Request {
         self.failed.is_none()
     }
 
-    /// Why a call was refused, if one was.
+    /// The first error among the calls, if any.
     pub(super) fn refused(&self) -> Option<FabricError> {
         self.failed.map(|status| self.ucp.fault(self.what, status))
     }
 
-    /// Keeps what the library reads, where it stays.
+    /// Stores a message at a stable address for the library to read.
     pub(super) fn keep(&mut self, words: [u8; Announcement::BYTES]) -> *const c_void {
         (&raw const **self.words.insert(Box::new(words))).cast()
     }
 
-    /// Fails only once all of its calls have ended.
+    /// Polls the calls. Reports a failure only once all have ended.
     pub(super) fn progress(&mut self) -> Progress {
         let api = &self.ucp.api;
         while let Some(&request) = self.under_way.front() {
-            // SAFETY: it is this value's until it is freed.
+            // SAFETY: this value owns the request until it is freed.
             match unsafe { (api.request_check_status)(request) } {
                 IN_PROGRESS => return Progress::UnderWay,
                 OK => {}
@@ -346,7 +346,7 @@ impl Request {
 impl Drop for Request {
     fn drop(&mut self) {
         if !self.under_way.is_empty() {
-            // The library may still read them: better lost than gone.
+            // The library may still read the buffer, so leak it.
             std::mem::forget(self.words.take());
         }
         for request in self.under_way.drain(..) {
@@ -356,12 +356,12 @@ impl Drop for Request {
     }
 }
 
-/// UCX's list of transports, where somebody has set it.
+/// UCX's `TLS` transport list, if the configuration or the environment sets it.
 pub(super) fn asked(configured: &UcxConfig) -> Option<String> {
     configured.params.get("TLS").cloned().or_else(|| std::env::var("UCX_TLS").ok())
 }
 
-/// Where the kernel shows devices.
+/// The sysfs mount point.
 pub(super) fn sys() -> &'static Path {
     Path::new("/sys")
 }

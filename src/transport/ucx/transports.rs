@@ -1,4 +1,4 @@
-//! Which transports UCX has chosen, and whether they are those that were to be expected.
+//! Checks the transports that UCX chose against what the host and the rail should offer.
 
 use std::fmt;
 use std::fs;
@@ -17,7 +17,7 @@ impl fmt::Display for Chosen {
     }
 }
 
-/// As a list, for people.
+/// Formats transports as a list for logs.
 pub(super) fn listed(chosen: &[Chosen]) -> String {
     match chosen {
         [] => "unknown".to_owned(),
@@ -25,17 +25,17 @@ pub(super) fn listed(chosen: &[Chosen]) -> String {
     }
 }
 
-/// What this host has.
+/// This host's network hardware.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Host {
     /// RDMA devices with an active port.
     pub(super) rdma: Vec<String>,
-    /// The speeds of the network devices that say so, in megabits per second.
+    /// The speeds of the NICs that report one, in megabits per second.
     pub(super) speeds: Vec<(String, u64)>,
 }
 
 impl Host {
-    /// As the kernel shows it below `/sys`.
+    /// Reads the hardware from sysfs, mounted at `sys`.
     pub(super) fn seen(sys: &Path) -> Self {
         let names = |path: &Path| {
             let entries = fs::read_dir(path).into_iter().flatten().flatten();
@@ -48,7 +48,7 @@ impl Host {
             names(&ports).into_iter().any(|port| state(port).trim_end().ends_with("ACTIVE"))
         };
         let speed = |device: String| {
-            // Minus one where there is none.
+            // The kernel reports -1 for an unknown speed.
             let speed = fs::read_to_string(net.join(&device).join("speed")).ok()?.trim().parse().ok()?;
             Some((device, speed))
         };
@@ -64,14 +64,13 @@ fn is_rdma(transport: &str) -> bool {
     transport == "ib" || ["rc", "dc", "ud", "srd", "gga"].iter().any(|prefix| transport.starts_with(prefix))
 }
 
-/// Transports that end within a host: over these, no network was to be expected.
+/// Whether a transport stays within the host, in which case no network is expected.
 fn is_local(transport: &str) -> bool {
     ["self", "posix", "sysv", "xpmem", "cma", "knem"].contains(&transport)
 }
 
-/// What is the matter with a choice, if RDMA was to be expected and is not part of it, or if the
-/// network device is far from what the rail promises. `asked` is UCX's list of transports, where
-/// somebody has set it.
+/// Returns a warning if RDMA was expected but not chosen, or if the NIC is far slower than the rail's configured
+/// bandwidth. `asked` is UCX's `TLS` list, if set.
 pub(super) fn doubt(chosen: &[Chosen], asked: Option<&str>, bandwidth_gbps: f64, host: &Host) -> Option<String> {
     let has = |kind: fn(&str) -> bool| chosen.iter().any(|one| kind(&one.transport));
     if chosen.is_empty() || has(is_rdma) || has(is_local) {
@@ -86,7 +85,7 @@ pub(super) fn doubt(chosen: &[Chosen], asked: Option<&str>, bandwidth_gbps: f64,
                 return Some(format!("{chosen_words}, though TLS = {asked:?} asks for RDMA"));
             }
         }
-        // A list of what is not wanted may well be about RDMA.
+        // An exclusion list may well exclude RDMA on purpose.
         Some(_) => {}
         None => {
             if !host.rdma.is_empty() {
@@ -97,18 +96,18 @@ pub(super) fn doubt(chosen: &[Chosen], asked: Option<&str>, bandwidth_gbps: f64,
     let speed = chosen.iter().filter_map(|one| host.speeds.iter().find(|(device, _)| *device == one.device));
     let (device, megabits) = speed.max_by_key(|(_, megabits)| *megabits)?;
     let gbps = *megabits as f64 / 1_000.0;
-    // Twice: whoever promises a bonded device's speed is not far off.
+    // Allow a factor of two, since the configured speed may be that of a bonded pair.
     (bandwidth_gbps > 2.0 * gbps)
         .then(|| format!("{chosen_words}: {device} has {gbps} Gb/s, and the rail promises {bandwidth_gbps}"))
 }
 
-/// What UCX prints of an endpoint, for versions that do not tell otherwise: lines such as
-/// `lane[0]:  5:tcp/eth0.0 md[1] …`.
+/// Parses UCX's printed endpoint info, for versions that cannot be queried. Lanes look like `lane[0]:  5:tcp/eth0.0
+/// md[1] …`.
 pub(super) fn printed(text: &str) -> Vec<Chosen> {
     let lane = |line: &str| {
         let (_, rest) = line.split_once("lane[")?.1.split_once("]:")?;
         let (transport, device) = rest.split_whitespace().next()?.split_once(':')?.1.split_once('/')?;
-        // The number behind the device is UCX's own.
+        // UCX appends a number of its own to the device name.
         let device = device.rsplit_once('.').map_or(device, |(device, _)| device);
         Some(Chosen { transport: transport.to_owned(), device: device.to_owned() })
     };
@@ -136,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn tcp_where_rdma_was_to_be_expected_is_said_by_name() {
+    fn tcp_is_reported_when_rdma_was_expected() {
         let tcp = chosen(&[("tcp", "eth0")]);
         let asked = doubt(&tcp, Some("rc,tcp"), 25.0, &host(&[]));
         assert_eq!(asked.as_deref(), Some("tcp on eth0, though TLS = \"rc,tcp\" asks for RDMA"));
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_device_far_from_what_the_rail_promises_is_said_with_both_figures() {
+    fn a_nic_far_slower_than_the_rail_is_reported_with_both_speeds() {
         let tcp = chosen(&[("tcp", "eth0")]);
         let slow = doubt(&tcp, Some("tcp"), 400.0, &host(&[]));
         assert_eq!(slow.as_deref(), Some("tcp on eth0: eth0 has 25 Gb/s, and the rail promises 400"));
@@ -158,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_asked_for_or_stays_on_the_host_is_no_doubt() {
+    fn requested_or_host_local_transports_cause_no_warning() {
         let with = host(&["mlx5_0"]);
         assert_eq!(doubt(&chosen(&[("rc_mlx5", "mlx5_0:1"), ("tcp", "eth0")]), Some("rc,tcp"), 400.0, &with), None);
         assert_eq!(doubt(&chosen(&[("tcp", "eth0")]), Some("tcp"), 25.0, &with), None);
@@ -179,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_seen_as_its_kernel_shows_it() {
+    fn host_hardware_is_read_from_sysfs() {
         let sys = tempfile::tempdir().unwrap();
         for (path, text) in [
             ("class/infiniband/mlx5_0/ports/1/state", "4: ACTIVE\n"),

@@ -1,8 +1,8 @@
 //! The functions of libibverbs that are used, loaded at run time.
 //!
-//! `rdma-sys` brings the types, and those functions that are inline in C. Calling one of the others through
-//! it would tie the program to the library: it would not start on a host that has none. So they are called
-//! by what the loader finds, and a query whose inline form falls back to one of them is made here.
+//! `rdma-sys` provides the types and the functions that are inline in C. Calling any other function through it would
+//! link the library, and the program would not start on a host without it. So those are resolved at run time, and an
+//! inline query that falls back to one of them is reimplemented here.
 
 use std::ffi::{c_char, c_int, c_uint, c_void};
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::transport::loader;
 /// The library's file.
 const NAME: &str = "libibverbs.so.1";
 
-/// An event of a device. Its kind is a plain number: devices know more of them than `rdma-sys` does.
+/// An asynchronous device event. `kind` is a plain number because devices have more kinds than `rdma-sys` lists.
 #[repr(C)]
 pub(super) struct AsyncEvent {
     pub(super) element: *mut c_void,
@@ -24,7 +24,7 @@ pub(super) struct AsyncEvent {
 
 macro_rules! functions {
     ($($name:ident($($argument:ty),*) -> $result:ty;)+) => {
-        /// The loaded functions, each without its prefix. They stay valid as long as this value.
+        /// The loaded functions, named without their prefix. Valid while this value lives.
         pub(super) struct Api {
             $(pub(super) $name: unsafe extern "C" fn($($argument),*) -> $result,)+
             _library: Library,
@@ -34,7 +34,7 @@ macro_rules! functions {
             /// Loads the library and finds every function.
             ///
             /// # Errors
-            /// The file that was looked for and the loader's words, or the name of what is missing.
+            /// The library's path, with the dynamic loader's message or the name of the missing symbol.
             pub(super) fn load(configured: Option<&Path>) -> Result<Self, (String, String)> {
                 let path = match configured {
                     None => NAME.into(),
@@ -81,16 +81,16 @@ functions! {
     destroy_qp(*mut sys::ibv_qp) -> c_int;
 }
 
-/// What a port is, whole: what the header's inline `___ibv_query_port` does. The function that the library
-/// exports knows only a part of the structure, and the inline one of `rdma-sys` 0.3.0 takes the mark of an
-/// extended context for one of 32 bits, so that on 64 bits it always ends up with that function.
+/// Queries all of a port's attributes, like the header's inline `___ibv_query_port`. The exported function fills only
+/// part of the structure. The inline version in `rdma-sys` 0.3.0 treats the extended-context marker as 32 bits wide, so
+/// on 64-bit hosts it always falls back to that function.
 ///
 /// # Safety
 /// `context` must be an open device of the library.
 pub(super) unsafe fn query_port(context: *mut sys::ibv_context, port: u8) -> Result<sys::ibv_port_attr, c_int> {
-    // SAFETY: a plain structure, for which all zero is a value.
+    // SAFETY: a plain C structure, for which all zeros is valid.
     let mut attributes: sys::ibv_port_attr = unsafe { std::mem::zeroed() };
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     if unsafe { (*context).abi_compat } as usize != usize::MAX {
         return Err(libc::EOPNOTSUPP);
     }
@@ -98,12 +98,12 @@ pub(super) unsafe fn query_port(context: *mut sys::ibv_context, port: u8) -> Res
     let table = unsafe { context.byte_sub(std::mem::offset_of!(sys::verbs_context, context)) };
     let table = table.cast::<sys::verbs_context>();
     let below = size_of::<sys::verbs_context>() - std::mem::offset_of!(sys::verbs_context, query_port);
-    // SAFETY: `sz` lies behind every function, and says how far the structure of this library reaches back.
+    // SAFETY: `sz` follows all the function pointers, and gives how far back this library's structure extends.
     let known = unsafe { (*table).sz } >= below;
-    // SAFETY: it was just looked at whether the field is there.
+    // SAFETY: `known` shows that the field exists.
     let query = if known { unsafe { (*table).query_port } } else { None };
     let query = query.ok_or(libc::EOPNOTSUPP)?;
-    // SAFETY: an open device, and a structure whose size is said.
+    // SAFETY: the device is open, and the structure's size is passed along.
     match unsafe { query(context, port, &raw mut attributes, size_of::<sys::ibv_port_attr>()) } {
         0 => Ok(attributes),
         code => Err(code),

@@ -14,77 +14,75 @@ use super::inside::MIN_REQUESTS;
 use super::sysfs::{self, Address, NoPort, Port};
 use super::{VerbsConfig, words};
 
-/// Local write, without which a device grants no remote write, and remote write.
+/// The access flags for receiving: remote write, and local write, which remote write requires.
 pub(super) const RECEIVES: c_int = 1 | 2;
-/// The largest path MTU, as devices number them.
+/// The valid path MTUs, in the verbs encoding.
 const MTUS: std::ops::RangeInclusive<u32> = 1..=5;
 
-/// Why verbs cannot be used on this host.
+/// An error using verbs on this host.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VerbsError {
-    /// There is no library, or none that fits.
+    /// The library is missing or unusable.
     #[error(
-        "{path}: {detail}; install it with its drivers (Debian: libibverbs1 ibverbs-providers), or say where it is in \
+        "{path}: {detail}; install it with its drivers (Debian: libibverbs1 ibverbs-providers), or set \
          rails.verbs.library"
     )]
     Library {
         /// The file.
         path: String,
-        /// The loader's words.
+        /// The dynamic loader's message.
         detail: String,
     },
-    /// There is no device, or no port that carries.
+    /// There is no device, or no usable port.
     #[error(transparent)]
     Port(#[from] NoPort),
-    /// The kernel has the device, and the library does not.
-    #[error(
-        "libibverbs does not know {device}, it knows: {there}; install the device's driver for it (Debian: ibverbs-providers)"
-    )]
+    /// The kernel has the device, but libibverbs has no provider for it.
+    #[error("libibverbs has no driver for {device}, only for: {there}; install its driver (Debian: ibverbs-providers)")]
     NoDriver {
         /// The device.
         device: String,
-        /// What it knows.
+        /// The devices that libibverbs lists.
         there: String,
     },
-    /// The device's file may not be opened.
+    /// The device file cannot be opened.
     #[error("{device} cannot be opened: {detail}; let the agent's user read and write /dev/infiniband/uverbs*")]
     Open {
         /// The device.
         device: String,
-        /// The system's words.
+        /// The operating system's error.
         detail: String,
     },
-    /// No memory, where the kernel lets this user lock only so much.
+    /// Registering memory failed while a locked-memory limit is in effect.
     #[error(
         "{bytes} bytes cannot be registered: this user may lock at most {limit} bytes (RLIMIT_MEMLOCK), this rail takes \
-         {needed}, and every other that registers the arena as much again; set LimitMEMLOCK=infinity in the agent's \
+         {needed}, and each other rail that registers the arena takes as much; set LimitMEMLOCK=infinity in the agent's \
          unit, or ulimit -l unlimited"
     )]
     Memlock {
-        /// What was to be registered.
+        /// The size of the region that failed.
         bytes: u64,
-        /// What may be locked.
+        /// The limit in bytes.
         limit: u64,
-        /// What all of this rail takes.
+        /// The total bytes that this rail registers.
         needed: u64,
     },
-    /// One of the library's calls fails.
+    /// A libibverbs call failed.
     #[error("{call}: {detail}")]
     Call {
-        /// Which.
+        /// The function's name.
         call: &'static str,
-        /// The system's words.
+        /// The operating system's error.
         detail: String,
     },
-    /// The peer cannot be reached from here: no route, or no answer to the question for its hardware address.
+    /// The peer is unreachable: there is no route, or its hardware address did not resolve.
     #[error("{call}: {detail}")]
     Unreachable {
-        /// Which of the library's calls has found that.
+        /// The function that failed.
         call: &'static str,
-        /// The system's words.
+        /// The operating system's error.
         detail: String,
     },
-    /// No thread, or no memory.
+    /// A system resource, such as a thread or memory, is unavailable.
     #[error("{0}")]
     System(String),
 }
@@ -93,7 +91,7 @@ pub(super) fn failed(call: &'static str) -> VerbsError {
     VerbsError::Call { call, detail: io::Error::last_os_error().to_string() }
 }
 
-/// The result of a call that answers with an error's number.
+/// Converts the result of a call that returns an errno.
 pub(super) fn answered(call: &'static str, code: c_int) -> Result<(), VerbsError> {
     match code {
         0 => Ok(()),
@@ -101,7 +99,7 @@ pub(super) fn answered(call: &'static str, code: c_int) -> Result<(), VerbsError
     }
 }
 
-/// The same of a call that looks for the way to a peer. There is none from an address that has just gone.
+/// As `answered`, for a call that resolves a route to a peer. Losing the local address also counts as unreachable.
 pub(super) fn routed(call: &'static str, code: c_int) -> Result<(), VerbsError> {
     answered(call, code).map_err(|error| match (code.abs(), error) {
         (
@@ -112,10 +110,10 @@ pub(super) fn routed(call: &'static str, code: c_int) -> Result<(), VerbsError> 
     })
 }
 
-/// Loads the library and finds all of its functions, as a rail does.
+/// Loads the library and resolves all its functions, as a rail does.
 ///
 /// # Errors
-/// The loader's words, or the name of what is missing.
+/// If loading fails or a symbol is missing.
 pub fn try_load(config: &VerbsConfig) -> Result<(), VerbsError> {
     load(config).map(drop)
 }
@@ -124,17 +122,17 @@ fn load(config: &VerbsConfig) -> Result<Api, VerbsError> {
     Api::load(config.library.as_deref()).map_err(|(path, detail)| VerbsError::Library { path, detail })
 }
 
-/// An open device, one of its ports, and a protection domain: what is registered in it can be reached by its
-/// queue pairs alone.
+/// An open device, one of its ports, and a protection domain. Only queue pairs of that domain can reach the memory
+/// registered in it.
 pub(super) struct Device {
     pub(super) port: Port,
-    /// Which of the port's addresses is configured.
+    /// The configured GID index, if any.
     gid_index: Option<u8>,
     pub(super) traffic_class: u8,
     pub(super) service_level: u8,
     /// The largest message of the port, in bytes.
     pub(super) max_message: u64,
-    /// What one work request may gather.
+    /// The most scatter/gather entries per work request.
     pub(super) max_places: usize,
     pub(super) mtu: u8,
     lid: u16,
@@ -143,7 +141,7 @@ pub(super) struct Device {
     pub(super) api: Api,
 }
 
-// SAFETY: the library locks what its objects share: a context may be used from several threads at once.
+// SAFETY: libibverbs locks its shared state, so a context may be used from several threads at once.
 unsafe impl Send for Device {}
 // SAFETY: as above.
 unsafe impl Sync for Device {}
@@ -179,7 +177,7 @@ impl Device {
         device.mtu = mtu.ok_or_else(unknown)?;
         device.lid = port.lid;
         device.max_message = u64::from(port.max_msg_sz).max(1);
-        // SAFETY: a plain structure, for which all zero is a value.
+        // SAFETY: a plain C structure, for which all zeros is valid.
         let mut limits: sys::ibv_device_attr = unsafe { std::mem::zeroed() };
         // SAFETY: an open device, and a structure of the size that the library knows.
         answered("ibv_query_device", unsafe { (device.api.query_device)(context, &raw mut limits) })?;
@@ -192,12 +190,12 @@ impl Device {
         Ok(device)
     }
 
-    /// The address for one more connection.
+    /// Looks up the source address for a new connection.
     pub(super) fn address(&self) -> Result<Address, VerbsError> {
         Ok(self.port.address_now(self.gid_index)?)
     }
 
-    /// This end of a link from an address, with its queue pair.
+    /// Describes the local end of a link.
     pub(super) fn end(&self, address: Address, queue_pair: u32, first_packet: u32) -> words::End {
         words::End {
             queue_pair,
@@ -209,20 +207,20 @@ impl Device {
         }
     }
 
-    /// Where the device tells what happens to it.
+    /// The descriptor for asynchronous device events.
     pub(super) fn events(&self) -> BorrowedFd<'_> {
         // SAFETY: open as long as the device is.
         unsafe { BorrowedFd::borrow_raw((*self.context).async_fd) }
     }
 
-    /// The kind of the next event, if there is one: only once [`events`](Self::events) does not block.
+    /// Reads the kind of the next event. Blocks unless [`events`](Self::events) is readable.
     pub(super) fn event(&self) -> Option<c_int> {
         let mut event = AsyncEvent { element: std::ptr::null_mut(), kind: 0 };
         // SAFETY: an open device, and a structure that is at least as large as the library's.
         if unsafe { (self.api.get_async_event)(self.context, &raw mut event) } != 0 {
             return None;
         }
-        // Before anything else: whatever it is about cannot be destroyed until it is acknowledged.
+        // Acknowledge first: the event's object cannot be destroyed until then.
         // SAFETY: it was just received.
         unsafe { (self.api.ack_async_event)(&raw mut event) };
         Some(event.kind)
@@ -231,10 +229,10 @@ impl Device {
 
 impl Drop for Device {
     fn drop(&mut self) {
-        // SAFETY: everything else that was made of them holds this value, and is gone.
+        // SAFETY: every object created from these holds this value, so all are gone.
         unsafe {
             if !self.domain.is_null() && (self.api.dealloc_pd)(self.domain) != 0 {
-                tracing::warn!("the device keeps a protection domain until this process ends");
+                tracing::warn!("freeing a protection domain failed; it is leaked until exit");
             }
             (self.api.close_device)(self.context);
         }
@@ -246,13 +244,13 @@ fn open(api: &Api, name: &str) -> Result<*mut sys::ibv_context, VerbsError> {
     // SAFETY: the library writes the number of devices.
     let list = unsafe { (api.get_device_list)(&raw mut count) };
     if list.is_null() {
-        // So it answers on a kernel without RDMA: no device, and no error.
+        // A kernel without RDMA support gives null, which only means that there is no device.
         return Err(VerbsError::NoDriver { device: name.to_owned(), there: "none".to_owned() });
     }
     let mut known = Vec::new();
     let mut opened = None;
     for at in 0..usize::try_from(count).unwrap_or(0) {
-        // SAFETY: the list has so many entries, each a device with a name that ends.
+        // SAFETY: the list has `count` entries, each a device with a NUL-terminated name.
         let (device, found) = unsafe {
             let device = *list.add(at);
             (device, CStr::from_ptr((api.get_device_name)(device)).to_string_lossy().into_owned())
@@ -284,10 +282,10 @@ pub(super) struct Region {
 }
 
 impl Region {
-    /// Registers memory. `all` is what this rail registers in all, for whoever may not lock so much.
+    /// Registers memory. `all` is the total that this rail registers, for the error about the locked-memory limit.
     ///
     /// # Safety
-    /// The memory must stay mapped, and nothing may be referred to in it, as long as the region lives.
+    /// The memory must stay mapped, with no Rust reference into it, while the region lives.
     pub(super) unsafe fn new(
         device: &Arc<Device>,
         address: usize,
@@ -311,7 +309,7 @@ impl Region {
         unsafe { (*self.region).lkey }
     }
 
-    /// What a peer must know to write to it.
+    /// The address, size and key that a peer needs to write to it.
     pub(super) fn memory(&self) -> words::Memory {
         // SAFETY: as above.
         let key = unsafe { (*self.region).rkey };
@@ -319,7 +317,7 @@ impl Region {
     }
 }
 
-/// What other rails have locked counts as well, so that the limit may be at fault however large it is.
+/// Builds the registration error. Other rails' locked memory counts too, so any limit may be the cause.
 fn not_registered(bytes: u64, all: u64, error: &io::Error, limit: Option<u64>) -> VerbsError {
     match (error.raw_os_error(), limit) {
         (Some(libc::ENOMEM), Some(limit)) => VerbsError::Memlock { bytes, limit, needed: all },
@@ -331,8 +329,8 @@ impl Drop for Region {
     fn drop(&mut self) {
         // SAFETY: it was registered and is not used any more.
         if unsafe { (self.device.api.dereg_mr)(self.region) } != 0 {
-            // Its pages then stay the device's own: nothing else of this process ever gets them.
-            tracing::warn!(bytes = self.bytes, "the device keeps memory registered until this process ends");
+            // Its pages stay pinned for the device, so nothing else in this process can reuse them.
+            tracing::warn!(bytes = self.bytes, "deregistering memory failed; it stays pinned until exit");
         }
     }
 }
@@ -344,7 +342,7 @@ mod tests {
     use crate::transport::fabric::FabricError;
 
     #[test]
-    fn a_peer_that_cannot_be_reached_is_no_fault_of_this_host() {
+    fn an_unreachable_peer_is_not_a_local_fault() {
         for code in [libc::ETIMEDOUT, libc::EHOSTUNREACH, -libc::ENETUNREACH, libc::ENODATA] {
             let error = routed("ibv_modify_qp to RTR", code).unwrap_err();
             assert!(matches!(error, VerbsError::Unreachable { .. }), "{error:?}");
@@ -358,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_is_named_wherever_there_is_one_and_memory_is_refused() {
+    fn a_failed_registration_names_the_memlock_limit_if_there_is_one() {
         let refused =
             |limit| not_registered(1_000, 3_000, &io::Error::from_raw_os_error(libc::ENOMEM), limit).to_string();
         for limit in [2_000, 5_000] {

@@ -27,10 +27,10 @@ pub struct Verbs {
 }
 
 impl Verbs {
-    /// Loads the library, opens the device and registers the arena. `receives`: peers will put into it.
+    /// Loads the library, opens the device and registers the arena. `receives` says whether peers will put into it.
     ///
     /// # Errors
-    /// The library, the device, its port, or how much memory may be locked.
+    /// If the library, the device or its port is unusable, or the locked-memory limit is too low.
     pub fn start(config: &VerbsConfig, receives: bool, arena: Arc<Arena>) -> Result<Self, VerbsError> {
         let (worker, ready) = Worker::start(config, receives, arena)?;
         Ok(Self { worker: Arc::new(worker), ready: Arc::new(ready), receives })
@@ -55,7 +55,7 @@ impl Fabric for Verbs {
 
     fn welcome<'a>(&'a self, _peer: &'a NodeName, greeting: Vec<u8>) -> BoxFuture<'a, Result<Welcome, FabricError>> {
         Box::pin(async move {
-            // Whoever has these words can write into all of the arena.
+            // The welcome grants write access to the whole arena.
             if !self.receives {
                 return Err(FabricError::Local("this host receives nothing".to_owned()));
             }
@@ -81,13 +81,13 @@ fn encoded<T: codec::Wire>(words: &T) -> Result<Vec<u8>, FabricError> {
     codec::encode(words).map_err(|error| FabricError::Local(error.to_string()))
 }
 
-/// The part of the memory for probes that peers write to.
+/// The half of the probe memory that peers write to.
 fn half(scratch: &Memory) -> Memory {
     let half = u64::from(HALF);
     Memory { address: scratch.address + half, bytes: half, ..*scratch }
 }
 
-/// A queue pair, destroyed when nobody has it any more.
+/// A handle that destroys its queue pair on drop.
 struct Pair {
     worker: Arc<Worker>,
     number: u64,
@@ -119,14 +119,14 @@ impl Opening for VerbsOpening {
 
 struct VerbsLink {
     pair: Pair,
-    /// The peer's.
+    /// The peer's arena, followed by its probe memory.
     arena: Memory,
     scratch: Memory,
     over: Arc<AtomicBool>,
     ready: Arc<Ready>,
 }
 
-/// A put that nobody wants any more is given up.
+/// Cancels a put on drop.
 struct Wanted<'a> {
     pair: &'a Pair,
     put: u64,
@@ -169,7 +169,7 @@ impl VerbsLink {
                 put.await
             }
         };
-        // It has ended: there is nothing to give up.
+        // The put has ended, so there is nothing to cancel.
         std::mem::forget(wanted);
         put
     }
@@ -205,10 +205,9 @@ impl Link for VerbsLink {
     }
 }
 
-/// What is announced of an arrival's number: a device carries 32 bits beside a write. They are compared with those
-/// of the numbers that are waited for on the same queue pair, and a receiver counts its arrivals up: two of them
-/// have the same bits only if four thousand million others lie between. Were they mistaken for one another, the
-/// hash of what is in the arena would tell.
+/// Truncates an arrival's number to the 32 bits of immediate data that a write carries. It is matched only against
+/// numbers awaited on the same queue pair, and the receiver numbers arrivals sequentially, so two collide only if they
+/// are 2^32 apart. The arena's hash would catch such a mix-up.
 fn announced(number: u64) -> u32 {
     number as u32
 }
@@ -220,13 +219,13 @@ struct VerbsEntry {
 
 impl Entry for VerbsEntry {
     fn arrived(&self, number: u64) -> BoxFuture<'_, ()> {
-        // Whatever comes wakes the thread by itself.
+        // The completion wakes the thread, so no signal is needed.
         Box::pin(self.arrivals.arrived(u64::from(announced(number)), || {}))
     }
 
-    /// Destroys the queue pair. The device takes a packet only for a queue pair that there is, and says that one is
-    /// gone only after the last write that it took for it is in memory: so nothing of the peer lands after that. Of
-    /// another session of the same peer nothing can be left behind, since it has a queue pair of its own.
+    /// Destroys the queue pair, which fences the peer. The device accepts packets only for an existing queue pair, and
+    /// reports it destroyed only after the last accepted write is in memory. Other sessions of the same peer have their
+    /// own queue pairs, so nothing of theirs is left behind.
     fn close(&self) -> BoxFuture<'_, bool> {
         Box::pin(self.pair.worker.close_entry(self.pair.number))
     }

@@ -1,4 +1,4 @@
-//! The thread that owns the queue pairs, seen from inside.
+//! The event loop of the thread that owns the queue pairs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -23,39 +23,39 @@ use crate::arena::Arena;
 use crate::transport::bell::wait;
 use crate::transport::fabric::{Arrivals, FabricError, Put, scratch};
 
-/// Queue pairs at once; one more is refused.
+/// The most queue pairs open at once; further ones are refused.
 const MAX_PAIRS: usize = 4_096;
-/// Commands carried out in one turn: completions want theirs.
+/// The most commands per iteration, so that completions are not starved.
 const COMMANDS_AT_ONCE: usize = 64;
-/// Bytes of one write at most: few enough that puts take turns.
+/// The largest write in bytes; small enough that puts interleave.
 const MAX_WRITE_BYTES: u64 = 256 * 1024;
-/// Places that one write is gathered from at most.
+/// The most scatter/gather entries per write.
 const MAX_PLACES: usize = 16;
-/// Receives that wait for announcements: many times what comes between two looks.
+/// Receives kept posted for announcements; many times what arrives between two polls.
 const RECEIVES: u32 = 256;
-/// How long a device is left alone that calls and has nothing to say.
+/// The pause after a wake-up from the device that yields no event.
 const EMPTY_PAUSE: Duration = Duration::from_millis(10);
-/// A device must hold so many requests in a queue.
+/// The smallest queue depth that a device must support.
 pub(super) const MIN_REQUESTS: u32 = if RECEIVES > MAX_WRITES { RECEIVES } else { MAX_WRITES };
-/// A peer that is gone is known to be after 5 times 134 ms, two thirds of a second, with Soft-RoCE; the InfiniBand
-/// specification lets a device wait up to four times as long, 2.7 s. Never again and again for ever, which 7 retries
-/// mean to some devices. Not sooner: where a host stands still for a moment packets are sent again, and
-/// Soft-RoCE of Linux 6.1 begins a message anew in its middle then, which its own far end takes for an invalid request.
-/// A peer whose receives are used up is waited for a quarter of a second.
+/// A dead peer is detected after 5 times 134 ms, two thirds of a second, with Soft-RoCE; the InfiniBand specification
+/// lets a device take up to four times as long, 2.7 s. Retries stay below 7, which some devices treat as infinite. The
+/// timeout is no shorter because a brief host stall would cause retransmission, and Soft-RoCE in Linux 6.1 then
+/// restarts a message in its middle, which its own receiver rejects as an invalid request. A peer that has run out of
+/// receives gets a quarter of a second.
 const PATIENCE: Patience = Patience { timeout: 15, retries: 4, receive_retries: 6, receive_pause: 24 };
 
-/// Says when the thread ends by a panic: every call fails from then on.
+/// Logs a panic of the thread, after which every call fails.
 struct Watched;
 
 impl Drop for Watched {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            tracing::error!("the thread for verbs panicked: its rail moves nothing until the agent is restarted");
+            tracing::error!("verbs worker thread failed with a panic; its rail is down until the agent is restarted");
         }
     }
 }
 
-/// Whose fault an error is.
+/// Classifies an error as a path failure or a local fault.
 pub(super) fn fault(error: VerbsError) -> FabricError {
     match error {
         VerbsError::Unreachable { .. } | VerbsError::Port(_) => FabricError::PeerGone(error.to_string()),
@@ -68,12 +68,12 @@ enum Pair {
     Receiving(Receiving),
 }
 
-/// The thread, seen from inside. Fields are let go of in this order.
+/// The thread's state. The field order is the drop order.
 pub(super) struct Inside {
     pairs: BTreeMap<u64, Pair>,
-    /// Those that send something.
+    /// Queue pairs with puts in flight.
     busy: BTreeSet<u64>,
-    /// Those that have more to say.
+    /// Queue pairs with completions left to poll.
     ready: BTreeSet<u64>,
     next: u64,
     channel: Rc<Channel>,
@@ -93,10 +93,11 @@ impl Inside {
         arena: Arc<Arena>,
         shared: Arc<Shared>,
     ) -> Result<(Self, Ready), VerbsError> {
-        let scratch = scratch::map().map_err(|error| VerbsError::System(format!("memory for probes: {error}")))?;
+        let scratch =
+            scratch::map().map_err(|error| VerbsError::System(format!("mapping probe memory failed: {error}")))?;
         let scratch_bytes = scratch.len() as u64;
         let all = arena.size() + scratch_bytes;
-        // SAFETY: both are fields of the same value, which lets go of the regions first; neither is ever referred to.
+        // SAFETY: both memories are fields of `Inside`, which drops the regions first; no reference into them exists.
         let (of_arena, of_scratch) = unsafe {
             let of_arena = Region::new(device, arena.address(), arena.size(), receives, all)?;
             (of_arena, Region::new(device, scratch.as_mut_ptr() as usize, scratch_bytes, receives, all)?)
@@ -139,7 +140,7 @@ impl Inside {
             }
             let heard = self.hear();
             if says && !heard {
-                // A device that is gone has always something to say, and never says it.
+                // A removed device's descriptor stays readable without yielding events, so avoid spinning.
                 std::thread::sleep(EMPTY_PAUSE);
             }
             let busy: Vec<u64> = self.busy.iter().copied().collect();
@@ -153,12 +154,12 @@ impl Inside {
                 self.busy.remove(&number);
             }
             [_, says] = wait([self.shared.bell.as_fd(), self.channel.events()], self.rest());
-            // Before the looks: what rings after this is seen by the next turn.
+            // Clear the signal before polling, so that a later one wakes the next iteration.
             self.shared.bell.hush();
         }
     }
 
-    /// How long nothing is to be done by itself.
+    /// The time that the thread may sleep; `None` if it has no deadline to meet.
     fn rest(&self) -> Option<Duration> {
         if !self.ready.is_empty() {
             return Some(Duration::ZERO);
@@ -170,14 +171,14 @@ impl Inside {
         self.busy.iter().filter_map(of).min().map(|until| until.saturating_duration_since(Instant::now()))
     }
 
-    /// What the device has to say; false if that was nothing.
+    /// Handles completion events and polls the ready queues. Returns false if there was no event.
     fn hear(&mut self) -> bool {
         let mut heard = false;
         while let Some(number) = self.channel.event() {
             heard = true;
             self.ready.insert(number);
             if let Some(Err(error)) = self.pairs.get_mut(&number).map(|pair| pair.queue_pair().arm()) {
-                tracing::error!(%error, "a queue of completions tells nothing any more");
+                tracing::error!(%error, "rearming a completion queue failed");
             }
         }
         let pairs = &mut self.pairs;
@@ -189,7 +190,7 @@ impl Inside {
         heard
     }
 
-    /// What others want; false if nobody wants anything any more.
+    /// Runs queued commands. Returns false if the thread should exit.
     fn obey(&mut self, commands: &Receiver<Command>, now: Instant) -> bool {
         for _ in 0..COMMANDS_AT_ONCE {
             match commands.try_recv() {
@@ -198,12 +199,12 @@ impl Inside {
                 Err(TryRecvError::Disconnected) => return false,
             }
         }
-        // There may be more, and nobody wakes this thread for it again.
+        // More may be queued, and their senders will not signal again.
         self.shared.bell.ring();
         true
     }
 
-    /// Lets go of what is unwanted. Only after all commands: it was asked for before.
+    /// Applies cancellations and releases. Must run after all queued commands, which may precede them.
     fn let_go(&mut self, now: Instant) -> bool {
         let Unwanted { pairs, puts, all } = std::mem::take(&mut *self.shared.unwanted());
         for (pair, put) in puts {
@@ -227,7 +228,7 @@ impl Inside {
             }
             Command::Connect(number, peer, answer) => {
                 let connected = self.connect(number, &peer).map_err(fault);
-                // Fails only if nobody waits any more: then the pair is forgotten as well.
+                // Fails only if the caller is gone, which also releases the pair.
                 let _ = answer.send(connected);
             }
             Command::Put(number, job) => match self.pairs.get_mut(&number) {
@@ -242,7 +243,7 @@ impl Inside {
             },
             Command::Close(number, answer) => {
                 self.destroy(number);
-                // Also of one that was closed before. Fails only if nobody waits any more.
+                // Also correct for a pair that was already closed. Fails only if the caller is gone.
                 let _ = answer.send(!self.shared.stuck().contains(&number));
             }
         }
@@ -253,7 +254,7 @@ impl Inside {
         answer: oneshot::Sender<Result<(u64, End), FabricError>>,
         made: Result<(u64, End), FabricError>,
     ) {
-        // Nobody waits any more: nobody will let go of it either.
+        // The caller is gone and will never release the pair.
         if let Err(Ok((number, _))) = answer.send(made) {
             self.destroy(number);
         }
@@ -268,7 +269,7 @@ impl Inside {
     }
 
     fn sending(&mut self, address: Address, over: Arc<AtomicBool>) -> Result<(u64, End), FabricError> {
-        // Receives nothing; the device wants room for one.
+        // This end receives nothing, but the device needs a receive queue of at least one entry.
         let (number, queue_pair, end) = self.queue_pair(address, MAX_WRITES, 1, self.limits.places, false)?;
         self.pairs.insert(number, Pair::Sending(Sending::new(queue_pair, end.first_packet, over)));
         Ok((number, end))
@@ -276,7 +277,7 @@ impl Inside {
 
     fn receiving(&mut self, address: Address, peer: &End, arrivals: Arc<Arrivals>) -> Result<(u64, End), FabricError> {
         let (number, mut queue_pair, end) = self.queue_pair(address, 1, RECEIVES, 1, self.receives)?;
-        // Before the first announcement can come.
+        // Post receives before the first announcement can arrive.
         (0..RECEIVES).try_for_each(|_| queue_pair.receive()).map_err(fault)?;
         queue_pair.receive_from(peer, PATIENCE).map_err(fault)?;
         self.pairs.insert(number, Pair::Receiving(Receiving::new(queue_pair, arrivals)));
@@ -306,7 +307,7 @@ impl Inside {
         let mut queue_pair = QueuePair::new(&self.channel, address, number, sends, receives, places).map_err(fault)?;
         queue_pair.initialise(written).map_err(fault)?;
         queue_pair.arm().map_err(fault)?;
-        // By chance: what is still on its way of an earlier pair of this number is then taken for nothing.
+        // Use a random first PSN, so that stale packets for an earlier pair with this number are dropped.
         let mut first_packet = [0; 4];
         getrandom::fill(&mut first_packet).map_err(|error| FabricError::Local(error.to_string()))?;
         let end = self.device.end(address, queue_pair.number(), u32::from_le_bytes(first_packet) & words::MAX_PACKET);

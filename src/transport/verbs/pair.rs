@@ -1,4 +1,4 @@
-//! The two ends of links: puts on their way out, and announcements that come in.
+//! The two ends of a verbs link: outgoing puts and incoming announcements.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,32 +15,32 @@ use super::window::Window;
 use super::words::End;
 use crate::transport::fabric::{Arrivals, FabricError, Put};
 
-/// How long the last writes of a put that was given up may take to end; then the queue pair is stopped.
+/// The time for an aborted put's last writes to drain before the queue pair is stopped.
 const DRAIN: Duration = Duration::from_secs(3);
-/// Completions taken in one turn: others want theirs.
+/// The most completions per iteration, so that other queue pairs are not starved.
 const AT_ONCE: usize = 256;
 
-/// What is to be put.
+/// The parameters of a put.
 pub(super) struct Job {
-    /// Its number on this side.
+    /// The put's local number.
     pub(super) id: u64,
     pub(super) plan: Plan,
-    /// The address here that the plan's places count from, and its key.
+    /// The local base address of the plan's offsets, and its key.
     pub(super) source: (u64, u32),
-    /// The same at the peer.
+    /// The remote base address and key.
     pub(super) target: (u64, u32),
-    /// What is announced to the peer with the last write, one without bytes if there is no other.
+    /// Immediate data for the last write. An empty write carries it if there is no other.
     pub(super) announces: Option<u32>,
     pub(super) deadline: Instant,
     pub(super) done: oneshot::Sender<Put>,
 }
 
-/// A put under way.
+/// A put in flight.
 struct Transfer {
     job: Job,
-    /// The number of its last write until now; 0 before the first.
+    /// The number of its latest write; 0 before the first.
     last: u64,
-    /// Why nothing more of it is written, and how long what is under way is waited for.
+    /// The reason for aborting, and the deadline for writes in flight to drain.
     given_up: Option<(FabricError, Instant)>,
 }
 
@@ -50,7 +50,7 @@ pub(super) struct Sending {
     first_packet: u32,
     window: Window,
     transfers: VecDeque<Transfer>,
-    /// Told to whoever holds the link.
+    /// Tells the link's owner that it has failed.
     over: Arc<AtomicBool>,
     failed: Option<FabricError>,
 }
@@ -77,8 +77,8 @@ impl Sending {
     pub(super) fn put(&mut self, job: Job) {
         match &self.failed {
             Some(error) => {
-                let error = FabricError::PeerGone(format!("the link has failed before: {error}"));
-                // Fails only if nobody waits any more.
+                let error = FabricError::PeerGone(format!("the link has already failed: {error}"));
+                // Fails only if the caller has stopped waiting.
                 let _ = job.done.send(Put { result: Err(error), over: true });
             }
             None => self.transfers.push_back(Transfer { job, last: 0, given_up: None }),
@@ -91,7 +91,7 @@ impl Sending {
         }
     }
 
-    /// Takes what the device says. True if there is more.
+    /// Polls completions. Returns true if there may be more.
     pub(super) fn take(&mut self) -> bool {
         for _ in 0..AT_ONCE {
             let completion = match self.queue_pair.completion() {
@@ -105,7 +105,7 @@ impl Sending {
             if completion.status == status::SUCCESS {
                 self.window.end(completion.request);
             } else if self.failed.is_none() {
-                // All before it has ended well. What follows says only that the pair has failed.
+                // All earlier writes succeeded. Later completions only report that the pair has failed.
                 self.window.end(completion.request.saturating_sub(1));
                 self.fail(status::error(completion.status, completion.vendor));
             }
@@ -113,7 +113,7 @@ impl Sending {
         true
     }
 
-    /// Ends what has ended, and posts what there is room for.
+    /// Completes finished puts and posts as many writes as the window allows.
     pub(super) fn step(&mut self, now: Instant) {
         for transfer in &mut self.transfers {
             if now >= transfer.job.deadline {
@@ -121,7 +121,7 @@ impl Sending {
             }
         }
         if self.transfers.iter().any(|transfer| transfer.given_up.as_ref().is_some_and(|(_, until)| now >= *until)) {
-            self.fail(FabricError::PeerGone("a put that was given up has not ended".to_owned()));
+            self.fail(FabricError::PeerGone("an aborted put did not drain in time".to_owned()));
         }
         let window = &self.window;
         self.transfers.retain_mut(|transfer| !transfer.has_ended(window));
@@ -130,7 +130,7 @@ impl Sending {
         }
     }
 
-    /// When [`step`](Self::step) has something to do even if nothing happens.
+    /// The next deadline at which [`step`](Self::step) must run even without an event.
     pub(super) fn wakes(&self) -> Option<Instant> {
         let of = |transfer: &Transfer| match &transfer.given_up {
             Some((_, until)) => *until,
@@ -139,7 +139,7 @@ impl Sending {
         self.transfers.iter().map(of).min()
     }
 
-    /// One write of each put in turn.
+    /// Posts writes from the puts in round-robin order.
     fn post(&mut self) -> Result<(), VerbsError> {
         // Puts in a row that had nothing to write.
         let mut idle = 0;
@@ -152,20 +152,20 @@ impl Sending {
         Ok(())
     }
 
-    /// The link is of no use any more: every put of it ends.
+    /// Marks the link as failed and ends all its puts.
     fn fail(&mut self, error: FabricError) {
         if self.failed.is_some() {
             return;
         }
         self.over.store(true, Ordering::Relaxed);
         if let Err(stopped) = self.queue_pair.stop() {
-            tracing::debug!(%stopped, "a queue pair that has failed does not stop");
+            tracing::debug!(%stopped, "stopping a broken queue pair failed");
         }
         for mut transfer in self.transfers.drain(..) {
             if !transfer.has_ended(&self.window) {
                 let over = self.window.has_ended(transfer.last);
                 let error = transfer.given_up.take().map_or_else(|| error.clone(), |(error, _)| error);
-                // Fails only if nobody waits any more.
+                // Fails only if the caller has stopped waiting.
                 let _ = transfer.job.done.send(Put { result: Err(error), over });
             }
         }
@@ -180,14 +180,14 @@ impl Transfer {
         self.given_up.get_or_insert((error, now + DRAIN));
     }
 
-    /// Says so if it has.
+    /// Whether the put has ended. If so, sends its result to the caller.
     fn has_ended(&mut self, window: &Window) -> bool {
         if !self.job.plan.is_over() || self.job.announces.is_some() || !window.has_ended(self.last) {
             return false;
         }
         let result = self.given_up.take().map_or(Ok(()), |(error, _)| Err(error));
         let (done, _) = oneshot::channel();
-        // Fails only if nobody waits any more.
+        // Fails only if the caller has stopped waiting.
         let _ = std::mem::replace(&mut self.job.done, done).send(Put { result, over: true });
         true
     }
@@ -197,8 +197,8 @@ impl Transfer {
         let Job { plan, source, target, announces, .. } = &mut self.job;
         let step = match plan.next() {
             Some(step) => step,
-            // All that is left is to announce it. Or it was given up after a write whose end nobody tells: an empty one
-            // after that does.
+            // Post an empty write, to carry the announcement or to get a completion for an aborted put whose last write
+            // was unsignalled.
             None if announces.is_some() || !window.is_told(self.last) => Default::default(),
             None => return Ok(false),
         };
@@ -233,7 +233,7 @@ impl Receiving {
         Self { queue_pair, arrivals, failed: false }
     }
 
-    /// Takes what has come, and makes room for as many again. True if there is more.
+    /// Delivers announcements and reposts their receives. Returns true if there may be more.
     pub(super) fn take(&mut self) -> bool {
         for _ in 0..AT_ONCE {
             match self.queue_pair.completion() {
@@ -256,7 +256,7 @@ impl Receiving {
         true
     }
 
-    /// Its sender hears of it with its next write, and opens another.
+    /// Logs the first failure. The sender finds out with its next write and opens a new link.
     fn fail(&mut self, detail: &str) {
         if !std::mem::replace(&mut self.failed, true) {
             tracing::debug!(detail, "the receiving end of a link has failed");
@@ -267,7 +267,7 @@ impl Receiving {
         &mut self.queue_pair
     }
 
-    /// True if nothing more of its peer can land.
+    /// Destroys the queue pair. Returns true if none of the peer's writes can still land.
     pub(super) fn close(self) -> bool {
         self.queue_pair.destroy()
     }

@@ -1,30 +1,30 @@
-//! How the pieces of a put become work requests.
+//! Splits and merges the pieces of a put into RDMA work requests.
 
 use std::collections::VecDeque;
 
 use crate::transport::fabric::Piece;
 
-/// What one work request may be.
+/// The limits on one work request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    /// Bytes; at least 1.
+    /// The most bytes; at least 1.
     pub(super) bytes: u64,
-    /// Places that they are gathered from; at least 1.
+    /// The most scatter/gather entries; at least 1.
     pub(super) places: usize,
 }
 
-/// One write: bytes of several places here go to one there.
+/// One write, which gathers several local ranges into one remote range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Step {
-    /// Where they go.
+    /// The remote offset.
     pub(super) remote: u64,
-    /// Where they are, and how many.
+    /// The local offsets and lengths.
     pub(super) local: Vec<(u64, u32)>,
-    /// How many in all.
+    /// The total length.
     pub(super) bytes: u64,
 }
 
-/// The writes of a put that are still to be made.
+/// The remaining writes of a put.
 #[derive(Debug)]
 pub(super) struct Plan {
     pieces: VecDeque<Piece>,
@@ -44,7 +44,7 @@ impl Plan {
         self.pieces.clear();
     }
 
-    /// The next write. Pieces that follow one another at the peer are gathered into one.
+    /// The next write. Pieces that are contiguous at the peer are gathered into one.
     pub(super) fn next(&mut self) -> Option<Step> {
         let first = self.pieces.front()?;
         let mut step = Step { remote: first.remote, ..Step::default() };
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_up_is_not_written() {
+    fn an_aborted_plan_yields_no_more_writes() {
         let mut plan = Plan::new(vec![piece(0, 0, 5_000)], LIMITS);
         assert!(plan.next().is_some());
         plan.give_up();

@@ -1,5 +1,4 @@
-//! Queue pairs and the queues of their completions, each let go of when dropped, in the order that the library
-//! asks for.
+//! RAII wrappers for queue pairs and completion queues, released in the order that libibverbs requires.
 
 use std::ffi::{c_int, c_void};
 use std::os::fd::BorrowedFd;
@@ -13,7 +12,7 @@ use super::device::{Device, RECEIVES, VerbsError, answered, failed, routed};
 use super::sysfs::Address;
 use super::{status, words};
 
-/// Where completions are announced.
+/// A completion channel.
 pub(super) struct Channel {
     channel: *mut sys::ibv_comp_channel,
     device: Arc<Device>,
@@ -38,15 +37,15 @@ impl Channel {
         unsafe { BorrowedFd::borrow_raw((*self.channel).fd) }
     }
 
-    /// The tag of the next queue that has something, if any has.
+    /// The tag of the next completion queue with an event, if any.
     pub(super) fn event(&self) -> Option<u64> {
         let (mut queue, mut tag) = (std::ptr::null_mut(), std::ptr::null_mut());
         // SAFETY: the channel is there, and does not block.
         if unsafe { (self.device.api.get_cq_event)(self.channel, &raw mut queue, &raw mut tag) } != 0 {
             return None;
         }
-        // At once: a queue cannot be destroyed before.
-        // SAFETY: the kernel takes back the events of a queue that is destroyed, so this one is not.
+        // Acknowledge immediately: the queue cannot be destroyed until then.
+        // SAFETY: the kernel withdraws the events of a destroyed queue, so this queue is live.
         unsafe { (self.device.api.ack_cq_events)(queue, 1) };
         Some(tag as u64)
     }
@@ -59,24 +58,24 @@ impl Drop for Channel {
     }
 }
 
-/// A queue pair of a reliable connection with the queue of its completions.
+/// A reliable-connection (RC) queue pair with its completion queue.
 pub(super) struct QueuePair {
     pair: *mut sys::ibv_qp,
     queue: *mut sys::ibv_cq,
-    /// Where it sends from.
+    /// The source address.
     address: Address,
-    /// The device would not destroy the pair.
+    /// Destroying the pair has failed.
     stays: bool,
     channel: Rc<Channel>,
 }
 
 /// A completion.
 pub(super) struct Completion {
-    /// The request's own number.
+    /// The work request's id.
     pub(super) request: u64,
     pub(super) status: u32,
     pub(super) vendor: u32,
-    /// What was announced, where it is the end of a receive.
+    /// The immediate data, if this completes a receive.
     pub(super) announced: Option<u32>,
 }
 
@@ -87,27 +86,28 @@ pub(super) struct Request<'a> {
     pub(super) local_key: u32,
     pub(super) remote: u64,
     pub(super) remote_key: u32,
-    /// Whether its end is told.
+    /// Whether it generates a completion.
     pub(super) signalled: bool,
-    /// What is announced at the peer once it is there.
+    /// Immediate data, delivered to the peer once the write has landed.
     pub(super) announces: Option<u32>,
 }
 
-/// How long a link waits for its peer.
+/// The retry settings of a queue pair.
 #[derive(Clone, Copy)]
 pub(super) struct Patience {
-    /// The time until a packet is sent again: 4.096 µs, doubled so often.
+    /// The retransmission timeout, as the exponent in 4.096 µs × 2^timeout.
     pub(super) timeout: u8,
-    /// How often that is done.
+    /// The number of retransmissions.
     pub(super) retries: u8,
-    /// How often a peer is asked again that had no receive posted.
+    /// The number of retries when the peer has no receive posted (RNR).
     pub(super) receive_retries: u8,
-    /// How long it must then be left alone: a number of the device's table.
+    /// The delay between those retries, in the verbs RNR timer encoding.
     pub(super) receive_pause: u8,
 }
 
 impl QueuePair {
-    /// Makes one whose queues hold `sends` and `receives` requests of `places` each. `tag` comes with its events.
+    /// Creates a pair with queue depths `sends` and `receives`, and `places` gather entries per send. Its events carry
+    /// `tag`.
     pub(super) fn new(
         channel: &Rc<Channel>,
         address: Address,
@@ -123,7 +123,7 @@ impl QueuePair {
         if queue.is_null() {
             return Err(failed("ibv_create_cq"));
         }
-        // SAFETY: a plain structure, for which all zero is a value.
+        // SAFETY: a plain C structure, for which all zeros is valid.
         let mut wanted: sys::ibv_qp_init_attr = unsafe { std::mem::zeroed() };
         (wanted.send_cq, wanted.recv_cq) = (queue, queue);
         wanted.qp_type = sys::ibv_qp_type::IBV_QPT_RC;
@@ -149,7 +149,7 @@ impl QueuePair {
         unsafe { (*self.pair).qp_num }
     }
 
-    /// From the beginning to where receives can be posted. Without `receives` the peer may write nothing.
+    /// Moves to INIT, where receives can be posted. The peer may write only if `receives` is set.
     pub(super) fn initialise(&mut self, receives: bool) -> Result<(), VerbsError> {
         use sys::ibv_qp_attr_mask as Mask;
         let mut to = attributes(sys::ibv_qp_state::IBV_QPS_INIT);
@@ -159,13 +159,13 @@ impl QueuePair {
         self.modify("ibv_modify_qp to INIT", to, &mask)
     }
 
-    /// To where it receives, from this peer alone.
+    /// Moves to RTR (ready to receive), from this peer only.
     pub(super) fn receive_from(&mut self, peer: &words::End, patience: Patience) -> Result<(), VerbsError> {
         use sys::ibv_qp_attr_mask as Mask;
         let mut to = attributes(sys::ibv_qp_state::IBV_QPS_RTR);
         to.path_mtu = u32::from(peer.mtu.min(self.device().mtu));
         (to.dest_qp_num, to.rq_psn) = (peer.queue_pair, peer.first_packet);
-        // Nothing is ever read; some devices want to hear of at least one all the same.
+        // Nothing is ever read, but some devices require at least 1.
         to.max_dest_rd_atomic = 1;
         to.min_rnr_timer = patience.receive_pause;
         to.ah_attr.is_global = 1;
@@ -188,7 +188,7 @@ impl QueuePair {
         self.modify("ibv_modify_qp to RTR", to, &mask)
     }
 
-    /// To where it sends, too.
+    /// Moves to RTS (ready to send).
     pub(super) fn send_from(&mut self, first_packet: u32, patience: Patience) -> Result<(), VerbsError> {
         use sys::ibv_qp_attr_mask as Mask;
         let mut to = attributes(sys::ibv_qp_state::IBV_QPS_RTS);
@@ -205,7 +205,7 @@ impl QueuePair {
         self.modify("ibv_modify_qp to RTS", to, &mask)
     }
 
-    /// To where it neither sends nor receives; what waits in it comes back.
+    /// Moves to the error state, which stops all traffic and flushes outstanding requests.
     pub(super) fn stop(&mut self) -> Result<(), VerbsError> {
         let to = attributes(sys::ibv_qp_state::IBV_QPS_ERR);
         self.modify("ibv_modify_qp to ERR", to, &[sys::ibv_qp_attr_mask::IBV_QP_STATE])
@@ -218,7 +218,7 @@ impl QueuePair {
         mask: &[sys::ibv_qp_attr_mask],
     ) -> Result<(), VerbsError> {
         let mask = mask.iter().fold(0, |all, one| all | one.0);
-        // SAFETY: the pair is there, and the structure is whole.
+        // SAFETY: the pair is live, and the structure is fully initialised.
         let code = unsafe { (self.device().api.modify_qp)(self.pair, &raw mut to, mask.cast_signed()) };
         routed(call, code)
     }
@@ -241,7 +241,7 @@ impl QueuePair {
         let lkey = request.local_key;
         let mut places: Vec<sys::ibv_sge> =
             request.local.iter().map(|&(addr, length)| sys::ibv_sge { addr, length, lkey }).collect();
-        // SAFETY: a plain structure, for which all zero is a value.
+        // SAFETY: a plain C structure, for which all zeros is valid.
         let mut wanted: sys::ibv_send_wr = unsafe { std::mem::zeroed() };
         wanted.wr_id = request.number;
         (wanted.sg_list, wanted.num_sge) = (places.as_mut_ptr(), c_int::try_from(places.len()).unwrap_or(c_int::MAX));
@@ -253,8 +253,8 @@ impl QueuePair {
         wanted.send_flags = if request.signalled { sys::ibv_send_flags::IBV_SEND_SIGNALED.0 } else { 0 };
         wanted.wr.rdma = sys::rdma_t { remote_addr: request.remote, rkey: request.remote_key };
         let mut bad = std::ptr::null_mut();
-        // SAFETY: the pair is there; request and places are read before the call ends; the caller promises what
-        // they refer to.
+        // SAFETY: the pair is live; the request and its gather list are read before the call returns; the caller
+        // guarantees the memory that they refer to.
         answered("ibv_post_send", unsafe { sys::ibv_post_send(self.pair, &raw mut wanted, &raw mut bad) })
     }
 
@@ -266,15 +266,15 @@ impl QueuePair {
 
     /// The next completion, if there is one.
     pub(super) fn completion(&mut self) -> Result<Option<Completion>, VerbsError> {
-        // SAFETY: a plain structure, for which all zero is a value.
+        // SAFETY: a plain C structure, for which all zeros is valid.
         let mut found: sys::ibv_wc = unsafe { std::mem::zeroed() };
-        // SAFETY: the queue is there, and there is room for one.
+        // SAFETY: the queue is live, and `found` holds one completion.
         match unsafe { sys::ibv_poll_cq(self.queue, 1, &raw mut found) } {
             0 => Ok(None),
             1 => {
                 let is_announced =
                     found.status == status::SUCCESS && found.opcode == sys::ibv_wc_opcode::IBV_WC_RECV_RDMA_WITH_IMM;
-                // SAFETY: a receive that ends so has these bytes there, and any bytes are a number.
+                // SAFETY: this completion type stores the immediate data there, and any bytes are a valid `u32`.
                 let announced = unsafe { found.imm_data_invalidated_rkey_union.imm_data };
                 Ok(Some(Completion {
                     request: found.wr_id,
@@ -287,18 +287,18 @@ impl QueuePair {
         }
     }
 
-    /// Destroys the pair. True if it is gone: the device then takes no packet for it any more, and has written all
-    /// that it had taken before.
+    /// Destroys the pair. Returns true on success: the device then accepts no more packets for it, and has written all
+    /// that it accepted.
     pub(super) fn destroy(mut self) -> bool {
         self.destroy_pair()
     }
 
     fn destroy_pair(&mut self) -> bool {
-        // SAFETY: it was made, and is not used any more; one that stays is not tried twice.
+        // SAFETY: the pair exists and is not used again; a failed destroy is not retried.
         if !self.pair.is_null() && !self.stays && unsafe { (self.device().api.destroy_qp)(self.pair) } == 0 {
             self.pair = std::ptr::null_mut();
         } else if !self.pair.is_null() && !std::mem::replace(&mut self.stays, true) {
-            tracing::warn!("the device keeps a queue pair until this process ends");
+            tracing::warn!("destroying a queue pair failed; it is leaked until exit");
         }
         self.pair.is_null()
     }
@@ -314,7 +314,7 @@ impl Drop for QueuePair {
 }
 
 fn attributes(state: sys::ibv_qp_state::Type) -> sys::ibv_qp_attr {
-    // SAFETY: a plain structure, for which all zero is a value.
+    // SAFETY: a plain C structure, for which all zeros is valid.
     let mut attributes: sys::ibv_qp_attr = unsafe { std::mem::zeroed() };
     attributes.qp_state = state;
     attributes

@@ -1,13 +1,13 @@
-//! What a completion's status says about the path.
+//! Maps work completion statuses to errors.
 
 use crate::transport::fabric::FabricError;
 
-/// It is done.
+/// `IBV_WC_SUCCESS`.
 #[cfg(feature = "verbs")]
 pub(super) const SUCCESS: u32 = 0;
 
-/// The error of a work request that ended with `status`, which is not 0. Devices and drivers add
-/// codes: one that is not known here is an error like another.
+/// The error for a work request that ended with a non-zero `status`. Devices and drivers add codes, so an unknown one
+/// is an ordinary path failure.
 pub(super) fn error(status: u32, vendor: u32) -> FabricError {
     let words = words(status);
     let detail = format!("{words} (status {status}, vendor code {vendor})");
@@ -21,20 +21,20 @@ pub(super) fn error(status: u32, vendor: u32) -> FabricError {
 
 fn words(status: u32) -> &'static str {
     match status {
-        1 => "a length that the queue pair does not allow",
-        2 | 3 | 14..=18 | 22 => "the queue pair does not allow that",
-        4 | 8 => "this side's memory is not registered for that",
-        5 => "given up, because the queue pair had failed before",
+        1 => "local length error",
+        2 | 3 | 14..=18 | 22 => "invalid queue pair operation",
+        4 | 8 => "local memory protection error",
+        5 => "flushed because the queue pair had already failed",
         6 => "a memory window could not be bound",
-        7 => "the far end answered with something unexpected",
-        9 => "the far end does not understand the request",
-        10 => "the far end's memory may not be written there",
-        11 => "the far end could not carry it out",
+        7 => "unexpected response from the peer",
+        9 => "the peer rejected the request as invalid",
+        10 => "remote access error",
+        11 => "remote operation error",
         12 => "the far end no longer answers: retries are used up",
-        13 => "the far end takes no announcements: retries are used up",
+        13 => "the peer has no receive posted: RNR retries exceeded",
         19 => "the device has failed",
-        20 => "the far end did not answer in time",
-        21 => "an error that the device does not explain",
+        20 => "response timeout",
+        21 => "general device error",
         _ => "an error that this version of Seam does not know",
     }
 }
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_status_says_whose_fault_it_is() {
+    fn each_status_maps_to_the_side_at_fault() {
         let gone = [5, 7, 11, 12, 13, 19, 20, 21];
         assert!(gone.into_iter().all(|status| matches!(error(status, 0), FabricError::PeerGone(_))));
         assert!([1, 2, 4, 8].into_iter().all(|status| matches!(error(status, 0), FabricError::Local(_))));
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_that_nobody_knows_is_an_error_and_no_panic() {
+    fn an_unknown_status_is_an_ordinary_error() {
         for status in [23, 24, 99, u32::MAX] {
             let FabricError::PeerGone(words) = error(status, 0) else { panic!("{status}") };
             assert!(words.starts_with("an error that this version of Seam does not know"), "{words}");

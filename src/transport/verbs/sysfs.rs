@@ -1,23 +1,23 @@
-//! RDMA devices as the kernel shows them: ports, their states, addresses and counters.
+//! Discovers RDMA devices through sysfs: ports, their states, addresses (GIDs) and counters.
 //!
-//! The library tells the type of an address only from a later version on than is common, and the order of
-//! a port's addresses means nothing: so one is chosen by the type that is read here.
+//! Commonly installed versions of libibverbs do not report a GID's type, and the order of a port's GIDs means nothing,
+//! so the address is chosen by the type read here.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::VerbsConfig;
 
-/// Where the devices are, below the root.
+/// The devices' directory, relative to the root.
 const DEVICES: &str = "sys/class/infiniband";
-/// Ports of one host and addresses of one port that are looked at.
+/// Limits on the ports read per host and the GIDs read per port.
 const MAX_PORTS: usize = 256;
 const MAX_GIDS: usize = 1_024;
-/// The type of address that routes between Ethernet networks.
+/// The GID type that is routable between Ethernet networks.
 const ROCE_V2: &str = "RoCE v2";
 
-/// What a port counts that tells of errors, in either of its folders: those that every port has, and
-/// those of the devices in use. What a device does not count is left out.
+/// The error counters read from a port's `counters` and `hw_counters` directories: standard ones, then device-specific
+/// ones. Counters that a device lacks are skipped.
 const ERRORS: [&str; 25] = [
     "symbol_error",
     "link_error_recovery",
@@ -49,11 +49,11 @@ const ERRORS: [&str; 25] = [
 /// An address of a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gid {
-    /// Its place in the port's table.
+    /// The index in the port's GID table.
     pub index: u32,
-    /// Its type, in the kernel's words.
+    /// The type, as the kernel names it.
     pub kind: String,
-    /// Itself; none where the kernel does not say.
+    /// The address; `None` if it cannot be read.
     pub raw: Option<[u8; 16]>,
 }
 
@@ -62,13 +62,13 @@ pub struct Gid {
 pub struct Port {
     /// The device.
     pub device: String,
-    /// Its number, from 1 on.
+    /// The port number, from 1.
     pub number: u8,
-    /// Its state, in the kernel's words: `4: ACTIVE` is the one that carries.
+    /// The state, as the kernel names it. Only `4: ACTIVE` carries traffic.
     pub state: String,
     /// `Ethernet` or `InfiniBand`.
     pub layer: String,
-    /// Its addresses, as far as they are in use.
+    /// The GID table entries that are in use.
     pub gids: Vec<Gid>,
     folder: PathBuf,
 }
@@ -76,9 +76,9 @@ pub struct Port {
 /// An address to use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// Its place in the port's table.
+    /// The index in the port's GID table.
     pub gid_index: u8,
-    /// Itself.
+    /// The address.
     pub gid: [u8; 16],
 }
 
@@ -87,13 +87,13 @@ pub struct Address {
 pub struct Chosen {
     /// The port.
     pub port: Port,
-    /// The address's place in the port's table.
+    /// The index in the port's GID table.
     pub gid_index: u8,
     /// The address.
     pub gid: [u8; 16],
 }
 
-/// Why no port can be used.
+/// The reason that no port can be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoPort {
     /// The kernel knows no device at all.
@@ -102,18 +102,18 @@ pub enum NoPort {
          choose another backend"
     )]
     NoDevice,
-    /// There are others.
+    /// The configured device or port does not exist, but others do.
     #[error("there is no RDMA {wanted}; there are: {there}")]
     Unknown {
-        /// What was asked for.
+        /// The configured device or port.
         wanted: String,
-        /// What there is.
+        /// The ports that exist.
         there: String,
     },
-    /// It carries nothing.
+    /// The port is not active.
     #[error(
         "port {port} of {device} is in the state {state}, needed is ACTIVE: bring its network device up (ip link set \
-         NAME up; rdma link shows which it is), or look after its cable"
+         NAME up; rdma link shows which it is), or check its cable"
     )]
     Down {
         /// The device.
@@ -123,7 +123,7 @@ pub enum NoPort {
         /// Its state.
         state: String,
     },
-    /// It has no address that fits.
+    /// The port has no usable address.
     #[error(
         "port {port} of {device} ({layer}) has no address of the type {ROCE_V2}, found: {found}; give its network device \
          an IP address"
@@ -133,12 +133,12 @@ pub enum NoPort {
         device: String,
         /// Its port.
         port: u8,
-        /// What it is a port of.
+        /// The link layer.
         layer: String,
-        /// The types that there are.
+        /// The GID types found.
         found: String,
     },
-    /// The one that was asked for does not fit.
+    /// The configured GID index is not usable.
     #[error("port {port} of {device} has no usable address at index {index}, found: {found}")]
     BadIndex {
         /// The device.
@@ -147,53 +147,53 @@ pub enum NoPort {
         port: u8,
         /// The index.
         index: u8,
-        /// The types that there are.
+        /// The GID types found.
         found: String,
     },
-    /// None of them can be used, each for its own reason.
+    /// No port is usable; holds the reason for each.
     #[error("no RDMA port can be used: {0}")]
     None(String),
 }
 
 impl Port {
-    /// Whether it carries anything.
+    /// Whether the port carries traffic.
     #[must_use]
     pub fn is_active(&self) -> bool {
         is_active(&self.state)
     }
 
-    /// Whether its addresses must be of a type that routes.
+    /// Whether the link layer is Ethernet, which needs a RoCE v2 address.
     #[must_use]
     pub fn is_ethernet(&self) -> bool {
         self.layer == "Ethernet"
     }
 
-    /// The types of its addresses, each with its place.
+    /// Lists the type and index of each address, for messages.
     #[must_use]
     pub fn kinds(&self) -> String {
         let kinds: Vec<String> = self.gids.iter().map(|gid| format!("{} at {}", gid.kind, gid.index)).collect();
         if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") }
     }
 
-    /// Whether an address of it can be used.
+    /// Whether the address has a type that is usable on this port.
     #[must_use]
     pub fn fits(&self, gid: &Gid) -> bool {
         !self.is_ethernet() || gid.kind == ROCE_V2
     }
 
-    /// What it says of its state now.
+    /// Reads the port's current state.
     #[must_use]
     pub fn state_now(&self) -> String {
         text(&self.folder.join("state")).unwrap_or_else(|| "gone".to_owned())
     }
 
-    /// Its speed in gigabits per second, where the kernel says it.
+    /// The port's speed in gigabits per second, if the kernel reports it.
     #[must_use]
     pub fn gbps(&self) -> Option<f64> {
         text(&self.folder.join("rate"))?.split_once(" Gb/sec")?.0.parse().ok().filter(|gbps| *gbps > 0.0)
     }
 
-    /// What it has counted of errors until now.
+    /// Reads the port's error counters.
     #[must_use]
     pub fn errors(&self) -> Vec<(&'static str, u64)> {
         let read = |name: &'static str| {
@@ -213,8 +213,8 @@ impl Port {
         Ok(Chosen { port: self.clone(), gid_index, gid })
     }
 
-    /// The address to use now. Asked for each connection: one that goes and comes back may have another place in the
-    /// port's table, and a device refuses a place that is empty.
+    /// Looks up the address to use. Call it for each connection: an address that is removed and added again may get
+    /// another index, and a device rejects an empty one.
     ///
     /// # Errors
     /// [`NoPort`] says what the port has instead.
@@ -236,19 +236,19 @@ impl Port {
     }
 }
 
-/// Whether a port in this state carries anything.
+/// Whether a port in this state carries traffic.
 #[must_use]
 pub fn is_active(state: &str) -> bool {
     state.ends_with("ACTIVE")
 }
 
-/// Whether it stands for an IPv4 address.
+/// Whether a GID is an IPv4-mapped address.
 #[must_use]
 pub fn is_ipv4(gid: &[u8; 16]) -> bool {
     u128::from_be_bytes(*gid) >> 32 == 0xffff
 }
 
-/// Addresses that reach further come first: those of IPv4, those of IPv6, those of one link.
+/// Orders addresses by reach: IPv4, then IPv6, then link-local.
 fn rank(gid: &Gid) -> u8 {
     match gid.raw {
         Some(raw) if is_ipv4(&raw) => 0,
@@ -274,7 +274,7 @@ pub fn ports(root: &Path) -> Vec<Port> {
 /// The port that is configured, or else the first that can be used.
 ///
 /// # Errors
-/// [`NoPort`] says what is the matter with it, or with each.
+/// If no matching port is usable; [`NoPort`] gives the reason for each.
 pub fn choose(root: &Path, config: &VerbsConfig) -> Result<Chosen, NoPort> {
     let all = ports(root);
     if all.is_empty() {
@@ -313,7 +313,7 @@ fn port(device: String, folder: PathBuf, number: u32) -> Option<Port> {
     Some(Port { device, number, state, layer, gids: gids(&folder), folder })
 }
 
-/// The addresses of a port, as far as they are in use.
+/// Reads the GID table entries that are in use.
 fn gids(folder: &Path) -> Vec<Gid> {
     let types = folder.join("gid_attrs/types");
     let gids = numbers(&types).into_iter().take(MAX_GIDS).filter_map(|index| {
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn the_address_is_chosen_by_its_type_and_reach_never_by_its_place() {
+    fn the_address_is_chosen_by_type_and_reach_before_index() {
         let dir = TempDir::new().unwrap();
         let gids = [
             ("IB/RoCE v1", LINK),
@@ -402,13 +402,13 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_goes_and_comes_back_elsewhere_is_found_there() {
+    fn an_address_is_found_again_after_its_index_changes() {
         let dir = TempDir::new().unwrap();
         device(&dir, "mlx5_0", "4: ACTIVE", "Ethernet", &[("RoCE v2", LINK), ("RoCE v2", V4)]);
         let chosen = choose(dir.path(), &VerbsConfig::default()).unwrap();
         let now = || chosen.port.address_now(None).map(|address| (address.gid_index, is_ipv4(&address.gid)));
         assert_eq!(now(), Ok((1, true)));
-        // The kernel says nothing of the type of an empty place.
+        // The kernel reports no type for an empty entry.
         let gone = dir.path().join(DEVICES).join("mlx5_0/ports/1/gid_attrs/types/1");
         fs::remove_file(&gone).unwrap();
         write(&dir, "mlx5_0/ports/1/gids/1", NONE);
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn infiniband_needs_no_type_and_ten_comes_after_nine() {
+    fn infiniband_needs_no_gid_type_and_indexes_sort_numerically() {
         let dir = TempDir::new().unwrap();
         let mut gids = vec![("", NONE); 9];
         gids.extend([("IB/RoCE v1", LINK), ("IB/RoCE v1", LINK)]);
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_port_that_can_be_used_is_and_a_named_one_says_what_it_lacks() {
+    fn the_first_usable_port_is_chosen_and_errors_give_the_cause() {
         let dir = TempDir::new().unwrap();
         assert_eq!(choose(dir.path(), &VerbsConfig::default()), Err(NoPort::NoDevice));
         device(&dir, "a", "1: DOWN", "Ethernet", &[("RoCE v2", V4)]);
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_read_from_wherever_a_device_counts_them() {
+    fn error_counters_are_read_from_both_directories() {
         let dir = TempDir::new().unwrap();
         device(&dir, "rxe0", "4: ACTIVE", "Ethernet", &[("RoCE v2", V4)]);
         write(&dir, "rxe0/ports/1/hw_counters/retry_exceeded_err", "7");

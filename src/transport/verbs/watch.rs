@@ -1,5 +1,5 @@
-//! The port, watched: whether it carries, and what it counts of errors. In a thread of its own, since reading
-//! counters may take a device's firmware milliseconds.
+//! Monitors the port's state and error counters. Runs on its own thread, because reading counters can take a device's
+//! firmware milliseconds.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,12 +9,12 @@ use super::device::{Device, VerbsError};
 use super::sysfs;
 use crate::transport::bell::{Bell, wait};
 
-/// How often the port is looked at, whatever the device says of it by itself.
+/// The polling interval, in addition to the device's own events.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Events taken in one turn.
+/// The most events read per iteration.
 const EVENTS_AT_ONCE: usize = 64;
 
-/// What is known of the port, and the thread's end.
+/// A handle to the monitor's results. Dropping it stops the thread.
 pub(super) struct Watch {
     seen: Arc<Seen>,
 }
@@ -26,10 +26,10 @@ struct Seen {
 
 #[derive(Default)]
 struct State {
-    /// Why nothing goes over the port now.
+    /// The reason that the port is down, if it is.
     down: Option<String>,
     errors: BTreeMap<&'static str, u64>,
-    /// Nobody asks any more.
+    /// The thread should exit.
     over: bool,
 }
 
@@ -43,12 +43,12 @@ impl Watch {
         Ok(Self { seen })
     }
 
-    /// Why nothing goes over the port now, if so.
+    /// The reason that the port is down, if it is.
     pub(super) fn down(&self) -> Option<String> {
         self.seen.state().down.clone()
     }
 
-    /// What was counted since the start.
+    /// The error counts since start.
     pub(super) fn errors(&self) -> Vec<(&'static str, u64)> {
         self.seen.state().errors.iter().map(|(name, count)| (*name, *count)).collect()
     }
@@ -63,7 +63,7 @@ impl Drop for Watch {
 
 impl Seen {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Every change is whole before anything can panic.
+        // No update can panic halfway, so a poisoned lock is safe to use.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -76,7 +76,7 @@ impl Seen {
             self.bell.hush();
             let mut kinds = Vec::new();
             while says && kinds.len() < EVENTS_AT_ONCE {
-                // One at a time, and only if there is one: asking for it waits.
+                // Reading an event blocks, so read one only while the descriptor is readable.
                 let Some(kind) = device.event() else { break };
                 kinds.push(kind);
                 if wait([device.events()], Some(Duration::ZERO)) == [false] {
@@ -84,7 +84,7 @@ impl Seen {
                 }
             }
             if says && kinds.is_empty() {
-                // A device that is gone has always something to say, and never says it.
+                // A removed device's descriptor stays readable without yielding events, so avoid spinning.
                 std::thread::sleep(INTERVAL);
             }
             let state = port.state_now();
@@ -98,7 +98,7 @@ impl Seen {
                         device = port.device,
                         port = port.number,
                         event = words,
-                        "the device tells of a fault"
+                        "RDMA device, port or queue failed"
                     );
                 }
             }
@@ -115,7 +115,7 @@ impl Seen {
             };
             if seen.down != down {
                 match &down {
-                    Some(words) => tracing::error!(words, "the port carries nothing: its paths fail until it does"),
+                    Some(words) => tracing::error!(words, "RDMA port failed; its paths are down until it recovers"),
                     None => tracing::info!(device = port.device, port = port.number, "the port carries again"),
                 }
                 seen.down = down;
@@ -126,14 +126,14 @@ impl Seen {
 
 const DEVICE_FATAL: i32 = 8;
 
-/// The word that an event is counted by, and its own words, if it is one of a fault. Devices learn new events, and tell
-/// by most of them that something has changed: one that is not known here is none.
+/// The counter name and description of an event, if it is a fault. Devices add new events, mostly to report changes, so
+/// an unknown one is not a fault.
 fn fault(kind: i32) -> Option<(&'static str, &'static str)> {
     Some(match kind {
-        0 => ("event_queue", "a queue of completions has failed"),
+        0 => ("event_queue", "a completion queue has failed"),
         1 => ("event_queue_pair", "a queue pair has failed"),
-        2 => ("event_request", "a peer sent what a queue pair does not take"),
-        3 => ("event_access", "a peer wrote where it may not"),
+        2 => ("event_request", "a peer sent an invalid request"),
+        3 => ("event_access", "a peer's write violated access rights"),
         DEVICE_FATAL => ("event_device", "the device has failed"),
         10 => ("event_port", "the port went down"),
         _ => return None,
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_known_to_be_a_fault_counts_as_one() {
+    fn only_known_fault_events_count_as_faults() {
         let faults: Vec<i32> = (-1..100).chain([i32::MIN, i32::MAX]).filter(|kind| fault(*kind).is_some()).collect();
         assert_eq!(faults, [0, 1, 2, 3, DEVICE_FATAL, 10]);
     }

@@ -1,21 +1,21 @@
-//! What is under way on one queue pair, and which of it the device is asked to tell the end of.
+//! The send window of one queue pair, with selective signalling.
 //!
-//! Writes of a queue pair end in the order in which they were posted, so that the end of one is the end of
-//! all before it: only every so many are signalled, which spares the device and this host most completions.
+//! Writes on a queue pair complete in order, so one completion covers all earlier writes. Signalling only some of them
+//! spares the device and the host most completions.
 
 use std::collections::VecDeque;
 
-/// Writes under way at most.
+/// The most writes in flight.
 pub(super) const MAX_WRITES: u32 = 128;
-/// Bytes under way from which on no further write is posted: what a probe waits for at most behind a put, and what
-/// is left to end once a put is given up.
+/// No further write is posted with this many bytes in flight. Bounds a probe's wait behind a put, and the bytes left to
+/// drain after an abort.
 const MAX_BYTES: u64 = 4 * 1024 * 1024;
-/// Every so many writes one is signalled, or one after so many bytes: both well below what may be under way, so
-/// that a full window always holds one whose end is told.
+/// A write is signalled after this many writes or bytes. Both are well below the window's limits, so a full window
+/// always holds a signalled write.
 const SIGNAL_WRITES: u64 = 16;
 const SIGNAL_BYTES: u64 = MAX_BYTES / 4;
 
-/// A write's number and whether its end is to be told.
+/// A write's number and whether it is signalled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ticket {
     pub(super) number: u64,
@@ -28,7 +28,7 @@ pub(super) struct Window {
     ended: u64,
     signalled: u64,
     bytes: u64,
-    /// Since the last that was signalled.
+    /// Bytes posted since the last signalled write.
     silent_bytes: u64,
     sizes: VecDeque<u64>,
 }
@@ -38,7 +38,7 @@ impl Window {
         self.posted - self.ended < u64::from(MAX_WRITES) && self.bytes < MAX_BYTES
     }
 
-    /// Takes room for a write. The `last` of its put is always signalled.
+    /// Adds a write to the window. The `last` write of a put is always signalled.
     pub(super) fn post(&mut self, bytes: u64, last: bool) -> Ticket {
         self.posted += 1;
         self.bytes += bytes;
@@ -51,7 +51,7 @@ impl Window {
         Ticket { number: self.posted, signalled }
     }
 
-    /// The write of this number has ended, and all before it.
+    /// Records the completion of this write and all earlier ones.
     pub(super) fn end(&mut self, number: u64) {
         while self.ended < number.min(self.posted) {
             self.ended += 1;
@@ -59,12 +59,12 @@ impl Window {
         }
     }
 
-    /// Whether the end of this write has come.
+    /// Whether this write has completed.
     pub(super) fn has_ended(&self, number: u64) -> bool {
         number <= self.ended
     }
 
-    /// Whether the end of this write will be told.
+    /// Whether a signalled write covers this one.
     pub(super) fn is_told(&self, number: u64) -> bool {
         number <= self.signalled
     }
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_window_always_holds_a_write_whose_end_is_told() {
+    fn a_full_window_always_holds_a_signalled_write() {
         for bytes in [0, 1, 4_096, 65_536, 524_288, MAX_BYTES * 2] {
             let (mut window, mut told) = (Window::default(), VecDeque::new());
             for _ in 0..5_000 {
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_one_is_the_end_of_all_before_it() {
+    fn a_completion_covers_all_earlier_writes() {
         let mut window = Window::default();
         let tickets: Vec<Ticket> = (0..5).map(|at| window.post(10, at == 3)).collect();
         let signalled: Vec<bool> = tickets.iter().map(|ticket| ticket.signalled).collect();
@@ -102,7 +102,7 @@ mod tests {
         window.end(4);
         assert!(window.has_ended(4) && !window.has_ended(5));
         assert_eq!(window.bytes, 10);
-        // What a device may never say changes nothing.
+        // A completion beyond the last posted write is clamped.
         window.end(u64::MAX);
         assert_eq!((window.bytes, window.ended), (0, 5));
     }

@@ -1,4 +1,4 @@
-//! What the two ends of a link tell each other, and what of it is believed.
+//! The handshake messages of a verbs link, and their validation.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,14 +6,14 @@ use super::sysfs::is_ipv4;
 use crate::codec::{self, Wire};
 use crate::transport::fabric::FabricError;
 
-/// Numbers of queue pairs and of packets have so many bits.
+/// The width of queue pair numbers and packet sequence numbers (PSNs), in bits.
 const NUMBER_BITS: u32 = 24;
-/// The largest of the latter.
+/// The largest PSN.
 #[cfg(feature = "verbs")]
 pub(super) const MAX_PACKET: u32 = (1 << NUMBER_BITS) - 1;
-/// The largest path MTU, as devices number them: 4096 bytes.
+/// The largest path MTU in the verbs encoding: 4096 bytes.
 const MAX_MTU: u8 = 5;
-/// The first LID that is not one port's.
+/// The first multicast LID.
 const FIRST_MULTICAST_LID: u16 = 0xc000;
 
 /// One end of a link.
@@ -21,11 +21,11 @@ const FIRST_MULTICAST_LID: u16 = 0xc000;
 pub(super) struct End {
     /// The queue pair's number.
     pub(super) queue_pair: u32,
-    /// The number of the first packet that it sends.
+    /// The PSN of the first packet that it sends.
     pub(super) first_packet: u32,
-    /// The most that its port carries in a packet: 1 for 256 bytes, each further one doubles it.
+    /// The port's MTU: 1 for 256 bytes, doubling with each step.
     pub(super) mtu: u8,
-    /// Whether its port is one of Ethernet, not of InfiniBand.
+    /// Whether the link layer is Ethernet rather than InfiniBand.
     pub(super) ethernet: bool,
     /// The port's number within an InfiniBand subnet.
     pub(super) lid: u16,
@@ -36,26 +36,26 @@ pub(super) struct End {
 /// Memory that the peer may write to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Memory {
-    /// Where it is in its host's memory.
+    /// The address in its owner's address space.
     pub(super) address: u64,
     /// Its size.
     pub(super) bytes: u64,
-    /// What a write to it must show.
+    /// The remote key that a write must present.
     pub(super) key: u32,
 }
 
-/// The words of whoever wants to write.
+/// The sender's handshake message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Greeting {
     pub(super) end: End,
 }
 
-/// The words of whoever will be written to.
+/// The receiver's handshake message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Welcome {
     pub(super) end: End,
     pub(super) arena: Memory,
-    /// Where probes go.
+    /// The memory that probes write to.
     pub(super) scratch: Memory,
 }
 
@@ -69,21 +69,20 @@ impl Wire for Welcome {
     const LIMIT: usize = 256;
 }
 
-/// A greeting, if the peer's end can be one of a link with `own`.
+/// Decodes a greeting and checks that the peer's end is compatible with `own`.
 pub(super) fn greeting(bytes: &[u8], own: &End) -> Result<Greeting, FabricError> {
     let greeting: Greeting = decoded(bytes)?;
     fits(&greeting.end, own)?;
     Ok(greeting)
 }
 
-/// A welcome, if the peer's end can be one of a link with `own`, and at least `scratch_bytes` are there for
-/// probes.
+/// Decodes a welcome, and checks that the peer's end is compatible with `own` and has `scratch_bytes` for probes.
 pub(super) fn welcome(bytes: &[u8], own: &End, scratch_bytes: u64) -> Result<Welcome, FabricError> {
     let welcome: Welcome = decoded(bytes)?;
     fits(&welcome.end, own)?;
     let ends = [&welcome.arena, &welcome.scratch].map(|memory| memory.address.checked_add(memory.bytes));
     if ends.contains(&None) {
-        return Err(FabricError::Protection("the peer gave memory beyond all addresses".to_owned()));
+        return Err(FabricError::Protection("the peer's memory range overflows the address space".to_owned()));
     }
     if welcome.scratch.bytes < scratch_bytes {
         let found = welcome.scratch.bytes;
@@ -93,15 +92,15 @@ pub(super) fn welcome(bytes: &[u8], own: &End, scratch_bytes: u64) -> Result<Wel
 }
 
 fn decoded<T: Wire>(bytes: &[u8]) -> Result<T, FabricError> {
-    codec::decode(bytes).map_err(|error| FabricError::Skew(format!("words that no verbs rail wrote: {error}")))
+    codec::decode(bytes).map_err(|error| FabricError::Skew(format!("invalid verbs handshake: {error}")))
 }
 
 fn fits(peer: &End, own: &End) -> Result<(), FabricError> {
     let skew = |words: String| Err(FabricError::Skew(words));
-    // 0 and 1 belong to the subnet's own management.
+    // Queue pairs 0 and 1 are reserved for subnet management.
     if !(2..1 << NUMBER_BITS).contains(&peer.queue_pair) || peer.first_packet >= 1 << NUMBER_BITS {
         let End { queue_pair, first_packet, .. } = peer;
-        return skew(format!("the peer's queue pair {queue_pair} or first packet {first_packet} cannot be"));
+        return skew(format!("the peer's queue pair {queue_pair} or first packet {first_packet} is out of range"));
     }
     if !(1..=MAX_MTU).contains(&peer.mtu) {
         return skew(format!("the peer's MTU has the number {}, allowed 1 to {MAX_MTU}", peer.mtu));
@@ -111,7 +110,7 @@ fn fits(peer: &End, own: &End) -> Result<(), FabricError> {
         return skew(format!("the peer's port is one of {}, this one of {}", of(peer.ethernet), of(own.ethernet)));
     }
     if !peer.ethernet && !(1..FIRST_MULTICAST_LID).contains(&peer.lid) {
-        return skew(format!("the peer's LID {} is no port's", peer.lid));
+        return skew(format!("the peer's LID {} is not a unicast LID", peer.lid));
     }
     let is_multicast = peer.gid.first() == Some(&0xff);
     if peer.gid == [0; 16] || is_multicast {
@@ -148,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_honest_peer_says_is_believed() {
+    fn valid_handshakes_are_accepted() {
         let bytes = codec::encode(&Greeting { end: end() }).unwrap();
         assert_eq!(greeting(&bytes, &end()).unwrap().end, end());
         let bytes = as_welcome(end(), memory(u64::MAX - 5, 5));
@@ -159,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_and_named() {
+    fn invalid_handshakes_are_refused_with_the_cause() {
         let cases = [
             (End { queue_pair: 0, ..end() }, "queue pair 0"),
             (End { queue_pair: 1 << 24, ..end() }, "queue pair 16777216"),
@@ -188,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_words_fit() {
+    fn the_longest_messages_fit() {
         let most = End {
             queue_pair: u32::MAX,
             first_packet: u32::MAX,
@@ -204,7 +203,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_words_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn any_bytes_decode_or_are_refused(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let _ = (greeting(&bytes, &end()), welcome(&bytes, &end(), 1));
         }
     }

@@ -1,4 +1,4 @@
-//! The thread that owns the queue pairs, seen from outside.
+//! The handle to the thread that owns the queue pairs.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,10 +20,10 @@ use crate::transport::bell::Bell;
 use crate::transport::fabric::{Arrivals, FabricError, Put};
 use crate::transport::starting;
 
-/// What waits for the thread at most; one more is refused.
+/// The capacity of the command queue; further commands are refused.
 const MAX_WAITING: usize = 1_024;
 
-/// What there is to know once everything is registered.
+/// The registered memory and device limits, available once the thread has started.
 #[derive(Clone, Debug)]
 pub(super) struct Ready {
     pub(super) arena: Memory,
@@ -35,18 +35,18 @@ pub(super) struct Ready {
 }
 
 pub(super) enum Command {
-    /// A queue pair to send from.
+    /// Creates a sending queue pair.
     Greet(Address, Arc<AtomicBool>, oneshot::Sender<Result<(u64, End), FabricError>>),
-    /// Its peer.
+    /// Connects a sending queue pair to its peer.
     Connect(u64, End, oneshot::Sender<Result<(), FabricError>>),
-    /// A queue pair that receives from a peer.
+    /// Creates a queue pair that receives from a peer.
     Welcome(Address, End, Arc<Arrivals>, oneshot::Sender<Result<(u64, End), FabricError>>),
     Put(u64, Job),
-    /// Destroy one that receives.
+    /// Destroys a receiving queue pair.
     Close(u64, oneshot::Sender<bool>),
 }
 
-/// What nobody wants any more; as long as what there is of it.
+/// Pending releases and cancellations, bounded by the pairs and puts that exist.
 #[derive(Default)]
 pub(super) struct Unwanted {
     pub(super) pairs: Vec<u64>,
@@ -62,18 +62,18 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn unwanted(&self) -> MutexGuard<'_, Unwanted> {
-        // Every change is whole before anything can panic.
+        // No update can panic halfway, so a poisoned lock is safe to use.
         self.unwanted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queue pairs that the device would not destroy; it has only so many.
+    /// Queue pairs that could not be destroyed, bounded by the device's own limit.
     pub(super) fn stuck(&self) -> MutexGuard<'_, BTreeSet<u64>> {
         // As above.
         self.stuck.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The thread, seen from outside.
+/// A handle to the verbs thread.
 pub(super) struct Worker {
     commands: SyncSender<Command>,
     shared: Arc<Shared>,
@@ -84,7 +84,7 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Opens the device, registers the arena, and starts the threads. `receives`: peers will put into it.
+    /// Opens the device, registers the arena and starts the threads. `receives` says whether peers will put into it.
     pub(super) fn start(config: &VerbsConfig, receives: bool, arena: Arc<Arena>) -> Result<(Self, Ready), VerbsError> {
         let arena_bytes = arena.size();
         let device = Arc::new(Device::open(config)?);
@@ -99,7 +99,7 @@ impl Worker {
             let _ended_when_dropped = alive;
             match Inside::new(&opened, receives, arena, told) {
                 Ok((inside, known)) => {
-                    // Fails only if the caller is gone; then the channel of commands is, too.
+                    // Fails only if the caller is gone, in which case the command channel is closed too.
                     let _ = ready.send(Ok(known));
                     inside.run(&received);
                 }
@@ -127,7 +127,7 @@ impl Worker {
         self.ask(|answer| Command::Welcome(address, peer, arrivals, answer)).await
     }
 
-    /// Where one more connection goes from. Not on the thread for verbs: the kernel takes its time to say it.
+    /// Looks up the source address for a new connection. Reading sysfs is slow, so it runs off the verbs thread.
     async fn address(&self) -> Result<Address, FabricError> {
         self.carries()?;
         let device = Arc::clone(&self.device);
@@ -145,7 +145,7 @@ impl Worker {
         answered.await.unwrap_or_else(|_| Err(ended()))
     }
 
-    /// A number for a put.
+    /// Allocates a put number.
     pub(super) fn number(&self) -> u64 {
         self.puts.fetch_add(1, Ordering::Relaxed)
     }
@@ -157,19 +157,19 @@ impl Worker {
         }
     }
 
-    /// Nothing more is to be written of a put.
+    /// Cancels a put.
     pub(super) fn cancel(&self, pair: u64, put: u64) {
         self.shared.unwanted().puts.push((pair, put));
         self.shared.bell.ring();
     }
 
-    /// Destroys a queue pair that receives; true if nothing can come over it any more.
+    /// Destroys a receiving queue pair. Returns true if nothing can still land through it.
     pub(super) async fn close_entry(&self, pair: u64) -> bool {
         let (answer, closed) = oneshot::channel();
         match self.commands.try_send(Command::Close(pair, answer)) {
             Ok(()) => {
                 self.shared.bell.ring();
-                // Without an answer the thread has ended, and let go of all pairs before.
+                // No response means that the thread has exited, after trying to destroy every pair.
                 closed.await.unwrap_or_else(|_| !self.shared.stuck().contains(&pair))
             }
             Err(TrySendError::Disconnected(_)) => !self.shared.stuck().contains(&pair),
@@ -177,17 +177,17 @@ impl Worker {
         }
     }
 
-    /// Nobody needs this queue pair any more.
+    /// Releases a queue pair.
     pub(super) fn forget(&self, pair: u64) {
         self.shared.unwanted().pairs.push(pair);
         self.shared.bell.ring();
     }
 
-    /// Lets everything go.
+    /// Stops the thread and waits until it has exited.
     pub(super) async fn close(&self) {
         self.end();
         let mut ended = self.ended.clone();
-        // Nothing is ever sent: it ends with the thread.
+        // Nothing is ever sent; the channel closes when the thread exits.
         while ended.changed().await.is_ok() {}
     }
 
@@ -196,14 +196,16 @@ impl Worker {
         self.shared.bell.ring();
     }
 
-    /// Whether the port carries anything now.
+    /// Returns an error if the port is down.
     fn carries(&self) -> Result<(), FabricError> {
         self.port.down().map_or(Ok(()), |words| Err(FabricError::PeerGone(words)))
     }
 
     fn tell(&self, command: Command) -> Result<(), FabricError> {
         self.commands.try_send(command).map_err(|error| match error {
-            TrySendError::Full(_) => FabricError::Local(format!("{MAX_WAITING} calls wait for the thread for verbs")),
+            TrySendError::Full(_) => {
+                FabricError::Local(format!("the verbs worker's queue is full ({MAX_WAITING} calls)"))
+            }
             TrySendError::Disconnected(_) => ended(),
         })?;
         self.shared.bell.ring();

@@ -1,4 +1,4 @@
-//! Every library with such a thread, as a fabric.
+//! Implements `Fabric` for every library that runs on a worker thread.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::model::NodeName;
 use crate::transport::BoxFuture;
 use crate::transport::fabric::{Fabric, FabricError, Greeting, Link, MAX_GREETING, Opening, Welcome};
 
-/// What a peer must know to write into this arena.
+/// The welcome message: the data that a peer needs to write into this arena.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(super) struct Words<E: Engine> {
@@ -24,7 +24,7 @@ impl<E: Engine> Wire for Words<E> {
     const LIMIT: usize = MAX_GREETING;
 }
 
-/// A library whose objects such a thread owns. It is a fabric by that.
+/// A library owned by a worker thread. Implementing this provides `Fabric`.
 pub(in crate::transport) trait Threaded: Send + Sync + 'static {
     type Engine: Engine;
 
@@ -38,14 +38,14 @@ impl<T: Threaded> Fabric for T {
 
     fn greet<'a>(&'a self, peer: &'a NodeName) -> BoxFuture<'a, Result<Greeting, FabricError>> {
         let opening = WorkerOpening { worker: Arc::clone(self.worker()), peer: peer.clone() };
-        // The peer connects to nobody: it answers where it is written from.
+        // The greeting is empty, because the receiver never connects back.
         Box::pin(async { Ok(Greeting { words: Vec::new(), opening: Box::new(opening) }) })
     }
 
     fn welcome<'a>(&'a self, _peer: &'a NodeName, _greeting: Vec<u8>) -> BoxFuture<'a, Result<Welcome, FabricError>> {
         Box::pin(async {
             let worker = self.worker();
-            // Whoever has these words can write into all of the arena, and with some libraries read it.
+            // The welcome grants write access to the whole arena, and with some libraries read access too.
             if !worker.receives {
                 return Err(FabricError::Local("this host receives nothing".to_owned()));
             }
@@ -99,7 +99,7 @@ mod tests {
         Library(Worker::start(arena, receives, version.to_owned(), |error| error, make).unwrap())
     }
 
-    /// Connects one of version 1.0 to another.
+    /// Connects a library of version 1.0 to `other`.
     async fn connected(other: &Library) -> Result<Arc<dyn Link>, FabricError> {
         let (p, d) = ("p".parse().unwrap(), "d".parse().unwrap());
         let Greeting { words, opening } = library("1.0", false).greet(&d).await?;
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_of_another_version_is_doubted_or_refused() {
+    async fn a_version_mismatch_is_noted_or_refused() {
         assert_eq!(connected(&library("1.0", true)).await.unwrap().doubt(), None);
         let doubt = connected(&library("1.1", true)).await.unwrap().doubt();
         assert_eq!(doubt.as_deref(), Some("this side's Scripted is 1.0, the peer's 1.1"));
@@ -118,13 +118,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_receives_nothing_tells_nobody_where_its_arena_is() {
+    async fn a_send_only_host_does_not_expose_its_arena() {
         let refused = connected(&library("1.0", false)).await.err().unwrap();
         assert_eq!(refused, FabricError::Local("this host receives nothing".to_owned()));
     }
 
     #[tokio::test]
-    async fn what_is_no_welcome_is_a_skew_that_names_the_library() {
+    async fn an_invalid_welcome_is_a_skew_error_that_names_the_library() {
         let opening = library("1.0", false).greet(&"d".parse().unwrap()).await.unwrap().opening;
         let refused = opening.connect(Vec::new()).await.err().unwrap();
         let words = "not a welcome that this version of Seam knows: Scripted welcome: empty";

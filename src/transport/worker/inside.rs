@@ -1,4 +1,4 @@
-//! The thread, seen from inside.
+//! The worker thread's event loop.
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -17,37 +17,39 @@ use crate::model::NodeName;
 use crate::transport::bell::Bell;
 use crate::transport::fabric::{FabricError, Put};
 
-/// Puts under way at once; one more is refused.
+/// The most puts in flight; further ones are refused.
 const MAX_TRANSFERS: usize = 4_096;
-/// Chunks that were given up and have not ended, at most; the oldest are let go of.
+/// The most abandoned chunks tracked until they end; the oldest are dropped.
 const MAX_LEFT: usize = 4_096;
-/// Looks in a row before the thread sleeps between two.
+/// Idle polls in a row before the thread starts sleeping between polls.
 const BUSY_LOOKS: u32 = 64;
-/// How long the library is looked after once nothing is under way any more.
+/// The time that the library is still polled after the last put has ended.
 const LINGER: Duration = Duration::from_millis(100);
-/// How long the thread may stand still while something is under way (SIGSTOP, a machine that was suspended).
-/// The receiver of a sender that says nothing takes its connection for dead after 5 s, and hands the pages on
-/// after `transfer.fence_max`, 10 s at least: this, and what is then waited for by [`Patience`], is over before.
+/// The longest tolerated stall of the thread with puts in flight (SIGSTOP, a suspended machine). A receiver declares a
+/// silent sender's connection dead after 5 s, and reuses the pages after `transfer.fence_max`, at least 10 s. This
+/// limit plus the waits in [`Patience`] must end before that.
 const STILL: Duration = Duration::from_secs(4);
 
-/// Says when the thread ends by a panic: every call fails from then on.
+/// Logs a panic of the thread, after which every call fails.
 struct Watched(&'static str);
 
 impl Drop for Watched {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            tracing::error!("the thread for {} panicked: its rail moves nothing until the agent is restarted", self.0);
+            tracing::error!(
+                "{} worker thread failed with a panic; its rail is down until the agent is restarted",
+                self.0
+            );
         }
     }
 }
 
-/// The thread, seen from inside. Fields are let go of in this order.
+/// The worker thread's state. The field order is the drop order.
 pub(super) struct Inside<E: Engine> {
     transfers: Vec<Transfer<E>>,
-    /// What was given up and has not ended: whose it is, too.
+    /// Abandoned requests that have not ended, with their peers.
     left: Vec<(E::Peer, E::Request)>,
-    /// Until when the library is looked after though nothing is under way: what it was told to announce may
-    /// still be on its way out.
+    /// Keep polling the idle library until this time, since announcements may still be on their way out.
     lingers: Option<Instant>,
     engine: E,
     known: HashMap<E::Peer, Acquaintance>,
@@ -57,10 +59,10 @@ pub(super) struct Inside<E: Engine> {
     pulse: Pulse,
 }
 
-/// Whether the thread has stood still.
+/// Detects stalls of the thread.
 struct Pulse {
     last: Instant,
-    /// For how long, if it was for longer than [`STILL`].
+    /// The length of a stall that exceeded [`STILL`].
     stood: Option<Duration>,
 }
 
@@ -74,13 +76,13 @@ impl Pulse {
     }
 }
 
-/// What there is to know of a peer that is known.
+/// The state of a registered peer.
 #[derive(Default)]
 struct Acquaintance {
     users: usize,
-    /// Its connections have failed: it is made known anew before it is spoken to again.
+    /// Its connections have failed, so it must be registered again before further use.
     failed: bool,
-    /// Since when something has not ended that was given up.
+    /// The time since which it has had abandoned requests that have not ended.
     stuck: Option<Instant>,
 }
 
@@ -95,7 +97,7 @@ impl<E: Engine> Inside<E> {
         let _said_when_dropped = Watched(E::NAME);
         let mut idle_looks = 0;
         let closed = loop {
-            // Before the looks: what rings after this is seen by the next turn.
+            // Clear the signal before polling, so that a later one wakes the next iteration.
             bell.hush();
             self.wake(Instant::now());
             let mut moved = match self.obey(commands) {
@@ -119,12 +121,12 @@ impl<E: Engine> Inside<E> {
         };
         drop(self);
         if let Some(done) = closed {
-            // Fails only if nobody waits.
+            // Fails only if the caller has stopped waiting.
             let _ = done.send(());
         }
     }
 
-    /// A turn begins. Where nothing was under way the thread may have slept for as long as it liked.
+    /// Starts an iteration. A long sleep with nothing in flight is not a stall.
     fn wake(&mut self, now: Instant) {
         if self.transfers.is_empty() && self.left.is_empty() {
             self.pulse.last = now;
@@ -132,15 +134,15 @@ impl<E: Engine> Inside<E> {
         self.pulse.beat(now);
     }
 
-    /// Does what was asked for; the error is the end, and who waits for it.
+    /// Runs queued commands. `Err` means shut down, and holds the channel to confirm that on, if any.
     fn obey(&mut self, commands: &Receiver<Command<E>>) -> Result<bool, Option<oneshot::Sender<()>>> {
-        // No more than fit at once: what is under way wants its turn, too.
+        // Take at most one queue's worth, so that puts in flight are not starved.
         for taken in 0..MAX_WAITING {
             match commands.try_recv() {
                 Ok(Command::Close(done)) => return Err(Some(done)),
                 Ok(command) => {
                     self.take(command);
-                    // Many that take their time are no standstill.
+                    // A series of slow commands is not a stall.
                     self.pulse.beat(Instant::now());
                 }
                 Err(TryRecvError::Empty) => return Ok(taken > 0),
@@ -154,7 +156,7 @@ impl<E: Engine> Inside<E> {
         match command {
             Command::Know(words, node, answer) => {
                 let known = self.know(&words, &node);
-                // Nobody waits any more: nobody will let go of it either.
+                // The caller is gone and will never release the peer.
                 if let Err(Ok(peer)) = answer.send(known) {
                     self.forget(&peer);
                 }
@@ -162,9 +164,9 @@ impl<E: Engine> Inside<E> {
             Command::Forget(peer) => self.forget(&peer),
             Command::Put(peer, job, mut asker) => {
                 if self.transfers.len() >= MAX_TRANSFERS {
-                    let error = FabricError::Local(format!("{MAX_TRANSFERS} puts are under way"));
+                    let error = FabricError::Local(format!("{MAX_TRANSFERS} puts are in flight, which is the limit"));
                     if let Some(done) = asker.done.take() {
-                        // Fails only if nobody waits.
+                        // Fails only if the caller has stopped waiting.
                         let _ = done.send(Put { result: Err(error), over: true });
                     }
                     return;
@@ -195,7 +197,7 @@ impl<E: Engine> Inside<E> {
         self.forget_unused();
     }
 
-    /// Forgets peers that nobody uses any more. What is under way needs the library's idea of its peer.
+    /// Removes unused peers. Those with requests in flight must stay registered.
     fn forget_unused(&mut self) {
         let unused = self.known.iter().filter(|(peer, known)| known.users == 0 && !self.is_used(peer));
         let unused: Vec<E::Peer> = unused.map(|(peer, _)| peer.clone()).collect();
@@ -209,7 +211,7 @@ impl<E: Engine> Inside<E> {
         self.transfers.iter().any(|transfer| transfer.peer == *peer) || self.left.iter().any(|(whose, _)| whose == peer)
     }
 
-    /// Takes every transfer a step further, or ends all of them if the thread has stood still.
+    /// Advances every transfer, or fails them if the thread has stalled.
     fn step(&mut self) -> bool {
         self.pulse.beat(Instant::now());
         let moved = self.pulse.stood.is_none() && self.step_each();
@@ -272,8 +274,8 @@ impl<E: Engine> Inside<E> {
         moved
     }
 
-    /// Gives up peers to whom something has not ended in time: at once where nothing else moves to them, which may
-    /// well come to its end, and soon in any case.
+    /// Aborts peers with abandoned requests: immediately if no other transfer to them is progressing, otherwise after a
+    /// short wait that lets it finish.
     fn give_up(&mut self) {
         let moves: HashSet<&E::Peer> =
             self.transfers.iter().filter(|transfer| transfer.moves()).map(|transfer| &transfer.peer).collect();
@@ -286,8 +288,8 @@ impl<E: Engine> Inside<E> {
         }
     }
 
-    /// The thread has stood still: the far side may have taken this one for gone, and handed on the pages that
-    /// are written to. So nothing that was begun goes on, and no peer of it is spoken to again as before.
+    /// Handles a stall. Receivers may have declared this host dead and reused the target pages, so every started
+    /// transfer fails and its peer must be reconnected.
     fn end_all(&mut self, gap: Duration) {
         let stood_ms = gap.as_millis();
         let error = FabricError::Local(format!("this host stood still for {stood_ms} ms while {} moved it", E::NAME));
@@ -300,7 +302,7 @@ impl<E: Engine> Inside<E> {
         });
         peers.extend(left.iter().map(|(peer, _)| peer.clone()));
         if !peers.is_empty() {
-            tracing::warn!(library = E::NAME, stood_ms, "this host stood still: what was being moved fails");
+            tracing::warn!(library = E::NAME, stood_ms, "transfers in flight failed because this host stood still");
             self.lingers = Some(Instant::now() + LINGER);
             self.abandon(&peers);
         }
@@ -317,7 +319,7 @@ impl<E: Engine> Inside<E> {
         self.forget_unused();
     }
 
-    /// Looks after the library, and for announcements if anybody waits for one.
+    /// Drives the library's progress, and polls for announcements if any are expected.
     fn look(&mut self) -> bool {
         self.lingers.take_if(|until| Instant::now() >= *until);
         let looks = self.members.are_awaited() || self.lingers.is_some();
@@ -325,7 +327,7 @@ impl<E: Engine> Inside<E> {
     }
 }
 
-/// Nothing is stuck any more on the way to a peer to whom nothing is left.
+/// Clears the stuck timer of peers that have no abandoned requests left.
 fn unstick<E: Engine>(known: &mut HashMap<E::Peer, Acquaintance>, left: &[(E::Peer, E::Request)]) {
     for (peer, known) in known.iter_mut().filter(|(_, known)| known.stuck.is_some()) {
         if !left.iter().any(|(whose, _)| whose == peer) {

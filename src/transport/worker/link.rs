@@ -1,4 +1,4 @@
-//! Both ends of a link whose bytes such a thread moves.
+//! Both ends of a link whose bytes a worker thread moves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,22 +15,22 @@ use crate::transport::fabric::scratch::HALF;
 use crate::transport::fabric::{Arrivals, Entry, FabricError, Link, Piece, Put};
 use crate::transport::{BoxFuture, MAX_PROBE_BYTES};
 
-/// Where a peer writes, whatever its library, and what it announces by.
+/// The library-independent part of a welcome: the addresses to write to, and the token for announcements.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Target {
-    /// The library's version on that side.
+    /// The receiver's library version.
     version: String,
-    /// Where the arena is in its memory, and in which.
+    /// The arena's kind of memory, followed by its address and size.
     segment: Segment,
     arena: u64,
     arena_bytes: u64,
-    /// Where probes go.
+    /// The address that probes write to.
     scratch: u64,
     token: Token,
 }
 
 impl Target {
-    /// What a peer of this side is told.
+    /// Describes this side's memory for a peer.
     pub(super) fn of<E: Engine>(worker: &Worker<E>, token: Token) -> Self {
         let (arena, version, scratch) = (&worker.arena, worker.version.clone(), worker.scratch);
         let (segment, address, arena_bytes) = (arena.segment(), arena.address() as u64, arena.size());
@@ -43,12 +43,12 @@ pub(super) struct WorkerLink<E: Engine> {
     worker: Arc<Worker<E>>,
     remote: Remote<E>,
     target: Target,
-    /// What may be the matter where nothing ever ends.
+    /// A version mismatch, reported as a possible cause of timeouts.
     skew: Option<String>,
 }
 
 impl<E: Engine> WorkerLink<E> {
-    /// Makes the peer known to the library.
+    /// Checks the peer's welcome and registers the peer with the library.
     pub(super) async fn connect(
         worker: Arc<Worker<E>>,
         Words { library, target }: Words<E>,
@@ -63,7 +63,9 @@ impl<E: Engine> WorkerLink<E> {
         }
         let ends = [target.arena.checked_add(target.arena_bytes), target.scratch.checked_add(u64::from(HALF))];
         if ends.contains(&None) {
-            return Err(FabricError::Protection("a welcome with memory beyond all addresses".to_owned()));
+            return Err(FabricError::Protection(
+                "the memory range in the welcome overflows the address space".to_owned(),
+            ));
         }
         if let Some(skew) = &skew {
             worker.warn_of(&peer, skew);
@@ -107,7 +109,7 @@ impl<E: Engine> Link for WorkerLink<E> {
         })
     }
 
-    /// Old and new libraries are known to wait for each other for ever.
+    /// Mismatched library versions are known to hang.
     fn doubt(&self) -> Option<String> {
         self.skew.clone()
     }
@@ -117,7 +119,7 @@ impl<E: Engine> Link for WorkerLink<E> {
     }
 }
 
-/// The receiving end, of a library that keeps nobody out.
+/// The receiving end, for a library that cannot fence a peer.
 pub(super) struct WorkerEntry<E: Engine> {
     worker: Arc<Worker<E>>,
     token: Token,
@@ -125,7 +127,7 @@ pub(super) struct WorkerEntry<E: Engine> {
 }
 
 impl<E: Engine> WorkerEntry<E> {
-    /// Lets a peer announce its puts; the token is for it alone.
+    /// Admits a peer, with a token of its own for announcing its puts.
     pub(super) fn admit(worker: &Arc<Worker<E>>) -> Result<(Arc<Self>, Token), FabricError> {
         let (token, arrivals) = worker.members.admit()?;
         Ok((Arc::new(Self { worker: Arc::clone(worker), token, arrivals }), token))
@@ -144,8 +146,8 @@ impl<E: Engine> Entry for WorkerEntry<E> {
     }
 
     fn close(&self) -> BoxFuture<'_, bool> {
-        // Who has a key keeps it, and what was posted lands. Other puts of the session may still announce
-        // themselves, so the token stays until it ends.
+        // The peer keeps its remote key, and posted writes still land. Other puts of the session may still be
+        // announced, so the token stays valid until the session ends.
         Box::pin(std::future::ready(false))
     }
 }

@@ -1,4 +1,4 @@
-//! Who may announce here, and by what.
+//! The peers that may announce completed puts to this host, and their tokens.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::transport::fabric::{Arrivals, FabricError};
 
-/// What a peer announces by: given to it alone, so that nobody announces for another.
+/// A random token issued to one peer, so that no peer can announce for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Token([u8; 16]);
 
-/// That a put is there: by whom, and which.
+/// A notification that a put has landed: the sender's token and the put's number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Announcement {
     pub(crate) token: Token,
@@ -30,7 +30,7 @@ impl Announcement {
         bytes
     }
 
-    /// None of anything else.
+    /// Returns `None` unless `bytes` has exactly the right length.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (token, number) = bytes.split_first_chunk()?;
         Some(Self { token: Token(*token), number: u64::from_le_bytes(number.try_into().ok()?) })
@@ -45,7 +45,7 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// Lets a peer announce.
+    /// Issues a token to a new peer.
     pub(super) fn admit(&self) -> Result<(Token, Arc<Arrivals>), FabricError> {
         let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|error| FabricError::Local(error.to_string()))?;
@@ -54,17 +54,17 @@ impl Members {
         Ok((Token(random), arrivals))
     }
 
-    /// Whoever still waits for something of it waits for ever.
+    /// Revokes a token. Its remaining waiters never resolve.
     pub(super) fn dismiss(&self, token: &Token) {
         self.lock().remove(token);
     }
 
-    /// Whether anybody waits.
+    /// Whether any task is waiting for an announcement.
     pub(super) fn are_awaited(&self) -> bool {
         self.awaited.load(Ordering::Relaxed) > 0
     }
 
-    /// It has come. One of nobody who may announce is ignored.
+    /// Delivers an announcement, or ignores it if its token is unknown.
     pub(crate) fn come(&self, announcement: Announcement) {
         let arrivals = self.lock().get(&announcement.token).cloned();
         if let Some(arrivals) = arrivals {
@@ -73,7 +73,7 @@ impl Members {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Token, Arc<Arrivals>>> {
-        // Every change is whole before anything can panic.
+        // No update can panic halfway, so a poisoned lock is safe to use.
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn nobody_announces_for_another_and_whoever_was_dismissed_for_nobody() {
+    async fn announcements_are_per_token_and_revoked_tokens_are_ignored() {
         let members = Members::default();
         let ((one, of_one), (other, of_other)) = (members.admit().unwrap(), members.admit().unwrap());
         members.come(Announcement { token: one, number: 7 });
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn an_announcement_is_its_bytes_and_nothing_else_is_one() {
+    fn an_announcement_round_trips_and_other_lengths_are_refused() {
         let announcement = Announcement { token: Members::default().admit().unwrap().0, number: 0x0102_0304 };
         let bytes = announcement.to_bytes();
         assert_eq!(Announcement::from_bytes(&bytes), Some(announcement));

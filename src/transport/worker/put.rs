@@ -1,4 +1,4 @@
-//! One put, chunk by chunk.
+//! The state machine of one put: post its chunks, flush, then announce.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,20 +12,20 @@ use super::{Announcement, Ends, Engine, Memory, Place, Progress, Span};
 use crate::arena::Segment;
 use crate::transport::fabric::{FabricError, Piece, Put};
 
-/// Bytes and spans of one chunk at most: few enough that one which is copied on this thread
-/// holds up the others for a few milliseconds only.
+/// The limits on a chunk's bytes and spans. A chunk that is copied on this thread blocks other puts for only a few
+/// milliseconds.
 const CHUNK_BYTES: u64 = 4 * 1024 * 1024;
 const CHUNK_PIECES: usize = 512;
-/// Chunks under way of one put.
+/// The most chunks in flight per put.
 const WINDOW: usize = 4;
-/// How long what was given up may take to end.
+/// The timeouts for aborted requests to end.
 #[derive(Clone, Copy)]
 pub(super) struct Patience {
-    /// The last chunks of a put; and how long one may stand still that nobody gives up.
+    /// The time for a put's last chunks to drain. Also the time without progress after which a put counts as stuck.
     pub(super) drain: Duration,
-    /// What has not ended by then, until its peer is given up, whatever else is under way to it. Far below
-    /// `transfer.fence_max`, after which the far side gives its memory to somebody else: the configuration
-    /// is refused where that is shorter than both together and a margin.
+    /// The further time until the peer is aborted, even with other puts in flight. Well below `transfer.fence_max`,
+    /// after which the receiver reuses its memory: a config is refused if that is shorter than both timeouts plus a
+    /// margin.
     pub(super) stuck: Duration,
 }
 
@@ -35,42 +35,41 @@ impl Default for Patience {
     }
 }
 
-/// What is to be put.
+/// The parameters of a put.
 pub(crate) struct Job {
     /// Local offsets, and those at the peer.
     pub(crate) pieces: Vec<Piece>,
-    /// What memory it is in at the peer, and the address there that offsets count from.
+    /// The peer's kind of memory, and the base address of the remote offsets.
     pub(crate) remote: (Segment, u64),
-    /// Of which memory they are.
+    /// The memory that the pieces refer to.
     pub(crate) place: Place,
-    /// What is announced to the peer once all of it, and all that was put before, is in its memory;
-    /// nothing if none.
+    /// The announcement to send once this put and all earlier ones are in the peer's memory.
     pub(crate) announcement: Option<Announcement>,
-    /// How long it may take.
+    /// The time allowed.
     pub(crate) deadline: Duration,
 }
 
-/// Who has asked for a put.
+/// The channels to the caller of a put.
 pub(crate) struct Asker {
-    /// Nothing more is to be written.
+    /// Stops the put.
     pub(super) cancel: CancellationToken,
-    /// Told, before the end, that the link can be used no more.
+    /// Set, before the result is sent, if the link has become unusable.
     pub(super) over: Arc<AtomicBool>,
     pub(super) done: Option<oneshot::Sender<Put>>,
 }
 
-/// How far a put is.
+/// The stage of a put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Chunks are posted.
+    /// Posting chunks.
     Posts,
-    /// All chunks have ended here; whether they have there is waited for.
+    /// All chunks have completed locally; waiting for remote completion.
     Flushes,
-    /// Everything is in the peer's memory, and that is announced.
+    /// Everything is in the peer's memory; sending the announcement.
     Announces,
 }
 
-/// A put under way.
+/// A put in flight.
 pub(super) struct Transfer<E: Engine> {
     pub(super) peer: E::Peer,
     ends: Ends,
@@ -82,25 +81,25 @@ pub(super) struct Transfer<E: Engine> {
     deadline: Instant,
     asker: Asker,
     drain: Duration,
-    /// When something of it has ended last, or was begun.
+    /// The last time that a request was posted or ended.
     moved: Instant,
-    /// Why no further chunk is posted, and how long those under way are waited for.
+    /// The reason for aborting, and the deadline for chunks in flight to drain.
     given_up: Option<(FabricError, Instant)>,
-    /// A chunk has failed, and may have left something behind on its way.
+    /// A chunk has failed, and some of its bytes may still be in flight.
     failed: bool,
 }
 
-/// What a step has come to.
+/// The result of one step.
 pub(super) enum Step<E: Engine> {
-    /// Something has moved.
+    /// The put progressed.
     Moved,
-    /// Everything still waits.
+    /// Nothing changed.
     Waits,
-    /// It has ended.
+    /// The put has ended.
     Ended {
-        /// The peer can be spoken to no more.
+        /// The peer is unreachable.
         peer_gone: bool,
-        /// What had not ended when it was waited for no longer: to be kept until it has.
+        /// Requests that did not drain in time. The caller must keep them until they end.
         left: Vec<E::Request>,
     },
 }
@@ -150,8 +149,7 @@ impl<E: Engine> Transfer<E> {
         }
         if self.under_way.is_empty() {
             return match self.stage {
-                // What was given up before anything was posted is over, and what has failed cannot be
-                // waited for.
+                // A put that was aborted before any post is over, and a failed one cannot be flushed.
                 Stage::Posts if self.failed || !self.posted && self.given_up.is_some() => self.end(),
                 Stage::Posts => self.enter(Stage::Flushes, engine),
                 Stage::Flushes if self.failed || self.given_up.is_some() => self.end(),
@@ -166,7 +164,7 @@ impl<E: Engine> Transfer<E> {
         }
     }
 
-    /// Posts as many chunks as may be under way.
+    /// Posts chunks until the window is full.
     fn post(&mut self, engine: &mut E) -> bool {
         let mut moved = false;
         while self.stage == Stage::Posts && self.given_up.is_none() && self.under_way.len() < WINDOW {
@@ -185,7 +183,7 @@ impl<E: Engine> Transfer<E> {
         moved
     }
 
-    /// Begins the next stage. What has nothing to wait for in it goes on at the next step.
+    /// Starts a stage. If it has nothing to wait for, the next step moves on.
     fn enter(&mut self, stage: Stage, engine: &mut E) -> Step<E> {
         let begun = match (stage, &self.announcement) {
             (Stage::Flushes, _) => engine.flush(&self.peer),
@@ -200,12 +198,12 @@ impl<E: Engine> Transfer<E> {
         Step::Moved
     }
 
-    /// Whether something of it may still come to its end by itself.
+    /// Whether the put is progressing and may still complete.
     pub(super) fn moves(&self) -> bool {
         self.given_up.is_none() && self.moved.elapsed() < self.drain
     }
 
-    /// Ends it at once, if anything of it has begun. What had not ended is to be given up with its peer.
+    /// Fails the put immediately if it has started. Returns its pending requests, to be aborted with the peer.
     pub(super) fn abandon(&mut self, error: &FabricError) -> Option<Vec<E::Request>> {
         if !self.posted && self.stage == Stage::Posts {
             return None;
@@ -229,8 +227,8 @@ impl<E: Engine> Transfer<E> {
     }
 
     fn end(&mut self) -> Step<E> {
-        // From the announcement on everything was in the peer's memory; before, only a flush that went
-        // well says that nothing is on its way.
+        // In the announce stage everything is in the peer's memory. Before it, only a successful flush proves that
+        // nothing is in flight.
         let flushed = !self.posted || self.stage == Stage::Flushes && !self.failed && self.under_way.is_empty();
         let over = flushed || self.stage == Stage::Announces;
         let result = self.given_up.take().map_or(Ok(()), |(error, _)| Err(error));
@@ -239,14 +237,14 @@ impl<E: Engine> Transfer<E> {
             self.asker.over.store(true, Ordering::Relaxed);
         }
         if let Some(done) = self.asker.done.take() {
-            // Fails only if nobody waits any more.
+            // Fails only if the caller has stopped waiting.
             let _ = done.send(Put { result, over });
         }
         Step::Ended { peer_gone, left: std::mem::take(&mut self.under_way) }
     }
 }
 
-/// The pieces with their addresses, in chunks.
+/// Resolves the pieces to addresses and splits them into chunks.
 fn chunks(pieces: &[Piece], local_base: u64, remote_base: u64) -> VecDeque<Vec<Span>> {
     let mut chunks = VecDeque::new();
     let (mut chunk, mut bytes) = (Vec::new(), 0);

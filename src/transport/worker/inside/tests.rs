@@ -1,4 +1,4 @@
-//! The thread's turns, over an engine whose requests end as a script says.
+//! Tests of the worker's event loop, with a mock library whose requests end as scripted.
 
 use std::cell::RefCell;
 
@@ -10,12 +10,12 @@ use crate::transport::fabric::{Piece, scratch};
 use crate::transport::worker::put::{Asker, Job};
 use crate::transport::worker::{Announcement, Ends, Place, Span};
 
-/// Long enough for a few steps on a busy machine, and waited for by stepping until it is over.
+/// Long enough for a few steps on a busy machine. Tests keep stepping until it has passed.
 const SHORT: Patience = Patience { drain: Duration::from_millis(20), stuck: Duration::from_millis(60) };
 
 const AMPLE: Duration = Duration::from_secs(600);
 
-/// What becomes of the posts to each peer: none if they are refused.
+/// The fate of posts to each peer: `None` refuses them, `Some(true)` completes them.
 type Script = Rc<RefCell<HashMap<u32, Option<bool>>>>;
 
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub(in crate::transport::worker) struct Scripted {
 impl Engine for Scripted {
     type Peer = u32;
     type Words = u32;
-    /// Whose it is.
+    /// The request's peer.
     type Request = u32;
 
     const NAME: &'static str = "Scripted";
@@ -82,7 +82,7 @@ struct Bench {
     given_up: Rc<RefCell<Vec<u32>>>,
 }
 
-/// A put that was asked for.
+/// A submitted put.
 struct Asked {
     cancel: CancellationToken,
     over: Arc<std::sync::atomic::AtomicBool>,
@@ -121,7 +121,7 @@ impl Bench {
         Asked { cancel, over, put }
     }
 
-    /// Its last look at the clock was so long ago.
+    /// Simulates a stall of `gap`.
     fn stands_still(&mut self, gap: Duration) {
         self.inside.pulse.last = Instant::now().checked_sub(gap).unwrap();
     }
@@ -138,7 +138,7 @@ impl Bench {
 }
 
 #[test]
-fn a_put_that_was_refused_at_once_is_over_and_so_is_its_link() {
+fn a_refused_post_ends_the_put_and_its_link() {
     let mut bench = Bench::new();
     bench.ends.borrow_mut().insert(1, None);
     let mut asked = bench.put(1);
@@ -149,7 +149,7 @@ fn a_put_that_was_refused_at_once_is_over_and_so_is_its_link() {
 }
 
 #[test]
-fn a_put_that_hangs_after_its_cancellation_gives_up_its_peer_and_no_other() {
+fn a_put_that_hangs_after_cancellation_aborts_only_its_peer() {
     let mut bench = Bench::new();
     let mut asked = bench.put(1);
     bench.inside.step();
@@ -163,25 +163,25 @@ fn a_put_that_hangs_after_its_cancellation_gives_up_its_peer_and_no_other() {
 }
 
 #[test]
-fn what_moves_to_a_peer_that_hangs_is_let_end_for_a_while_and_then_given_up_too() {
+fn a_hung_peer_is_aborted_even_with_another_put_in_flight() {
     let mut bench = Bench::new();
     let (mut hangs, mut other) = (bench.put(1), bench.put(1));
     bench.inside.step();
     hangs.cancel.cancel();
     let put = bench.end(&mut hangs.put);
     assert_eq!((put.result, put.over), (Err(FabricError::Cancelled), false));
-    // It has stood still for as long as the one that was given up, so nothing speaks for waiting.
+    // The other put has been stuck as long as the cancelled one, so there is no reason to wait.
     while bench.given_up.borrow().is_empty() {
         bench.inside.step();
     }
     assert!(!other.is_over());
-    // The library ends what is left of a peer that was given up.
+    // The library ends the remaining requests of an aborted peer.
     bench.ends.borrow_mut().insert(1, Some(true));
     assert_eq!(bench.end(&mut other.put).result, Ok(()));
 }
 
 #[test]
-fn a_put_that_ends_is_over_and_leaves_its_link_alone() {
+fn a_completed_put_keeps_its_link_usable() {
     let mut bench = Bench::new();
     bench.ends.borrow_mut().insert(1, Some(true));
     let mut asked = bench.put(1);
@@ -191,9 +191,9 @@ fn a_put_that_ends_is_over_and_leaves_its_link_alone() {
 }
 
 #[test]
-fn what_was_given_up_and_ends_by_itself_is_forgotten_so_that_the_next_has_its_full_time() {
+fn an_abandoned_request_that_ends_clears_the_stuck_timer() {
     let mut bench = Bench::new();
-    // Something else moves to this peer all the while, so that it is not given up at once.
+    // Keep another put to this peer in flight, so that it is not aborted immediately.
     bench.inside.patience = Patience { drain: AMPLE, stuck: AMPLE };
     let _moves = bench.put(1);
     bench.inside.left.push((1, 1));
@@ -208,12 +208,12 @@ fn what_was_given_up_and_ends_by_itself_is_forgotten_so_that_the_next_has_its_fu
 }
 
 #[test]
-fn a_thread_that_stood_still_ends_what_it_had_begun_before_the_library_moves_any_of_it() {
+fn a_stall_fails_started_puts_before_the_library_is_polled() {
     let mut bench = Bench::new();
     let (mut first, mut other, mut hangs) = (bench.put(1), bench.put(2), bench.put(2));
     bench.inside.step();
     hangs.cancel.cancel();
-    // It would all end well, if it were looked at.
+    // Every request would succeed if it were polled.
     bench.stands_still(STILL + Duration::from_secs(1));
     bench.ends.borrow_mut().extend([(1, Some(true)), (2, Some(true))]);
     let later = bench.put(1);
@@ -233,7 +233,7 @@ fn a_thread_that_stood_still_ends_what_it_had_begun_before_the_library_moves_any
 }
 
 #[test]
-fn a_thread_that_slept_with_nothing_under_way_or_for_a_moment_ends_nothing() {
+fn an_idle_sleep_or_a_short_stall_fails_nothing() {
     let mut bench = Bench::new();
     bench.stands_still(STILL * 10);
     bench.inside.wake(Instant::now());
