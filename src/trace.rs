@@ -1,10 +1,9 @@
-//! Request traces: when requests came and how long they were.
+//! Request traces: the arrival times and lengths of requests, as input for simulations and load tests.
 //!
-//! [`TraceReader`] reads the traces of several makers ([`TraceFormat`]), plain or gzip, told apart by
-//! content; [`Builtin`] is a seeded stream for when there is none; [`KvModel`] turns
-//! tokens into KV bytes, [`Mix`] draws classes, and [`Traffic`] makes requests for a router of both.
-//! Readers stream: they hold one line at a time, and a line is bounded; of conversations also the turns whose
-//! time has not come.
+//! [`TraceReader`] reads several public formats ([`TraceFormat`]), plain or gzip, detected by content. [`Builtin`] is a
+//! seeded synthetic trace. [`KvModel`] converts tokens to KV bytes, [`Mix`] draws classes, and [`Traffic`] uses both to
+//! turn a trace into requests to route. Readers stream: they hold one bounded line at a time, plus the conversation
+//! turns that are not due yet.
 
 mod builtin;
 pub(crate) mod fields;
@@ -29,13 +28,13 @@ pub use mix::{MAX_CLASSES, MAX_SHARE, Mix, MixError};
 pub use models::{KvModel, UnknownModel};
 pub use traffic::{Arrival, KV_SCALE, SPEEDUP, Traffic};
 
-/// Tokens of one request at most, input or output.
+/// The most input or output tokens of one request.
 pub const MAX_TOKENS: u64 = 16 * 1024 * 1024;
 
 /// One request of a trace.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TraceRequest {
-    /// When it came, in milliseconds since the trace's first request; never decreases.
+    /// The arrival time in milliseconds since the trace's first request; never decreases.
     pub arrival_ms: f64,
     /// Tokens of the prompt, 1 to [`MAX_TOKENS`].
     pub input_tokens: u64,
@@ -45,7 +44,7 @@ pub struct TraceRequest {
     pub prefix_hashes: Option<Vec<u64>>,
 }
 
-/// Why a trace cannot be read on.
+/// An error reading a trace.
 #[derive(Debug, thiserror::Error)]
 pub enum TraceError {
     /// The file cannot be opened or read.
@@ -53,7 +52,7 @@ pub enum TraceError {
     Io {
         /// The trace.
         file: String,
-        /// The system's own words.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// The file's compression is broken.
@@ -61,10 +60,10 @@ pub enum TraceError {
     Gzip {
         /// The trace.
         file: String,
-        /// What is broken.
+        /// The decompressor's error.
         source: std::io::Error,
     },
-    /// A line is not what its format says.
+    /// A line does not match the format.
     #[error("{file}, line {line}, {field}: found {found}, allowed {allowed}")]
     Malformed {
         /// The trace.
@@ -73,14 +72,14 @@ pub enum TraceError {
         line: u64,
         /// The field, column, or part of the line at fault.
         field: String,
-        /// What was there, cut to a printable length.
+        /// The offending text, truncated for display.
         found: String,
-        /// What may be there.
+        /// A description of the allowed values.
         allowed: String,
     },
 }
 
-/// The formats told apart.
+/// The supported trace formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TraceFormat {
     /// JSON lines with `timestamp` (ms), `input_length`, `output_length`, `hash_ids`; the later turns of a
@@ -97,7 +96,7 @@ pub enum TraceFormat {
 }
 
 impl TraceFormat {
-    /// The format's name, and the unit of its times where a file does not tell it.
+    /// The format's name, with its time unit if the file does not state one.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -110,7 +109,7 @@ impl TraceFormat {
     }
 }
 
-/// A trace, one request after another. After an error it ends.
+/// An iterator over a trace's requests, which ends after the first error.
 pub struct TraceReader {
     format: TraceFormat,
     rows: Rows,
@@ -136,13 +135,13 @@ impl TraceReader {
         Self::from_reader(&name, file)
     }
 
-    /// Reads a trace from anywhere; `name` stands for the file in errors.
+    /// Reads a trace from any source; `name` identifies it in errors.
     ///
     /// # Errors
     /// The beginning cannot be read, or is none of the known formats.
     pub fn from_reader(name: &str, input: impl Read + Send + 'static) -> Result<Self, TraceError> {
         let mut lines = open_lines(name, input)?;
-        // The first line that is not blank tells the format.
+        // The first non-blank line determines the format.
         let mut first = fields::Fields::default();
         if !first.take_header(&mut lines)? {
             return Err(lines.malformed("the file", "no line", "at least one request"));
@@ -157,7 +156,7 @@ impl TraceReader {
         Ok(Self { format, rows, first_ms: None, last_ms: 0.0, file: name.to_owned(), ended: false })
     }
 
-    /// What the content turned out to be.
+    /// The detected format.
     #[must_use]
     pub fn format(&self) -> TraceFormat {
         self.format
@@ -202,7 +201,7 @@ impl Iterator for TraceReader {
     }
 }
 
-/// The lines of `input`, plain or gzip, told apart by content.
+/// Opens `input` as lines, detecting gzip by content.
 pub(crate) fn open_lines(name: &str, input: impl Read + Send + 'static) -> Result<Lines, TraceError> {
     let io = |source| TraceError::Io { file: name.to_owned(), source };
     let (head, input) = peek(Box::new(input), 2).map_err(io)?;
@@ -215,7 +214,7 @@ pub(crate) fn open_lines(name: &str, input: impl Read + Send + 'static) -> Resul
 /// Uncompressed bytes read at once.
 const READ_BYTES: usize = 64 * 1024;
 
-/// The first `count` bytes of `input` (fewer at its end), and an input that still has them.
+/// Returns the first `count` bytes of `input` (fewer if it ends), and a reader that still yields them.
 fn peek(mut input: Box<dyn Read + Send>, count: u64) -> std::io::Result<(Vec<u8>, impl Read + Send)> {
     let mut head = Vec::new();
     input.by_ref().take(count).read_to_end(&mut head)?;

@@ -1,26 +1,26 @@
-//! The built-in stream: a seeded stand-in for a trace, the same on every platform.
+//! The built-in synthetic trace: seeded, and identical on every platform.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::TraceRequest;
 
-/// Requests a second.
+/// Requests per second.
 const RATE_PER_S: f64 = 3.0;
-/// Prompts: median and spread (sigma of the logarithm), and the range they are cut to.
+/// Prompt lengths: the median, the sigma of the logarithm, and the range that they are clamped to.
 const INPUT: Lengths = Lengths { median: 6_000.0, sigma: 1.1, min: 32, max: 128_000 };
-/// Answers.
+/// Response lengths.
 const OUTPUT: Lengths = Lengths { median: 300.0, sigma: 0.7, min: 1, max: 2_000 };
 
-/// Endless requests with Poisson arrivals (3 a second) and log-normal lengths (prompts with a
-/// median of 6,000 tokens, answers with a median of 300).
+/// An endless trace with Poisson arrivals (3 per second) and log-normal lengths (a median of 6,000 tokens for prompts
+/// and 300 for responses).
 pub struct Builtin {
     rng: ChaCha8Rng,
     at_ms: f64,
 }
 
 impl Builtin {
-    /// The stream of one seed.
+    /// Creates the trace for `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { rng: ChaCha8Rng::seed_from_u64(seed), at_ms: 0.0 }
@@ -32,7 +32,7 @@ impl Builtin {
     }
 
     fn length(&mut self, lengths: &Lengths) -> u64 {
-        // Box and Muller: one normal deviate from two uniform ones.
+        // Box-Muller transform: one normal deviate from two uniform ones.
         let radius = libm::sqrt(-2.0 * libm::log(self.uniform()));
         let normal = radius * libm::cos(std::f64::consts::TAU * self.uniform());
         let tokens = libm::rint(lengths.median * libm::exp(lengths.sigma * normal));
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_gives_one_stream_and_another_seed_another() {
+    fn the_seed_determines_the_stream() {
         let stream = |seed| Builtin::new(seed).take(50).collect::<Vec<_>>();
         assert_eq!(stream(7), stream(7));
         assert_ne!(stream(7), stream(8));

@@ -1,42 +1,41 @@
-//! The fields of one line of a table, and the numbers in them.
+//! Splits CSV lines into fields and parses the numbers in them.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
 use super::{Lines, TraceError};
 
-/// What may stand between two fields, and its name.
+/// The supported separators and their names.
 const SEPARATORS: [(char, &str); 3] = [('\t', "tab"), (';', "semicolon"), (',', "comma")];
 
-/// The fields of one line. Their memory is used again for the next.
+/// The fields of one line. The buffers are reused for the next.
 #[derive(Default)]
 pub(crate) struct Fields {
     line: String,
-    /// Of all lines, as the header has it.
+    /// The separator, detected from the header.
     separator: char,
-    /// The fields' text where it is not a part of the line itself: quotes resolved.
+    /// The fields' text with quotes resolved, used if the line has quotes.
     unquoted: String,
     spans: Vec<Range<usize>>,
     quoted: bool,
 }
 
 impl Fields {
-    /// Takes the header, the first line that is not blank, without looking at its fields, and says whether
-    /// there was one.
+    /// Reads the header, the first non-blank line, without splitting it. Returns whether there was one.
     pub(crate) fn take_header(&mut self, lines: &mut Lines) -> Result<bool, TraceError> {
         self.spans.clear();
         let mut any = lines.read_line(&mut self.line)?;
-        // What is written for spreadsheets may begin with a line that tells them the separator.
+        // A file written for spreadsheets may start with a line that names the separator.
         if self.line.len() == "sep=,".len() && self.line.starts_with("sep=") {
             any = lines.read_line(&mut self.line)?;
         }
-        // A name may have one of the others in it.
+        // Take the most frequent separator, since a column name may contain another.
         let count = |(separator, _): &(char, &str)| self.line.matches(*separator).count();
         self.separator = SEPARATORS.into_iter().max_by_key(count).map_or(',', |(separator, _)| separator);
         Ok(any)
     }
 
-    /// Reads the next line that has anything in its fields, and says whether there was one.
+    /// Reads and splits the next line with a non-empty field. Returns whether there was one.
     pub(crate) fn read(&mut self, lines: &mut Lines) -> Result<bool, TraceError> {
         while lines.read_line(&mut self.line)? {
             // Spreadsheets write a row that was emptied as separators alone.
@@ -54,7 +53,7 @@ impl Fields {
         self.line
     }
 
-    /// Finds the fields of the line that was taken.
+    /// Splits the current line into fields.
     pub(crate) fn split(&mut self, lines: &Lines) -> Result<(), TraceError> {
         self.spans.clear();
         self.quoted = self.line.contains('"');
@@ -75,18 +74,18 @@ impl Fields {
         self.line.trim_start().starts_with(['{', '['])
     }
 
-    /// How many there are.
+    /// The number of fields.
     pub(crate) fn len(&self) -> usize {
         self.spans.len()
     }
 
-    /// One field without the blanks around it; empty if there is none so far right.
+    /// One field, trimmed; empty if `index` is past the last.
     pub(crate) fn get(&self, index: usize) -> &str {
         let text = if self.quoted { &self.unquoted } else { &self.line };
         self.spans.get(index).and_then(|span| text.get(span.clone())).unwrap_or_default().trim()
     }
 
-    /// One field as a number is read: where semicolons stand between fields, the comma is the decimal sign.
+    /// One field, prepared for parsing as a number. In a semicolon-separated file, a comma is the decimal mark.
     pub(crate) fn decimal(&self, index: usize) -> Cow<'_, str> {
         let text = self.get(index);
         match text.split_once(',') {
@@ -95,7 +94,7 @@ impl Fields {
         }
     }
 
-    /// A field that begins with a quote ends with one, and has two for each that it contains.
+    /// Splits a line with quoted fields, in which a doubled quote stands for one.
     fn unquote(&mut self, lines: &Lines) -> Result<(), TraceError> {
         self.unquoted.clear();
         // A tab may be a separator.
@@ -142,7 +141,7 @@ impl Fields {
     }
 }
 
-/// Whether a field of a header differs from a column's name only in case, or in what stands between the words.
+/// Whether a header field matches a column name, ignoring case and word separators.
 pub(crate) fn is_alike(field: &str, name: &str) -> bool {
     letters(field).eq(letters(name))
 }
@@ -151,14 +150,14 @@ fn letters(text: &str) -> impl Iterator<Item = u8> {
     text.bytes().filter(|byte| !matches!(byte, b'_' | b'-' | b' ')).map(|byte| byte.to_ascii_lowercase())
 }
 
-/// What stands in a line, as an error shows it: escaped, and cut to 80 characters.
+/// Formats input for an error message: escaped, and truncated to 80 characters.
 pub(crate) fn shown(text: &str) -> String {
     if text.is_empty() { "nothing".to_owned() } else { format!("{text:?}").chars().take(80).collect() }
 }
 
 /// A finite number of at least 0.
 pub(crate) fn number(text: &str) -> Option<f64> {
-    // The sum makes a positive zero of a negative one.
+    // Adding 0.0 turns -0.0 into 0.0.
     text.parse::<f64>().ok().map(|number| number + 0.0).filter(|number| number.is_finite() && *number >= 0.0)
 }
 
@@ -225,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_error_shows_is_escaped_and_short() {
+    fn input_in_errors_is_escaped_and_truncated() {
         assert_eq!([shown(""), shown("a\tb")], ["nothing", r#""a\tb""#]);
         assert_eq!(shown(&"\u{7}".repeat(1_000)).chars().count(), 80);
     }

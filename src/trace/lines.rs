@@ -1,14 +1,13 @@
-//! Bounded lines with their numbers, and the errors that name them.
+//! A reader of length-limited lines, whose errors carry the line number.
 
 use std::io::{BufRead, Error, ErrorKind, Read};
 
 use super::{Input, MAX_TOKENS, TraceError};
 
-/// One line of a trace at most.
+/// The longest line of a trace, in bytes.
 pub const MAX_LINE_BYTES: u64 = 1024 * 1024;
 
-/// Lines of UTF-8 text without their ends; blank ones, a byte order mark and CR before LF are
-/// skipped.
+/// Reads lines of UTF-8 text without their terminators. Skips blank lines, a byte order mark, and CR before LF.
 pub(crate) struct Lines {
     file: String,
     input: Input,
@@ -17,7 +16,7 @@ pub(crate) struct Lines {
 }
 
 impl Lines {
-    /// `gzip` says what the input was made from.
+    /// `gzip` says whether `input` is being decompressed.
     pub(super) fn new(file: &str, input: Input, gzip: bool) -> Self {
         Self { file: file.to_owned(), input, gzip, line: 0 }
     }
@@ -33,8 +32,7 @@ impl Lines {
         Ok(self.read_line(&mut text)?.then_some(text))
     }
 
-    /// Puts the next line that is not blank in place of `text`, whose memory is used again, and
-    /// says whether there was one.
+    /// Reads the next non-blank line into `text`, reusing its buffer. Returns whether there was one.
     pub(crate) fn read_line(&mut self, text: &mut String) -> Result<bool, TraceError> {
         loop {
             let mut bytes = std::mem::take(text).into_bytes();
@@ -48,7 +46,7 @@ impl Lines {
             if bytes.is_empty() {
                 return Ok(false);
             }
-            // What ends in CR alone is one line, however long.
+            // A file with CR-only line endings reads as one long line, so check for that before the length.
             let text_bytes = bytes.trim_ascii_end();
             if text_bytes.contains(&b'\r') {
                 return Err(self.malformed(
@@ -90,7 +88,7 @@ impl Lines {
         self.malformed_whole(field, found.chars().take(80).collect(), allowed)
     }
 
-    /// The same where what was found is said in words of Seam's own, and therefore not cut.
+    /// As `malformed`, but does not truncate `found`, which is Seam's own description rather than input.
     pub(crate) fn malformed_whole(&self, field: &str, found: String, allowed: &str) -> TraceError {
         let (file, field, allowed) = (self.file.clone(), field.to_owned(), allowed.to_owned());
         TraceError::Malformed { file, line: self.line, field, found, allowed }

@@ -1,4 +1,4 @@
-//! Which classes the requests of a trace have: traces do not say.
+//! Assigns classes to a trace's requests, since traces do not record them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,12 +8,12 @@ use rand_chacha::rand_core::Rng;
 
 use crate::model::WorkloadName;
 
-/// Classes of one mix at most.
+/// The most classes in a mix.
 pub const MAX_CLASSES: usize = 64;
 /// The largest share.
 pub const MAX_SHARE: u32 = 1_000_000;
 
-/// Shares by class: a request has a class as often as its share of the sum says.
+/// Weights by class: each request gets a class with a probability proportional to its share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mix(Vec<(WorkloadName, u32)>);
 
@@ -23,10 +23,10 @@ impl Mix {
         self.0.iter().map(|(class, share)| (class, *share))
     }
 
-    /// The class of the next request.
+    /// Draws the class of the next request.
     pub(crate) fn draw(&self, rng: &mut ChaCha8Rng) -> Option<&WorkloadName> {
         let sum: u64 = self.0.iter().map(|(_, share)| u64::from(*share)).sum();
-        // The bias of a remainder of 2^64 by so small a number is far below what any run could show.
+        // The modulo bias is negligible for a sum this far below 2^64.
         let mut rest = rng.next_u64().checked_rem(sum)?;
         for (class, share) in &self.0 {
             match rest.checked_sub(u64::from(*share)) {
@@ -46,13 +46,13 @@ impl Default for Mix {
     }
 }
 
-/// Why a text is no mix.
+/// An error parsing a mix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "found {found:?}, allowed: CLASS=SHARE, … with each class once and shares from 1 to {MAX_SHARE}, {MAX_CLASSES} classes at most"
 )]
 pub struct MixError {
-    /// The part at fault, cut to a printable length.
+    /// The invalid part, truncated for display.
     pub found: String,
 }
 
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn classes_come_as_often_as_their_shares_say() {
+    fn classes_are_drawn_in_proportion_to_their_shares() {
         let mix: Mix = "batch=3, interactive=1".parse().unwrap();
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let drawn = (0..10_000).filter(|_| mix.draw(&mut rng).unwrap().as_str() == "batch").count();
@@ -97,13 +97,13 @@ mod tests {
     }
 
     #[test]
-    fn a_mix_is_said_as_it_is_read() {
+    fn a_mix_round_trips_through_text() {
         assert_eq!(Mix::default().to_string(), "batch=45,interactive=40,release=15");
         assert_eq!(Mix::default().to_string().parse(), Ok(Mix::default()));
     }
 
     #[test]
-    fn what_is_no_mix_is_named() {
+    fn a_parse_error_names_the_invalid_part() {
         let many = (0..=MAX_CLASSES).map(|number| format!("c{number}=1")).collect::<Vec<_>>().join(",");
         let cases = [
             ("", ""),

@@ -1,4 +1,4 @@
-//! How many KV bytes a token costs, by model.
+//! KV cache bytes per token, by model.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,8 +8,7 @@ use std::str::FromStr;
 pub struct KvModel {
     /// The model's name, lower case.
     pub name: &'static str,
-    /// KV bytes of one token over all layers. Where layers keep only a window of the past, the
-    /// most that a token can cost.
+    /// KV bytes of one token over all layers. An upper bound for models with sliding-window layers.
     pub bytes_per_token: u64,
 }
 
@@ -55,12 +54,12 @@ impl Default for KvModel {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("model: found {found:?}{hint}, allowed: {allowed}")]
 pub struct UnknownModel {
-    /// What was asked for, cut to a printable length.
+    /// The requested name, truncated for display.
     pub found: String,
-    /// The name in the table that is nearest, if one is near.
+    /// The closest known name, if any is close.
     pub nearest: Option<&'static str>,
     hint: String,
-    /// Every name.
+    /// All known names.
     pub allowed: String,
 }
 
@@ -109,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_model_is_answered_with_the_nearest_name_only_where_one_is_near() {
+    fn an_unknown_model_gets_a_suggestion_only_if_a_name_is_close() {
         let nearest = |text: &str| text.parse::<KvModel>().unwrap_err().nearest;
         assert_eq!(nearest("llama-3-8b"), Some("llama-3.1-8b"));
         assert_eq!(nearest("llama3.1-70b"), Some("llama-3.1-70b"));

@@ -1,4 +1,4 @@
-//! JSON lines: Mooncake's, and those of Qwen-Bailian, which differ in little but the unit of their times.
+//! The JSON lines formats: Mooncake and Qwen-Bailian, which differ mainly in their time unit.
 
 use serde_json::Value;
 
@@ -9,16 +9,16 @@ use crate::codec::whole_numbers;
 
 pub(super) struct Mooncake {
     lines: Lines,
-    /// The line that told the format, until it is a row.
+    /// The line used for format detection, until it is parsed as a row.
     pending: Option<String>,
-    /// Milliseconds of one unit of its times.
+    /// Milliseconds per unit of the trace's timestamps.
     unit_ms: f64,
     turns: Turns,
 }
 
 impl Mooncake {
     pub(super) fn new(lines: Lines, first: String) -> (TraceFormat, Self) {
-        // Each chat names the one that it goes on from: that is how Qwen-Bailian's traces are told.
+        // Qwen-Bailian is recognised by each chat naming its parent.
         let row: Value = serde_json::from_str(&first).unwrap_or_default();
         let (format, unit_ms) = match row.get("chat_id").and(row.get("parent_chat_id")) {
             Some(_) => (TraceFormat::QwenBailian, 1_000.0),
@@ -78,10 +78,10 @@ impl Mooncake {
         Ok(())
     }
 
-    /// Milliseconds in a field, if it is there.
+    /// Parses an optional time field into milliseconds.
     fn time(&self, row: &Value, field: &str) -> Result<Option<f64>, TraceError> {
         let Some(found) = row.get(field).filter(|found| !found.is_null()) else { return Ok(None) };
-        // The sum makes a positive zero of a negative one.
+        // Adding 0.0 turns -0.0 into 0.0.
         let ms = found.as_f64().map(|time| time * self.unit_ms + 0.0).filter(|ms| ms.is_finite() && *ms >= 0.0);
         let unit = if self.unit_ms == 1.0 { "milliseconds" } else { "seconds" };
         let allowed = format!("a finite number of {unit} of at least 0");

@@ -1,4 +1,4 @@
-//! The CSV formats. Columns are found by name, so further ones do no harm.
+//! The CSV formats. Columns are found by name, and extra ones are ignored.
 
 use std::time::UNIX_EPOCH;
 
@@ -7,7 +7,7 @@ use super::lines::Lines;
 use super::{TraceError, TraceFormat, TraceRequest};
 use crate::codec::whole_number;
 
-/// What a format is told by: its columns for the arrival, the prompt's tokens and the answer's.
+/// The columns that identify each format: arrival time, input tokens and output tokens.
 const FORMATS: [(TraceFormat, [&str; 3]); 5] = [
     (TraceFormat::Azure, ["TIMESTAMP", "ContextTokens", "GeneratedTokens"]),
     (TraceFormat::BurstGpt, ["Timestamp", "Request tokens", "Response tokens"]),
@@ -15,10 +15,10 @@ const FORMATS: [(TraceFormat, [&str; 3]); 5] = [
     (TraceFormat::ServeGen, ["timestamp", "text_tokens", "output_tokens"]),
     (TraceFormat::ServeGen, ["arrival_s", "input_tokens", "output_tokens"]),
 ];
-/// Beside the text of a prompt: the tokens of each image, recording and film in it, as a list.
+/// Columns that add to `text_tokens`: lists of the tokens of each image, audio clip and video in the prompt.
 const MEDIA: [&str; 3] = ["image_tokens", "audio_tokens", "video_tokens"];
 
-/// Seconds end here: milliseconds since 1970 are more.
+/// The upper bound on seconds, which rejects Unix timestamps in milliseconds.
 const SECONDS_BELOW: f64 = 1e11;
 const ARRIVAL: &str = "a number of seconds, 0 to below 100000000000, or a date like 2023-11-16 18:15:46.68";
 
@@ -31,7 +31,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// A table whose header was taken.
+    /// Creates a table from the header in `fields`.
     pub(super) fn new(lines: Lines, mut fields: Fields) -> Result<(TraceFormat, Self), TraceError> {
         fields.split(&lines)?;
         let place = |name: &str| (0..fields.len()).find(|at| is_alike(fields.get(*at), name));
@@ -81,7 +81,7 @@ impl Table {
     }
 }
 
-/// Milliseconds since whatever the trace counts from, or since 1970 where it has dates, which are in UTC.
+/// Parses an arrival as milliseconds since the trace's own origin, or since 1970 for a date, which is in UTC.
 fn arrival_ms(text: &str) -> Option<f64> {
     if let Some(seconds) = number(text) {
         return Some(seconds * 1_000.0).filter(|_| seconds < SECONDS_BELOW);
@@ -92,7 +92,7 @@ fn arrival_ms(text: &str) -> Option<f64> {
     Some(since.as_secs_f64() * 1_000.0)
 }
 
-/// The sum of a list of whole numbers as Python writes it, those of numpy by their type.
+/// Sums a list of integers as Python prints it, including numpy's `np.int64(…)` form.
 fn sum_of(list: &str) -> Option<u64> {
     let items = list.strip_prefix('[')?.strip_suffix(']')?.split(',').map(str::trim).filter(|item| !item.is_empty());
     items.into_iter().try_fold(0_u64, |sum, item| {

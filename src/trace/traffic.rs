@@ -1,4 +1,4 @@
-//! A trace as the requests that a router is asked: each with a class and KV bytes.
+//! Turns a trace into requests to route, each with a class and a KV size.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
@@ -6,24 +6,24 @@ use rand_chacha::rand_core::SeedableRng;
 use super::{KvModel, Mix, TraceError, TraceRequest};
 use crate::model::WorkloadName;
 
-/// How a trace becomes requests.
+/// The settings for turning a trace into requests.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Traffic {
-    /// What turns tokens into KV bytes.
+    /// The model that converts tokens to KV bytes.
     pub model: KvModel,
-    /// How much faster than the trace they come.
+    /// The factor by which arrivals are sped up.
     pub speedup: f64,
-    /// What their KV bytes are multiplied by, for hosts that are smaller than the model's.
+    /// The factor applied to KV sizes, for hosts smaller than the model needs.
     pub kv_scale: f64,
-    /// Their classes.
+    /// The mix of classes.
     pub mix: Mix,
-    /// Of the draw of the classes.
+    /// The seed for drawing classes.
     pub seed: u64,
 }
 
-/// What a [`Traffic`]'s numbers may be.
+/// The allowed range of a [`Traffic`]'s `speedup`.
 pub const SPEEDUP: std::ops::RangeInclusive<f64> = 0.1..=10_000.0;
-/// See [`Traffic::kv_scale`].
+/// The allowed range of [`Traffic::kv_scale`].
 pub const KV_SCALE: std::ops::RangeInclusive<f64> = 1e-9..=1_000.0;
 
 impl Default for Traffic {
@@ -35,7 +35,7 @@ impl Default for Traffic {
 /// One request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Arrival {
-    /// When it comes, in milliseconds since the first one.
+    /// The arrival time in milliseconds since the first request.
     pub at_ms: f64,
     /// Its class.
     pub workload: WorkloadName,
@@ -44,7 +44,7 @@ pub struct Arrival {
 }
 
 impl Traffic {
-    /// The requests of a trace, one after another.
+    /// Converts a trace's requests lazily.
     pub fn of(
         self,
         trace: impl Iterator<Item = Result<TraceRequest, TraceError>>,

@@ -1,22 +1,22 @@
-//! Turns of conversations in the order in which they come. A trace may write those of one session below each
-//! other, and of the later ones only how long after the turn before them they come.
+//! Sorts conversation turns into arrival order. A trace may list a session's turns together, giving the later ones only
+//! as a delay after the previous turn.
 
 use std::collections::{BTreeMap, HashMap};
 
 use super::TraceRequest;
 
-/// Sessions that are known again; the turns of further ones count as requests of their own.
+/// The most sessions tracked; turns of further ones count as independent requests.
 const MAX_SESSIONS: usize = 1 << 20;
-/// Bytes of the turns that wait at most. Beyond it the first of them goes, due or not.
+/// The most bytes of buffered turns. Beyond it, the earliest is released even if it is not due.
 const MAX_WAITING_BYTES: usize = 64 << 20;
 
-/// Turns that wait for their time. Whatever begins no session, or goes on from none, comes in the order of
-/// the trace: nothing that is still to be read comes before it.
+/// A reorder buffer for turns. First turns and requests without a session are in arrival order in the trace, so nothing
+/// still unread can precede them.
 #[derive(Default)]
 pub(super) struct Turns {
-    /// When the newest turn of each session comes, by the hash of its name.
+    /// The arrival time of each session's latest turn, by the hash of its name.
     newest: HashMap<[u8; 32], f64>,
-    /// By when they come, and then by their place in the trace.
+    /// Keyed by arrival time, then by position in the trace.
     waiting: BTreeMap<(u64, u64), TraceRequest>,
     waiting_bytes: usize,
     added: u64,
@@ -24,12 +24,12 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    /// When the newest turn of a session comes, if it is known.
+    /// The arrival time of a session's latest turn, if the session is known.
     pub(super) fn newest(&self, session: &str) -> Option<f64> {
         self.newest.get(blake3::hash(session.as_bytes()).as_bytes()).copied()
     }
 
-    /// Takes the next request of the trace.
+    /// Adds the trace's next request.
     pub(super) fn add(&mut self, session: Option<String>, request: TraceRequest, is_later_turn: bool) {
         if !is_later_turn {
             self.now_ms = self.now_ms.max(request.arrival_ms);
@@ -41,18 +41,18 @@ impl Turns {
         }
         self.added += 1;
         self.waiting_bytes += bytes_of(&request);
-        // The bits of numbers that are not negative are in their order.
+        // Non-negative floats sort in the same order as their bits.
         self.waiting.insert((request.arrival_ms.to_bits(), self.added), request);
     }
 
-    /// The next one, if its time has come.
+    /// Removes the earliest turn if it is due.
     pub(super) fn next_due(&mut self) -> Option<TraceRequest> {
         let ((first, _), _) = self.waiting.first_key_value()?;
         let is_due = *first <= self.now_ms.to_bits() || self.waiting_bytes > MAX_WAITING_BYTES;
         if is_due { self.next_of_all() } else { None }
     }
 
-    /// The next one, once the trace has ended.
+    /// Removes the earliest turn, due or not, as at the end of the trace.
     pub(super) fn next_of_all(&mut self) -> Option<TraceRequest> {
         let (_, request) = self.waiting.pop_first()?;
         self.waiting_bytes -= bytes_of(&request);
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_bounded() {
+    fn the_buffer_is_bounded() {
         let mut turns = Turns::default();
         let ids = MAX_WAITING_BYTES / 8 / 4;
         let mut came = Vec::new();
