@@ -1,6 +1,6 @@
-//! Agents whose bytes a library moves, as processes on loopback: NIXL from where `SEAM_NIXL_LIBRARY`
-//! says, UCX from where `SEAM_UCX_LIBRARY` says, or as they are installed. Where one is not they say so
-//! and pass: `testbed/nixl/run` and `testbed/ucx/run` bring them.
+//! Agent processes on loopback whose bytes NIXL or UCX moves. The libraries come from `SEAM_NIXL_LIBRARY` and
+//! `SEAM_UCX_LIBRARY`, or from the system. Tests are skipped if one is missing; `testbed/nixl/run` and
+//! `testbed/ucx/run` install them.
 #![cfg(any(feature = "nixl", feature = "ucx"))]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
@@ -26,10 +26,10 @@ use seam::model::Extent;
 #[derive(Clone, Copy)]
 struct Mover {
     backend: &'static str,
-    /// Names its file, or the folder.
+    /// The environment variable that names its file or directory.
     variable: &'static str,
     file: &'static str,
-    /// Where the library is, if it is there: what is named and is not, is an error.
+    /// Locates the library.
     find: fn(Option<&Path>) -> Result<PathBuf, String>,
 }
 
@@ -69,7 +69,7 @@ impl Mover {
 
     fn rail_with(self, library: &Path) -> String {
         let backend = self.backend;
-        // A mere name is the loader's to find.
+        // Leave a bare file name to the dynamic loader.
         let library = match library.is_absolute() {
             true => format!("library = \"{}\"", library.display()),
             false => String::new(),
@@ -98,13 +98,13 @@ macro_rules! of {
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn a_host_that_has_no_library_says_so_and_goes_on_with_its_other_rails() {
-                super::a_host_that_has_no_library_says_so_and_goes_on_with_its_other_rails(super::$mover).await;
+            async fn a_host_without_the_library_logs_it_and_uses_its_other_rails() {
+                super::a_host_without_the_library_logs_it_and_uses_its_other_rails(super::$mover).await;
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn a_host_reads_its_configuration_anew_and_ends_in_order() {
-                super::a_host_reads_its_configuration_anew_and_ends_in_order(super::$mover).await;
+            async fn a_host_reloads_its_config_and_shuts_down_cleanly() {
+                super::a_host_reloads_its_config_and_shuts_down_cleanly(super::$mover).await;
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -121,7 +121,7 @@ of! {
     "ucx" ucx UCX;
 }
 
-/// What every such library does alike.
+/// Runs a scenario that is the same for every library.
 async fn with(mover: Mover, act: impl AsyncFnOnce(Kit<'_>)) {
     let _alone = ONE_AT_A_TIME.lock().await;
     let Some(rail) = mover.rail() else { return };
@@ -142,12 +142,12 @@ async fn a_sender_that_stood_still_under_way_does_not_go_on(mover: Mover) {
     with(mover, async |kit| kit.a_sender_that_stood_still_under_way_does_not_go_on().await).await;
 }
 
-/// The libraries take signals for themselves, and do what they like at the process' end.
-async fn a_host_reads_its_configuration_anew_and_ends_in_order(mover: Mover) {
+/// The libraries install their own signal handlers and exit hooks.
+async fn a_host_reloads_its_config_and_shuts_down_cleanly(mover: Mover) {
     let _alone = ONE_AT_A_TIME.lock().await;
     let Some(rail) = mover.rail() else { return };
     let site = Site::new();
-    // Whatever the tests themselves do without.
+    // Load all UCX modules, even if the test environment disables some.
     let all = [("UCX_MODULES", "all")];
     let mut d0 = site.start_with("d0", Setup { rail: &rail, ..Setup::DECODE }, &all).await;
     assert!(d0.log().contains("the rail's bytes are moved by a library"), "{}", d0.log());
@@ -159,7 +159,7 @@ async fn a_host_reads_its_configuration_anew_and_ends_in_order(mover: Mover) {
     assert!(status.success(), "{status}: {}", d0.log());
 }
 
-async fn a_host_that_has_no_library_says_so_and_goes_on_with_its_other_rails(mover: Mover) {
+async fn a_host_without_the_library_logs_it_and_uses_its_other_rails(mover: Mover) {
     let _alone = ONE_AT_A_TIME.lock().await;
     let site = Site::new();
     let nowhere = mover.rail_with(&Path::new("/nowhere").join(mover.file));
@@ -175,7 +175,7 @@ async fn a_host_that_has_no_library_says_so_and_goes_on_with_its_other_rails(mov
     assert_eq!(report.result, TransferResult::Delivered, "{report:?}");
     assert_eq!(report.attempts[0].path.rail.as_str(), "r1");
 
-    // Without another rail there is nothing to go on with.
+    // Without another rail, the agent exits.
     let mut alone = site.spawn("p1", Setup { rail: &nowhere, ..Setup::PREFILL }, &[]);
     assert!(!alone.ended().await.success());
     assert!(alone.log().contains("rails.r0.backend"), "{}", alone.log());
@@ -195,12 +195,12 @@ async fn libraries_that_may_not_understand_each_other_come_to_an_end_within_the_
         line.is_some()
     })
     .await;
-    // Whatever comes of it, the operator is told, once.
+    // Whatever the outcome, the mismatch is logged exactly once.
     let log = p0.log();
     let told = "the peer's library is of another version";
     assert_eq!(log.matches(told).count(), 1, "{log}");
     assert!(log.contains(&format!("this side's {} is ", mover.backend.to_uppercase())), "{log}");
-    // Either they get along, or the path is known to carry nothing, and why: nothing hangs.
+    // Either the versions interoperate, or the failure is detected and explained; nothing hangs.
     let line = line.unwrap();
     println!("{} to {}: {:?}", new, old, line.health);
     match p0.route(&request("batch", 70_000)).await.unwrap().lease {

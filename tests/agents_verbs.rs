@@ -1,5 +1,5 @@
-//! Agents whose bytes RDMA verbs move, over the devices that `SEAM_VERBS_DEVICES` names: sender, receiver, and so on
-//! for a second rail. Where there are none they say so and pass: `testbed/rdma-vm/run` makes some.
+//! Agents whose bytes RDMA verbs move, over the devices in `SEAM_VERBS_DEVICES`: sender, receiver, then the same for a
+//! second rail. Tests that need devices are skipped without them; `testbed/rdma-vm/run` creates some.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
 #[path = "agents/common.rs"]
@@ -19,7 +19,7 @@ use process::{Pace, Process, Setup, Site, request, until};
 use seam::api::{PathLine, TransferReport, TransferResult};
 use seam::model::{Extent, PathState};
 
-/// Emulated machines are slow: nothing of this is about speed.
+/// Relaxed limits, because emulated machines are slow and these tests are not about speed.
 const MORE: &str = "[transfer]\nbudget = \"40s\"\n[policy.thresholds]\nlatency_degraded_ms = 50\nlatency_restricted_ms = 150\n\
     latency_quarantine_ms = 400\njitter_degraded_ms = 20\njitter_restricted_ms = 80\n";
 
@@ -87,7 +87,7 @@ async fn decided(p0: &Process, report: &TransferReport) -> String {
     records
 }
 
-/// Routes and moves so many requests of a class; says over which rails they went.
+/// Routes and transfers `requests` requests of a class. Returns the rail that each one used.
 async fn served(p0: &Process, workload: &str, requests: usize) -> Vec<String> {
     let mut rails = Vec::new();
     for at in 0..requests {
@@ -102,7 +102,7 @@ async fn served(p0: &Process, workload: &str, requests: usize) -> Vec<String> {
     rails
 }
 
-/// What the program that `SEAM_VERBS_WIRE` names does to the first rail's sender: `bad`, `good`, `down` or `up`.
+/// The program in `SEAM_VERBS_WIRE`, which sets the first rail's sender link to `bad`, `good`, `down` or `up`.
 struct Wire(String);
 
 impl Wire {
@@ -121,7 +121,7 @@ impl Wire {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_path_with_jitter_and_loss_is_left_by_strict_work_and_taken_again_once_it_is_mended() {
+async fn strict_classes_avoid_a_path_with_jitter_and_loss_until_it_recovers() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let (Some(devices), Some(wire)) = (devices(), Wire::here()) else { return };
     let site = Site::new();
@@ -144,16 +144,16 @@ async fn a_path_with_jitter_and_loss_is_left_by_strict_work_and_taken_again_once
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_paths_of_a_port_that_is_down_fail_and_are_used_again_once_it_carries() {
+async fn paths_fail_while_their_port_is_down_and_recover_with_it() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let (Some(devices), Some(wire)) = (devices(), Wire::here()) else { return };
     let site = Site::new();
-    // A large probe that meets the port while it is down would ask for a large one to work after it: another question.
+    // Use only small probes: after a failed large one, recovery would need a large success, which is not under test.
     let pace = Pace::EMULATED_SMALL;
     let kit = Kit { large: 4 << 20, blocks: 1, rail: &|node| rails(&devices, 2, node), more: MORE, pace };
     let (_hosts, p0) = kit.start(&site, &["d0"], 2).await;
     wire.is("down");
-    // Until then it is strained, and the only way for strict work wherever r1 is late for a moment.
+    // Until then r0 is only degraded, and strict classes would take it whenever r1 is briefly slow.
     until("r0 carries nothing", async || !line(&p0, "r0").await.health.state.carries()).await;
     let told = "seam_rail_device_errors_total{rail=\"r0\",counter=\"event_port\"}";
     until("the port's event is counted", async || p0.metric(told).await.is_some_and(|count| count >= 1.0)).await;
@@ -166,7 +166,7 @@ async fn the_paths_of_a_port_that_is_down_fail_and_are_used_again_once_it_carrie
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_has_no_library_or_no_device_says_so_and_goes_on_with_its_other_rails() {
+async fn a_host_without_library_or_device_logs_it_and_uses_its_other_rails() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let site = Site::new();
     let pace = Pace::EMULATED;
@@ -186,7 +186,7 @@ async fn a_host_that_has_no_library_or_no_device_says_so_and_goes_on_with_its_ot
     assert_eq!(report.result, TransferResult::Delivered, "{report:?}");
     assert_eq!(report.attempts[0].path.rail.as_str(), "r1");
 
-    // Without another rail there is nothing to go on with.
+    // Without another rail, the agent exits.
     let mut alone = site.spawn("p1", Setup { rail: nowhere, ..Setup::PREFILL }, &[]);
     assert!(!alone.ended().await.success());
     assert!(alone.log().contains("rails.r0.backend"), "{}", alone.log());

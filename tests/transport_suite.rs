@@ -1,4 +1,4 @@
-//! What every backend must do, run for each of them.
+//! The conformance suite that runs against every transport backend.
 #![cfg(feature = "agent")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
 
@@ -32,8 +32,8 @@ use seam::transport::quic::QuicRail;
 use seam::transport::{Backend as _, Blocks, Feed, PathError, Peer, Write, Written};
 #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
 use under_way::{
-    a_large_write_that_is_cancelled_under_way_is_quiet_and_nothing_of_it_lands_later,
-    a_large_write_that_runs_into_its_deadline_is_a_timeout_and_quiet,
+    a_large_write_cancelled_in_flight_is_quiet_and_nothing_lands_later,
+    a_large_write_that_times_out_leaves_the_lease_quiet,
 };
 use world::{AMPLE, Kind, Ledger, Node, World, extent, lease, name};
 
@@ -50,27 +50,27 @@ macro_rules! of {
     };
 }
 
-/// What every backend does.
+/// The tests for every backend.
 macro_rules! any_backend {
     ($kind:ident) => {
         of!($kind:
             a_thousand_scattered_blocks_arrive_in_order_and_nothing_else_changes,
             one_byte_and_whole_pages_arrive_alike,
             transfers_of_several_senders_at_once_do_not_mix,
-            a_lease_that_is_unknown_held_by_another_too_small_or_used_is_refused_in_the_ledgers_words,
-            a_lease_that_ends_under_way_fails_the_transfer,
-            a_write_that_the_ledger_keeps_waiting_holds_up_neither_probes_nor_other_writes,
+            a_write_to_an_unusable_lease_is_refused_with_the_ledgers_reason,
+            a_lease_that_ends_in_flight_fails_the_transfer,
+            a_write_waiting_for_the_ledger_blocks_neither_probes_nor_other_writes,
             extents_outside_the_receiving_arena_are_refused_and_the_lease_is_quiet,
             blocks_outside_the_sending_arena_are_a_local_fault,
             probes_of_any_size_come_back,
-            a_probe_or_an_address_that_cannot_be_is_a_local_fault,
+            an_oversized_probe_or_invalid_address_is_a_local_fault,
             a_peer_of_another_name_is_refused,
             a_peer_of_another_ca_is_refused,
             a_peer_that_is_not_there_fails_within_the_deadline,
             a_peer_that_restarted_is_used_again,
-            parts_are_sent_while_their_source_is_being_written_and_waiting_for_it_takes_no_time,
+            parts_are_streamed_and_waiting_for_the_source_is_not_counted,
             a_source_that_withdraws_the_rest_fails_the_write_and_leaves_the_lease_quiet,
-            a_write_that_is_dropped_while_its_source_is_waited_for_leaves_the_lease_quiet,
+            a_write_dropped_while_waiting_for_its_source_leaves_the_lease_quiet,
         );
 
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -83,26 +83,26 @@ macro_rules! any_backend {
     };
 }
 
-/// What those do whose bytes go over the network between endpoints, where the suite can cut it.
+/// The tests for backends whose payload goes over QUIC, where the suite can cut the network.
 macro_rules! over_quic {
     ($kind:ident) => {
         of!($kind:
             many_operations_at_once_share_one_connection_for_probes_and_one_for_bulk,
-            a_peer_that_stops_under_way_fails_the_transfer_and_leaves_the_lease_quiet,
-            a_peer_that_dies_under_way_without_a_word_times_out,
+            a_peer_that_closes_mid_transfer_fails_it_and_leaves_the_lease_quiet,
+            a_peer_that_crashes_mid_transfer_times_out,
             a_cancelled_write_leaves_the_lease_quiet_and_no_byte_lands_later,
-            a_peer_behind_a_cut_network_times_out_and_is_used_again_when_it_is_mended,
+            a_partitioned_peer_times_out_and_is_used_again_after_recovery,
         );
     };
 }
 
-/// What those do whose bytes a library moves.
+/// The tests for backends whose payload a library moves.
 #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
 macro_rules! over_library {
     ($kind:ident) => {
         of!($kind:
-            a_large_write_that_is_cancelled_under_way_is_quiet_and_nothing_of_it_lands_later,
-            a_large_write_that_runs_into_its_deadline_is_a_timeout_and_quiet,
+            a_large_write_cancelled_in_flight_is_quiet_and_nothing_lands_later,
+            a_large_write_that_times_out_leaves_the_lease_quiet,
         );
     };
 }
@@ -231,7 +231,7 @@ fn refusal(result: Result<impl std::fmt::Debug, PathError>) -> String {
     }
 }
 
-async fn a_lease_that_is_unknown_held_by_another_too_small_or_used_is_refused_in_the_ledgers_words(world: World) {
+async fn a_write_to_an_unusable_lease_is_refused_with_the_ledgers_reason(world: World) {
     let (p, d) = (world.node("p", 12 * MIB), world.node("d", MIB));
     p.fill(4);
     let into = [extent(100, 1_000)];
@@ -244,7 +244,7 @@ async fn a_lease_that_is_unknown_held_by_another_too_small_or_used_is_refused_in
     assert_eq!(words, "d.1.1 is not held by p");
     let words = refusal(p.write(&d.peer, lease(2), &[extent(0, 1_001)]).await);
     assert_eq!(words, "1001 bytes, d.1.2 has 1000");
-    // More than any buffer on the way holds: the refusal must come while bytes still flow.
+    // Larger than any buffer on the path, so the refusal must arrive while bytes still flow.
     let words = refusal(p.write(&d.peer, lease(2), &[extent(0, 12 * MIB)]).await);
     assert!(words.contains("d.1.2 has 1000"), "{words}");
     assert!(d.untouched_outside(&[]));
@@ -256,7 +256,7 @@ async fn a_lease_that_is_unknown_held_by_another_too_small_or_used_is_refused_in
     assert_eq!(d.ledger.of(&lease(1)).quiet, 0);
 }
 
-async fn a_lease_that_ends_under_way_fails_the_transfer(world: World) {
+async fn a_lease_that_ends_in_flight_fails_the_transfer(world: World) {
     let (p, d) = (world.node("p", MIB), world.node("d", MIB));
     d.ledger.grant(lease(1), "p", &[extent(0, 1_000)]);
     d.ledger.end(&lease(1));
@@ -266,7 +266,7 @@ async fn a_lease_that_ends_under_way_fails_the_transfer(world: World) {
     assert_eq!((granted.delivered, granted.quiet), (None, 1));
 }
 
-async fn a_write_that_the_ledger_keeps_waiting_holds_up_neither_probes_nor_other_writes(world: World) {
+async fn a_write_waiting_for_the_ledger_blocks_neither_probes_nor_other_writes(world: World) {
     let (p, d) = (world.node("p", 12 * MIB), world.node("d", 12 * MIB));
     p.fill(6);
     d.ledger.grant(lease(1), "p", &[extent(0, 10 * MIB)]);
@@ -321,7 +321,7 @@ async fn probes_of_any_size_come_back(world: World) {
     }
 }
 
-/// A write of 3 MiB into `lease(1)` of which the first part is there, has arrived, and is all that has.
+/// Starts a streamed write of 3 MiB into `lease(1)`, and returns once only its first part has arrived.
 async fn begun(p: &Node, d: &Node) -> (Feed, Blocks, tokio::task::JoinHandle<Result<Written, PathError>>) {
     p.fill(4);
     d.ledger.grant(lease(1), "p", &[extent(5, MIB), extent(2 * MIB, 2 * MIB)]);
@@ -338,13 +338,13 @@ async fn begun(p: &Node, d: &Node) -> (Feed, Blocks, tokio::task::JoinHandle<Res
     (feed, blocks, writing)
 }
 
-async fn parts_are_sent_while_their_source_is_being_written_and_waiting_for_it_takes_no_time(world: World) {
+async fn parts_are_streamed_and_waiting_for_the_source_is_not_counted(world: World) {
     let (p, d) = (world.node("p", 8 * MIB), world.node("d", 8 * MIB));
     let started = std::time::Instant::now();
     let (feed, blocks, writing) = begun(&p, &d).await;
     feed.give(&[extent(4 * MIB, 1), extent(5 * MIB + 3, MIB)], false);
     feed.give(&[extent(7 * MIB, MIB / 2 - 1)], false);
-    // That it was the last is known later.
+    // Mark the end only after the write has started waiting for more.
     while blocks.waiting().is_none() {
         tokio::task::yield_now().await;
     }
@@ -369,7 +369,7 @@ async fn a_source_that_withdraws_the_rest_fails_the_write_and_leaves_the_lease_q
     p.probe(&d.peer, 64).await.unwrap();
 }
 
-async fn a_write_that_is_dropped_while_its_source_is_waited_for_leaves_the_lease_quiet(world: World) {
+async fn a_write_dropped_while_waiting_for_its_source_leaves_the_lease_quiet(world: World) {
     let (p, d) = (world.node("p", 8 * MIB), world.node("d", 8 * MIB));
     let (feed, _, writing) = begun(&p, &d).await;
     writing.abort();
@@ -389,7 +389,7 @@ async fn many_operations_at_once_share_one_connection_for_probes_and_one_for_bul
     assert_eq!(d.quic().connections().accepted, 2);
 }
 
-async fn a_probe_or_an_address_that_cannot_be_is_a_local_fault(world: World) {
+async fn an_oversized_probe_or_invalid_address_is_a_local_fault(world: World) {
     let (p, d) = (world.node("p", 1), world.node("d", 1));
     assert!(matches!(p.probe(&d.peer, 16 * 1024 * 1024 + 1).await, Err(PathError::Local(_))));
     let nowhere = Peer { address: "rack 7".to_owned(), ..d.peer.clone() };
@@ -426,7 +426,7 @@ async fn a_peer_that_is_not_there_fails_within_the_deadline(world: World) {
     assert_eq!(p.write_within(deadline, &absent, lease(1), &[extent(0, 9)]).await, Err(expected));
 }
 
-/// A write of `p` to `d` that is open at `d` and cannot go on: the network between them is cut.
+/// Starts a write from `p` to `d` that is open at `d` and stuck, because the network between them is cut.
 async fn stuck_write(p: Node, d: &Node, proxy: &Proxy) -> tokio::task::JoinHandle<Result<(), PathError>> {
     d.ledger.grant(lease(1), "p", &[extent(0, 16 * MIB)]);
     let through = Peer { address: proxy.addr.to_string(), ..d.peer.clone() };
@@ -439,21 +439,21 @@ async fn stuck_write(p: Node, d: &Node, proxy: &Proxy) -> tokio::task::JoinHandl
     writing
 }
 
-async fn a_peer_that_stops_under_way_fails_the_transfer_and_leaves_the_lease_quiet(world: World) {
+async fn a_peer_that_closes_mid_transfer_fails_it_and_leaves_the_lease_quiet(world: World) {
     let (p, d) = (world.node("p", 16 * MIB), world.node("d", 16 * MIB));
     let proxy = Proxy::to(d.addr).await;
     let writing = stuck_write(p, &d, &proxy).await;
-    // What goes on while it ends may still arrive: this does not.
+    // Closing lets running writes finish, but this one cannot.
     d.backend.close().await;
     proxy.mend();
     d.ledger.until(&lease(1), |granted| granted.quiet == 1).await;
-    // The peer said goodbye, or its goodbye was lost with the cut.
+    // Either the peer's close arrived, or the cut dropped it.
     let result = writing.await.unwrap();
     assert!(matches!(result, Err(PathError::PeerGone { .. } | PathError::TimedOut { .. })), "{result:?}");
     assert_eq!(d.ledger.of(&lease(1)).delivered, None);
 }
 
-async fn a_peer_that_dies_under_way_without_a_word_times_out(world: World) {
+async fn a_peer_that_crashes_mid_transfer_times_out(world: World) {
     let p = world.node("p", 16 * MIB);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let d = runtime.block_on_here(async { world.node("d", 16 * MIB) }).await;
@@ -476,7 +476,7 @@ async fn a_peer_that_restarted_is_used_again(world: World) {
     let addr = d.addr;
     kill(runtime).await;
     drop(d);
-    // Nobody has told the sender: its connections are those to the life that is over.
+    // The sender has not been told, so its cached connections lead to the old incarnation.
     let again = world.node_at(addr, "d", MIB);
     for (number, blocks) in [(2, in_chunks(&[extent(5, 60), extent(200, 40)])), (3, Blocks::from(vec![extent(0, 100)]))]
     {
@@ -488,7 +488,7 @@ async fn a_peer_that_restarted_is_used_again(world: World) {
     p.probe(&again.peer, 64).await.unwrap();
 }
 
-/// Blocks of which the first is there, and the others come at once.
+/// Streamed blocks whose remainder is supplied immediately.
 fn in_chunks(blocks: &[Extent]) -> Blocks {
     let bytes = blocks.iter().map(|block| block.bytes).sum();
     let (feed, coming) = Blocks::coming(bytes, blocks[..1].to_vec());
@@ -514,14 +514,14 @@ async fn a_cancelled_write_leaves_the_lease_quiet_and_no_byte_lands_later(world:
     tokio::time::timeout(AMPLE, served).await.expect("the stream was never ended");
     assert_eq!(d.quic().counters().refused, 0, "given up, not merely cut short");
     let at_quiet = d.bytes(&[extent(0, 16 * MIB)]);
-    // A whole exchange over the same connections: whatever was on its way has arrived since.
+    // After a full round trip on the same connections, anything that was in flight has arrived.
     let through = Peer { address: proxy.addr.to_string(), ..peer };
     sender.probe(&through, 1_000_000, AMPLE).await.unwrap();
     assert!(d.bytes(&[extent(0, 16 * MIB)]) == at_quiet, "bytes landed after quiet");
     assert_eq!(d.ledger.of(&lease(1)).delivered, None);
 }
 
-async fn a_peer_behind_a_cut_network_times_out_and_is_used_again_when_it_is_mended(world: World) {
+async fn a_partitioned_peer_times_out_and_is_used_again_after_recovery(world: World) {
     let (p, d) = (world.node("p", MIB), world.node("d", MIB));
     let proxy = Proxy::to(d.addr).await;
     let through = Peer { address: proxy.addr.to_string(), ..d.peer.clone() };
@@ -564,7 +564,7 @@ impl BlockOnHere for tokio::runtime::Runtime {
     }
 }
 
-/// Ends every task of a node at once, as a crash does: nothing is said to its peers.
+/// Ends every task of a node at once, like a crash, without notifying its peers.
 async fn kill(runtime: tokio::runtime::Runtime) {
     tokio::task::spawn_blocking(move || runtime.shutdown_timeout(AMPLE)).await.unwrap();
 }

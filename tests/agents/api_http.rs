@@ -1,5 +1,5 @@
-//! The HTTP server in front of the use cases: what it refuses, how, and that its document is true.
-//! The agent behind it is gone, so a call that passes every check is answered 503.
+//! Tests of the HTTP API server: its error responses, its limits, and its agreement with the OpenAPI document. No agent
+//! runs behind it, so a request that passes every check gets a 503.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -28,7 +28,7 @@ async fn plain() -> ApiServer {
     start(ApiConfig::default(), Limits::default()).await.0
 }
 
-/// Sends bytes and reads until the server closes or `until` has come.
+/// Sends raw bytes, and reads until the server closes or the response contains `until`.
 async fn raw(address: SocketAddr, request: &str, until: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -55,7 +55,7 @@ async fn exchange(address: SocketAddr, method: &str, path: &str, headers: &str, 
 const JSON: &str = "content-type: application/json\r\n";
 
 #[tokio::test]
-async fn bad_bodies_are_refused_with_the_field_and_the_place() {
+async fn bad_bodies_are_refused_with_the_field_and_position() {
     let server = plain().await;
     let cases = [
         (json!({"workload": "batch"}).to_string(), "kv_bytes", "missing field `kv_bytes`, line 1 column"),
@@ -93,7 +93,7 @@ async fn bad_bodies_are_refused_with_the_field_and_the_place() {
 }
 
 #[tokio::test]
-async fn every_call_answers_problem_details_when_the_agent_is_gone() {
+async fn every_call_returns_problem_details_when_the_agent_is_gone() {
     let server = plain().await;
     for (method, path, body) in [
         ("POST", "/v1/route", r#"{"workload": "batch", "kv_bytes": 1}"#),
@@ -161,12 +161,12 @@ async fn wrong_paths_methods_types_and_queries_are_named() {
 async fn a_body_past_its_limit_is_refused_without_being_read() {
     let limits = Limits { large_body_bytes: 2000, body_bytes: 1000, samples: 3, ..Limits::default() };
     let (server, _) = start(ApiConfig::default(), limits).await;
-    // The body is announced and never sent: an answer can only come without reading it.
+    // The body is declared but never sent, so a response proves that it was not read.
     let head = "POST /v1/route HTTP/1.1\r\nhost: seam\r\ncontent-type: application/json\r\n";
     let answer = raw(server.address(), &format!("{head}content-length: 100000000\r\n\r\n"), "\u{0}").await;
     assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
     assert!(answer.contains("found 100000000 bytes, allowed at most 1000 bytes"), "{answer}");
-    // A body that does not announce itself is cut off where it passes the limit.
+    // A chunked body is cut off once it passes the limit.
     let chunk = format!("800\r\n{}\r\n", "x".repeat(0x800));
     let answer = raw(server.address(), &format!("{head}transfer-encoding: chunked\r\n\r\n{chunk}"), "\u{0}").await;
     assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
@@ -217,10 +217,10 @@ async fn an_idle_connection_outlives_the_pools_of_clients() {
 }
 
 #[tokio::test]
-async fn requests_at_once_and_connections_are_bounded_and_counted() {
+async fn concurrent_requests_and_connections_are_bounded_and_counted() {
     let limits = Limits { requests: 1, connections: 2, ..Limits::default() };
     let (server, metrics) = start(ApiConfig::default(), limits).await;
-    // A request whose body is awaited holds the only place.
+    // A request that is waiting for its body holds the only permit.
     let mut holder = TcpStream::connect(server.address()).await.unwrap();
     let head = "POST /v1/route HTTP/1.1\r\nhost: seam\r\ncontent-type: application/json\r\n\
                 content-length: 10\r\nexpect: 100-continue\r\n\r\n";
@@ -294,7 +294,7 @@ async fn the_client_reaches_a_unix_socket_and_says_what_it_could_not_reach() {
     assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
     assert!(error.to_string().contains("GET unix://"), "{error}");
 
-    // What a killed agent left behind is replaced.
+    // A socket file left by a killed agent is replaced.
     drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
     let (server, _) = start(config, Limits::default()).await;
     assert_eq!(client.text("/healthz").await.unwrap(), "ok\n");
@@ -302,7 +302,7 @@ async fn the_client_reaches_a_unix_socket_and_says_what_it_could_not_reach() {
 }
 
 #[tokio::test]
-async fn https_is_spoken_where_a_certificate_is_configured() {
+async fn https_is_served_when_a_certificate_is_configured() {
     let folder = tempfile::tempdir().unwrap();
     let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
     let (cert, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
@@ -394,7 +394,7 @@ async fn the_bodies_in_the_document_have_the_fields_of_the_server() {
 }
 
 #[test]
-fn answers_of_the_types_fit_the_document() {
+fn response_types_match_the_openapi_document() {
     let mut document = document();
     let lease = json!({"id": "d0.1.2", "kv_bytes": 1, "extents": [{"offset": 0, "bytes": 65536}], "ttl_ms": 5});
     let path = json!({"source": "p0", "destination": "d0", "rail": "r0", "backend": "quic"});

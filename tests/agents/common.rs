@@ -1,18 +1,17 @@
-//! What tests of agents share, be they in this process or in their own.
+//! Helpers shared by the in-process and multi-process agent tests.
 
 use std::time::Duration;
 
 use seam::api::RouteRequest;
 use tokio::time::{Instant, sleep};
 
-/// Whatever must become true is waited for as long as this: far longer than it takes on any machine but an emulated
-/// one, which says so in its environment.
+/// The timeout for `until`. Ample on any real machine; emulated ones raise it with `SEAM_TEST_PATIENCE_S`.
 pub(crate) fn patience() -> Duration {
     let seconds = std::env::var("SEAM_TEST_PATIENCE_S").ok().map(|seconds| seconds.parse().unwrap());
     Duration::from_secs(seconds.unwrap_or(60))
 }
 
-/// Waits for something that must become true.
+/// Polls until a condition holds, or panics on timeout.
 pub(crate) async fn until<F: AsyncFnMut() -> bool>(what: &str, mut ask: F) {
     let (start, patience) = (Instant::now(), patience());
     while !ask().await {

@@ -66,7 +66,7 @@ async fn a_kept_mesh_answers_until_it_is_interrupted() {
 fn an_interrupted_run_leaves_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let mut child = demo(folder.path(), &["--speedup", "1"]).spawn().unwrap();
-    // The stream would last minutes; it is ended once it runs.
+    // The run would last minutes, so interrupt it once it has started.
     let mut progress = BufReader::new(child.stderr.take().unwrap()).lines();
     assert!(progress.any(|line| line.unwrap().contains("requests served")));
     interrupt(&child);
@@ -76,7 +76,7 @@ fn an_interrupted_run_leaves_nothing() {
 }
 
 #[test]
-fn what_cannot_be_used_is_said_before_anything_starts() {
+fn invalid_arguments_are_reported_before_anything_starts() {
     let folder = tempfile::tempdir().unwrap();
     let trace = folder.path().join("trace.csv");
     std::fs::write(&trace, "arrival_s,input_tokens,output_tokens\n0,x,1\n").unwrap();

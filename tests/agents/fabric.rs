@@ -1,4 +1,4 @@
-//! What agents do alike whose bytes a library moves, whichever it is.
+//! Scenarios shared by all agents whose bytes a library moves.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use crate::process::{Pace, Process, Setup, Site, request, until};
 /// Agents measure time: two sites at once would disturb each other.
 pub(crate) static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
-/// What differs between libraries.
+/// The settings that differ between libraries.
 pub(crate) struct Kit<'a> {
-    /// What is sent at most: all of a prefill host's arena. A decode host has room for two, since one that was asked
-    /// in vain counts as used until its next word.
+    /// The largest transfer, which is a prefill host's whole arena. A decode host has capacity for two, because after a
+    /// failed lease request it counts as used until its next report.
     pub(crate) large: u64,
-    /// In how many blocks that is sent where something happens under way: each takes its time, and no memory.
+    /// The number of blocks in a transfer that is interrupted. More blocks take more time but no more memory.
     pub(crate) blocks: u64,
-    /// The rails of a node, from the first one's backend on.
+    /// Returns a node's rail configuration, starting at the first rail's `backend` key.
     pub(crate) rail: &'a dyn Fn(&str) -> String,
     /// Further sections of the prefill host.
     pub(crate) more: &'a str,
@@ -32,7 +32,7 @@ fn pattern(bytes: u64) -> Vec<u8> {
     (0..bytes).map(|at| (at % 251) as u8).collect()
 }
 
-/// Why its first attempt failed.
+/// The error of the first attempt.
 pub(crate) fn why(report: &TransferReport) -> String {
     report.attempts[0].error.clone().unwrap_or_default()
 }
@@ -99,7 +99,7 @@ impl Kit<'_> {
         }
     }
 
-    /// Stops the sender of a transfer under way for so long that it must not go on with it.
+    /// Stops the sender during a transfer, for so long that it must abandon the transfer.
     pub(crate) async fn a_sender_that_stood_still_under_way_does_not_go_on(&self) {
         let site = Site::new();
         let (_hosts, p0) = self.start(&site, &["d0", "d1"], 2).await;
@@ -129,7 +129,7 @@ impl Kit<'_> {
         .await;
     }
 
-    /// Kills the receiver of a transfer under way, which must go on elsewhere. Prints how long it took to know.
+    /// Kills the receiver during a transfer, which must fail over. Prints the detection time.
     pub(crate) async fn a_transfer_whose_host_is_killed_fails_over(&self) {
         let site = Site::new();
         let (mut hosts, p0) = self.start(&site, &["d0", "d1"], 2).await;
@@ -149,7 +149,7 @@ impl Kit<'_> {
         assert_eq!((report.result, report.attempts.len()), (TransferResult::Delivered, 2), "{report:?}");
         assert_eq!(report.attempts[0].result, TransferResult::Failed);
         let second = Duration::from_secs_f64(report.attempts[1].elapsed_ms / 1000.0);
-        // Seen from here: the next attempt began at once, and the report came with its end.
+        // Assume that the second attempt started immediately and that the report came at its end.
         let failed = reported.saturating_sub(second);
         assert!(failed > killed, "failed after {failed:?}, killed after {killed:?}: {report:?}");
         let known = (failed - killed).as_millis();

@@ -1,4 +1,4 @@
-//! Hosts of one family of addresses and of both, told at the one or the other.
+//! IPv4, IPv6 and dual-stack hosts, advertised at either address family.
 
 use seam::agent::Agent;
 use seam::client::Client;
@@ -6,7 +6,7 @@ use seam::config::Config;
 
 use crate::world::{Host, Terms, World, decode_section, request};
 
-/// A host that listens at the unspecified or loopback address `bind` and is told at `advertise`.
+/// Starts a host that listens on the unspecified or loopback address `bind` and advertises `advertise`.
 async fn start(world: &World, role: &str, (bind, advertise): (&str, &str), seed: Option<&Host>) -> Host {
     let terms = Terms::default();
     let decode = if role == "decode" { decode_section(role, terms) } else { String::new() };
@@ -15,7 +15,7 @@ async fn start(world: &World, role: &str, (bind, advertise): (&str, &str), seed:
     let text = text
         .replace("seeds = []", &format!("seeds = [{seeds}]\nadvertise = \"{advertise}\""))
         .replace("dev = true", "dev = true\nallow_insecure_dev = true")
-        // The API stays where it is: beyond loopback it would need a token.
+        // Leave the API on loopback, since it would need a token elsewhere.
         .replacen("bind = \"127.0.0.1:0\"", &format!("bind = \"{bind}:0\""), 1)
         .replace("backend = \"mock\"\n            bind = \"127.0.0.1:0\"", &format!("bind = \"{bind}:0\""));
     let agent = Agent::start(Config::from_toml(&text, role).unwrap()).await.unwrap();
@@ -24,13 +24,13 @@ async fn start(world: &World, role: &str, (bind, advertise): (&str, &str), seed:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hosts_of_either_family_and_of_both_carry_to_each_other() {
+async fn single_stack_and_dual_stack_hosts_transfer_to_each_other() {
     if std::net::UdpSocket::bind("[::1]:0").is_err() {
         return println!("skipped: this machine has no IPv6");
     }
     for (decode, prefill) in [
         (("[::1]", "::1"), ("[::1]", "::1")),
-        // Hosts that know one family alone, and one that has both.
+        // Single-stack hosts with a dual-stack one.
         (("[::]", "127.0.0.1"), ("127.0.0.1", "127.0.0.1")),
         (("[::]", "::1"), ("[::1]", "::1")),
         (("127.0.0.1", "127.0.0.1"), ("[::]", "::1")),

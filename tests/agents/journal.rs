@@ -1,4 +1,4 @@
-//! What agents keep of their lives in files, and that it can be played again.
+//! Tests that agents write journals and decision records, and that the journals replay.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use serde_json::Value;
 
 const MIB: u64 = 1 << 20;
 
-/// The sections that keep everything of one host.
+/// The config sections that enable one host's journal and decision records.
 fn keeping(world: &World, name: &str) -> String {
     let at = |what: &str| world.path().join(format!("{name}-{what}")).display().to_string();
     format!(
@@ -28,7 +28,7 @@ fn folder(world: &World, name: &str, what: &str) -> PathBuf {
     world.path().join(format!("{name}-{what}"))
 }
 
-/// The lines of every file of a folder of decision records, in order.
+/// The lines of every file in a directory of decision records, in order.
 fn lines(dir: &Path) -> Vec<Value> {
     let mut files: Vec<_> = dir.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
@@ -43,7 +43,7 @@ async fn decisions(host: &Host) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_ends_of_transfers_leave_tapes_that_play_again_and_every_decision_in_both_forms() {
+async fn both_ends_journals_replay_and_match_the_decision_records() {
     let mut world = World::new().await;
     let (keep_d0, keep_p0) = (keeping(&world, "d0"), keeping(&world, "p0"));
     let d0 = world.decode("d0", Terms { sessions: 64, more: &keep_d0, ..Terms::default() }).await;
@@ -84,7 +84,7 @@ async fn both_ends_of_transfers_leave_tapes_that_play_again_and_every_decision_i
 
         let mut from_start = play(entries.iter().copied(), Start::FirstSnapshot);
         let from_last = play(entries.iter().copied(), Start::EverySnapshot);
-        // A host that starts no path measures none, and one that grants no lease has no ledger.
+        // A host with no outgoing paths has no health core, and one that grants no leases has no ledger.
         let own = if name == "p0" { Part::Health } else { Part::Ledger };
         let parts: Vec<Part> = from_start.turns.keys().copied().collect();
         assert_eq!(parts, if name == "p0" { [own, Part::Policy, Part::Mesh] } else { [Part::Policy, own, Part::Mesh] });
@@ -105,7 +105,7 @@ async fn move_some(p0: &Host, d0: &Host) {
     }
 }
 
-/// A decision as the API has it, whose numbers are rounded.
+/// A decision as the API returns it, with rounded numbers.
 fn decision(said: Said) -> Option<Value> {
     match said {
         Said::Decided(record) => Some(serde_json::to_value(&*record).unwrap()),
@@ -114,7 +114,7 @@ fn decision(said: Said) -> Option<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_agent_on_one_folder_does_not_start_and_says_who_holds_it() {
+async fn a_second_agent_on_one_directory_fails_to_start_and_names_the_owner() {
     let mut world = World::new().await;
     let keep = keeping(&world, "d0");
     let terms = Terms { more: &keep, ..Terms::default() };
@@ -135,7 +135,7 @@ async fn a_second_agent_on_one_folder_does_not_start_and_says_who_holds_it() {
         "another node, the same journal"
     );
     assert_eq!(refused(start("d0", "").await), held("node.data_dir", &world.path().join("d0")));
-    // Their memory is as much one host's as their folders are.
+    // An arena is exclusive to one agent, like its directories.
     let (text, arena) = world.config("d2", "decode", &decode_section("d2", Terms::default()), Terms::default());
     let same = text.replace(&arena.display().to_string(), &d0.arena.display().to_string());
     let refused_arena = refused(Agent::start(Config::from_toml(&same, "d2").unwrap()).await);
@@ -146,7 +146,7 @@ async fn a_second_agent_on_one_folder_does_not_start_and_says_who_holds_it() {
     assert!(arena.verdict == seam::doctor::Verdict::Fail && arena.found.contains("in use by d0"), "{arena:?}");
     d0.agent.shutdown().await;
 
-    // Both are free again, and the next life writes beside the first.
+    // Both directories are free again, and the next incarnation writes beside the first.
     let again = start("d0", &keep).await.unwrap();
     again.shutdown().await;
     let segments = life(&folder(&world, "d0", "journal"));
@@ -155,7 +155,7 @@ async fn a_second_agent_on_one_folder_does_not_start_and_says_who_holds_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_agent_leaves_tapes_that_play_and_its_next_life_goes_on_beside_them() {
+async fn a_killed_agents_journal_replays_and_a_restart_adds_a_segment() {
     let site = Site::new();
     let dir = site.path().join("journal");
     let more = format!("[journal]\ndir = \"{}\"\nfsync = \"10ms\"\n", dir.display());
@@ -167,7 +167,7 @@ async fn a_killed_agent_leaves_tapes_that_play_and_its_next_life_goes_on_beside_
     })
     .await;
     d0.kill();
-    // As after a power failure: the last entry is not whole.
+    // Truncate the last entry, as a power failure would.
     let first = seam::journal::list(&dir).unwrap().remove(0).path;
     let whole = first.metadata().unwrap().len();
     std::fs::File::options().write(true).open(&first).unwrap().set_len(whole - 1).unwrap();

@@ -15,12 +15,12 @@ use tokio::time::{Instant, sleep};
 /// Agents measure time: two sites at once would disturb each other.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
-/// Within this time whatever is dead must be gone from every view.
+/// The time within which a dead agent must disappear from every view.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 
 const LARGE: u64 = 256 << 20;
 
-/// Leases that end by themselves long after any of these tests.
+/// Leases that outlast all of these tests.
 const LASTING: &str = "[transfer]\nlease_ttl = \"10m\"\n";
 
 fn without(node: &str, kv_bytes: u64) -> RouteRequest {
@@ -42,7 +42,7 @@ async fn report(agent: &Process, active_sessions: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transfer_whose_host_is_killed_fails_over_within_its_budget_and_both_attempts_are_recorded() {
+async fn a_transfer_to_a_killed_host_fails_over_in_budget_and_records_both_attempts() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let site = Site::new();
     let large = |setup| Setup { arena_bytes: LARGE, ..setup };
@@ -87,7 +87,7 @@ async fn a_transfer_whose_host_is_killed_fails_over_within_its_budget_and_both_a
         p0.client.get(&format!("/v1/decisions/{}", report.attempts[1].decision)).await.unwrap();
     assert_eq!((second.attempt, second.parent.as_ref()), (2, Some(&first.id)));
     let failed = second.candidates.iter().find(|c| c.target.node.as_ref() == Some(&lease.node));
-    // The host may have left the view already; while it is in it, the record says what happened.
+    // The host may already have left the view; if not, the record gives the failure.
     if let Some(failed) = failed {
         assert!(failed.detail.as_ref().is_some_and(|detail| detail.contains("attempt 1 of this request failed here")));
     }
@@ -99,7 +99,7 @@ async fn a_transfer_whose_host_is_killed_fails_over_within_its_budget_and_both_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_is_killed_is_gone_from_every_view_with_all_that_it_held_and_is_used_again() {
+async fn a_killed_agent_and_its_leases_leave_every_view_and_it_can_rejoin() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let site = Site::new();
     let mut d0 = site.start("d0", Setup::DECODE).await;
@@ -125,7 +125,7 @@ async fn whatever_is_killed_is_gone_from_every_view_with_all_that_it_held_and_is
     println!("sessions of a killed prefill host back after {:.1} s", killed.elapsed().as_secs_f64());
     assert!(killed.elapsed() < GONE_WITHIN);
 
-    // A decode host with a lease of a host that lives.
+    // A decode host with a lease held by a live host.
     p0.leased(&without("d1", 1)).await;
     for view in [&p0, &d1] {
         assert!(records_of(view, "d0").await > 0 && view.alive("d0").await.is_some());
@@ -144,7 +144,7 @@ async fn whatever_is_killed_is_gone_from_every_view_with_all_that_it_held_and_is
     println!("a killed decode host gone from every view after {:.1} s", killed.elapsed().as_secs_f64());
     assert!(killed.elapsed() < GONE_WITHIN);
 
-    // It does not know what it had granted: it grants nothing before its engine has reported.
+    // It has lost its leases, so it grants none until its engine has reported.
     d0.restart().await;
     until("it is a member again, without room", async || {
         p0.alive("d0").await.is_some_and(|member| member.sessions == Some((4, 4)))
@@ -159,7 +159,7 @@ async fn whatever_is_killed_is_gone_from_every_view_with_all_that_it_held_and_is
     let moved = p0.transfer(&lease, 100_000).await.unwrap();
     assert_eq!(moved.result, TransferResult::Delivered, "{moved:?}");
 
-    // An end that leaves a session behind is no clean one; one that leaves nothing is.
+    // A shutdown is clean only if it leaves no session behind.
     d0.signal(Signal::TERM);
     assert_eq!(d0.ended().await.code(), Some(0));
     d0.restart().await;
@@ -173,7 +173,7 @@ async fn whatever_is_killed_is_gone_from_every_view_with_all_that_it_held_and_is
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_transfer_to_each_new_life_of_a_decode_host_arrives_at_the_first_attempt() {
+async fn the_first_transfer_to_a_restarted_decode_host_needs_no_retry() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let site = Site::new();
     let mut d0 = site.start("d0", Setup::DECODE).await;
@@ -192,14 +192,14 @@ async fn the_first_transfer_to_each_new_life_of_a_decode_host_arrives_at_the_fir
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_decode_host_that_is_told_to_end_stays_until_what_it_has_granted_has_arrived() {
+async fn a_terminating_decode_host_waits_for_its_granted_transfers() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let site = Site::new();
     let mut d0 = site.start("d0", Setup::DECODE).await;
     let p0 = site.start("p0", Setup { more: "[transfer]\nbudget = \"40s\"\n", ..Setup::PREFILL }).await;
     p0.settled(1).await;
     let lease = p0.leased(&request("batch", 1 << 20)).await;
-    // It takes a second: the bytes come only at its end.
+    // The fault delays the transfer by a second, and the bytes arrive only at the end.
     let slow = json!({"rail": "r0", "mode": "collapse", "bandwidth_gbps": 0.0084});
     let _: Done = p0.client.put("/v1/faults", &slow).await.unwrap();
     let stop = async {
@@ -216,7 +216,7 @@ async fn a_decode_host_that_is_told_to_end_stays_until_what_it_has_granted_has_a
     assert_eq!(status.code(), Some(0), "{}", d0.log());
 }
 
-/// What a decode host holds, checked: never more than fits, no byte twice.
+/// Checks that a decode host's leases fit its capacity and do not overlap. Returns their number.
 async fn audit(host: &Process, max_sessions: usize) -> usize {
     let leases = host.leases().await;
     assert!(leases.len() <= max_sessions, "{leases:?}");
@@ -227,7 +227,7 @@ async fn audit(host: &Process, max_sessions: usize) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_decode_host_that_stood_still_for_ten_seconds_grants_nothing_twice() {
+async fn a_decode_host_stopped_for_ten_seconds_grants_nothing_twice() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let site = Site::new();
     let d0 = site.start("d0", Setup { decode: Some("max_sessions = 2"), ..Setup::DECODE }).await;
@@ -247,7 +247,7 @@ async fn a_decode_host_that_stood_still_for_ten_seconds_grants_nothing_twice() {
     }
     d0.signal(Signal::CONT);
 
-    // Its old leases are overdue: their room goes to new ones, once.
+    // Its old leases have expired, so their capacity goes to new ones, exactly once.
     let mut after = Vec::new();
     until("both sessions are granted anew", async || {
         after.extend(granted().await.map(|lease| lease.id));
@@ -256,7 +256,7 @@ async fn a_decode_host_that_stood_still_for_ten_seconds_grants_nothing_twice() {
     .await;
     println!("both sessions granted anew {:.1} s after it went on", stopped.elapsed().as_secs_f64() - 10.0);
     assert!(after.iter().all(|lease| !before.contains(lease)));
-    // What was granted before can be used no more; what was granted since can.
+    // The old leases are unusable, and the new ones work.
     for lease in &before {
         p0.transfer(lease, half).await.unwrap_err();
     }

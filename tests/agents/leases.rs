@@ -1,4 +1,4 @@
-//! Every lease has somebody alive who wants it.
+//! Tests of a lease's lifecycle: arrivals, renewal, and release when its caller has gone.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -12,11 +12,11 @@ use serde_json::json;
 use crate::process::{Setup, Site};
 use crate::world::{Terms, World, request, until};
 
-/// Leases that end by themselves long after any of these tests.
+/// Leases that outlast all of these tests.
 const LASTING: &str = "[transfer]\nlease_ttl = \"10m\"\n";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_engine_that_begins_to_listen_hears_of_what_has_landed_and_is_not_taken_up() {
+async fn a_new_arrivals_subscriber_gets_delivered_leases_not_yet_adopted() {
     let mut world = World::new().await;
     let d0 = world.decode("d0", Terms::default()).await;
     let p0 = world.prefill("p0", Terms::default()).await;
@@ -37,7 +37,7 @@ async fn an_engine_that_begins_to_listen_hears_of_what_has_landed_and_is_not_tak
     let later = p0.route(&request("batch", 1000)).await.unwrap().lease.unwrap().id;
     p0.transfer(&later, &[(0, 1000)]).await.unwrap();
     assert_eq!(again.next().await.unwrap().unwrap().json::<Arrival>().unwrap().lease, later, "each is told once");
-    // It could not tell that it hears of it again, unless it says which of its lives it is.
+    // Arrivals are repeated only to an engine that reports its incarnation, since another could not spot a repeat.
     let begins = json!({"active_sessions": 0, "started": 1});
     let _: Done = d0.client.put("/v1/capacity", &begins).await.unwrap();
     assert_eq!(first().await.lease, landed[0]);
@@ -50,7 +50,7 @@ async fn an_engine_that_begins_to_listen_hears_of_what_has_landed_and_is_not_tak
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_is_renewed_on_the_host_that_granted_it_as_on_its_holders() {
+async fn a_lease_can_be_renewed_at_its_grantor_or_its_holder() {
     let mut world = World::new().await;
     let d0 = world.decode("d0", Terms::default()).await;
     let p0 = world.prefill("p0", Terms::default()).await;
@@ -76,7 +76,7 @@ async fn a_lease_is_renewed_on_the_host_that_granted_it_as_on_its_holders() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_caller_that_wants_no_candidates_gets_its_lease_and_they_are_kept_all_the_same() {
+async fn candidates_omitted_from_the_response_are_still_recorded() {
     let mut world = World::new().await;
     let d0 = world.decode("d0", Terms::default()).await;
     let p0 = world.prefill("p0", Terms::default()).await;
@@ -90,7 +90,7 @@ async fn a_caller_that_wants_no_candidates_gets_its_lease_and_they_are_kept_all_
     }
 }
 
-/// A prefill host stands still while more callers than there are sessions ask, and hang up.
+/// A prefill host is stopped while more callers than there are sessions send a request and disconnect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn callers_that_hung_up_hold_nothing() {
     let site = Site::new();

@@ -19,7 +19,7 @@ fn load(agents: &[&Process], more: &[&str]) -> Child {
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-/// Waits for its end; the status, the summary, and what it said.
+/// Waits for the process to exit. Returns its exit code, its summary and its stderr.
 async fn ended(child: Child) -> (Option<i32>, Value, String) {
     let output = tokio::task::spawn_blocking(|| child.wait_with_output().unwrap()).await.unwrap();
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -31,7 +31,7 @@ fn number(summary: &Value, field: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_request_is_delivered_and_released_and_a_signal_ends_the_load_with_its_summary() {
+async fn load_releases_every_delivery_and_prints_its_summary_on_a_signal() {
     let site = Site::new();
     let d0 =
         site.start("d0", Setup { decode: Some("max_sessions = 64\nengine.kind = \"static\""), ..Setup::DECODE }).await;
@@ -60,9 +60,9 @@ async fn every_request_is_delivered_and_released_and_a_signal_ends_the_load_with
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sessions_that_attempts_without_an_answer_left_on_their_decode_host_are_ended() {
+async fn load_ends_the_sessions_left_by_unanswered_attempts() {
     let site = Site::new();
-    // Nobody else ends a session of such an engine.
+    // With a static engine, nothing else ends a session.
     let d0 =
         site.start("d0", Setup { decode: Some("max_sessions = 64\nengine.kind = \"static\""), ..Setup::DECODE }).await;
     let p0 = site.start("p0", Setup { more: "[transfer]\nbudget = \"2s\"\n", ..Setup::PREFILL }).await;

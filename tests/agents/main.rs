@@ -1,4 +1,4 @@
-//! Agents as a whole on loopback, in one process or each in its own: what must hold whatever the timing.
+//! End-to-end tests of agents on loopback, in one process or several. They check invariants that hold for any timing.
 #![cfg(feature = "agent")]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
@@ -12,7 +12,7 @@ mod leases;
 mod load;
 mod mesh_live;
 mod operations;
-// By its path, as other programs include it: its `ports` lie beside it then.
+// Included by path, as in other test programs, so that its `ports` module is found beside it.
 #[path = "process.rs"]
 #[allow(dead_code, reason = "shared with other programs")]
 mod process;
@@ -35,7 +35,7 @@ use world::{Host, Terms, World, request, until};
 const MIB: u64 = 1 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_session_goes_to_exactly_one_of_eight_who_ask_at_once() {
+async fn the_last_session_goes_to_exactly_one_of_eight_concurrent_requests() {
     const ASKERS: usize = 8;
     const ROUNDS: usize = 200;
     let mut world = World::new().await;
@@ -49,7 +49,7 @@ async fn the_last_session_goes_to_exactly_one_of_eight_who_ask_at_once() {
     }
     for round in 0..ROUNDS {
         let mut records = Vec::new();
-        // An asker that was not answered in time hands back what it is granted, and does not ask for a while.
+        // A requester that timed out returns any late grant and backs off, so retry.
         until("one is granted a lease, or all are answered", async || {
             until("the session is free", async || decode.leases().await.is_empty()).await;
             for asker in &askers {
@@ -66,7 +66,7 @@ async fn the_last_session_goes_to_exactly_one_of_eight_who_ask_at_once() {
         assert_eq!(granted.len(), 1, "round {round}: {granted:?}");
         for record in records.iter().filter(|record| record.lease.is_none()) {
             assert_eq!(record.outcome, Outcome::NoAdmissiblePool);
-            // A crowded machine can lose sight of a host for a moment: then nothing is known of it.
+            // A busy machine can lose sight of a host for a moment, which leaves it unproven.
             let code = record.candidates[0].code;
             let refused = [Reason::RejectedLeaseRefused, Reason::RejectedCapacity, Reason::RejectedUnproven];
             assert!(refused.contains(&code), "round {round}: {code}");
@@ -80,7 +80,7 @@ async fn the_last_session_goes_to_exactly_one_of_eight_who_ask_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gray_path_keeps_batch_loses_the_strict_and_returns_through_restored() {
+async fn a_gray_path_keeps_batch_loses_strict_classes_and_recovers_via_restored() {
     let mut world = World::new().await;
     let d0 = world.decode("d0", Terms { sessions: 64, ..Terms::default() }).await;
     let d1 = world.decode("d1", Terms { sessions: 64, ..Terms::default() }).await;
@@ -95,7 +95,7 @@ async fn a_gray_path_keeps_batch_loses_the_strict_and_returns_through_restored()
     until("the path p0>d0 is gray", async || {
         let paths = p0.paths().await;
         let line = paths.iter().find(|line| line.path.destination.as_str() == "d0").unwrap();
-        // Beyond what interactive bears, and counted bad for longer than a state needs to escalate.
+        // More jitter than `interactive` tolerates, for long enough that the state has escalated.
         line.health.jitter_ms > 3.5 && line.health.state != PathState::Healthy
     })
     .await;
@@ -106,8 +106,8 @@ async fn a_gray_path_keeps_batch_loses_the_strict_and_returns_through_restored()
     }
     let record = p0.route(&RouteRequest { dry_run: true, ..request("batch", 1000) }).await.unwrap();
     assert_eq!(went(&record).as_deref(), Some("d0"), "batch keeps what still works: {record:?}");
-    // The directed path alone is gray: the same host by another source is not. On a busy machine
-    // that path may be slow for a moment, but not for long.
+    // Only the directed path is gray, not the same host from another source. On a busy machine, that other path may be
+    // slow for a moment.
     until("p1>d0 is healthy", async || p1.state_of("d0").await == Some(PathState::Healthy)).await;
 
     let _: Done = p0.client.put("/v1/faults", &json!({"rail": "r0"})).await.unwrap();
@@ -173,10 +173,10 @@ async fn bytes_land_where_the_lease_says_and_a_lease_is_used_once_by_its_holder(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn chunks_move_while_the_rest_is_computed_which_costs_neither_the_budget_nor_the_lease() {
+async fn waiting_for_chunks_uses_neither_the_budget_nor_the_lease_ttl() {
     let mut world = World::new().await;
     let d0 = world.decode("d0", Terms::default()).await;
-    // Less than what the source takes below, so that both would end without it.
+    // Shorter than the source takes below, like the budget, so both would expire if waiting counted.
     let p0 = world.prefill("p0", Terms { more: "[transfer]\nlease_ttl = \"2s\"\n", ..Terms::default() }).await;
     p0.settled(1).await;
     let data: Vec<u8> = (0..MIB).map(|i| (i * 31 % 251) as u8).collect();
@@ -197,13 +197,13 @@ async fn chunks_move_while_the_rest_is_computed_which_costs_neither_the_budget_n
     assert_eq!(p0.chunk(&lease.id, (0, false), &[(0, third)]).await.unwrap(), taken(0, third), "said again");
     let overlap = word(p0.chunk(&lease.id, (1, false), &[(third - 1, 2)]).await);
     assert!(overlap.contains("overlaps"), "{overlap}");
-    // The source takes its time.
+    // The source is slow.
     for (index, from, to) in [(1, third, half), (2, half, MIB)] {
         tokio::time::sleep(std::time::Duration::from_millis(1_200)).await;
         p0.write(4 * MIB, from, &data[from as usize..to as usize]);
         assert_eq!(p0.chunk(&lease.id, (index, false), &[(from, to - from)]).await.unwrap(), taken(index, to));
     }
-    // Its answer is lost, and it is sent again.
+    // Send the final chunk twice, as a client would after a lost response.
     let (first, answer) = tokio::join!(p0.chunk(&lease.id, (3, true), &[]), p0.chunk(&lease.id, (3, true), &[]));
     let ended = |answer: &Result<TransferAnswer, ClientError>| matches!(answer, Ok(TransferAnswer::Ended(_)));
     let answer = if ended(&answer) { answer } else { first };
@@ -231,7 +231,7 @@ async fn chunks_move_while_the_rest_is_computed_which_costs_neither_the_budget_n
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transfer_that_is_refused_never_stands_in_the_way_of_one_that_is_not() {
+async fn a_refused_transfer_never_blocks_a_valid_one() {
     const REFUSED: usize = 6;
     let mut world = World::new().await;
     let d0 = world.decode("d0", Terms { sessions: 64, ..Terms::default() }).await;
@@ -265,7 +265,7 @@ async fn an_unused_lease_expires_on_both_sides() {
     p0.settled(1).await;
     let lease = p0.route(&request("batch", 100)).await.unwrap().lease.unwrap();
     until("the session is free again", async || d0.leases().await.is_empty()).await;
-    // Its holder was told of it later, and so holds it for a little longer.
+    // The holder learned of the lease later, so it keeps it a little longer.
     until("the holder has let go of it", async || p0.leases().await.is_empty()).await;
     let error = p0.transfer(&lease.id, &[(0, 100)]).await.unwrap_err();
     assert!(error.to_string().contains("has expired"), "{error}");
@@ -342,7 +342,7 @@ async fn bad_input_is_named_and_has_no_effect() {
     assert!(reason(0).contains("found -1"), "{}", reason(0));
     assert!(reason(2).contains("implausible"), "{}", reason(2));
     assert!(reason(4).contains("d9") && reason(5).contains("cancelled") && reason(6).contains("p9"));
-    // JSON has no NaN or infinity: what stands for them does not even parse.
+    // JSON has no NaN or infinity, and the null that stands for them does not parse.
     let unparsable = json!([{"destination": "d0", "duration_ms": null, "bytes": 1, "outcome": "ok"}]);
     refused(&p0, "POST", "/v1/samples", unparsable, 400, &["duration_ms"]).await;
     for host in [p0, d0] {
@@ -365,11 +365,11 @@ async fn an_engine_that_moves_its_own_bytes_routes_reports_and_releases() {
     assert!(lease.extents.is_empty(), "the engine knows where its bytes go");
     let error = p0.transfer(&lease.id, &[(0, 1)]).await.unwrap_err();
     assert!(error.to_string().contains("belongs to the engine"), "{error}");
-    // Its transfers to d0 take far longer than the wire explains: the path turns gray by them alone.
+    // Its transfers to d0 are far slower than the bandwidth explains, which alone turns the path gray.
     let slow = json!({"destination": "d0", "duration_ms": 400.0, "bytes": MIB, "outcome": "ok"});
     let verdicts = p0.samples(&json!(vec![slow; 10])).await;
     assert!(verdicts.iter().all(|verdict| verdict.accepted), "{verdicts:?}");
-    // The samples are taken before they are acted on.
+    // Samples are accepted before they take effect.
     until("release goes to d1", async || {
         let dry = p0.route(&RouteRequest { dry_run: true, ..request("release", MIB) }).await.unwrap();
         dry.chosen.and_then(|chosen| chosen.node).is_some_and(|node| node.as_str() == "d1")
@@ -387,7 +387,7 @@ async fn an_engine_that_moves_its_own_bytes_routes_reports_and_releases() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_engines_late_word_on_a_failed_transfer_counts_and_each_verdict_is_what_became_of_the_sample() {
+async fn a_late_report_of_a_failed_transfer_counts_and_each_sample_gets_a_verdict() {
     let mut world = World::new().await;
     let more = "[transfer]\nmover = \"engine\"\n";
     let d0 = world.decode("d0", Terms { more, ..Terms::default() }).await;
@@ -399,7 +399,7 @@ async fn an_engines_late_word_on_a_failed_transfer_counts_and_each_verdict_is_wh
         verdicts[0].reason.as_ref().is_none_or(|reason| !reason.contains("earlier_life"))
     })
     .await;
-    // 64 MiB take 67 ms on 8 Gb/s. The newer one comes first, and has ended last all the same.
+    // 64 MiB take 67 ms at 8 Gb/s. The newer sample is listed first, but still counts as the latest.
     let items = json!([item(64 * MIB, "ok", 0), item(64 * MIB, "timeout", 1500), item(1, "ok", 61_000)]);
     let verdicts = p0.samples(&items).await;
     let accepted: Vec<bool> = verdicts.iter().map(|verdict| verdict.accepted).collect();
@@ -411,7 +411,7 @@ async fn an_engines_late_word_on_a_failed_transfer_counts_and_each_verdict_is_wh
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_node_knows_it_shows() {
+async fn the_api_shows_decisions_members_paths_and_metrics() {
     let mut world = World::new().await;
     let d0 = world.decode("d0", Terms::default()).await;
     let p0 = world.prefill("p0", Terms::default()).await;
@@ -456,7 +456,7 @@ async fn what_a_node_knows_it_shows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operators_word_on_a_path_holds_until_it_is_withdrawn_and_is_told() {
+async fn a_path_override_emits_an_event_and_applies_until_withdrawn() {
     let mut world = World::new().await;
     let d0 = world.decode("d0", Terms::default()).await;
     let d1 = world.decode("d1", Terms::default()).await;

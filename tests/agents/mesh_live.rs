@@ -1,4 +1,4 @@
-//! Real meshes on loopback: joining, records, leases, leaving, and who is kept out.
+//! Real meshes on loopback: joining, records, leases, leaving, and admission.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -21,7 +21,7 @@ struct Node {
     events: Arc<Mutex<Vec<MeshEvent>>>,
 }
 
-/// Grants nothing, and says who asked.
+/// A lease server that grants nothing, and whose replies reveal the caller's identity.
 struct Echo;
 
 impl LeaseServer for Echo {
@@ -107,7 +107,7 @@ impl Node {
         self.events.lock().unwrap().clone()
     }
 
-    /// The last load that this node heard of another.
+    /// The latest load record that this node has received from another.
     fn load_of(&self, of: &str) -> Option<LoadRecord> {
         let heard = |event: &MeshEvent| match event {
             MeshEvent::Load { node, record, .. } if *node == name(of) => Some(record.clone()),
@@ -116,7 +116,7 @@ impl Node {
         self.events().iter().rev().find_map(heard)
     }
 
-    /// The others whose record this node has and that are not gone.
+    /// The live peers whose records this node has, with their generations.
     fn knows(&self) -> Vec<(NodeName, u64)> {
         let mut known = Vec::new();
         for event in self.events() {
@@ -209,9 +209,9 @@ async fn a_lease_call_reaches_the_other_nodes_ledger_and_names_the_caller() {
     assert_eq!(a.mesh.call_lease(&name("nobody"), release("a"), deadline).await, None);
 }
 
-/// More than one stream takes, and more than there may be streams.
+/// More calls than one shared stream carries, and more than the stream limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_of_a_thousand_calls_at_once_gets_its_own_answer() {
+async fn each_of_a_thousand_concurrent_calls_gets_its_own_response() {
     let dir = tempfile::tempdir().unwrap();
     let [a, _b, _c] = three(dir.path()).await;
     let call = async |number: usize| {
@@ -220,14 +220,14 @@ async fn each_of_a_thousand_calls_at_once_gets_its_own_answer() {
         let reply = a.mesh.call_lease(&to, LeaseCall::Release(lease), PATIENCE).await;
         assert_eq!(reply, Some(LeaseCallReply::Changed(is_own)), "{number}");
     };
-    // The first finds no shared stream yet.
+    // The first round starts without a shared stream.
     for _ in 0..2 {
         futures_util::future::join_all((0..1_000).map(call)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_renewed_certificate_proves_new_connections_and_every_record_and_ends_nothing() {
+async fn a_renewed_certificate_covers_new_connections_and_records_without_disruption() {
     let dir = tempfile::tempdir().unwrap();
     let [a, b, _c] = three(dir.path()).await;
     b.mesh.publish_load(load(1));
@@ -244,7 +244,7 @@ async fn a_renewed_certificate_proves_new_connections_and_every_record_and_ends_
     until("the new certificate is known", || holds(&a.events())).await;
     b.mesh.publish_load(load(2));
     until("what the new key signs is believed", || a.load_of("b") == Some(load(2))).await;
-    // Whoever joins now has only the new certificate to go by.
+    // A node that joins now sees only the new certificate.
     let d = start(dir.path(), "d", &[b.mesh.addr()]).await;
     until("a newcomer believes it too", || d.load_of("b") == Some(load(2))).await;
     for node in [&a, &b, &d] {
@@ -255,11 +255,11 @@ async fn a_renewed_certificate_proves_new_connections_and_every_record_and_ends_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_of_another_authority_is_kept_out() {
+async fn a_node_of_another_ca_is_kept_out() {
     let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let [a, b, c] = three(dir.path()).await;
     let stranger = start(other.path(), "x", &[a.mesh.addr()]).await;
-    // Long enough for it to try several times: what must not happen has no moment to wait for.
+    // Allow several attempts; there is no event to wait for when nothing must happen.
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(!stranger.mesh.joined());
     assert!(a.mesh.connections().failed > 0, "{:?}", a.mesh.connections());
@@ -272,7 +272,7 @@ async fn a_node_of_another_authority_is_kept_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_process_of_a_live_name_does_not_start_and_says_who_holds_it() {
+async fn a_duplicate_node_name_fails_to_start_and_names_the_holder() {
     let dir = tempfile::tempdir().unwrap();
     let [a, b, _c] = three(dir.path()).await;
     for seed in [a.mesh.addr(), b.mesh.addr()] {
@@ -284,13 +284,13 @@ async fn a_second_process_of_a_live_name_does_not_start_and_says_who_holds_it() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_process_of_a_live_name_ends_when_its_seed_answers_late_and_the_first_one_stays() {
+async fn a_duplicate_node_name_found_late_ends_the_newer_process() {
     let dir = tempfile::tempdir().unwrap();
     let [a, b, _c] = three(dir.path()).await;
-    // Of two that started within a second of each other, the address decides who stays.
+    // If two started within a second of each other, the address would decide which stays.
     let known = std::time::Instant::now();
     until("the first one is the older one", || known.elapsed() > Duration::from_secs(1)).await;
-    // Nobody answers there yet, so it starts.
+    // The seed does not respond yet, so the second process starts.
     let late = std::net::UdpSocket::bind(loopback()).unwrap();
     let at = late.local_addr().unwrap();
     let other_data = MeshSettings { data_dir: dir.path().join("b2"), ..settings(dir.path(), "b", &[at]) };
@@ -314,11 +314,11 @@ async fn a_second_process_of_a_live_name_ends_when_its_seed_answers_late_and_the
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_starts_again_at_its_address_is_not_taken_for_a_second_process() {
+async fn a_node_restarted_at_its_address_is_not_taken_for_a_duplicate() {
     let dir = tempfile::tempdir().unwrap();
     let [a, b, c] = three(dir.path()).await;
     let (addr, before) = (c.mesh.addr(), c.mesh.generation());
-    // It ends without leaving, so the others go on saying that it takes part.
+    // It exits without leaving, so the others still list it as a member.
     drop(c);
     let again = MeshSettings { bind: addr, ..settings(dir.path(), "c", &[a.mesh.addr()]) };
     let mut started = start_with(dir.path(), again.clone()).await;
@@ -339,7 +339,7 @@ async fn a_node_that_starts_again_at_its_address_is_not_taken_for_a_second_proce
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_crashed_comes_back_in_a_later_life_even_if_it_forgot_the_earlier_one() {
+async fn a_crashed_node_rejoins_with_a_higher_generation_even_without_its_data() {
     let dir = tempfile::tempdir().unwrap();
     let [a, b, c] = three(dir.path()).await;
     let before = c.mesh.generation();
@@ -356,7 +356,7 @@ async fn a_node_that_crashed_comes_back_in_a_later_life_even_if_it_forgot_the_ea
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_moves_keeps_its_life_and_is_found_where_it_is() {
+async fn a_node_that_changes_address_keeps_its_incarnation_and_is_found() {
     let dir = tempfile::tempdir().unwrap();
     let [a, b] = [start(dir.path(), "a", &[]).await, start(dir.path(), "b", &[]).await];
     let everywhere = MeshSettings {
@@ -390,7 +390,7 @@ async fn a_node_that_moves_keeps_its_life_and_is_found_where_it_is() {
 }
 
 #[tokio::test]
-async fn a_node_that_others_could_not_reach_or_that_is_its_own_only_seed() {
+async fn bad_mesh_addresses_are_refused_and_a_node_can_be_its_own_seed() {
     let dir = tempfile::tempdir().unwrap();
     let everywhere = MeshSettings { bind: SocketAddr::from(([0, 0, 0, 0], 0)), ..settings(dir.path(), "a", &[]) };
     let error = start_with(dir.path(), everywhere.clone()).await.err().unwrap();

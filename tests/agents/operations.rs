@@ -1,4 +1,4 @@
-//! What an operator does to a running agent: signals, changed files, sockets; real processes.
+//! Operating real agent processes: signals, config reloads and sockets.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixDatagram;
@@ -16,7 +16,7 @@ const OK: &str = "seam_config_reloads_total{result=\"ok\"}";
 const REFUSED: &str = "seam_config_reloads_total{result=\"refused\"}";
 
 #[tokio::test]
-async fn a_changed_file_holds_from_sighup_on_and_a_bad_one_changes_nothing() {
+async fn sighup_applies_a_changed_config_and_rejects_an_invalid_one() {
     let site = Site::new();
     let d0 = site.start("d0", Setup::DECODE).await;
     let before = d0.status().await;
@@ -32,7 +32,7 @@ async fn a_changed_file_holds_from_sighup_on_and_a_bad_one_changes_nothing() {
     let info = format!("seam_config_info{{config_hash=\"{}\"}}", changed.config_hash);
     assert_eq!(d0.metric(&info).await, Some(1.0));
 
-    // One key that may change, and one that may not: refused as a whole for a third that is wrong.
+    // One valid change and one invalid key: the whole file is refused.
     d0.rewrite("max_sessions = 9", "max_sessions = 7\nsoft_fraction = 7.0");
     d0.signal(Signal::HUP);
     until("the bad file is refused", async || d0.metric(REFUSED).await == Some(1.0)).await;
@@ -51,7 +51,7 @@ async fn a_changed_file_holds_from_sighup_on_and_a_bad_one_changes_nothing() {
 }
 
 #[tokio::test]
-async fn the_policy_decides_by_the_changed_file() {
+async fn the_policy_uses_the_reloaded_config() {
     let site = Site::new();
     let _d0 = site.start("d0", Setup::DECODE).await;
     let p0 = site.start("p0", Setup::PREFILL).await;
@@ -65,7 +65,7 @@ async fn the_policy_decides_by_the_changed_file() {
     assert_eq!(record.config_hash.as_deref(), Some(p0.status().await.config_hash.as_str()));
 }
 
-/// What a process tells systemd, each message once.
+/// A mock systemd that receives a process's notifications.
 struct Manager(UnixDatagram);
 
 impl Manager {
@@ -93,7 +93,7 @@ fn manager(socket: UnixDatagram) -> Manager {
 }
 
 #[tokio::test]
-async fn systemd_hears_of_start_reload_life_and_end() {
+async fn systemd_is_notified_of_start_reload_watchdog_and_stop() {
     let site = Site::new();
     let path = site.path().join("notify");
     let manager = manager(UnixDatagram::bind(&path).unwrap());
@@ -114,13 +114,13 @@ async fn systemd_hears_of_start_reload_life_and_end() {
 }
 
 #[tokio::test]
-async fn systemd_hears_over_an_abstract_socket_too() {
+async fn systemd_is_notified_over_an_abstract_socket_too() {
     use std::os::linux::net::SocketAddrExt as _;
     let name = format!("seam-test-{}", std::process::id());
     let address = std::os::unix::net::SocketAddr::from_abstract_name(&name).unwrap();
     let manager = manager(UnixDatagram::bind_addr(&address).unwrap());
     let site = Site::new();
-    // A watchdog of another process is none of this one's.
+    // A watchdog meant for another PID is ignored.
     let socket = format!("@{name}");
     let env = [("NOTIFY_SOCKET", socket.as_str()), ("WATCHDOG_USEC", "1000"), ("WATCHDOG_PID", "1")];
     let mut d0 = site.start_with("d0", Setup::DECODE, &env).await;
@@ -133,7 +133,7 @@ async fn systemd_hears_over_an_abstract_socket_too() {
 }
 
 #[tokio::test]
-async fn sigterm_hands_back_leases_leaves_the_mesh_and_ends_with_zero() {
+async fn sigterm_returns_leases_leaves_the_mesh_and_exits_with_zero() {
     let site = Site::new();
     let d0 = site.start("d0", Setup::DECODE).await;
     let lasting = "[transfer]\nlease_ttl = \"10m\"\n";
@@ -166,7 +166,7 @@ async fn a_second_signal_does_not_wait_for_the_shutdown() {
     let (client, moving) = (Client::new(&format!("http://{}", p0.api), None).unwrap(), lease.clone());
     let blocks = json!({"lease": moving, "blocks": [{"offset": 0, "bytes": 1 << 20}]});
     let transfer = tokio::spawn(async move { client.post::<Value>("/v1/transfers", &blocks).await });
-    // More bytes than the lease has: refused for that until the transfer has begun.
+    // An oversized transfer is refused for its size until the real one has begun.
     until("the transfer is under way", async || {
         p0.transfer(&lease, 2 << 20).await.unwrap_err().to_string().contains("is being used")
     })
@@ -256,7 +256,7 @@ impl rustls::client::danger::ServerCertVerifier for AnyCertificate {
     }
 }
 
-/// Writes a new self-signed certificate and its key; the certificate, as it will be presented.
+/// Writes a new self-signed certificate and its key. Returns the certificate in DER.
 fn self_signed(dir: &Path) -> Vec<u8> {
     let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
     std::fs::write(dir.join("api.pem"), made.cert.pem()).unwrap();
@@ -265,7 +265,7 @@ fn self_signed(dir: &Path) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn the_apis_certificate_and_token_are_read_anew_at_sighup() {
+async fn the_apis_certificate_and_token_are_reloaded_on_sighup() {
     let site = Site::new();
     let dir = site.path().display();
     let first = self_signed(site.path());
@@ -275,7 +275,7 @@ async fn the_apis_certificate_and_token_are_read_anew_at_sighup() {
     let second = self_signed(site.path());
     d0.signal(Signal::HUP);
     until("the new one is presented", async || presented(&d0).await.as_ref() == Some(&second)).await;
-    // Files that do not go together are refused, and the pair of before goes on.
+    // An invalid certificate and key pair is refused, and the previous pair stays in use.
     std::fs::write(site.path().join("api-key.pem"), "no key").unwrap();
     d0.signal(Signal::HUP);
     until("they are refused", async || d0.log().contains("api.tls.key")).await;
@@ -296,7 +296,7 @@ async fn the_apis_certificate_and_token_are_read_anew_at_sighup() {
 }
 
 #[tokio::test]
-async fn a_renewed_node_certificate_is_taken_at_sighup_and_nobody_is_cut_off() {
+async fn a_renewed_node_certificate_is_loaded_on_sighup_without_dropping_peers() {
     let site = Site::new();
     certs::init_ca(site.path(), "seam").unwrap();
     let issue = |name: &str| certs::issue(site.path(), site.path(), &name.parse().unwrap(), &[]).unwrap();
@@ -319,7 +319,7 @@ async fn a_renewed_node_certificate_is_taken_at_sighup_and_nobody_is_cut_off() {
     d0.signal(Signal::HUP);
     until("it is taken", async || d0.metric(OK).await >= Some(1.0)).await;
 
-    // Who was connected stays so, and one that connects only now is let in: both move bytes.
+    // An existing peer stays connected and a new one is admitted; both can transfer.
     let p1 = site.start("p1", Setup { tls: Some(&tls("p1")), ..Setup::PREFILL }).await;
     for prefill in [&p0, &p1] {
         prefill.settled(1).await;
@@ -327,7 +327,7 @@ async fn a_renewed_node_certificate_is_taken_at_sighup_and_nobody_is_cut_off() {
         let report = prefill.transfer(&lease, 100_000).await.unwrap();
         assert_eq!(report.result, seam::api::TransferResult::Delivered, "{report:?}");
     }
-    // Another node's certificate is not taken.
+    // Another node's certificate is refused.
     for (from, to) in [("p1.pem", "d0.pem"), ("p1-key.pem", "d0-key.pem")] {
         std::fs::copy(site.path().join(from), site.path().join(to)).unwrap();
     }

@@ -1,10 +1,10 @@
-//! Ports for processes that take theirs a little later. Below those that the kernel gives away by itself, so that
-//! nobody else is given one in between.
+//! Picks ports for processes that bind them a little later. They are below the kernel's ephemeral range, so that
+//! nothing else is assigned one in between.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// The kernel's begin at 32,768, unless an operator has moved them, and those of the testbed at 27,980.
+/// The ephemeral range starts at 32,768 by default, and the testbed's ports at 27,980.
 const FIRST: u16 = 10_000;
 const COUNT: u16 = 16_000;
 
@@ -12,7 +12,7 @@ static NEXT: AtomicU16 = AtomicU16::new(0);
 
 /// An address of this host that is free for TCP and UDP.
 pub(crate) fn free() -> SocketAddr {
-    // Test programs that run at the same time begin at different ones.
+    // Test programs that run concurrently start at different ports.
     let begin = std::process::id().wrapping_mul(509) % u32::from(COUNT);
     loop {
         let at = (begin + u32::from(NEXT.fetch_add(1, Ordering::Relaxed))) % u32::from(COUNT);

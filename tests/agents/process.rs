@@ -19,13 +19,13 @@ use tokio::time::{Instant, sleep};
 use crate::common::patience;
 pub(crate) use crate::common::{request, until};
 
-/// A folder and a mesh for some agents.
+/// A directory and a mesh shared by some agents.
 pub(crate) struct Site {
     dir: TempDir,
     seed: SocketAddr,
 }
 
-/// What differs between agents.
+/// The settings that differ between agents.
 #[derive(Clone, Copy)]
 pub(crate) struct Setup<'a> {
     /// The first agent of a site is the others' seed.
@@ -34,18 +34,18 @@ pub(crate) struct Setup<'a> {
     pub(crate) decode: Option<&'a str>,
     /// Part of `[api]`.
     pub(crate) api: &'a str,
-    /// Instead of a throw-away CA.
+    /// The `[tls]` section, in place of a throwaway CA.
     pub(crate) tls: Option<&'a str>,
     /// Further sections.
     pub(crate) more: &'a str,
-    /// How fast its machine is.
+    /// Timing settings for the machine's speed.
     pub(crate) pace: Pace,
-    /// The backend of its rail, and what goes with it.
+    /// The rail's backend and its settings.
     pub(crate) rail: &'a str,
     pub(crate) arena_bytes: u64,
 }
 
-/// How fast agents may expect each other to be.
+/// Mesh and probe timing.
 #[derive(Clone, Copy)]
 pub(crate) struct Pace {
     /// `mesh.size`.
@@ -60,7 +60,7 @@ impl Pace {
     pub(crate) const SPARSE: Self = Self { size: "local", probe: "interval = \"250ms\"\nbulk = \"0B\"" };
     /// Too few probes for a host to find itself frozen. `stale_after_ms` and `fresh_ms` must be three hours.
     pub(crate) const UNPROBED: Self = Self { size: "local", probe: "interval = \"1h\"\nbulk = \"0B\"" };
-    /// On an emulated machine members would be taken for dead, and probes would be all that it does.
+    /// With the usual timing, an emulated machine would declare members dead and do nothing but probe.
     pub(crate) const EMULATED: Self = Self { size: "wan", probe: "interval = \"250ms\"\nbulk = \"1MiB\"" };
     /// As [`EMULATED`](Self::EMULATED), for three hosts: more probes would keep a slow machine late all the time.
     pub(crate) const EMULATED_RARE: Self = Self { size: "wan", probe: "interval = \"1s\"\nbulk = \"1MiB\"" };
@@ -108,19 +108,19 @@ impl Site {
         self.start_with(name, setup, &[]).await
     }
 
-    /// Starts an agent with more in its environment, and waits until it answers.
+    /// Starts an agent with extra environment variables, and waits until its API is reachable.
     pub(crate) async fn start_with(&self, name: &str, setup: Setup<'_>, env: &[(&str, &str)]) -> Process {
         let mut process = self.spawn(name, setup, env);
         process.answers().await;
         process
     }
 
-    /// Starts an agent that may not come to answer.
+    /// Starts an agent without waiting, for one that may fail to start.
     pub(crate) fn spawn(&self, name: &str, setup: Setup<'_>, env: &[(&str, &str)]) -> Process {
         self.spawn_into(name, setup, env, &self.path().join(format!("{name}.log")))
     }
 
-    /// As [`spawn`](Self::spawn), with its log written there.
+    /// As [`spawn`](Self::spawn), logging to `log`.
     pub(crate) fn spawn_into(&self, name: &str, setup: Setup<'_>, env: &[(&str, &str)], log: &Path) -> Process {
         let api = ports::free();
         let config = self.path().join(format!("{name}.toml"));
@@ -178,7 +178,7 @@ impl Process {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// SIGSTOP; when this returns, none of its threads runs any more.
+    /// Sends SIGSTOP and waits until all its threads have stopped.
     pub(crate) async fn stop(&self) {
         self.signal(Signal::STOP);
         let stopped = |task: std::io::Result<std::fs::DirEntry>| {
@@ -191,26 +191,26 @@ impl Process {
         .await;
     }
 
-    /// SIGKILL, and gone when this returns.
+    /// Sends SIGKILL and waits for the exit.
     pub(crate) fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// The same name, files and addresses once more, after the process has ended.
+    /// Restarts an exited agent with the same name, files and addresses.
     pub(crate) async fn restart(&mut self) {
         self.relaunch();
         self.answers().await;
     }
 
-    /// As [`restart`](Self::restart), for one that may not come to answer.
+    /// As [`restart`](Self::restart), without waiting, for one that may fail to start.
     pub(crate) fn relaunch(&mut self) {
         assert!(!self.runs(), "{} still runs", self.name);
         self.child = launch(&self.config, &self.log, &self.env);
         self.client = Client::new(&format!("http://{}", self.api), None).unwrap();
     }
 
-    /// Waits until the process has ended.
+    /// Waits until the process has exited.
     pub(crate) async fn ended(&mut self) -> ExitStatus {
         let start = Instant::now();
         loop {
@@ -222,12 +222,12 @@ impl Process {
         }
     }
 
-    /// Whether the process has not ended.
+    /// Whether the process is still running.
     pub(crate) fn runs(&mut self) -> bool {
         self.child.try_wait().unwrap().is_none()
     }
 
-    /// Waits until its API can be reached: in vain once the process has ended.
+    /// Waits until its API is reachable. Panics if the process exits first.
     pub(crate) async fn answers(&mut self) {
         until(&format!("{} answers", self.name), async || {
             let ended = self.child.try_wait().unwrap();
@@ -237,7 +237,7 @@ impl Process {
         .await;
     }
 
-    /// Everything that was logged, all lives.
+    /// The log of all its incarnations.
     pub(crate) fn log(&self) -> String {
         if !self.log.is_file() {
             return "its log is no file".to_owned();
@@ -245,7 +245,7 @@ impl Process {
         std::fs::read_to_string(&self.log).unwrap()
     }
 
-    /// The configuration file with a part of it replaced.
+    /// Replaces the first `from` in its configuration file with `to`.
     pub(crate) fn rewrite(&self, from: &str, to: &str) {
         let before = std::fs::read_to_string(&self.config).unwrap();
         assert!(before.contains(from), "{from} is not in\n{before}");
@@ -259,7 +259,7 @@ impl Process {
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
     }
 
-    /// How many descriptors it has open.
+    /// The number of its open file descriptors.
     pub(crate) fn descriptors(&self) -> u64 {
         std::fs::read_dir(format!("/proc/{}/fd", self.pid())).unwrap().count() as u64
     }
@@ -272,13 +272,13 @@ impl Process {
         self.client.get("/v1/leases").await.unwrap()
     }
 
-    /// What this agent says of a member, if it knows it as alive.
+    /// This agent's view of a member, if it considers the member alive.
     pub(crate) async fn alive(&self, node: &str) -> Option<MemberLine> {
         let members: Vec<MemberLine> = self.client.get("/v1/members").await.unwrap();
         members.into_iter().find(|member| member.node.as_str() == node && member.state == "alive")
     }
 
-    /// The value of a series, as it stands in the metrics.
+    /// The current value of a metric series.
     pub(crate) async fn metric(&self, series: &str) -> Option<f64> {
         let text = self.client.text("/metrics").await.unwrap();
         let value = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ').map(str::to_owned))?;

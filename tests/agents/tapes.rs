@@ -1,4 +1,4 @@
-//! Journals of agents, read and played again.
+//! Helpers that read and replay agents' journals.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,12 +12,12 @@ use seam::ledger::Ledger;
 use seam::mesh::MeshCore;
 use seam::policy::Policy;
 
-/// Every segment of a folder; all of them must be sound to their ends.
+/// Reads every segment in a directory, and panics on a damaged entry.
 pub(crate) fn life(dir: &Path) -> Vec<(Header, Vec<Entry>)> {
     read(dir, |entry| Some(entry.unwrap()))
 }
 
-/// As [`life`], of an agent that still writes.
+/// As [`life`], for an agent that is still writing.
 pub(crate) fn life_so_far(dir: &Path) -> Vec<(Header, Vec<Entry>)> {
     read(dir, Result::ok)
 }
@@ -34,25 +34,25 @@ fn read(
     segments
 }
 
-/// Where cores begin.
+/// The snapshots from which cores are restored.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Start {
-    /// At their first snapshot, and go on from there.
+    /// Only the first snapshot.
     FirstSnapshot,
-    /// Anew at every snapshot, but the mesh core, of which there is only the first.
+    /// Every snapshot; the mesh core has only the first.
     EverySnapshot,
 }
 
-/// What came of a journal that was played again.
+/// The result of replaying a journal.
 #[derive(Default)]
 pub(crate) struct Played {
-    /// Turns of each core.
+    /// The number of steps of each core.
     pub(crate) turns: BTreeMap<Part, u64>,
-    /// What was said, in order.
+    /// The outputs, in order.
     pub(crate) said: Vec<Said>,
 }
 
-/// Plays one life again: every turn must come out as it is written.
+/// Replays one incarnation, and asserts that every step's outputs match the journal.
 pub(crate) fn play<'e>(entries: impl IntoIterator<Item = &'e Entry>, start: Start) -> Played {
     let (mut health, mut policy, mut ledger, mut mesh) =
         (None::<HealthCore>, None::<Policy>, None::<Ledger>, None::<MeshCore>);

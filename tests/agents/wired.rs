@@ -1,4 +1,4 @@
-//! The journal of a live mesh, and what `seam::host` makes of it.
+//! Checks the journals of a live mesh against the wiring in `seam::host`.
 //!
 //! An agent that is short of CPU discards its own measurements, so nothing here waits for a path to be measured:
 //! requests take any path, and the one verdict on a path comes from a reported sample.
@@ -32,7 +32,7 @@ const POLICY: &str = r#"
     on_no_admissible = "least_bad"
 "#;
 
-/// All that an agent without an engine can tell its cores, while its name leads to the same address.
+/// Every input that an agent without an engine can give its cores while its address does not change.
 const INPUTS: &[&str] = &[
     "health Configure",
     "health PathUp",
@@ -86,7 +86,7 @@ const INPUTS: &[&str] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_cores_of_six_hosts_were_told_is_what_the_wiring_makes_of_their_words() {
+async fn the_recorded_core_inputs_of_six_hosts_match_the_wiring() {
     let site = Site::new();
     let names = ["d0", "d1", "d2", "p0", "p1", "p2"];
     let journal = |name: &str| site.path().join(format!("{name}-journal"));
@@ -115,7 +115,7 @@ async fn what_the_cores_of_six_hosts_were_told_is_what_the_wiring_makes_of_their
     })
     .await;
 
-    // A path is quarantined, others hear of it, and its canary comes due.
+    // A path is quarantined, the others learn of it, and its canary comes due.
     let timeout = json!([{"destination": "d1", "duration_ms": 1.0, "bytes": MIB, "outcome": "timeout"}]);
     until("p0 quarantines its path to d1", async || {
         let _: Vec<SampleVerdict> = p0.client.post("/v1/samples", &timeout).await.unwrap();
@@ -176,7 +176,7 @@ async fn what_the_cores_of_six_hosts_were_told_is_what_the_wiring_makes_of_their
     assert_eq!(seen, INPUTS.iter().map(ToString::to_string).collect());
 }
 
-/// The segments of each life as one.
+/// Merges the segments of each incarnation.
 fn lives(segments: Vec<(seam::journal::Header, Vec<Entry>)>) -> Vec<(seam::journal::Header, Vec<Entry>)> {
     let mut lives: Vec<(seam::journal::Header, Vec<Entry>)> = Vec::new();
     for (header, entries) in segments {
@@ -188,7 +188,7 @@ fn lives(segments: Vec<(seam::journal::Header, Vec<Entry>)>) -> Vec<(seam::journ
     lives
 }
 
-/// A caller does all that callers do.
+/// Exercises every call that a client makes.
 async fn work(host: &Process) {
     for _ in 0..5 {
         let lease = host.leased(&request("batch", MIB / 8)).await;
@@ -223,7 +223,7 @@ async fn fail(host: &Process) {
     let _: Done = host.client.put("/v1/faults", &json!({"rail": "r0"})).await.unwrap();
 }
 
-/// An engine and operators say what they have to say.
+/// Exercises the calls that an engine and an operator make.
 async fn speak_of(decode: &Process, prefill: &Process) {
     let _: serde_json::Value = decode.client.put("/v1/capacity", &json!({"active_sessions": 0})).await.unwrap();
     let _: Done = decode.client.post("/v1/drain", &json!({})).await.unwrap();

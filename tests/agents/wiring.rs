@@ -1,5 +1,5 @@
-//! Gives `seam::host` what stands in the journal of one life: what each core said, and what came from outside. What
-//! it tells the other cores must be what they were told.
+//! Feeds `seam::host` the core outputs and external events in one incarnation's journal, and checks that the inputs it
+//! derives for the other cores match the recorded ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +18,10 @@ use seam::mesh::{self, MeshCore, Output};
 use seam::model::{HostRecord, LeaseCall, NodeName, NodeRecord, Role};
 use seam::policy::{self, Policy};
 
-/// What reaches a core this late after it was said, in milliseconds, has got lost.
+/// A message that has not reached its core after this many milliseconds counts as lost.
 const LATE_MS: u64 = 5_000;
 
-/// Who tells a core something.
+/// The component that sends an input to a core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Sender {
     Directory,
@@ -33,7 +33,7 @@ pub(crate) enum Sender {
     Probes,
 }
 
-/// One life, as far as it has been followed.
+/// The replay state of one incarnation.
 struct Life {
     node: NodeName,
     health: Option<HealthCore>,
@@ -43,20 +43,20 @@ struct Life {
     reports: Reports,
     headroom: Headroom,
     directory: Directory,
-    /// What was said to a core and has not reached it yet.
+    /// Inputs that were sent to a core and have not reached it yet.
     under_way: Vec<(Mono, Sender, Told)>,
 }
 
-/// What one life shows.
+/// The findings for one incarnation.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
-    /// Messages between cores, by who told them.
+    /// The number of messages between cores, by sender.
     pub(crate) told: BTreeMap<Sender, u64>,
     /// The kinds of inputs of each core.
     pub(crate) inputs: BTreeSet<String>,
 }
 
-/// Follows one life from its start.
+/// Replays one incarnation from its start.
 pub(crate) fn follow(node: &NodeName, generation: u64, entries: &[Entry]) -> Found {
     let own = own_record(node, entries);
     let sends = own.roles.iter().any(|role| matches!(role, Role::Prefill | Role::Router));
@@ -92,7 +92,7 @@ pub(crate) fn follow(node: &NodeName, generation: u64, entries: &[Entry]) -> Fou
     found
 }
 
-/// Of several that are published at once only the last counts.
+/// Whether an input publishes a record, in which case a later one may supersede it.
 fn is_published(told: &Told) -> bool {
     matches!(told, Told::Mesh(_))
 }
@@ -118,7 +118,7 @@ fn own_record<'e>(node: &NodeName, entries: &'e [Entry]) -> &'e NodeRecord {
     own.unwrap_or_else(|| panic!("{node}: its own record is the first that its policy hears"))
 }
 
-/// What the host said of itself at its start.
+/// The host record that the host published at start.
 fn introduced(entries: &[Entry]) -> HostRecord {
     let word = entries.iter().find_map(|entry| match entry {
         Entry::Turn(turn) => match &turn.input {
@@ -141,7 +141,7 @@ impl Life {
         }
     }
 
-    /// A core is told something, and says something to it.
+    /// Replays one step of a core, and queues the inputs that its outputs cause.
     fn turn(&mut self, now: Now, input: &Input, found: &mut Found) {
         let mut steps = Vec::new();
         match input.clone() {
@@ -210,7 +210,7 @@ impl Life {
         }
     }
 
-    /// Whoever in the host says such a thing; nobody where it comes from outside.
+    /// The component that sends such an input; `None` if it comes from outside.
     fn sender(&self, told: &Told) -> Option<Sender> {
         use policy::Input as P;
         let whose = |node: &NodeName| if *node == self.node { Sender::Headroom } else { Sender::Directory };
@@ -235,7 +235,7 @@ impl Life {
         }
     }
 
-    /// A core hears something: the oldest that its sender has said to it and that has not come.
+    /// Matches a recorded input with the pending ones from its sender, and checks their order.
     fn arrives(&mut self, mut told: Told, found: &mut Found) {
         let Some(sender) = self.sender(&told) else { return };
         if let Told::Policy(policy::Input::TransferFailed { key, .. }) = &mut told {
@@ -254,7 +254,7 @@ impl Life {
         };
         let alone = matches!(sender, Sender::Calls | Sender::Attempts | Sender::Probes);
         assert!(place == 0 || alone || is_published(&told), "{} heard {told:?} before what was said first", self.node);
-        // What a later word has replaced is never heard.
+        // Superseded publications are never delivered.
         let first = if is_published(&told) { 0 } else { place };
         waiting[first..=place].iter().rev().for_each(|&index| _ = self.under_way.remove(index));
         *found.told.entry(sender).or_default() += 1;

@@ -1,4 +1,4 @@
-//! What fabric rails do beyond every backend: sessions, and fences where a put is given up.
+//! Tests specific to fabric rails: sessions, and fencing after an aborted put.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::memory::DOUBT;
 use crate::world::{AMPLE, Kind, Node, World, extent, lease, name};
 use crate::{MIB, refusal};
 
-/// A write of `p` to `d` that is open at `d` and stands still after 2 MiB.
+/// Starts a write from `p` to `d` that is open at `d` and stalls after 2 MiB.
 async fn stuck_write(p: &Node, d: &Node, deadline: Duration) -> tokio::task::JoinHandle<Result<(), PathError>> {
     p.fill(7);
     d.ledger.grant(lease(1), "p", &[extent(0, 16 * MIB)]);
@@ -34,7 +34,7 @@ async fn nothing_lands(d: &Node, after: impl AsyncFnOnce()) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_is_cancelled_under_way_is_quiet_once_nothing_of_it_can_land() {
+async fn a_write_cancelled_in_flight_is_quiet_once_no_byte_can_land() {
     for kind in [Kind::Memory, Kind::Unfenced] {
         let world = World::new(kind);
         let (p, d) = (world.node("p", 16 * MIB), world.node("d", 16 * MIB));
@@ -44,7 +44,7 @@ async fn a_write_that_is_cancelled_under_way_is_quiet_once_nothing_of_it_can_lan
         let later = async || {
             p.held.after(None);
             d.ledger.grant(lease(2), "p", &[extent(15 * MIB, 9)]);
-            // The session goes on: only what was cancelled is over.
+            // The session survives; only the cancelled write has ended.
             p.probe(&d.peer, 1_000_000).await.unwrap();
         };
         nothing_lands(&d, later).await;
@@ -53,10 +53,10 @@ async fn a_write_that_is_cancelled_under_way_is_quiet_once_nothing_of_it_can_lan
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_runs_into_its_deadline_is_a_timeout_with_what_its_link_suspects_and_quiet() {
+async fn a_timeout_names_the_suspected_cause_and_is_quiet_after_draining() {
     let world = World::new(Kind::Unfenced);
     let (p, d) = (world.node("p", 16 * MIB), world.node("d", 16 * MIB));
-    // Longer than the receiver would wait for one that says nothing.
+    // Longer than the receiver's grace after the deadline.
     p.held.drains(Duration::from_millis(1_500));
     let writing = stuck_write(&p, &d, Duration::from_millis(700)).await;
     let result = writing.await.unwrap();
@@ -72,7 +72,7 @@ async fn a_write_that_runs_into_its_deadline_is_a_timeout_with_what_its_link_sus
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sender_that_dies_under_way_leaves_the_lease_fenced_where_its_entry_does_not_keep_it_out() {
+async fn a_dead_sender_leaves_the_lease_fenced_unless_its_entry_blocks_writes() {
     for (kind, quiet) in [(Kind::Memory, 1), (Kind::Unfenced, 0)] {
         let world = World::new(kind);
         let d = world.node("d", 16 * MIB);
@@ -93,7 +93,7 @@ async fn a_sender_that_dies_under_way_leaves_the_lease_fenced_where_its_entry_do
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_that_is_void_stops_its_put_before_it_is_quiet() {
+async fn a_voided_lease_stops_its_put_before_it_is_quiet() {
     let world = World::new(Kind::Unfenced);
     let (p, d) = (world.node("p", 16 * MIB), world.node("d", 16 * MIB));
     let writing = stuck_write(&p, &d, AMPLE).await;

@@ -1,4 +1,4 @@
-//! Peers that do not keep to the protocol: strangers with datagrams, members with garbage.
+//! Peers that violate the protocol: random datagrams from strangers, and garbage from members.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use seam::transport::Backend as _;
 
 use crate::world::{AMPLE, Kind, Node, World, extent, lease};
 
-/// A member's bare connection to a QUIC rail: whatever it wants to say on it.
+/// A member's raw connection to a QUIC rail, for sending arbitrary bytes.
 async fn bare_connection(identity: &NodeIdentity, to: &Node) -> (quinn::Endpoint, quinn::Connection) {
     bare_connection_as(b"seam-rail/1", identity, to).await
 }
@@ -43,7 +43,7 @@ async fn bare_connection_as(
 async fn say(connection: &quinn::Connection, bytes: &[u8]) -> Result<Vec<u8>, String> {
     let talk = async {
         let (mut out, mut back) = connection.open_bi().await.map_err(|error| error.to_string())?;
-        // The other side may have had enough before all is said.
+        // The receiver may stop the stream before everything is sent.
         let _ = out.write_all(bytes).await;
         let _ = out.finish();
         back.read_to_end(4_096).await.map_err(|error| error.to_string())
@@ -113,7 +113,7 @@ async fn garbage_on_the_streams_of_a_member_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_with_too_few_or_too_many_bytes_or_another_hash_does_not_count_as_delivered() {
+async fn a_write_with_a_wrong_length_or_hash_is_not_delivered() {
     let world = World::new(Kind::Quic);
     let d = world.node("d", 1_000);
     let (_endpoint, connection) = bare_connection(&world.identity("p"), &d).await;
@@ -138,7 +138,7 @@ async fn a_write_with_too_few_or_too_many_bytes_or_another_hash_does_not_count_a
     serves_as_ever(&world, &d).await;
 }
 
-/// A member need not be polite to the one it attacks.
+/// Accepts any server certificate, as a misbehaving member could.
 #[derive(Debug)]
 struct AnyServer;
 
@@ -178,7 +178,7 @@ impl ServerCertVerifier for AnyServer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_gets_no_more_sessions_of_a_fabric_than_it_can_need() {
+async fn fabric_sessions_are_limited_per_peer() {
     let world = World::new(Kind::Memory);
     let d = world.node("d", 1_000);
     let (_endpoint, connection) = bare_connection_as(b"seam-fabric/1", &world.identity("x"), &d).await;
@@ -199,6 +199,6 @@ async fn a_member_gets_no_more_sessions_of_a_fabric_than_it_can_need() {
     assert_eq!((streams.len(), refusals.len()), (8, 4), "{refusals:?}");
     assert!(refusals.iter().all(|words| words == "x has 8 sessions open, no more are allowed"), "{refusals:?}");
     assert_eq!(d.refusals("refused"), 4);
-    // Others have their own.
+    // The limit is per peer.
     world.node("p", 1_000).probe(&d.peer, 64).await.unwrap();
 }

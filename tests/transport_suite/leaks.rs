@@ -1,5 +1,5 @@
-//! Ten thousand transfers, after which the process must hold what it held after the first ones. Run by
-//! name, and alone, since it looks at the whole process:
+//! A leak test: after ten thousand transfers, the process must hold no more resources than after the warm-up. Run it by
+//! name and alone, since it measures the whole process:
 //! `cargo test --test transport_suite -- --ignored quic::ten_thousand`.
 
 use std::fs;
@@ -16,22 +16,22 @@ use crate::MIB;
 use crate::world::{AMPLE, Node, World, extent, lease};
 
 const TRANSFERS: u64 = 10_000;
-/// What comes before the first look: every size, often enough for every buffer to have grown.
+/// Transfers before the baseline is taken: enough of every size for all buffers to have grown.
 const WARM_UP: u64 = 2_000;
-/// Senders that come and go before and after.
+/// Short-lived senders that run after the main phase.
 const LIVES: u64 = 5;
-/// Transfers of each.
+/// Transfers per short-lived sender.
 const LIFE: u64 = 100;
 const AT_ONCE: u64 = 4;
 const LARGEST_BYTES: u64 = 256 * 1024;
-/// What the allocator may keep: the largest transfer in buffers of both ends for as many as there are
-/// at once, and 1 MiB for what comes and goes beside. A leak of 315 bytes a transfer is more.
+/// The memory that the allocator may keep: buffers for the largest transfer at both ends for each concurrent write,
+/// plus 1 MiB of noise. A leak of 315 bytes per transfer exceeds it.
 const SLACK_BYTES: u64 = 2 * AT_ONCE * LARGEST_BYTES + MIB;
 
-/// Each looks at the whole process.
+/// Each run measures the whole process.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
-/// What the process holds.
+/// The process's resource usage.
 #[derive(Clone, Copy, Debug)]
 struct Held {
     descriptors: usize,
@@ -48,8 +48,8 @@ fn held() -> Held {
 }
 
 impl Held {
-    /// What is held once no more descriptors and threads are than before. What is closing takes its
-    /// moment to be closed.
+    /// Waits until the descriptor and thread counts are back at this baseline, since closing takes a moment. Returns
+    /// the usage then.
     async fn no_more(self, what: &str) -> Self {
         let until = Instant::now() + AMPLE;
         loop {
@@ -73,7 +73,7 @@ pub(crate) async fn run(world: World) {
         next += transfers;
         next - transfers..next
     };
-    // The first brings what is loaded once.
+    // The first sender triggers one-time initialisation.
     life(&world, &d, some(LIFE), &mut rng).await;
     let before = held();
 
@@ -87,15 +87,14 @@ pub(crate) async fn run(world: World) {
     p.backend.close().await;
     drop(p);
 
-    // Of their memory the allocator may keep what each of its pools has seen of one sender, so only
-    // what is open is looked at.
+    // Each of the allocator's pools may keep a sender's worth of memory, so check only descriptors and threads.
     for _ in 0..LIVES {
         life(&world, &d, some(LIFE), &mut rng).await;
     }
     before.no_more(&format!("{LIVES} senders")).await;
 }
 
-/// A sender that comes, sends and goes.
+/// Starts a sender, runs its transfers, and closes it.
 async fn life(world: &World, d: &Node, numbers: Range<u64>, rng: &mut ChaCha8Rng) {
     let p = world.node("p", MIB);
     p.fill(numbers.start);
@@ -121,7 +120,7 @@ async fn transfer(p: &Node, d: &Node, number: u64, at: u64, blocks: &[Extent]) {
     d.ledger.forget(&lease(number));
 }
 
-/// 1 byte to the largest size, the small ones as often as the large ones, in up to 16 blocks.
+/// From 1 byte to the largest size, log-uniformly, in up to 16 blocks.
 fn blocks(rng: &mut ChaCha8Rng) -> Vec<Extent> {
     let most = 1 << rng.random_range(0..=LARGEST_BYTES.ilog2());
     let count = rng.random_range(1..=16_u64.min(most));

@@ -1,4 +1,4 @@
-//! A fabric within this process: puts are copies between arenas, piece by piece, and can be held up.
+//! An in-process mock fabric. Puts copy between arenas piece by piece, and can be paused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,10 +13,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 const COPIED_AT_ONCE: u64 = 64 * 1024;
-/// What a link says of itself where something is late.
+/// The suspected cause that a link adds to timeouts.
 pub(crate) const DOUBT: &str = "this side's memory may be held";
 
-/// Who may be written to, by number.
+/// The open entries, by number.
 static OPEN: LazyLock<Mutex<BTreeMap<u64, Arc<Inside>>>> = LazyLock::new(Mutex::default);
 static NEXT: AtomicU64 = AtomicU64::new(1);
 
@@ -25,17 +25,17 @@ struct Inside {
     arrived: watch::Sender<BTreeSet<u64>>,
 }
 
-/// What holds puts up, at all senders of one fabric.
+/// Controls that pause the puts of all links of one fabric.
 #[derive(Clone, Default)]
 pub(crate) struct Held(Arc<watch::Sender<Option<u64>>>, Arc<AtomicU64>);
 
 impl Held {
-    /// From now on a put stops after so many bytes, until it is let go.
+    /// Pauses each put after `bytes`; `None` resumes them.
     pub(crate) fn after(&self, bytes: Option<u64>) {
         let _ = self.0.send_replace(bytes);
     }
 
-    /// A put that is given up takes so long to come to its end.
+    /// Sets the time that an aborted put takes to drain.
     pub(crate) fn drains(&self, time: Duration) {
         self.1.store(time.as_millis().try_into().unwrap(), Ordering::Relaxed);
     }
@@ -44,9 +44,9 @@ impl Held {
 pub(crate) struct Memory {
     pub(crate) arena: Arc<Arena>,
     pub(crate) held: Held,
-    /// Whether an entry that is closed keeps out what was put before.
+    /// Whether closing an entry fences earlier puts.
     pub(crate) fences: bool,
-    /// Entries are gone with the fabric that made them, as memory is with its process.
+    /// Entries are removed with their fabric, as memory goes with its process.
     pub(crate) entries: Mutex<Vec<u64>>,
 }
 

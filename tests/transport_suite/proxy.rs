@@ -1,4 +1,4 @@
-//! A stretch of network that can be cut: forwards datagrams between one client and one server.
+//! A UDP proxy between one client and one server, which can cut the network.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

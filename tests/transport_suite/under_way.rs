@@ -1,6 +1,6 @@
-//! What a library does with a large write that is given up while it moves its bytes.
+//! Tests of aborting a large write while a library is moving its bytes.
 //!
-//! No library can be held up at a given byte, so each test tries until it has met a write under way.
+//! No library can be paused at a given byte, so each test retries until it catches a write in flight.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::world::{Node, World, extent, lease, name};
 use crate::{AMPLE, MIB};
 
 const BYTES: u64 = 64 * MIB;
-/// Writes that may end before they are given up, or be given up before they have begun.
+/// The most attempts, since a write may finish before it is aborted, or be aborted before it starts.
 const TRIES: u64 = 20;
 
-/// Grants `lease(number)`, and begins to write other bytes than before into it.
+/// Grants `lease(number)` and starts writing fresh data into it.
 fn begin(p: &Node, d: &Node, number: u64, deadline: Duration) -> tokio::task::JoinHandle<Result<(), PathError>> {
     p.fill(number);
     d.ledger.grant(lease(number), "p", &[extent(0, BYTES)]);
@@ -22,18 +22,18 @@ fn begin(p: &Node, d: &Node, number: u64, deadline: Duration) -> tokio::task::Jo
     tokio::spawn(async move { backend.write(&peer, write).await.map(drop) })
 }
 
-/// Waits until its write is over; true if that was given up before all of it had landed.
+/// Waits until the write has ended. Returns true if it was aborted before all its bytes landed.
 async fn was_met_under_way(p: &Node, d: &Node, number: u64) -> bool {
     d.ledger.until(&lease(number), |granted| granted.quiet + granted.unfinished == 1).await;
     d.bytes(&[extent(0, BYTES)]) != p.bytes(&[extent(0, BYTES)])
 }
 
-/// The lease is quiet, since its sender has said that nothing is under way any more, and nothing lands from then on.
+/// Checks that the lease is quiet rather than fenced, and that no byte lands afterwards.
 async fn ends_for_good(p: &Node, d: &Node, number: u64) {
     let granted = d.ledger.of(&lease(number));
     assert_eq!((granted.delivered, granted.quiet, granted.unfinished, d.refusals("fenced")), (None, 1, 0, 0));
     let at_quiet = d.bytes(&[extent(0, BYTES)]);
-    // As much again as the library had under way at most.
+    // Send as much as the library can have had in flight.
     for _ in 0..16 {
         p.probe(&d.peer, 1_000_000).await.unwrap();
     }
@@ -43,7 +43,7 @@ async fn ends_for_good(p: &Node, d: &Node, number: u64) {
     assert!(d.bytes(&[extent(0, BYTES)]) == p.bytes(&[extent(0, BYTES)]));
 }
 
-pub(crate) async fn a_large_write_that_is_cancelled_under_way_is_quiet_and_nothing_of_it_lands_later(world: World) {
+pub(crate) async fn a_large_write_cancelled_in_flight_is_quiet_and_nothing_lands_later(world: World) {
     let (p, d) = (world.node("p", BYTES), world.node("d", BYTES));
     p.probe(&d.peer, 64).await.unwrap();
     for number in 1..=TRIES {
@@ -60,7 +60,7 @@ pub(crate) async fn a_large_write_that_is_cancelled_under_way_is_quiet_and_nothi
     panic!("{TRIES} writes had landed before they could be cancelled");
 }
 
-pub(crate) async fn a_large_write_that_runs_into_its_deadline_is_a_timeout_and_quiet(world: World) {
+pub(crate) async fn a_large_write_that_times_out_leaves_the_lease_quiet(world: World) {
     let (p, d) = (world.node("p", BYTES), world.node("d", BYTES));
     let begun = std::time::Instant::now();
     begin(&p, &d, 100, AMPLE).await.unwrap().unwrap();

@@ -1,4 +1,4 @@
-//! What verbs do beyond every backend: a peer that is gone is known to be within the device's own patience.
+//! Tests specific to verbs: a dead peer is detected within the device's retry timeout.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use crate::world::{Kind, World, extent, lease};
 use crate::{BlockOnHere as _, MIB, kill};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_whose_receiver_is_gone_under_way_fails_long_before_its_deadline() {
+async fn a_write_whose_receiver_dies_fails_long_before_its_deadline() {
     if !Kind::Verbs.is_here() {
         return;
     }

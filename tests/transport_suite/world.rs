@@ -1,4 +1,4 @@
-//! What the suite runs in: nodes with a backend, an arena and a small ledger, on loopback.
+//! The suite's fixtures: nodes on loopback, each with a backend, an arena and a mock ledger.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,19 +17,19 @@ use tokio::sync::watch;
 
 use super::memory::{Held, Memory};
 
-/// Long enough for a busy machine; only a fault runs into it.
+/// A timeout long enough for a busy machine; only a bug reaches it.
 pub(crate) const AMPLE: Duration = Duration::from_secs(60);
-/// What an arena holds where nothing was written.
+/// The value of arena bytes that were never written.
 pub(crate) const CANARY: u8 = 0xA5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Quic,
-    /// The decorator with its faults off.
+    /// The fault-injection wrapper, with no faults.
     Mock,
-    /// A fabric rail on memory of this process, whose closed entries keep everything out.
+    /// A fabric rail on in-process memory, whose closed entries fence the peer.
     Memory,
-    /// The same, whose closed entries do not.
+    /// The same, without fencing.
     Unfenced,
     /// A fabric rail on NIXL.
     #[cfg(feature = "nixl")]
@@ -37,7 +37,7 @@ pub(crate) enum Kind {
     /// A fabric rail on UCX.
     #[cfg(feature = "ucx")]
     Ucx,
-    /// The same on another UCX, from where `SEAM_UCX_OLD_LIBRARY` says.
+    /// The same on the UCX version that `SEAM_UCX_OLD_LIBRARY` names.
     #[cfg(feature = "ucx")]
     OldUcx,
     /// A fabric rail on RDMA verbs.
@@ -46,7 +46,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Whether what it needs is here; what is not is printed.
+    /// Whether the backend's library or device is available. Prints the reason if not.
     pub(crate) fn is_here(self) -> bool {
         match self {
             #[cfg(feature = "nixl")]
@@ -81,14 +81,14 @@ impl Kind {
     }
 }
 
-/// NIXL as the environment says where it is.
+/// The NIXL configuration, with the library that the environment names.
 #[cfg(feature = "nixl")]
 fn nixl() -> seam::transport::nixl::NixlConfig {
     let library = std::env::var_os("SEAM_NIXL_LIBRARY").map(Into::into);
     seam::transport::nixl::NixlConfig { library, ..Default::default() }
 }
 
-/// The device of senders, a comma, and that of receivers; more may follow, for other tests.
+/// The variable with the senders' and the receivers' device, comma-separated. Other tests use further entries.
 #[cfg(feature = "verbs")]
 const DEVICES: &str = "SEAM_VERBS_DEVICES";
 
@@ -129,7 +129,7 @@ impl World {
         Self { kind, dir: Arc::clone(&other.dir) }
     }
 
-    /// Nodes with the same backend, of a cluster whose CA nobody here knows.
+    /// Nodes with the same backend, in a cluster with another CA.
     pub(crate) fn elsewhere(&self) -> Self {
         Self::new(self.kind)
     }
@@ -211,11 +211,11 @@ pub(crate) struct Node {
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) backend: Arc<dyn Backend>,
     rail: Option<Arc<QuicRail>>,
-    /// Holds up what it puts, where it is of a memory fabric.
+    /// Pauses its puts, if it uses the memory fabric.
     pub(crate) held: Held,
 }
 
-/// A library's thread that still runs when the process ends would run into the library's own end.
+/// Closes the backend, since a library's thread that runs at process exit would race with the library's teardown.
 #[cfg(any(feature = "nixl", feature = "ucx"))]
 impl Drop for Node {
     fn drop(&mut self) {
@@ -236,7 +236,7 @@ impl Node {
         self.rail.as_ref().unwrap()
     }
 
-    /// How often it has turned something away, or given it up, for this reason.
+    /// The backend's count of refusals for `reason`.
     pub(crate) fn refusals(&self, reason: &str) -> u64 {
         self.backend.refusals().into_iter().find(|(word, _)| *word == reason).unwrap().1
     }
@@ -251,7 +251,7 @@ impl Node {
         all
     }
 
-    /// Fills the arena with bytes that follow from `seed`.
+    /// Fills the arena with pseudo-random bytes derived from `seed`.
     pub(crate) fn fill(&self, seed: u64) {
         let mut bytes = vec![0; usize::try_from(self.arena.size()).unwrap()];
         blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
@@ -287,7 +287,7 @@ impl Node {
     }
 }
 
-/// Leases in memory; the suite grants them by hand and watches what becomes of them.
+/// A mock ledger. Tests grant its leases by hand and observe their state.
 pub(crate) struct Ledger {
     leases: Mutex<BTreeMap<LeaseId, Granted>>,
     changes: watch::Sender<u64>,
@@ -330,22 +330,22 @@ impl Ledger {
         self.leases.lock().unwrap().insert(id, granted);
     }
 
-    /// From now on the lease counts as ended, like one that has expired.
+    /// Marks the lease as ended, as if it had expired.
     pub(crate) fn end(&self, id: &LeaseId) {
         self.change(id, |granted| granted.ended = true);
     }
 
-    /// From now on what is open of the lease must stop.
+    /// Voids the lease, so that an open write must stop.
     pub(crate) fn void(&self, id: &LeaseId) {
         self.change(id, |granted| granted.void = true);
     }
 
-    /// The lease is over, and nobody asks for it any more.
+    /// Removes a finished lease.
     pub(crate) fn forget(&self, id: &LeaseId) {
         self.leases.lock().unwrap().remove(id);
     }
 
-    /// While held, whoever wants to open the lease must wait.
+    /// Blocks `open` on the lease while `held` is set.
     pub(crate) fn hold(&self, id: &LeaseId, held: bool) {
         self.change(id, |granted| granted.held = held);
     }
