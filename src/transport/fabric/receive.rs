@@ -201,7 +201,7 @@ impl Offer<'_> {
                 count(&counters.broken);
                 if !session.entry.close().await {
                     count(&counters.fenced);
-                    tracing::warn!(lease = %self.lease, %peer, "incoming transfer failed and bytes may still land; the lease stays fenced");
+                    tracing::warn!(lease = %self.lease, %peer, "write failed but may still land; lease stays fenced");
                     return self.shared.landing.unfinished(&self.lease).await;
                 }
                 None

@@ -30,7 +30,8 @@ pub struct Found {
 pub enum LibraryError {
     /// The library was not found.
     #[error(
-        "no {NAME} in {looked_in}; install NIXL (pip install nixl-cu12, on Debian into a virtual environment), and set rails.nixl.library or $NIXL_PREFIX"
+        "no {NAME} in {looked_in}; install NIXL (pip install nixl-cu12, on Debian into a virtual environment), \
+         and set rails.nixl.library or $NIXL_PREFIX"
     )]
     Missing {
         /// The directories searched, comma-separated.

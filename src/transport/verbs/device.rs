@@ -55,8 +55,8 @@ pub enum VerbsError {
     /// Registering memory failed while a locked-memory limit is in effect.
     #[error(
         "{bytes} bytes cannot be registered: this user may lock at most {limit} bytes (RLIMIT_MEMLOCK), this rail takes \
-         {needed}, and each other rail that registers the arena takes as much; set LimitMEMLOCK=infinity in the agent's \
-         unit, or ulimit -l unlimited"
+         {needed}, and each other rail that registers the arena takes as much; set LimitMEMLOCK=infinity in the \
+         agent's unit, or ulimit -l unlimited"
     )]
     Memlock {
         /// The size of the region that failed.
