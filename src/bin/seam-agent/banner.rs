@@ -1,4 +1,4 @@
-//! What is printed to standard output after the start: the addresses, and for a gateway one line for each engine.
+//! The startup banner on standard output: the addresses and, for a gateway, one line for each engine.
 
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -24,10 +24,10 @@ pub(crate) struct Banner {
     uses_secret: bool,
 }
 
-/// Where the agent listens.
+/// The addresses that the agent listens on.
 struct Addresses {
     gateway: Option<SocketAddr>,
-    /// Only if others can join by a secret.
+    /// Set only if other agents can join with a cluster secret.
     mesh: Option<SocketAddr>,
     api: SocketAddr,
     metrics: Option<SocketAddr>,
@@ -114,7 +114,7 @@ fn engine_lines(engines: &[EngineView]) -> impl Iterator<Item = String> {
     })
 }
 
-/// What an engine serves, or why it does not.
+/// Summarises the engine's kind, ranks and models, or the reason why it is not serving.
 fn describe(engine: &EngineView) -> String {
     if engine.state != State::Up {
         return engine.detail.clone();

@@ -1,4 +1,4 @@
-//! The command line, and the configuration that it stands for.
+//! Parses the command line into a configuration source.
 
 mod discovery;
 mod engines;
@@ -68,7 +68,7 @@ struct Cli {
     /// Reload the agent that systemd runs as this process, and fail if it rejects its files. For `ExecReload=`.
     #[arg(long, value_name = "PID", exclusive = true, hide = true)]
     reload: Option<u32>,
-    /// What is logged to standard error [default: RUST_LOG, or info].
+    /// Log level; logs go to standard error [default: RUST_LOG, or info].
     #[arg(long, value_name = "LEVEL", value_enum, ignore_case = true, overrides_with = "log_level")]
     log_level: Option<log::Level>,
     /// The format of log lines.
@@ -82,7 +82,7 @@ struct Cli {
     discovery: DiscoveryFlags,
 }
 
-/// What a command line asks for.
+/// The parsed command line.
 #[derive(Debug)]
 pub(crate) struct Launch {
     pub(crate) source: ConfigSource,

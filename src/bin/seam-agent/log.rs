@@ -1,4 +1,4 @@
-//! Log lines on standard error.
+//! Sets up logging to standard error.
 
 mod fields;
 mod lines;
@@ -18,7 +18,7 @@ use lines::Lines;
 
 static LINES: LazyLock<Lines<Stderr>> = LazyLock::new(|| Lines::to(io::stderr()));
 
-/// How often lost lines are counted.
+/// Interval at which dropped log lines are added to the metric.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -65,18 +65,18 @@ pub(crate) fn start(format: Format, level: Option<Level>) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Whether standard error is a terminal that knows colours, and whose user has not asked for none.
+/// Whether to colour logs: standard error is a terminal, `TERM` is not `dumb`, and `NO_COLOR` is empty or unset.
 fn colour() -> bool {
     let said = |name: &str| std::env::var_os(name).unwrap_or_default();
     io::stderr().is_terminal() && said("NO_COLOR").is_empty() && said("TERM") != "dumb"
 }
 
-/// One line before logging has started, if it can be written.
+/// Writes one line to standard error before logging has started. Write errors are ignored.
 pub(crate) fn say(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-/// Counts lost lines as `seam_queue_dropped_total{queue="log"}`; never ends.
+/// Exports dropped log lines as `seam_queue_dropped_total{queue="log"}`. Never returns.
 pub(crate) async fn count_lost(metrics: &Metrics) {
     let mut interval = tokio::time::interval(COUNT_EVERY);
     loop {
@@ -88,7 +88,7 @@ pub(crate) async fn count_lost(metrics: &Metrics) {
     }
 }
 
-/// Writes the lines that are still held, before the process ends.
+/// Flushes buffered lines. Call it before the process exits.
 pub(crate) fn flush() {
     LINES.flush();
 }

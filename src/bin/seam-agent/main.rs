@@ -26,7 +26,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use banner::Banner;
 use notify::ServiceManager;
 
-/// The C library's takes a sixth of a request's time, and gives a transfer's buffers back to the system after each use.
+/// The libc allocator takes a sixth of a request's time, and returns transfer buffers to the kernel after each use.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
     };
     if launch.check {
         launch.warnings.iter().chain(&config.warnings).for_each(|warning| log::say(&format!("warning: {warning}")));
-        // A reader that has seen enough is no failure.
+        // A closed pipe, as with `| head`, is not an error.
         let _ = std::io::stdout().write_all(config.to_toml().as_bytes());
         return ExitCode::SUCCESS;
     }
@@ -71,16 +71,16 @@ fn main() -> ExitCode {
 }
 
 fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
-    let runtime = runtime(config.arena.is_some()).context("cannot start threads")?;
+    let runtime = runtime(config.arena.is_some()).context("failed to start the runtime")?;
     let result = runtime.block_on(async {
-        // All are caught before the agent starts, so that a signal during the start is not lost.
+        // Install all handlers before the agent starts, so that a signal during startup is not lost.
         let mut stop = Stop::listen()?;
-        let mut hangup = signal(SignalKind::hangup()).context("cannot catch SIGHUP")?;
+        let mut hangup = signal(SignalKind::hangup()).context("failed to install the SIGHUP handler")?;
         let manager = ServiceManager::from_env();
         let name = config.node.name.clone();
         let files = FileWatcher::new(&config);
         let agent = tokio::select! {
-            agent = unstable::start(config) => agent.map_err(with_advice).context("the agent cannot start")?,
+            agent = unstable::start(config) => agent.map_err(with_advice).context("the agent failed to start")?,
             () = stop.asked() => return Ok(()),
         };
         tracing::info!(node = %name, api = %agent.api_addr(), "the agent runs");
@@ -93,21 +93,21 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
             () = beat(&agent, &manager) => {}
             () = log::count_lost(agent.metrics()) => {}
         }
-        tracing::info!("shutting down; a second signal ends it at once");
+        tracing::info!("shutting down; send a second signal to exit immediately");
         manager.stopping(unstable::shutdown_timeout(&agent));
         tokio::select! {
             () = agent.shutdown() => Ok(()),
-            () = stop.asked() => Err(anyhow::anyhow!("ended by a second signal before the shutdown was complete")),
+            () = stop.asked() => Err(anyhow::anyhow!("graceful shutdown failed: interrupted by a second signal")),
         }
     });
-    // Dropping it would wait for a read from a file system that hangs.
+    // Dropping the runtime would block on a read from a hung file system.
     runtime.shutdown_timeout(std::time::Duration::from_secs(5));
     result
 }
 
-/// A thread for each processor but the mesh's, unless `TOKIO_WORKER_THREADS` says how many. One alone hands nothing
-/// over to another, which is a quarter of what a request costs. Where Seam moves the bytes there are at least two: a
-/// transfer on the only one would make its host too late to time any path.
+/// Builds a runtime with one worker per CPU, less one CPU for the mesh, unless `TOKIO_WORKER_THREADS` is set. A single
+/// worker avoids handoffs between threads, which are a quarter of a request's cost. If Seam moves KV bytes itself there
+/// are at least two: a transfer on the only worker would delay probes too much to measure any path.
 fn runtime(moves_bytes: bool) -> std::io::Result<Runtime> {
     let least = if moves_bytes { NonZero::<usize>::MIN.saturating_add(1) } else { NonZero::<usize>::MIN };
     let threads = match std::env::var("TOKIO_WORKER_THREADS") {
@@ -124,7 +124,7 @@ fn runtime(moves_bytes: bool) -> std::io::Result<Runtime> {
     }
 }
 
-/// The signals that end the agent.
+/// The shutdown signals, SIGTERM and SIGINT.
 struct Stop {
     term: Signal,
     int: Signal,
@@ -132,8 +132,8 @@ struct Stop {
 
 impl Stop {
     fn listen() -> anyhow::Result<Self> {
-        let term = signal(SignalKind::terminate()).context("cannot catch SIGTERM")?;
-        let int = signal(SignalKind::interrupt()).context("cannot catch SIGINT")?;
+        let term = signal(SignalKind::terminate()).context("failed to install the SIGTERM handler")?;
+        let int = signal(SignalKind::interrupt()).context("failed to install the SIGINT handler")?;
         Ok(Self { term, int })
     }
 
@@ -173,7 +173,7 @@ async fn reload(
     }
 }
 
-/// Adds the remedy to the errors that a second process on one host meets.
+/// Adds advice to the errors that are typical of a second agent on the same host.
 fn with_advice(error: StartError) -> anyhow::Error {
     let advice = match &error {
         StartError::Mesh(MeshStartError::Net(NetError::Bind { source, .. }))
@@ -187,8 +187,7 @@ fn with_advice(error: StartError) -> anyhow::Error {
     anyhow::anyhow!("{error}; {advice}")
 }
 
-/// Tells the service manager that the agent lives, for as long as every core takes its turns;
-/// never ends.
+/// Feeds systemd's watchdog as long as every core keeps making progress. Never returns.
 async fn beat(agent: &Agent, manager: &ServiceManager) {
     let Some(beat) = manager.beat() else { return std::future::pending().await };
     let mut interval = tokio::time::interval(beat);
@@ -200,11 +199,11 @@ async fn beat(agent: &Agent, manager: &ServiceManager) {
     }
 }
 
-/// Each connection and each stream of events needs a descriptor: as many as the system lets this
-/// process have. The default of 1,024 is for programs that use select(2).
+/// Raises the soft limit on file descriptors to the hard limit. Each connection and event stream needs one, and the
+/// default of 1,024 exists only for programs that use select(2).
 fn allow_descriptors() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        tracing::warn!(%error, ?current, ?maximum, "RLIMIT_NOFILE cannot be raised");
+        tracing::warn!(%error, ?current, ?maximum, "failed to raise RLIMIT_NOFILE");
     }
 }

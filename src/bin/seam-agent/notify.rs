@@ -1,4 +1,4 @@
-//! What systemd is told, where it asked to be told: sd_notify(3) over `NOTIFY_SOCKET`.
+//! Reports the agent's state to systemd with the sd_notify(3) protocol, if `NOTIFY_SOCKET` is set.
 
 use std::ffi::OsString;
 use std::io;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// The service manager of this process; nobody, where it has none.
+/// A handle to this process's service manager. Without one, every method is a no-op.
 #[derive(Clone)]
 pub(crate) struct ServiceManager {
     socket: Option<OsString>,
@@ -17,7 +17,7 @@ pub(crate) struct ServiceManager {
 }
 
 impl ServiceManager {
-    /// As the environment says.
+    /// Reads `NOTIFY_SOCKET`, `WATCHDOG_USEC` and `WATCHDOG_PID`.
     pub(crate) fn from_env() -> Self {
         let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
         let ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
@@ -25,30 +25,30 @@ impl ServiceManager {
         Self { socket: std::env::var_os("NOTIFY_SOCKET"), watchdog }
     }
 
-    /// The agent answers on its API.
+    /// Reports that the API is serving.
     pub(crate) fn ready(&self) {
         self.tell("READY=1");
     }
 
-    /// The agent reads its configuration anew; [`ready`](Self::ready) follows.
+    /// Reports that a config reload has begun; [`ready`](Self::ready) follows.
     pub(crate) fn reloading(&self) {
         let now = clock_gettime(ClockId::Monotonic);
         let now_us = now.tv_sec.saturating_mul(1_000_000).saturating_add(now.tv_nsec / 1_000);
         self.tell(&format!("RELOADING=1\nMONOTONIC_USEC={now_us}"));
     }
 
-    /// The agent shuts down, and needs up to `timeout` for it, whatever the unit's `TimeoutStopSec` is.
+    /// Reports that shutdown has begun and may take up to `timeout`, regardless of the unit's `TimeoutStopSec`.
     pub(crate) fn stopping(&self, timeout: Duration) {
         // Sent once, so that a shutdown that hangs is still killed.
         self.tell(&format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={}", timeout.as_micros()));
     }
 
-    /// The agent lives.
+    /// Sends a watchdog keep-alive.
     pub(crate) fn alive(&self) {
         self.tell("WATCHDOG=1");
     }
 
-    /// How often it wants to hear that: twice in the time after which it restarts the agent.
+    /// The keep-alive interval: half the watchdog timeout, or `None` without a watchdog.
     pub(crate) fn beat(&self) -> Option<Duration> {
         self.socket.as_ref().and(self.watchdog).map(|limit| limit / 2)
     }
@@ -56,7 +56,7 @@ impl ServiceManager {
     fn tell(&self, state: &str) {
         let Some(name) = &self.socket else { return };
         if let Err(error) = send(name.as_bytes(), state) {
-            tracing::warn!(%error, "NOTIFY_SOCKET cannot be told {state}");
+            tracing::warn!(%error, "failed to send {state} to NOTIFY_SOCKET");
         }
     }
 }
@@ -67,7 +67,7 @@ fn send(name: &[u8], state: &str) -> io::Result<()> {
         None => SocketAddr::from_pathname(std::path::Path::new(std::ffi::OsStr::from_bytes(name)))?,
     };
     let socket = UnixDatagram::unbound()?;
-    // A manager that does not read must not hold up the agent.
+    // A service manager that does not read must not block the agent.
     socket.set_nonblocking(true)?;
     socket.send_to_addr(state.as_bytes(), &address).map(drop)
 }

@@ -37,7 +37,7 @@ impl Listener {
     }
 
     fn bind(pid: u32) -> Self {
-        let warn = |error: &_| tracing::warn!(%error, "cannot listen for `systemctl reload`; SIGHUP still works");
+        let warn = |error: &_| tracing::warn!(%error, "failed to listen for `systemctl reload`; SIGHUP still works");
         Self(UnixListener::bind(socket_name(pid)).inspect_err(warn).ok())
     }
 

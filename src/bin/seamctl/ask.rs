@@ -1,4 +1,4 @@
-//! Plain questions to a running agent.
+//! Queries to one running agent: `seamctl status`, `members`, `paths` and `lease`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,10 +17,10 @@ use crate::mesh::answered;
 use crate::paint::{one_line, printable};
 use crate::table::{bytes, count, or_dash, pairs, paragraph, span, table};
 
-/// Which agent.
+/// The flags that select an agent.
 #[derive(Args)]
 pub(crate) struct Agent {
-    /// The agent: http://HOST:PORT, https://HOST:PORT or unix:///PATH.
+    /// The agent's API: http://HOST:PORT, https://HOST:PORT or unix:///PATH.
     #[arg(long, value_name = "URL", env = "SEAM_AGENT", default_value = "http://127.0.0.1:7980")]
     agent: String,
     #[command(flatten)]
@@ -33,19 +33,19 @@ impl Agent {
     }
 }
 
-/// What it takes to be let in by an agent, and to know it.
+/// The flags for authenticating to an agent and verifying its certificate.
 #[derive(Args)]
 pub(crate) struct Access {
-    /// A file with the bearer token, where an agent asks for one.
+    /// A file with the bearer token, if the agent requires one.
     #[arg(long, value_name = "FILE", env = "SEAM_TOKEN_FILE")]
     token_file: Option<PathBuf>,
-    /// A PEM file with the authorities that an agent's certificate may be from; those that the system trusts if absent.
+    /// A PEM file with the CAs that verify the agent's certificate [default: the system's].
     #[arg(long, value_name = "FILE", env = "SEAM_CA")]
     ca: Option<PathBuf>,
 }
 
 impl Access {
-    /// A client of the agent at `url`.
+    /// Builds a client for the agent at `url`.
     pub(crate) fn client(&self, url: &str) -> Result<Client, Failure> {
         let token = self.token_file.as_ref().map(|path| {
             std::fs::read_to_string(path)
@@ -55,12 +55,12 @@ impl Access {
     }
 }
 
-/// A question without further arguments.
+/// The flags of a query that has no arguments of its own.
 #[derive(Args)]
 pub(crate) struct Plain {
     #[command(flatten)]
     pub(crate) agent: Agent,
-    /// Print the agent's answer as JSON.
+    /// Print the agent's response as JSON.
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -74,9 +74,9 @@ pub(crate) async fn status(plain: Plain) -> Result<(), Failure> {
     let roles: Vec<_> = status.roles.iter().map(|role| format!("{role:?}").to_lowercase()).collect();
     let paths: Vec<_> = status.paths.iter().map(|(state, count)| format!("{count} {state}")).collect();
     let work = match (status.ready, status.draining) {
-        (_, true) => "draining: takes no new work",
+        (_, true) => "draining: accepts no new work",
         _ if status.recovering => {
-            "recovering: grants no leases until its engine reports, or those of its earlier life are over"
+            "recovering: grants no leases until its engine reports, or those from before the restart expire"
         }
         (true, false) => "ready",
         (false, false) => "not ready: has not joined its mesh yet",
@@ -113,13 +113,13 @@ pub(crate) async fn members(plain: Plain) -> Result<(), Failure> {
         return print_json(&client.get::<Value>("/v1/members").await?);
     }
     let members: Vec<MemberLine> = client.get("/v1/members").await?;
-    // Gossip says only that a host takes no work. The host itself says why.
+    // Gossip shows only that a host accepts no work; the reason has to come from the host.
     let has_closed_host = members.iter().any(|member| member.draining && member.state != "down");
     let mesh = if has_closed_host { answered(client.get::<Overview>("/v1/mesh")).await.ok() } else { None };
     let rows = members.iter().map(|member| {
         let host = mesh.as_ref().and_then(|mesh| mesh.host(&member.node));
         let roles: Vec<_> = member.roles.iter().map(|role| format!("{role:?}").to_lowercase()).collect();
-        // A recovering host announces that it is full, because it does not know.
+        // A recovering host advertises itself as full, because it does not know its load yet.
         let is_known = !member.recovering && engine_problem(member, host).is_none();
         let kv_free = |free| known_kv_bytes(free).map_or_else(|| "unknown".to_owned(), bytes);
         let kv_free = member.kv_bytes_free.map(kv_free).or_else(|| member.sessions.map(|_| "unknown".to_owned()));
@@ -160,13 +160,13 @@ fn state(member: &MemberLine, host: Option<&Host>) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
-/// Who runs which version: a line for each.
+/// Lists the members that run each version, one line per version.
 fn versions(members: &[MemberLine]) -> String {
     let mut versions: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for member in members.iter().filter(|member| member.state == "alive" && !member.roles.is_empty()) {
         // The commit is in the JSON.
         let build =
-            member.version.as_deref().map_or("not known, or 0.1", |build| build.split('+').next().unwrap_or_default());
+            member.version.as_deref().map_or("unknown, or 0.1", |build| build.split('+').next().unwrap_or_default());
         versions.entry(build).or_default().push(member.node.as_str());
     }
     let line = |(version, nodes): (&str, Vec<&str>)| paragraph(&format!("Version {version}: {}.", nodes.join(", ")), 0);
@@ -177,7 +177,7 @@ fn versions(members: &[MemberLine]) -> String {
     }
 }
 
-/// The engines of the members, where this agent follows any.
+/// A table of the members' engines; empty if this agent tracks none.
 fn engines(members: &[MemberLine]) -> String {
     let known = members.iter().filter_map(|member| Some((&member.node, member.engine.as_ref()?)));
     let rows: Vec<_> = known
@@ -220,14 +220,14 @@ pub(crate) async fn paths(plain: Plain) -> Result<(), Failure> {
     print(&format!("{text}\n{found}; p99 and jitter in milliseconds. Next: seamctl decisions, seamctl explain ID\n"))
 }
 
-/// What to do with leases.
+/// The subcommands of `seamctl lease`.
 #[derive(Subcommand)]
 pub(crate) enum Lease {
-    /// List them.
+    /// List the leases.
     List(Plain),
-    /// Give one back.
+    /// Release a lease.
     Release {
-        /// The lease: NODE.GENERATION.NUMBER.
+        /// The lease ID: NODE.GENERATION.NUMBER.
         id: LeaseId,
         #[command(flatten)]
         plain: Plain,

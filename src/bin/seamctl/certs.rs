@@ -1,4 +1,4 @@
-//! `seamctl secret` and `seamctl certs`: who may join a mesh.
+//! `seamctl secret` and `seamctl certs`: create the credentials for joining a mesh.
 
 use std::path::PathBuf;
 
@@ -13,35 +13,36 @@ pub(crate) const SECRET_EXAMPLES: &str = "Examples:\n  \
     (umask 077; seamctl secret > seam.secret)\n  \
     seam-agent --host 0.0.0.0 --secret-file seam.secret\n  \
     seam-agent --role decode --engine http://127.0.0.1:8000 --seed GATEWAY --secret-file seam.secret\n\n\
-    Whoever holds the secret can join under any name. See docs/security.md.";
+    Anyone who has the secret can join under any name. See docs/security.md.";
 
 pub(crate) fn print_secret() -> Result<(), Failure> {
-    let secret = Secrets::generate().map_err(|error| Failure::failed(anyhow::anyhow!("random numbers: {error}")))?;
+    let secret = Secrets::generate()
+        .map_err(|error| Failure::failed(anyhow::anyhow!("failed to generate a secret: {error}")))?;
     print(&format!("{secret}\n"))
 }
 
-/// Certificates.
+/// The subcommands of `seamctl certs`.
 #[derive(Subcommand)]
 pub(crate) enum Certs {
-    /// Make the certificate authority of a cluster.
+    /// Create a cluster's CA.
     Init {
-        /// Where its files go.
+        /// The directory to write the CA's files to.
         dir: PathBuf,
-        /// The cluster, as `node.cluster` in the configuration.
+        /// The cluster's name, as in `node.cluster`.
         #[arg(long, default_value = "seam")]
         cluster: String,
     },
-    /// Make the certificate of one agent.
+    /// Issue a certificate for one agent.
     Issue {
-        /// Where the certificate authority is.
+        /// The CA's directory.
         dir: PathBuf,
-        /// The agent, as `node.name` in its configuration.
+        /// The agent's name, as in `node.name`.
         #[arg(value_parser = typed)]
         name: (String, NodeName),
-        /// A further host name or IP address; may be repeated.
+        /// An additional host name or IP address; repeatable.
         #[arg(long, value_name = "HOST")]
         san: Vec<String>,
-        /// Where the files go; beside the certificate authority if absent.
+        /// The output directory [default: the CA's directory].
         #[arg(long, value_name = "DIR")]
         out: Option<PathBuf>,
     },
@@ -53,7 +54,7 @@ impl Certs {
             Self::Init { dir, cluster } => {
                 let made = init_ca(&dir, &cluster).map_err(failure)?;
                 print(&format!(
-                    "wrote {}\nwrote {} (keep it secret: it lets anyone in)\nNext: seamctl certs issue {} NAME\n",
+                    "wrote {}\nwrote {} (keep it secret: it can admit any host)\nNext: seamctl certs issue {} NAME\n",
                     made.cert.display(),
                     made.key.display(),
                     dir.display()
@@ -63,7 +64,7 @@ impl Certs {
                 let made = issue(&dir, out.as_ref().unwrap_or(&dir), &node, &san).map_err(failure)?;
                 let short = if typed == node.as_str() { "" } else { &format!("{typed}\nis {node} in the mesh\n") };
                 print(&format!(
-                    "{short}wrote {}\nwrote {}\nNext: name them in the agent's configuration:\n\n\
+                    "{short}wrote {}\nwrote {}\nNext: add them to the agent's configuration:\n\n\
                      [tls]\nca = {:?}\ncert = {:?}\nkey = {:?}\n",
                     made.cert.display(),
                     made.key.display(),
@@ -76,7 +77,7 @@ impl Certs {
     }
 }
 
-/// A node's name, beside what it was made of.
+/// Parses a node name, and also returns the text as typed.
 fn typed(text: &str) -> Result<(String, NodeName), InvalidName> {
     Ok((text.to_owned(), text.parse()?))
 }

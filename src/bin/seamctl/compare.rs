@@ -1,4 +1,4 @@
-//! `seamctl compare`: a plan in; tables, JSON lines and files out.
+//! `seamctl compare`: runs a simulation plan and writes tables, JSON lines and files.
 
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -14,34 +14,34 @@ use crate::number::whole;
 use crate::output::Output;
 use crate::table::{grid, or_dash, paragraph};
 
-/// Policies compared in closed loop.
+/// The flags of `seamctl compare`, a closed-loop comparison of policies.
 #[derive(Args)]
 pub(crate) struct Compare {
-    /// What is played; configs/plans/builtin.toml has every key, and needs no trace.
+    /// The plan to run; configs/plans/builtin.toml shows every key and needs no trace.
     #[arg(long, value_name = "FILE")]
     plan: PathBuf,
-    /// Runs of each cell, in place of the plan's.
+    /// Runs per cell; overrides the plan.
     #[arg(long, value_name = "N", value_parser = whole(1..=MAX_SEEDS))]
     seeds: Option<u64>,
-    /// A request trace, in place of the plan's.
+    /// A request trace; overrides the plan.
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// Where the plan's traces are, if neither beside it nor here.
+    /// Where to look for the plan's traces, after the plan's directory and the current one.
     #[arg(long, value_name = "DIR", env = "SEAM_TRACE_DIR", hide_env_values = true)]
     trace_dir: Option<PathBuf>,
-    /// These faults in place of the plan's, with commas between.
+    /// Comma-separated faults; overrides the plan.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = named::<FaultName>)]
     fault: Vec<FaultName>,
-    /// These loads, in per cent.
+    /// Comma-separated loads in per cent; overrides the plan.
     #[arg(long, value_name = "N", value_delimiter = ',')]
     load: Vec<u32>,
-    /// These policies.
+    /// Comma-separated policies; overrides the plan.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = named::<Contender>)]
     policy: Vec<Contender>,
-    /// Writes cells.csv, tables.md and a chart into this folder; of a mesh, mesh.csv.
+    /// Write cells.csv, tables.md and charts to this directory; for a mesh plan, mesh.csv.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// One line of JSON for each cell.
+    /// Print one line of JSON for each cell.
     #[arg(long)]
     json: bool,
 }
@@ -101,7 +101,7 @@ impl Compare {
 
     fn meshes(&self, sizes: &[usize]) -> Result<(), Failure> {
         if self.seeds.is_some() || self.trace.is_some() || self.fault.len() + self.load.len() + self.policy.len() > 0 {
-            eprintln!("seamctl: a mesh is measured once and without requests: only --out and --json count");
+            eprintln!("seamctl: a mesh is measured once and without requests: only --out and --json apply");
         }
         let names = ["mesh.csv".to_owned()];
         let output = self.output(&names, Vec::new())?;
@@ -122,7 +122,7 @@ impl Compare {
         }
     }
 
-    /// The file of a trace that the plan names.
+    /// Locates a trace that the plan names.
     fn find(&self, name: &str) -> Result<PathBuf, Failure> {
         if name == BUILTIN {
             return Ok(name.into());
@@ -131,13 +131,13 @@ impl Compare {
         folders.into_iter().flatten().map(|folder| folder.join(name)).find(|file| file.exists()).ok_or_else(|| {
             Failure::usage(anyhow::anyhow!(
                 "{}: traces: found no file {name:?} beside the plan, here, or in --trace-dir (SEAM_TRACE_DIR). \
-                 docs/evaluation.md says where the public ones are; --trace {BUILTIN} needs none",
+                 docs/evaluation.md lists the public traces; --trace {BUILTIN} needs none",
                 self.plan.display()
             ))
         })
     }
 
-    /// Made before the runs, so that a folder which cannot be written costs no hour.
+    /// Prepares the output before the runs, so that an unwritable directory fails at once and not after an hour.
     fn output(&self, names: &[String], mut inputs: Vec<PathBuf>) -> Result<Option<Output>, Failure> {
         inputs.push(self.plan.clone());
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -163,7 +163,7 @@ fn write(output: Option<Output>, names: &[String], texts: &[String]) -> Result<(
     output.finish(files).map(drop)
 }
 
-/// One JSON object, its keys in this order.
+/// Prints one JSON object with its keys in the given order.
 fn print_line(fields: impl IntoIterator<Item = (String, Value)>) -> Result<(), Failure> {
     let fields: Vec<String> = fields.into_iter().map(|(key, value)| format!("{}:{value}", json!(key))).collect();
     print(&format!("{{{}}}\n", fields.join(",")))

@@ -1,4 +1,4 @@
-//! `seamctl decide`: JSON lines in, decision records out, without any agent.
+//! `seamctl decide`: reads JSON lines and prints a decision record for each. Needs no agent.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
@@ -10,13 +10,13 @@ use seam::whatif::{MAX_LINE_BYTES, decide_line};
 
 use crate::exit::{Failure, print_json};
 
-/// What-if.
+/// The flags of `seamctl decide`.
 #[derive(Args)]
 pub(crate) struct Decide {
-    /// Where the lines are; `-` is standard input.
+    /// The input file; `-` is standard input.
     #[arg(long, value_name = "FILE", default_value = "-")]
     input: PathBuf,
-    /// The rules that decide.
+    /// The policy profile.
     #[arg(long, default_value_t = Profile::default())]
     profile: Profile,
 }
@@ -32,7 +32,7 @@ impl Decide {
     }
 }
 
-/// Stops at the first line that cannot be decided: what was printed stands for the lines before.
+/// Stops at the first invalid line. The records already printed remain valid for the lines before it.
 fn decide(input: &mut impl BufRead, profile: Profile, name: &str) -> Result<(), Failure> {
     let mut bytes = Vec::new();
     let mut number = 0;
@@ -40,14 +40,14 @@ fn decide(input: &mut impl BufRead, profile: Profile, name: &str) -> Result<(), 
         number += 1;
         let refuse = |detail: String| Failure::usage(anyhow::anyhow!("{name}:{number}: {detail}"));
         bytes.clear();
-        // One byte past the limit is enough to tell.
+        // One byte past the limit is enough to detect an overlong line.
         let limit = MAX_LINE_BYTES as u64 + 2;
         let read = input.take(limit).read_until(b'\n', &mut bytes).map_err(|error| refuse(error.to_string()))?;
         if read == 0 {
             return Ok(());
         }
         let line = std::str::from_utf8(&bytes).map_err(|error| refuse(format!("not UTF-8: {error}")))?;
-        // Programs that save text with a byte order mark put it before the first line.
+        // Some editors put a byte order mark before the first line.
         let line = if number == 1 { line.trim_start_matches('\u{feff}') } else { line }.trim();
         if line.is_empty() {
             continue;

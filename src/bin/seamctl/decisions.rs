@@ -1,4 +1,4 @@
-//! What an agent decided, why, and asking it to decide.
+//! `seamctl decisions`, `why`, `explain` and `route`: list, explain and request routing decisions.
 
 use clap::Args;
 use seam::api::{Found, RouteRequest};
@@ -16,7 +16,7 @@ use crate::number::whole;
 use crate::paint::printable;
 use crate::table::{count, or_dash, table};
 
-/// What it decided.
+/// The flags of `seamctl decisions`.
 #[derive(Args)]
 pub(crate) struct Decisions {
     #[command(flatten)]
@@ -24,7 +24,7 @@ pub(crate) struct Decisions {
     /// Print new decisions as they are made, until interrupted.
     #[arg(long)]
     follow: bool,
-    /// Those of all hosts: the agent asks all others.
+    /// Include all hosts; the agent queries the other members.
     #[arg(long, conflicts_with = "follow")]
     all: bool,
     /// Only this class.
@@ -33,18 +33,18 @@ pub(crate) struct Decisions {
     /// Only this outcome.
     #[arg(long, value_parser = outcome)]
     outcome: Option<Outcome>,
-    /// At most so many, 1 to 1000.
+    /// Maximum number of decisions, 1 to 1000.
     #[arg(long, default_value_t = 20, allow_negative_numbers = true, value_parser = whole(1..=1000_u16))]
     limit: u16,
-    /// Print the records as JSON: an array, or one a line with --follow.
+    /// Print the records as a JSON array, or one per line with --follow.
     #[arg(long)]
     json: bool,
 }
 
-/// Why.
+/// The flags of `seamctl why` and `seamctl explain`.
 #[derive(Args)]
 pub(crate) struct Explain {
-    /// A decision, NODE.GENERATION.NUMBER, or a request by its x-request-id: wherever either was made.
+    /// A decision ID (NODE.GENERATION.NUMBER) or a request's x-request-id, from any host.
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     id: String,
     #[command(flatten)]
@@ -54,27 +54,27 @@ pub(crate) struct Explain {
     json: bool,
 }
 
-/// Decide now.
+/// The flags of `seamctl route`.
 #[derive(Args)]
 pub(crate) struct Route {
-    /// The class.
+    /// The request's class.
     class: WorkloadName,
-    /// How many KV bytes will move, such as 64MiB.
+    /// The size of the KV transfer, such as 64MiB.
     #[arg(long, default_value = "64MiB", allow_negative_numbers = true, value_parser = parse_size)]
     bytes: u64,
-    /// Decide only; ask for no lease.
+    /// Decide without acquiring a lease.
     #[arg(long)]
     dry_run: bool,
-    /// A name of the request; the same again gets the same lease while that is held.
+    /// A request ID. Repeating it returns the same lease while that lease is held.
     #[arg(long, value_name = "ID")]
     request_id: Option<RequestId>,
-    /// Only hosts of this model.
+    /// Consider only hosts that serve this model.
     #[arg(long)]
     model: Option<ModelName>,
-    /// Decide for another source, from what this agent knows; only with --dry-run.
+    /// Decide for another source host, using this agent's view; needs --dry-run.
     #[arg(long, value_name = "NODE", requires = "dry_run")]
     source: Option<NodeName>,
-    /// A decode host not to be used; may be repeated.
+    /// A decode host to exclude; repeatable.
     #[arg(long, value_name = "NODE")]
     exclude: Vec<NodeName>,
     #[command(flatten)]
@@ -137,12 +137,12 @@ impl Decisions {
                 Some("decision") => self.show(value.get("record").cloned().unwrap_or_default())?,
                 Some("lagged") => {
                     let missed = value.get("missed").and_then(Value::as_u64).unwrap_or_default();
-                    eprintln!("seamctl: {missed} events were missed: they came faster than they were read");
+                    eprintln!("seamctl: {missed} events were missed: they arrived faster than they were read");
                 }
                 _ => {}
             }
         }
-        eprintln!("seamctl: the agent has ended the stream");
+        eprintln!("seamctl: the agent closed the event stream");
         Ok(())
     }
 
@@ -185,7 +185,7 @@ impl Explain {
         }
         let found: Found = match client.get(&format!("/v1/requests/{}", segment(&self.id))).await {
             Ok(found) => found,
-            // An agent of the first release knows its own decisions alone.
+            // A 0.1 agent knows only its own decisions.
             Err(error) => return Err(unknown_here.unwrap_or(error).into()),
         };
         let why = Why::of(&self.id, &found).map_err(|unknown| Failure::failed(anyhow::anyhow!(unknown)))?;
@@ -233,7 +233,7 @@ impl Route {
     }
 }
 
-/// The host and the pool that were chosen.
+/// Formats the chosen host and pool.
 fn target(chosen: &seam::policy::record::Chosen) -> String {
     match &chosen.node {
         Some(node) => format!("{node} ({})", chosen.pool),
@@ -241,7 +241,7 @@ fn target(chosen: &seam::policy::record::Chosen) -> String {
     }
 }
 
-/// The time of day of a Unix time in milliseconds.
+/// Formats a Unix time in milliseconds as a UTC time of day.
 pub(crate) fn clock(ts: u64) -> String {
     let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(ts);
     let text = humantime::format_rfc3339_millis(time).to_string();

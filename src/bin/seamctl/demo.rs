@@ -16,7 +16,7 @@ use crate::paint;
 use crate::shell;
 use crate::signals::stop_on_signals;
 
-/// What to run.
+/// The flags of `seamctl demo`.
 #[derive(Args)]
 pub(crate) struct Demo {
     /// Show the gateway instead: mock engines, conversations and faults, with Seam and with round robin.
@@ -28,26 +28,25 @@ pub(crate) struct Demo {
     /// Decode hosts, 1 to 16.
     #[arg(long, value_name = "N", default_value_t = Options::default().decode, allow_negative_numbers = true, value_parser = whole(DECODE))]
     decode: usize,
-    /// A request trace (Mooncake, Qwen-Bailian, Azure, BurstGPT or ServeGen); a built-in stream if absent.
+    /// A request trace (Mooncake, Qwen-Bailian, Azure, BurstGPT or ServeGen) [default: a built-in stream].
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// The model that turns tokens into KV bytes.
+    /// The model that determines the KV bytes per token.
     #[arg(long, value_name = "NAME", default_value_t = Options::default().model)]
     model: KvModel,
     /// Requests to send, 1 to 100000; fewer if the trace has fewer.
     #[arg(long, value_name = "N", default_value_t = Options::default().requests, allow_negative_numbers = true, value_parser = whole(REQUESTS))]
     requests: usize,
-    /// How much faster than the trace, 0.1 to 10000.
+    /// Playback speed relative to the trace, 0.1 to 10000.
     #[arg(long, value_name = "X", default_value_t = Options::default().speedup, allow_negative_numbers = true, value_parser = number(SPEEDUP))]
     speedup: f64,
-    /// Of every random draw.
+    /// The random seed.
     #[arg(long, value_name = "N", default_value_t = Options::default().seed, allow_negative_numbers = true, value_parser = whole(0..=u64::MAX))]
     seed: u64,
-    /// Keep every host's journal in a folder of its own in this one, for `seamctl replay` and
-    /// `seamctl timeline`.
+    /// Keep each host's journal in a subdirectory of this one, for `seamctl replay` and `seamctl timeline`.
     #[arg(long, value_name = "DIR")]
     journal_dir: Option<PathBuf>,
-    /// Keep the agents running until interrupted, to look at them.
+    /// Keep the agents running for inspection, until interrupted.
     #[arg(long)]
     keep: bool,
     /// Print the summary as one JSON object; progress goes to standard error.
@@ -91,7 +90,7 @@ impl Demo {
         };
         end_passing_line();
         if self.keep {
-            // Nobody to read it, nobody to keep the agents for.
+            // If standard output is closed, nobody learns the addresses, so there is no reason to wait.
             let mut out = std::io::stdout().lock();
             if out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_ok() {
                 drop(out);
@@ -99,7 +98,7 @@ impl Demo {
             }
             run.shutdown().await;
         } else {
-            // First, since a reader that has seen enough ends the program.
+            // Do this first, because printing to a closed pipe exits the process.
             run.shutdown().await;
             print(&text)?;
         }
@@ -107,7 +106,7 @@ impl Demo {
     }
 }
 
-/// Removes a line of progress that a terminal still shows.
+/// Clears the transient progress line on a terminal.
 fn end_passing_line() {
     if paint::rewrites() {
         eprint!("\r\x1b[K");
@@ -121,7 +120,7 @@ fn say(step: &Progress) {
 /// Writes a line to standard error. On a terminal, a transient line is overwritten by the next.
 fn progress(progress: &impl Display, is_transient: bool) {
     let mut out = std::io::stderr().lock();
-    // Progress that nobody can read is no reason to stop.
+    // A failure to write progress does not stop the demo.
     let _ = match (paint::rewrites(), is_transient) {
         (true, true) => write!(out, "\r\x1b[K{progress}"),
         (true, false) => writeln!(out, "\r\x1b[K{progress}"),

@@ -1,4 +1,4 @@
-//! `seamctl doctor`: what this host can do.
+//! `seamctl doctor`: checks this host's capabilities, optionally against a configuration.
 
 use std::path::PathBuf;
 
@@ -10,10 +10,10 @@ use crate::exit::{Failure, print, print_json};
 use crate::paint;
 use crate::table::{count, paragraph, table};
 
-/// What to look at.
+/// The flags of `seamctl doctor`.
 #[derive(Args)]
 pub(crate) struct Doctor {
-    /// An agent's configuration: what it asks of this host is looked at as well.
+    /// Also check that this host meets the requirements of this agent configuration.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Print the findings as one JSON array.
@@ -36,7 +36,7 @@ impl Doctor {
         }
         match findings.iter().filter(|finding| finding.verdict == Verdict::Fail).count() {
             0 => Ok(()),
-            failed => Err(Failure::failed(anyhow::anyhow!("{} to mend", count(failed, "finding")))),
+            failed => Err(Failure::failed(anyhow::anyhow!("{} to fix", count(failed, "finding")))),
         }
     }
 }
@@ -57,8 +57,11 @@ fn text(findings: &[Finding], configured: bool) -> String {
         }
     }
     text.push_str(match configured {
-        true => "\nNext: seam-agent --config FILE --check, then start it. For an agent that runs: seamctl status\n",
-        false => "\nNext: seamctl doctor --config FILE looks at what a configuration asks of this host.\nFor an agent that runs: seamctl status\n",
+        true => "\nNext: seam-agent --config FILE --check, then start it. For a running agent: seamctl status\n",
+        false => {
+            "\nNext: seamctl doctor --config FILE checks this host against a configuration.\n\
+                  For a running agent: seamctl status\n"
+        }
     });
     text
 }

@@ -1,4 +1,4 @@
-//! How the program ends: 0, 1 for a failed operation, 2 for bad usage or input.
+//! Errors and exit statuses: 0 for success, 1 for a failed operation, 2 for bad usage or input.
 
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
@@ -6,24 +6,24 @@ use std::process::ExitCode;
 use seam::causes::with_causes;
 use seam::client::ClientError;
 
-/// What the statuses mean, below the help.
-pub(crate) const STATUSES: &str = "Exit status: 0 if all is well; 1 if the operation failed, or what was \
-    checked does not hold; 2 for bad usage or input, such as a FILE that cannot be read or an --out that cannot \
-    be written. A signal ends a command as usual.";
+/// The explanation of exit statuses at the end of `--help`.
+pub(crate) const STATUSES: &str = "Exit status: 0 on success; 1 if the operation or a check \
+    failed; 2 for bad usage or input, such as a FILE that cannot be read or an --out that cannot \
+    be written. Signals have their usual effect.";
 
-/// An error and the exit status that it means.
+/// An error with its exit status.
 pub(crate) struct Failure {
     status: u8,
     error: anyhow::Error,
 }
 
 impl Failure {
-    /// Bad usage or input.
+    /// Bad usage or input: exit status 2.
     pub(crate) fn usage(error: impl Into<anyhow::Error>) -> Self {
         Self { status: 2, error: error.into() }
     }
 
-    /// A failed operation.
+    /// A failed operation: exit status 1.
     pub(crate) fn failed(error: impl Into<anyhow::Error>) -> Self {
         Self { status: 1, error: error.into() }
     }
@@ -40,21 +40,21 @@ impl From<ClientError> for Failure {
             ClientError::BadUrl { .. } | ClientError::NoAuthority(_) => Self::usage(error),
             ClientError::Refused { problem, .. } if problem.status == 400 => Self::usage(error),
             ClientError::Unreachable { .. } => Self::failed(
-                anyhow::Error::from(error).context("is the agent running? Name it with --agent URL or SEAM_AGENT"),
+                anyhow::Error::from(error)
+                    .context("is the agent running? Set its address with --agent URL or SEAM_AGENT"),
             ),
             ClientError::Refused { problem, .. } if problem.status == 401 => Self::failed(
-                anyhow::Error::from(error)
-                    .context("name the file with the agent's token with --token-file FILE or SEAM_TOKEN_FILE"),
+                anyhow::Error::from(error).context("pass the agent's token with --token-file FILE or SEAM_TOKEN_FILE"),
             ),
             ClientError::Untrusted { .. } => Self::failed(anyhow::Error::from(error).context(
-                "is its certificate from an authority that this system trusts? Name another with --ca FILE or SEAM_CA",
+                "does this system trust the CA of the agent's certificate? Pass another CA with --ca FILE or SEAM_CA",
             )),
             _ => Self::failed(error),
         }
     }
 }
 
-/// Writes to standard output. A reader that has seen enough ends the program quietly.
+/// Writes to standard output. If the pipe is closed, the process exits quietly.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {

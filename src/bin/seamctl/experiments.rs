@@ -1,4 +1,4 @@
-//! `seamctl experiments` and `seamctl evaluate`: the published evidence, offline.
+//! `seamctl experiments` and `seamctl evaluate`: reproduce the published results offline.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,27 +13,27 @@ use crate::exit::{Failure, print, print_json};
 use crate::output;
 use crate::table::{count, grid, paragraph};
 
-/// The five published experiments.
+/// The flags of `seamctl experiments`.
 #[derive(Args)]
 pub(crate) struct Experiments {
-    /// The rules that decide; both, side by side, unless given.
+    /// The policy profile [default: both, side by side].
     #[arg(long)]
     profile: Option<Profile>,
-    /// Writes a JSON, a CSV and an SVG file of each experiment below this folder.
+    /// Write a JSON, a CSV and an SVG file for each experiment under this directory.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// The aggregates as JSON, under their published names; of both profiles under the profile's name.
+    /// Print the aggregates as JSON under their published names; with both profiles, keyed by profile.
     #[arg(long)]
     json: bool,
 }
 
-/// Every file of the evidence.
+/// The flags of `seamctl evaluate`.
 #[derive(Args)]
 pub(crate) struct Evaluate {
-    /// The folder they are written to.
+    /// The output directory.
     #[arg(long, value_name = "DIR", default_value = "outputs")]
     out: PathBuf,
-    /// The list of files as JSON.
+    /// Print the list of files as JSON.
     #[arg(long)]
     json: bool,
 }

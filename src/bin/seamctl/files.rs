@@ -12,18 +12,18 @@ use seam::setup::Bundle;
 use crate::exit::{Failure, print};
 use crate::output::{self, Output};
 
-/// Which files, and where to.
+/// The flags of `seamctl files`.
 #[derive(Args)]
 pub(crate) struct Files {
-    /// Which of them.
+    /// The set of files to write.
     #[arg(value_enum, ignore_case = true)]
     what: What,
-    /// Write them into this folder, over files of their names; else to standard output, as one.
+    /// Write the files to this directory, overwriting existing ones [default: standard output, concatenated].
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
 
-/// The chart is no [`Bundle`]: that enum is released, and a chart cannot be printed as one file.
+/// The chart is not a [`Bundle`]: that enum is released API, and a chart cannot be printed as one file.
 #[derive(Clone, Copy)]
 enum What {
     Bundle(Bundle),
@@ -57,7 +57,7 @@ impl Files {
             (What::Bundle(bundle), Some(out)) => write(&out, bundle.files()),
             (What::Helm, Some(out)) => write(&out, chart::FILES),
             (What::Helm, None) => {
-                Err(Failure::usage(anyhow::anyhow!("a Helm chart is a folder: name one with --out DIR")))
+                Err(Failure::usage(anyhow::anyhow!("a Helm chart is a directory; specify one with --out DIR")))
             }
         }
     }

@@ -1,4 +1,4 @@
-//! `seamctl init`: this host's configuration and unit, and the certificates of a list of hosts.
+//! `seamctl init`: writes this host's configuration and systemd unit, or certificates for a list of hosts.
 
 mod hosts;
 mod questions;
@@ -17,56 +17,56 @@ use seam::setup::{CONFIG_FILE, Setting};
 use crate::exit::{Failure, print};
 use crate::number::whole;
 
-/// Examples, below the help.
+/// The examples at the end of `--help`.
 pub(crate) const EXAMPLES: &str = "\
 Once, on any machine:  seamctl init --hosts gpu-0,gpu-1,front-0
 On each host:          seamctl init --role decode --seed gpu-0 --certs certs --out /etc/seam
-On a terminal, without --role and --hosts, it asks.";
+On a terminal, without --role and --hosts, it prompts for the settings.";
 
-/// What is not said is found on the host.
+/// The flags of `seamctl init`. Omitted values are detected on the host.
 #[derive(Args, Clone, Debug, Default, PartialEq)]
 pub(crate) struct Init {
-    /// prefill or decode, beside such an engine; gateway for clients. Several with commas
-    /// [default: what the engine says, else decode; gateway where none is found].
+    /// prefill or decode, beside such an engine, or gateway; comma-separated [default: the engine's role, else decode;
+    /// gateway if no engine is found].
     #[arg(long, value_name = "ROLE", value_delimiter = ',', value_parser = role)]
     role: Vec<Role>,
     /// The engine beside the agent [default: vLLM or SGLang on one of their usual ports].
     #[arg(long, value_name = "URL", value_parser = engine)]
     engine: Option<EngineUrl>,
-    /// Another agent to join through, HOST or HOST:PORT; may be repeated.
+    /// Another agent to join through, HOST or HOST:PORT; repeatable.
     #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = seed)]
     seed: Vec<Advertised>,
-    /// A folder with ca.pem and this agent's certificate and key, which are copied to --out.
+    /// A directory with ca.pem and this agent's certificate and key, which are copied to --out.
     #[arg(long, value_name = "DIR", conflicts_with = "hosts")]
     certs: Option<PathBuf>,
-    /// Make certificates for these agents in certs below --out, by the authority in authority there,
-    /// which is made if there is none. Without --role nothing else is written.
+    /// Issue certificates for these agents into certs/ under --out, with the CA in authority/, which is created if
+    /// missing. Without --role, nothing else is written.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', num_args = 1..)]
     hosts: Vec<String>,
-    /// The cluster's name [default: that of the certificates, else seam].
+    /// The cluster's name [default: the one in the certificates, else seam].
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
-    /// The agent's name, which its certificate has too [default: the host's].
+    /// The agent's name, which must match its certificate [default: the host name].
     #[arg(long, value_name = "NAME")]
     name: Option<NodeName>,
-    /// Where other hosts reach this one, an IP address or a name [default: its address on the way to
-    /// the seeds; loopback, with throw-away certificates, if nothing tells of another host].
+    /// The IP address or name at which other hosts reach this one [default: the local address of the route to the
+    /// seeds; loopback, with development certificates, if no other host is specified].
     #[arg(long, value_name = "HOST", value_parser = address)]
     address: Option<Advertised>,
-    /// The mesh's UDP port; the API takes the one below, a gateway the fourth above, probes the one
-    /// 1000 above. Another for each agent of a host.
+    /// The mesh's UDP port. The API uses PORT-1, a gateway PORT+4, and probes PORT+1000. Each agent on a host needs its
+    /// own.
     #[arg(long, value_name = "PORT", default_value_t = DEFAULT_MESH_PORT, value_parser = whole(1025..=63_000_u16))]
     port: u16,
     /// Do not measure the networks of this host's RDMA devices.
     #[arg(long)]
     no_rdma: bool,
-    /// Any key of the configuration, such as decode.max_sessions=256; may be repeated.
+    /// Set any configuration key, such as decode.max_sessions=256; repeatable.
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<Setting>,
-    /// Where the files go.
+    /// The output directory.
     #[arg(long, value_name = "DIR", default_value = ".")]
     out: PathBuf,
-    /// Write over files that are there.
+    /// Overwrite existing files.
     #[arg(long)]
     force: bool,
 }
@@ -107,7 +107,7 @@ fn role(text: &str) -> Result<Role, String> {
     }
 }
 
-/// Also as people say it: `localhost:8000`, or the port alone.
+/// Parses an engine URL. Also accepts `localhost:8000`, or a bare port.
 fn engine(text: &str) -> Result<EngineUrl, String> {
     match text.trim() {
         port if port.parse::<u16>().is_ok() => format!("http://127.0.0.1:{port}").parse(),
@@ -117,7 +117,7 @@ fn engine(text: &str) -> Result<EngineUrl, String> {
 }
 
 fn seed(text: &str) -> Result<Advertised, String> {
-    let allowed = "allowed a host's name or IP address, with the port of its mesh unless that is 7981";
+    let allowed = "allowed a host's name or IP address, with its mesh port if that is not 7981";
     text.trim().to_owned().try_into().map_err(|_| allowed.to_owned())
 }
 

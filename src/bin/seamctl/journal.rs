@@ -1,4 +1,4 @@
-//! `seamctl journal`: what agents recorded, read without playing it.
+//! `seamctl journal`: reads agents' journals without replaying them.
 
 mod cat;
 mod walk;
@@ -7,12 +7,12 @@ use clap::Subcommand;
 
 use crate::exit::Failure;
 
-/// What to do with journals.
+/// The subcommands of `seamctl journal`.
 #[derive(Subcommand)]
 pub(crate) enum Journal {
-    /// Every entry as one JSON object a line.
+    /// Print every entry as one JSON object per line.
     Cat(cat::Cat),
-    /// Whether every checksum is right; nothing is played again.
+    /// Verify all checksums, without replaying anything.
     Verify(walk::Walk),
 }
 

@@ -1,4 +1,4 @@
-//! `seamctl load`: requests against running agents, as gateways and engines would send them.
+//! `seamctl load`: a load generator that calls running agents as gateways and engines would.
 
 mod arrivals;
 mod run;
@@ -17,43 +17,44 @@ use crate::number::{number, whole};
 use crate::signals::stop_on_signals;
 use run::{Hosts, Pace};
 
-/// What to send, where and how fast.
+/// The flags of `seamctl load`.
 #[derive(Args)]
 pub(crate) struct Load {
-    /// An agent, http://HOST:PORT, https://HOST:PORT or unix:///PATH; may be repeated. Prefill hosts are asked for
-    /// routes and transfers in turn; decode hosts are told when a session is over.
+    /// An agent: http://HOST:PORT, https://HOST:PORT or unix:///PATH; repeatable. Route and transfer requests go to the
+    /// prefill hosts in turn; decode hosts are notified when a session ends.
     #[arg(long = "agent", value_name = "URL", env = "SEAM_AGENT", value_delimiter = ',', required = true)]
     agents: Vec<String>,
     #[command(flatten)]
     access: Access,
-    /// A request trace (Mooncake, Qwen-Bailian, Azure, BurstGPT or ServeGen), begun anew when it ends; a built-in stream if absent.
+    /// A request trace (Mooncake, Qwen-Bailian, Azure, BurstGPT or ServeGen), played in a loop [default: a built-in
+    /// stream].
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// Requests per second, evenly, 0.01 to 10000; as the trace has them if absent.
+    /// A constant rate in requests per second, 0.01 to 10000 [default: the trace's timing].
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = number(0.01..=10_000.0), conflicts_with = "speedup")]
     rate: Option<f64>,
-    /// How much faster than the trace, 0.1 to 10000.
+    /// Playback speed relative to the trace, 0.1 to 10000.
     #[arg(long, value_name = "X", default_value_t = 1.0, allow_negative_numbers = true, value_parser = number(SPEEDUP))]
     speedup: f64,
     /// The classes and their shares.
     #[arg(long, value_name = "CLASS=SHARE,…", default_value_t)]
     mix: Mix,
-    /// The model that turns tokens into KV bytes.
+    /// The model that determines the KV bytes per token.
     #[arg(long, value_name = "NAME", default_value_t)]
     model: KvModel,
-    /// What KV bytes are multiplied by, for hosts smaller than the model's, 0.000000001 to 1000.
+    /// Scale KV sizes by this factor, 0.000000001 to 1000, for hosts that are too small for the model.
     #[arg(long, value_name = "X", default_value_t = 1.0, allow_negative_numbers = true, value_parser = number(KV_SCALE))]
     kv_scale: f64,
-    /// How long a session stays at its decode host after its bytes have landed.
+    /// How long a session stays on its decode host after its transfer completes.
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     hold: Duration,
-    /// Requests under way at most, 1 to 10000; those beyond are not sent, and counted.
+    /// Maximum requests in flight, 1 to 10000; excess requests are counted and not sent.
     #[arg(long, value_name = "N", default_value_t = 64, allow_negative_numbers = true, value_parser = whole(1..=10_000_usize))]
     concurrency: usize,
-    /// How long to send; until interrupted if absent.
+    /// How long to send [default: until interrupted].
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     duration: Option<Duration>,
-    /// Of every random draw.
+    /// The random seed.
     #[arg(long, value_name = "N", default_value_t = 1, allow_negative_numbers = true, value_parser = whole(0..=u64::MAX))]
     seed: u64,
     /// Print the summary as one JSON object.
@@ -79,7 +80,7 @@ impl Load {
         ended?;
         match tally.answered_any() {
             true => Ok(()),
-            false => Err(Failure::failed(anyhow::anyhow!("no request was answered; see the errors in the summary"))),
+            false => Err(Failure::failed(anyhow::anyhow!("no request got a response; see the errors in the summary"))),
         }
     }
 }

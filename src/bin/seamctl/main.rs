@@ -1,4 +1,4 @@
-//! The operator's tool: questions to a running agent, and everything that needs none.
+//! The operator's CLI: commands that query or control a running agent, and offline tools.
 
 mod ask;
 mod certs;
@@ -54,68 +54,68 @@ enum Command {
     /// Write this host's configuration and systemd unit, or certificates for a list of hosts.
     #[command(after_help = init::EXAMPLES)]
     Init(init::Init),
-    /// The files that come with the programs: alerts, dashboard, unit, Kubernetes manifests.
+    /// Write the bundled files: alerts, dashboard, systemd unit, Kubernetes manifests.
     Files(files::Files),
-    /// What-if: JSON lines that describe pools and their samples in, one decision record a line out.
+    /// Decide offline: read pools and their samples as JSON lines, and print a decision record for each.
     Decide(decide::Decide),
-    /// Seam beside other policies on a simulated fleet: a request trace, faults, loads.
+    /// Compare Seam with other policies on a simulated fleet, given a request trace, faults and loads.
     Compare(compare::Compare),
-    /// The five published experiments: tables, and files with --out.
+    /// Run the five published experiments; print tables, and write files with --out.
     Experiments(experiments::Experiments),
-    /// Every file of the evidence under outputs/, made again byte for byte.
+    /// Regenerate the evaluation results under outputs/, byte for byte.
     Evaluate(experiments::Evaluate),
-    /// A recorded request trace, decided again by Seam and its rivals; or journals, played again.
+    /// Replay a request trace through Seam and baseline policies, or replay agents' journals.
     Replay(replay::Replay),
-    /// What agents recorded, read without playing it.
+    /// Print or verify agents' journals without replaying them.
     #[command(subcommand)]
     Journal(journal::Journal),
-    /// The published scenarios: what is decided when paths misbehave in a known way.
+    /// Run the published scenarios, which show the decisions for known path faults.
     Simulate(simulate::Simulate),
-    /// The picture of an incident from journals: paths, decisions, members and processes over time.
+    /// Draw an incident timeline from journals: paths, decisions, members and processes.
     Timeline(timeline::Timeline),
-    /// What an agent is and does; with --all what is wrong in the mesh, whose fault it is, and what to do.
+    /// Show an agent's status; with --all, the mesh's problems, their causes and the next steps.
     Status(mesh::Scope),
-    /// The same as `status --all`, kept up to date until interrupted.
+    /// Show `status --all`, updated live until interrupted.
     Top(ask::Agent),
     /// List the engines that a gateway routes to, or add or remove one.
     #[command(after_help = engines::EXAMPLES)]
     Engines(engines::Engines),
-    /// The members of its mesh.
+    /// List the members of the mesh.
     Members(ask::Plain),
-    /// The paths that it knows, and how well they do.
+    /// List the network paths and their health.
     Paths(mesh::Scope),
-    /// What it decided, the newest first.
+    /// List recent routing decisions, newest first.
     Decisions(decisions::Decisions),
-    /// Why a request went where it did, in one line; every host is asked.
+    /// Explain in one line where a request went and why; queries every host.
     Why(decisions::Explain),
-    /// One decision in words: why this path, and why not the others.
+    /// Explain a request or decision in full: what was chosen, and why the other candidates were not.
     Explain(decisions::Explain),
-    /// Ask for a path, as a gateway would.
+    /// Request a path, as a gateway would.
     Route(decisions::Route),
-    /// Leases that an agent granted or holds.
+    /// List or release the leases that an agent granted or holds.
     #[command(subcommand)]
     Lease(ask::Lease),
-    /// Send requests to running agents, as gateways and engines would, and count what comes of them.
+    /// Send requests to running agents, as gateways and engines would, and summarise the results.
     Load(load::Load),
-    /// Take no new work.
+    /// Stop sending new work to a host.
     Drain(orders::Drain),
-    /// Take new work again.
+    /// Return a drained host to service.
     Undrain(orders::Undrain),
-    /// Only advise, only observe or enforce for a while, on one host or on all.
+    /// Switch one host or all to observe, advise or enforce mode temporarily.
     Mode(orders::Mode),
-    /// Use a path for nothing for a while.
+    /// Take a path out of service temporarily.
     TakeOut(orders::TakeOut),
-    /// Go by what is measured of a path again.
+    /// Return a path to service, subject to its measured health.
     PutBack(orders::PutBack),
-    /// What this host can do, and what a configuration asks of it that it cannot.
+    /// Check this host's capabilities, and whether they meet a configuration's requirements.
     Doctor(doctor::Doctor),
     /// Print a new cluster secret, with which agents and gateways join one mesh.
     #[command(after_help = certs::SECRET_EXAMPLES)]
     Secret,
-    /// A certificate authority and the certificates of agents.
+    /// Create a CA and issue agent certificates.
     #[command(subcommand)]
     Certs(certs::Certs),
-    /// Completions for a shell, to standard output.
+    /// Print shell completions to standard output.
     Completions {
         /// The shell.
         shell: Shell,
@@ -177,6 +177,6 @@ fn on_runtime(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Fai
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::failed(anyhow::anyhow!("cannot start threads: {error}")))?;
+        .map_err(|error| Failure::failed(anyhow::anyhow!("failed to start the runtime: {error}")))?;
     runtime.block_on(work)
 }

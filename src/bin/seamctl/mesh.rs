@@ -1,4 +1,4 @@
-//! The whole mesh through any one member, in the words of the console's page.
+//! Mesh-wide queries (`--all`, `top`, `why`) through any one member. They show the same text as the console.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -17,30 +17,30 @@ use crate::table::{count, or_dash, paragraph, span, table};
 use crate::{paint, signals};
 
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Hosts that are listed at most, those that are not ready first; `--json` has all.
+/// Maximum hosts to list, those that are not ready first. `--json` has all of them.
 const MAX_HOSTS: usize = 40;
 
-/// Of one agent, or of all.
+/// The flags of a query about one agent or the whole mesh.
 #[derive(Args)]
 pub(crate) struct Scope {
     #[command(flatten)]
     pub(crate) plain: Plain,
-    /// Of the whole mesh: the agent asks all others.
+    /// Show the whole mesh; the agent queries the other members.
     #[arg(long)]
     pub(crate) all: bool,
 }
 
-/// An answer of the agent that was named. It waits a second for others; one that stands still itself is given up.
+/// Awaits the agent's response, with a timeout in case it is hung. The agent itself waits a second for other members.
 pub(crate) async fn answered<T>(answer: impl Future<Output = Result<T, ClientError>>) -> Result<T, Failure> {
-    let another = |why: &str| Failure::failed(anyhow::anyhow!("{why}: name another member with --agent"));
+    let another = |why: &str| Failure::failed(anyhow::anyhow!("{why}: try another member with --agent"));
     match tokio::time::timeout(PATIENCE, answer).await {
-        Ok(Err(error)) if is_unknown_route(&error) => Err(another("this agent is of a release without a console")),
+        Ok(Err(error)) if is_unknown_route(&error) => Err(another("this agent's version has no console")),
         Ok(answer) => Ok(answer?),
-        Err(_) => Err(another(&format!("the agent has not answered in {} s", PATIENCE.as_secs()))),
+        Err(_) => Err(another(&format!("the agent did not respond within {} s", PATIENCE.as_secs()))),
     }
 }
 
-/// The answer; none if it is wanted as JSON, and printed.
+/// Fetches `path`. With `json`, prints the response and returns `None`.
 async fn get<T: serde::de::DeserializeOwned>(client: &Client, path: &str, json: bool) -> Result<Option<T>, Failure> {
     if json {
         return print_json(&answered(client.get::<Value>(path)).await?).map(|()| None);
@@ -53,7 +53,7 @@ pub(crate) async fn status(plain: Plain) -> Result<(), Failure> {
     print(&printable(&overview(&mesh)))
 }
 
-/// Sentences are not broken into lines: each can be found by `grep`, and a terminal breaks them itself.
+/// Formats the overview. Sentences are not wrapped, so that `grep` finds each one; terminals wrap them anyway.
 fn overview(mesh: &Overview) -> String {
     let first = mesh.findings.iter().find(|finding| finding.text == mesh.headline);
     let mut text = format!("{}\n", mesh.headline);
@@ -94,7 +94,7 @@ fn overview(mesh: &Overview) -> String {
     format!("{text}\n{hosts}\n{shown}{all}, as {} saw them at {} UTC.\n", mesh.by, clock(mesh.now_ms))
 }
 
-/// Shows the mesh anew whenever the agent tells it.
+/// Redraws the overview at each update from the agent.
 pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
     let (client, stop) = (agent.client()?, signals::stop_on_signals()?);
     let mut events = answered(client.events("/v1/mesh/stream")).await?;
@@ -105,17 +105,18 @@ pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
         };
         let Ok(Some(event)) = event.unwrap_or(Ok(None)) else {
             return Err(Failure::failed(anyhow::anyhow!(
-                "the agent tells no more, and the above is old: name another with --agent"
+                "the agent stopped sending updates, so the above is stale; try another with --agent"
             )));
         };
         let mesh: Overview = event.json().map_err(Failure::failed)?;
         patience = PATIENCE.saturating_add(Duration::from_millis(mesh.next_in_ms));
-        let head = format!("{} UTC, as far as the window has room; Ctrl-C ends it", clock(mesh.now_ms));
+        let head = format!("{} UTC, cut to fit the window; Ctrl-C to quit", clock(mesh.now_ms));
         print(&screen(&format!("{head}\n{}", printable(&overview(&mesh)))))?;
     }
 }
 
-/// In the place of what was there and cut to the window, so that the first line stays in sight; else one below the other.
+/// On a terminal, replaces the screen and truncates to the window so that the first line stays visible. Otherwise
+/// appends.
 fn screen(text: &str) -> String {
     let out = std::io::stdout();
     let window = rustix::termios::tcgetwinsize(&out).ok().filter(|size| size.ws_row > 1 && size.ws_col > 0);
@@ -176,7 +177,7 @@ pub(crate) async fn paths(plain: Plain) -> Result<(), Failure> {
     ))
 }
 
-/// `query` is that of `/v1/decisions`.
+/// Lists the decisions of all hosts. `query` is a query string for `/v1/decisions`.
 pub(crate) async fn decisions(client: &Client, query: &str, json: bool) -> Result<(), Failure> {
     let Some(Decisions { decisions, not_asked }) = get(client, &format!("/v1/mesh/decisions?{query}"), json).await?
     else {
@@ -198,14 +199,14 @@ pub(crate) async fn decisions(client: &Client, query: &str, json: bool) -> Resul
 pub(crate) async fn why(client: &Client, id: &str, json: bool) -> Result<(), Failure> {
     let path = format!("/v1/mesh/why?id={}", segment(id));
     let Some(Why { line, .. }) = get(client, &path, json).await? else { return Ok(()) };
-    print(&format!("{}\nNext: seamctl explain with the same id, for every try and candidate\n", printable(&line)))
+    print(&format!("{}\nNext: seamctl explain with the same id, for every attempt and candidate\n", printable(&line)))
 }
 
-/// Whether the agent is of a release that lacks the route, rather than the thing that the path names.
+/// Whether the error means that the agent's version lacks the route, rather than that the resource does not exist.
 pub(crate) fn is_unknown_route(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { problem, .. } if problem.detail.ends_with("openapi.json lists the paths"))
 }
 
 fn silent(hosts: &[NodeName]) -> String {
-    if hosts.is_empty() { String::new() } else { paragraph(&format!("No answer from {}.", names(hosts)), 0) }
+    if hosts.is_empty() { String::new() } else { paragraph(&format!("No response from {}.", names(hosts)), 0) }
 }

@@ -1,10 +1,10 @@
-//! Numbers as options take them: a refusal says the range.
+//! Parsers for numeric flags, whose errors state the allowed range.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-/// A whole number in a range.
+/// A parser for an integer in `range`.
 pub(crate) fn whole<T>(range: RangeInclusive<T>) -> impl Fn(&str) -> Result<T, String> + Clone
 where
     T: FromStr + PartialOrd + Display + Clone,
@@ -12,12 +12,12 @@ where
     within(range, "a whole number")
 }
 
-/// A number in a range.
+/// A parser for a floating-point number in `range`.
 pub(crate) fn number(range: RangeInclusive<f64>) -> impl Fn(&str) -> Result<f64, String> + Clone {
     within(range, "a number")
 }
 
-/// NaN is within nothing.
+/// NaN is outside every range.
 fn within<T>(range: RangeInclusive<T>, kind: &'static str) -> impl Fn(&str) -> Result<T, String> + Clone
 where
     T: FromStr + PartialOrd + Display + Clone,
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_number_in_the_range_is_answered_with_the_range() {
+    fn errors_state_the_allowed_range() {
         let count = whole(1..=8_usize);
         assert_eq!((count("1"), count("8")), (Ok(1), Ok(8)));
         for text in ["0", "9", "-1", "1.5", "", "many", "99999999999999999999999"] {

@@ -1,4 +1,5 @@
-//! Orders to the mesh, through any one member. Each has an end and a reason that all see.
+//! Operator overrides ("orders"): drain, mode and take-out. They are sent through any one member, and each has an
+//! expiry and a reason that all members show.
 
 use std::time::{Duration, Instant};
 
@@ -14,18 +15,19 @@ use crate::ask::Plain;
 use crate::exit::{Failure, print, print_json};
 use crate::mesh::answered;
 
-/// How often a drained host is looked at.
+/// The polling interval while waiting for a drain.
 const LOOK: Duration = Duration::from_millis(500);
-/// An agent reads its engine twice a second: what began before the drain is in its status by then.
+/// Delay before the first poll. An agent polls its engine twice a second, so by then its status includes all work that
+/// began before the drain.
 const FIRST_LOOK: Duration = Duration::from_millis(1_500);
 
-/// The end and the reason of an order.
+/// The duration and reason of an override.
 #[derive(Args)]
 struct Terms {
-    /// For how long, from 1s to 7days [default: 30m for a mode, else 1h].
+    /// The duration, from 1s to 7days [default: 30m for a mode, else 1h].
     #[arg(long = "for", value_name = "TIME", value_parser = time)]
     ttl: Option<String>,
-    /// Why, for all to see; if absent, your name in USER.
+    /// The reason, shown to all operators [default: your name, from USER].
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }
@@ -45,7 +47,7 @@ impl Terms {
     }
 }
 
-/// Gives it, and says what holds now. It fails where a host that is to obey has not said so.
+/// Sends the override and prints its effect. Fails if an affected host did not confirm it.
 async fn give(plain: &Plain, request: &OrderRequest) -> Result<(), Failure> {
     let ordered: Ordered = answered(plain.agent.client()?.post("/v1/orders", request)).await?;
     let Ordered { order, unconfirmed } = &ordered;
@@ -58,23 +60,23 @@ async fn give(plain: &Plain, request: &OrderRequest) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::failed(anyhow::anyhow!(
-        "the order holds, but {} did not confirm it: a host that stands still obeys once it goes on, one of an earlier \
-         release never does",
+        "the override is in effect, but {} did not confirm it: a stalled host applies it when it resumes; an older \
+         version never does",
         names(unconfirmed)
     )))
 }
 
-/// How decisions are made for a while.
+/// The flags of `seamctl mode`.
 #[derive(Args)]
 #[command(group = ArgGroup::new("whom").args(["all", "host"]))]
 pub(crate) struct Mode {
-    /// How to decide.
+    /// The mode to switch to.
     #[arg(ignore_case = true)]
     mode: Word,
-    /// On every host, and not on the agent's alone.
+    /// Apply to every host, not only the agent's.
     #[arg(long)]
     all: bool,
-    /// On this host, and not on the agent's.
+    /// Apply to this host instead of the agent's.
     #[arg(long, value_name = "NODE")]
     host: Option<NodeName>,
     /// Only for this class.
@@ -88,13 +90,13 @@ pub(crate) struct Mode {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Word {
-    /// Decide and record, and lease nothing.
+    /// Record decisions, but acquire no leases.
     Observe,
-    /// Where no path is admissible, take the least bad.
+    /// If no path is admissible, use the least bad one.
     Advise,
     /// Use admissible paths only.
     Enforce,
-    /// As is configured: ends an order early.
+    /// End the override and return to the configured mode.
     Normal,
 }
 
@@ -114,7 +116,7 @@ impl Mode {
     }
 }
 
-/// A path that is to carry nothing.
+/// The flags of `seamctl take-out`.
 #[derive(Args)]
 pub(crate) struct TakeOut {
     #[command(flatten)]
@@ -129,10 +131,10 @@ impl TakeOut {
     }
 }
 
-/// A path that is to be measured again.
+/// The flags of `seamctl put-back`.
 #[derive(Args)]
 pub(crate) struct PutBack {
-    /// 'SOURCE>DESTINATION' for all rails, or 'SOURCE>DESTINATION/RAIL'; in quotes, for the shell.
+    /// 'SOURCE>DESTINATION' for all rails, or 'SOURCE>DESTINATION/RAIL'; quote it for the shell.
     path: String,
     #[command(flatten)]
     plain: Plain,
@@ -144,20 +146,21 @@ impl PutBack {
     }
 }
 
-/// How to take a host out of service.
+/// The flags of `seamctl drain`.
 #[derive(Args)]
 #[command(group = ArgGroup::new("terms").args(["ttl", "reason"]).multiple(true).requires("host"))]
 pub(crate) struct Drain {
-    /// Any member, until its time is over or it is restarted. If absent the agent's own host, until `undrain` or a restart.
+    /// The member to drain, until --for expires or it restarts [default: the agent's own host, until `undrain` or a
+    /// restart].
     host: Option<NodeName>,
     #[command(flatten)]
     terms: Terms,
     #[command(flatten)]
     plain: Plain,
-    /// Return once nobody needs the host any more: no lease, no request, no KV that another engine may fetch.
+    /// Wait until the host is idle: no leases, no requests, and no KV that another engine may fetch.
     #[arg(long)]
     wait: bool,
-    /// Wait at most so long, then fail and say what is left.
+    /// Timeout for --wait; on expiry, fail and list the remaining work.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration, requires = "wait")]
     within: Duration,
 }
@@ -170,7 +173,7 @@ impl Drain {
             if self.wait {
                 emptied(self.within, async || Ok(busy(&client.get("/v1/status").await?))).await?;
             }
-            let next = if self.wait { "nobody needs it any more: stop it" } else { "Next: seamctl status" };
+            let next = if self.wait { "the host is idle and can be stopped" } else { "Next: seamctl status" };
             return if self.plain.json { print_json(&done) } else { print(&format!("{}\n{next}\n", done.detail)) };
         };
         give(&self.plain, &OrderRequest { host: Some(host.clone()), ..self.terms.of(Action::Drain) }).await?;
@@ -180,12 +183,12 @@ impl Drain {
         match (self.plain.json, self.wait) {
             (true, _) => Ok(()),
             (false, true) => print(&format!("{host} is empty now, you can stop it\n")),
-            (false, false) => print("Next: seamctl status --all says when it is empty\n"),
+            (false, false) => print("Next: seamctl status --all shows when it is empty\n"),
         }
     }
 }
 
-/// Waits until nothing is `left`.
+/// Polls `left` until it reports no remaining work, or fails after `within`.
 async fn emptied(within: Duration, left: impl AsyncFn() -> Result<Option<String>, Failure>) -> Result<(), Failure> {
     let ends = Instant::now() + within;
     tokio::time::sleep(FIRST_LOOK).await;
@@ -201,8 +204,7 @@ async fn emptied(within: Duration, left: impl AsyncFn() -> Result<Option<String>
     Ok(())
 }
 
-/// What others still need of a host, in words. An agent of the first release says only how many leases it has
-/// granted.
+/// Describes the work that remains on a host. A 0.1 agent reports only the number of leases that it has granted.
 fn busy(status: &Status) -> Option<String> {
     match (&status.busy[..], status.leases_granted) {
         ([], 0) => None,
@@ -220,14 +222,14 @@ async fn left_on(client: &Client, node: &NodeName) -> Result<Option<String>, Fai
     {
         (Condition::Empty, _) => Ok(None),
         (Condition::Draining | Condition::Unanswered, words) => Ok(Some(words.to_owned())),
-        (_, words) => Err(Failure::failed(anyhow::anyhow!("{node} is drained no more: {words}"))),
+        (_, words) => Err(Failure::failed(anyhow::anyhow!("{node} is no longer draining: {words}"))),
     }
 }
 
-/// A host that is to take work again.
+/// The flags of `seamctl undrain`.
 #[derive(Args)]
 pub(crate) struct Undrain {
-    /// Any member; the agent's own host if absent.
+    /// The member to undrain [default: the agent's own host].
     host: Option<NodeName>,
     #[command(flatten)]
     plain: Plain,

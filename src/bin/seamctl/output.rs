@@ -1,4 +1,4 @@
-//! The files that `--out` names: whole or not there, whatever ends the command.
+//! Atomic output for `--out`: each file is complete or absent, however the command ends.
 
 mod leftovers;
 
@@ -12,24 +12,24 @@ use tempfile::NamedTempFile;
 use crate::exit::Failure;
 use leftovers::Leftovers;
 
-/// Files below the path that `--out` names. They have other names until all of them are complete.
+/// The output files of a command. They have temporary names until all of them are complete.
 pub(crate) struct Output {
     out: PathBuf,
-    /// Where they get their names.
+    /// The directory in which they are renamed.
     dir: PathBuf,
     targets: Vec<PathBuf>,
     left: Leftovers,
 }
 
 impl Output {
-    /// Files of these names in the folder `out`, which is made where there is none. None of them may be
-    /// one of the `inputs`; `-` is standard input.
+    /// Prepares the files `names` in the directory `out`, which is created if missing. Fails if one of them is also in
+    /// `inputs`, where `-` is standard input.
     pub(crate) fn in_folder(out: &Path, names: &[&str], inputs: &[PathBuf]) -> Result<Self, Failure> {
         let targets = names.iter().map(|name| out.join(name)).collect();
         Self::new(out, out, targets, inputs)
     }
 
-    /// The one file `out`, whose folder must be there.
+    /// Prepares the single file `out`, whose directory must exist.
     pub(crate) fn file(out: &Path, inputs: &[PathBuf]) -> Result<Self, Failure> {
         let dir = out.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let found = dir.metadata().map_err(|error| cannot(out, dir, &error))?;
@@ -49,13 +49,13 @@ impl Output {
         Ok(output)
     }
 
-    /// A file that is removed unless it gets a name.
+    /// Creates a temporary file, which is removed unless it is passed to `finish`.
     pub(crate) fn begin(&self) -> Result<NamedTempFile, Failure> {
-        // As any file that a program makes: what others may do with it is the umask's matter.
+        // As usual for new files, the umask determines the permissions.
         self.begin_with(0o666)
     }
 
-    /// The same with this mode, less the umask, from its first moment.
+    /// Like `begin`, but creates the file with `mode`, less the umask.
     pub(crate) fn begin_with(&self, mode: u32) -> Result<NamedTempFile, Failure> {
         let mut builder = tempfile::Builder::new();
         builder.prefix(".seamctl-").permissions(Permissions::from_mode(mode));
@@ -63,13 +63,12 @@ impl Output {
         made.map_err(|error| cannot(&self.out, &self.dir, &error))
     }
 
-    /// What could not be written of the file of this name.
+    /// The error for a failed write to the file `name`.
     pub(crate) fn cannot(&self, name: &str, error: &Error) -> Failure {
         cannot(&self.out, &self.dir.join(name), error)
     }
 
-    /// Gives the files, in the order of the names, their names. Whether
-    /// all of them can have theirs is known before the first gets it.
+    /// Renames the files to their targets, in the order of the names. All targets are checked before the first rename.
     pub(crate) fn finish(self, files: Vec<NamedTempFile>) -> Result<Vec<PathBuf>, Failure> {
         let mut left = self.left.hold();
         self.targets.iter().try_for_each(|target| self.free(target))?;
@@ -81,7 +80,7 @@ impl Output {
         Ok(self.targets.clone())
     }
 
-    /// Whether a file can have this name.
+    /// Checks that a file can be renamed to `target`.
     fn free(&self, target: &Path) -> Result<(), Failure> {
         match target.symlink_metadata() {
             Ok(found) if found.is_dir() => Err(cannot(&self.out, target, &ErrorKind::IsADirectory.into())),
@@ -92,7 +91,7 @@ impl Output {
     }
 }
 
-/// The same file is the same by its device and number there, whatever links lead to it.
+/// Fails if `target` is one of the inputs. Compares device and inode, so that links are detected.
 fn over_no_input(out: &Path, target: &Path, inputs: &[PathBuf]) -> Result<(), Failure> {
     let identity = |found: &Metadata| (found.dev(), found.ino());
     let Ok(found) = target.metadata() else { return Ok(()) };
@@ -109,7 +108,7 @@ fn over_no_input(out: &Path, target: &Path, inputs: &[PathBuf]) -> Result<(), Fa
     )))
 }
 
-/// A place that is no good is bad usage; one that fails on the way is a failed operation.
+/// Classifies a write error: an unusable path is bad usage, and anything else is a failed operation.
 pub(crate) fn cannot(out: &Path, path: &Path, error: &Error) -> Failure {
     let at = if path == out { String::new() } else { format!("{}: ", path.display()) };
     let words = anyhow::anyhow!("--out {}: {at}cannot be written: {error}", out.display());

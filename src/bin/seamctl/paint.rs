@@ -1,27 +1,28 @@
-//! Colour, only where a person reads: what it says, the words say too.
+//! Terminal colours and sanitising. Colour is used only on terminals, and never carries information that the text
+//! lacks.
 
 use std::ffi::OsStr;
 use std::io::IsTerminal as _;
 
 use seam::model::PathState;
 
-/// Whether standard output is a terminal that knows colours, and whose user has not asked for none.
+/// Whether to use colour: standard output is a capable terminal, and `NO_COLOR` is empty or unset.
 pub(crate) fn colour() -> bool {
     let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     std::io::stdout().is_terminal() && !no_colour && obeys_here()
 }
 
-/// Whether this terminal does what control sequences say.
+/// Whether `TERM` supports control sequences.
 pub(crate) fn obeys_here() -> bool {
     obeys(std::env::var_os("TERM").as_deref())
 }
 
-/// Whether standard error is a terminal on which a line can be written again in its place.
+/// Whether standard error is a terminal on which a line can be overwritten.
 pub(crate) fn rewrites() -> bool {
     std::io::stderr().is_terminal() && obeys_here()
 }
 
-/// Whether a terminal of this kind does what control sequences say, rather than show them.
+/// Whether this terminal type interprets control sequences.
 fn obeys(term: Option<&OsStr>) -> bool {
     term.is_none_or(|term| term != "dumb")
 }
@@ -37,7 +38,7 @@ pub(crate) fn one_line(text: &str) -> String {
     printable(text).replace('\n', " ")
 }
 
-/// Paints the states and verdicts in `text`, word by word, so that no column moves.
+/// Colours the states and verdicts in `text`, word by word, so that columns stay aligned.
 pub(crate) fn states(text: &str) -> String {
     let mut painted = String::with_capacity(text.len() * 2);
     let mut rest = text;

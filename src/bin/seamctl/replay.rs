@@ -1,4 +1,4 @@
-//! `seamctl replay`: a recorded history, decided again.
+//! `seamctl replay`: runs recorded traces or journals through the policies again.
 
 mod classes;
 mod config;
@@ -27,57 +27,57 @@ use files::Files;
 pub(crate) use journal::{OTHER_FORMATS, open as journals};
 use progress::{Counted, Progress};
 
-/// Of every random draw, unless another is said.
+/// The default for `--seed`.
 const DEFAULT_SEED: u64 = 1;
 
-/// What to replay.
+/// The flags of `seamctl replay`.
 #[derive(Args)]
 pub(crate) struct Replay {
-    /// CSV request traces, plain or gzip, each the continuation of the one before; `-` is standard
-    /// input. Or journals of agents, files and folders of them; which it is shows in the content.
+    /// CSV request traces, plain or gzip, read as one sequence; `-` is standard input. Or agents' journals, as files or
+    /// directories. The kind is detected from the content.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// A policy to compare; may be repeated. If absent all: seam, lowest_latency,
-    /// binary_health_only, capacity_only, round_robin, p2c_ewma, p2c_slowdown_lease, prequal,
-    /// rail_monitor, and kv_load where the trace has prefix_blocks.
+    /// A policy to compare; repeatable. The default is all of them: seam, lowest_latency, binary_health_only,
+    /// capacity_only, round_robin, p2c_ewma, p2c_slowdown_lease, prequal, rail_monitor, and kv_load if the trace has
+    /// prefix_blocks.
     #[arg(long = "policy", value_name = "NAME")]
     policies: Vec<Policy>,
-    /// The rules by which Seam decides: those of --config, or mesh, unless said. Said beside --config
-    /// it wins, and the thresholds are the file's still.
+    /// Seam's policy profile [default: the one in --config, else mesh]. It overrides the profile in --config, but not
+    /// the thresholds there.
     #[arg(long)]
     profile: Option<Profile>,
-    /// Decide by the profile and the thresholds of the policy table in this file: an agent's configuration,
-    /// or one that has nothing but that table. What it does not name is as by default.
+    /// Use the profile and thresholds from this file's policy table. The file is an agent's configuration, or only that
+    /// table. Omitted keys have their defaults.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Which pools the policies beside Seam choose from: those that Seam admits, or all that are up,
-    /// neither quarantined nor full. If absent, admissible.
+    /// The pools that baseline policies choose from: those that Seam admits, or all that are up (neither quarantined
+    /// nor full) [default: admissible].
     #[arg(long, value_name = "WHICH", value_enum)]
     rivals_see: Option<RivalsSee>,
-    /// Of every random draw. If absent, 1.
+    /// The random seed [default: 1].
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = whole(0..=u64::MAX))]
     seed: Option<u64>,
-    /// Write replay.json, replay.csv and choices.csv into this folder.
+    /// Write replay.json, replay.csv and choices.csv to this directory.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Print the summary as one JSON object.
     #[arg(long)]
     json: bool,
-    /// Play the journals' tapes again, and fail unless every output is as it was recorded.
+    /// Replay the journals' inputs, and fail unless every output matches the recorded one.
     #[arg(long, conflicts_with_all = ["policies", "profile", "config", "explain", "at", "trace", "rivals_see", "seed"])]
     verify: bool,
-    /// Show the decisions of this request in the journals as they were, and as they would be.
+    /// Show this request's recorded decisions, and what would be decided instead.
     #[arg(long, value_name = "REQUEST")]
     explain: Option<RequestId>,
-    /// Of several decisions for that request, the one nearest to this time: a date like
-    /// 2026-05-02T09:00:03Z, or milliseconds since 1970.
+    /// If that request has several decisions, show the one nearest to this time: a date such as 2026-05-02T09:00:03Z,
+    /// or milliseconds since 1970.
     #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
     at: Option<String>,
     #[command(flatten)]
     requests: import::Requests,
 }
 
-/// Which pools the policies beside Seam choose from.
+/// The pools that baseline policies choose from.
 #[derive(Clone, Copy, Default, ValueEnum)]
 enum RivalsSee {
     #[default]
@@ -223,7 +223,7 @@ impl Replay {
     }
 }
 
-/// The head and Seam's own line stand out on a terminal.
+/// Prints the header and Seam's row in bold on a terminal.
 fn paint(summary: &Summary, number: usize, line: &str) -> String {
     const HEAD_LINES: usize = 2;
     let policy = number.checked_sub(HEAD_LINES).and_then(|row| summary.policy_metrics.get(row));
@@ -231,8 +231,8 @@ fn paint(summary: &Summary, number: usize, line: &str) -> String {
     if colour() && stands_out { format!("\x1b[1m{line}\x1b[0m") } else { line.to_owned() }
 }
 
-/// Finds out before anything is written whether a trace can be opened. What is no regular file, a
-/// pipe say, cannot be opened twice.
+/// Checks that a trace can be opened, before any output is written. Skips pipes and other special files, which cannot
+/// be opened twice.
 fn can_open(path: &Path) -> Result<(), Failure> {
     if path.as_os_str() == "-" {
         return Ok(());
@@ -258,7 +258,7 @@ fn failure(error: ReplayError) -> Failure {
     }
 }
 
-/// What listens to a replay.
+/// Receives a replay's results, for the progress line and the output files.
 struct Watch {
     files: Option<Files>,
     progress: Progress,

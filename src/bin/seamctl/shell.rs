@@ -1,14 +1,14 @@
-//! Commands that are printed to be pasted.
+//! Shell quoting for the commands that are printed for the user to paste.
 
 use std::path::{Path, PathBuf};
 
-/// Paths named one by one at most; of more the folder that they share is named, if one has them all.
+/// Maximum paths to list individually. Beyond that, their common directory is used, if there is one.
 const NAMED: usize = 3;
 
-/// A path as one word of a shell's command line.
+/// Quotes a path as one shell word.
 pub(crate) fn word(path: &Path) -> String {
     let text = path.display().to_string();
-    // Not an option, nor standard input.
+    // Keep it from being read as an option or as standard input.
     let text = if text.starts_with('-') { format!("./{text}") } else { text };
     let plain = |letter: char| letter.is_alphanumeric() || "_-./,:=@%+".contains(letter);
     match !text.is_empty() && text.chars().all(plain) {
@@ -17,7 +17,7 @@ pub(crate) fn word(path: &Path) -> String {
     }
 }
 
-/// The journals that were given, which hold these segments, as words of a command line.
+/// Formats the `given` journal paths, which contain `segments`, as shell arguments.
 pub(crate) fn journals(given: &[PathBuf], segments: &[PathBuf]) -> String {
     let shared = if given.len() > NAMED { shared(segments) } else { None };
     match shared {
@@ -26,7 +26,7 @@ pub(crate) fn journals(given: &[PathBuf], segments: &[PathBuf]) -> String {
     }
 }
 
-/// The folder in which all of them lie, or all in folders in it.
+/// The common parent, or else grandparent, directory of all segments.
 fn shared(segments: &[PathBuf]) -> Option<&Path> {
     let folders: Vec<&Path> = segments.iter().filter_map(|segment| segment.parent()).collect();
     let above: Vec<&Path> = folders.iter().filter_map(|folder| folder.parent()).collect();
@@ -34,7 +34,7 @@ fn shared(segments: &[PathBuf]) -> Option<&Path> {
     Some(if found.as_os_str().is_empty() { Path::new(".") } else { found })
 }
 
-/// What all of them are.
+/// The common value, if all paths are equal.
 fn the_one<'a>(paths: &[&'a Path]) -> Option<&'a Path> {
     let first = *paths.first()?;
     paths.iter().all(|path| *path == first).then_some(first)
@@ -45,14 +45,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_one_word_and_no_option() {
+    fn a_path_is_quoted_and_never_looks_like_an_option() {
         let words =
             ["journals/p0", "last night", "it's", "-", "$HOME;", "", "größe.svg"].map(|path| word(Path::new(path)));
         assert_eq!(words, ["journals/p0", "'last night'", r"'it'\''s'", "./-", "'$HOME;'", "''", "größe.svg"]);
     }
 
     #[test]
-    fn few_journals_are_named_and_many_by_the_folder_that_they_share() {
+    fn many_journals_are_replaced_by_their_common_directory() {
         let paths = |names: &[&str]| names.iter().map(PathBuf::from).collect::<Vec<_>>();
         let files = paths(&["j/a/1", "j/b/2", "j/c/3", "j/d/4"]);
         assert_eq!(journals(&files[..3], &files[..3]), "j/a/1 j/b/2 j/c/3");

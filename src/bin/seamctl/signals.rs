@@ -1,11 +1,11 @@
-//! SIGINT and SIGTERM, for commands that end what they began.
+//! SIGINT and SIGTERM handling for commands that shut down gracefully.
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::exit::Failure;
 
-/// Cancelled by the first signal.
+/// Returns a token that the first signal cancels.
 pub(crate) fn stop_on_signals() -> Result<CancellationToken, Failure> {
     let stop = CancellationToken::new();
     for kind in [SignalKind::interrupt(), SignalKind::terminate()] {

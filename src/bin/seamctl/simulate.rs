@@ -1,4 +1,4 @@
-//! `seamctl simulate`: the published scenarios, without any agent.
+//! `seamctl simulate`: runs the published scenarios. Needs no agent.
 
 use std::fmt::Write as _;
 use std::str::FromStr;
@@ -15,19 +15,19 @@ use crate::number::whole;
 use crate::paint;
 use crate::table::{count, or_dash, table};
 
-/// Scenarios.
+/// The flags of `seamctl simulate`.
 #[derive(Args)]
 pub(crate) struct Simulate {
-    /// Which scenario: A, B, C, D, E, F, or all of them.
+    /// The scenario: A, B, C, D, E, F, or all.
     #[arg(long, value_name = "NAME", default_value = "all")]
     scenario: Which,
-    /// Of the random draws.
+    /// The random seed.
     #[arg(long, value_name = "N", default_value_t = DEFAULT_SEED, allow_negative_numbers = true, value_parser = whole(0..=u64::MAX))]
     seed: u64,
-    /// The rules that decide.
+    /// The policy profile.
     #[arg(long, default_value_t = Profile::default())]
     profile: Profile,
-    /// Print one JSON object a line for each scenario, decision records included.
+    /// Print one line of JSON for each scenario, including the decision records.
     #[arg(long)]
     json: bool,
 }
@@ -88,7 +88,7 @@ impl Simulate {
     }
 }
 
-/// One scenario: its pools, its decisions, and how they compare with what was published.
+/// Formats one scenario: its pools, its decisions, and how they compare with the published results.
 fn shown(summary: &Summary) -> String {
     let Summary { scenario, title, profile, seed, .. } = summary;
     let mut text = format!("Scenario {scenario}, {title} (profile {profile}, seed {seed})\n\n");
@@ -125,7 +125,7 @@ fn pools(summary: &Summary) -> String {
     table(["pool", "path", "samples", "state", "gfs", "p99 ms", "jitter ms", "drops", "sessions"], rows)
 }
 
-/// A line for each pool that a request could have gone to, the one that it did go to first.
+/// A table with one row per candidate pool of each request, the chosen pool first.
 fn decisions(summary: &Summary) -> String {
     let mut rows = Vec::new();
     for route in &summary.routes {
@@ -146,7 +146,7 @@ fn decisions(summary: &Summary) -> String {
     table(["workload", "outcome", "pool", "verdict", "observed", "limit"], rows)
 }
 
-/// At least 2 decimals.
+/// Formats a number with at least 2 decimals.
 fn number(value: f64) -> String {
     let (short, long) = (format!("{value:.2}"), format!("{value:.4}"));
     if long.trim_end_matches('0') == short.trim_end_matches('0') { short } else { long }
@@ -168,7 +168,7 @@ fn verdict(route: &RouteSummary, candidate: &CandidateSummary) -> String {
     }
 }
 
-/// Why the healthiest was not taken.
+/// Explains why the healthiest pool was not chosen.
 fn rerouted(route: &RouteSummary) -> &'static str {
     match route.candidates.iter().find_map(|candidate| candidate.skipped_reason) {
         Some(Skipped::HealthySpared) => "chosen: spares the sound one",

@@ -1,13 +1,13 @@
-//! Tables, as a rule of at most 100 columns.
+//! Text tables and formatting helpers. Output is normally at most 100 columns wide.
 
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, Width, presets};
 use seam::model::{Outcome, PathState, Reason};
 use seam::policy::select::Skipped;
 
-/// Columns of a table at most.
+/// Maximum table width, in characters.
 const WIDTH: u16 = 100;
 
-/// Lines of cells under a head.
+/// Formats rows under a header, wrapping cells to fit.
 pub(crate) fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     lines(&arranged(&head, rows.into_iter().map(Vec::from)))
 }
@@ -19,7 +19,7 @@ pub(crate) fn unwrapped<const N: usize>(head: [&str; N], rows: impl IntoIterator
     lines(&table)
 }
 
-/// Like [`table`], with numbers in all columns but the first, one below the other.
+/// Like [`table`], but right-aligns every column except the first.
 pub(crate) fn numbers<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let mut table = arranged(&head, rows.into_iter().map(Vec::from));
     for column in table.column_iter_mut().skip(1) {
@@ -28,7 +28,7 @@ pub(crate) fn numbers<const N: usize>(head: [&str; N], rows: impl IntoIterator<I
     lines(&table)
 }
 
-/// As many cells a line as there are heads; columns of numbers are aligned as such.
+/// A table with a variable number of columns. Numeric columns are right-aligned.
 pub(crate) fn grid(heads: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let rows: Vec<Vec<String>> = rows.into_iter().collect();
     let numeric = |at: usize| rows.iter().filter_map(|row| row.get(at)).all(|cell| cell.parse::<f64>().is_ok());
@@ -58,7 +58,7 @@ fn arranged(heads: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Tabl
     }
     if splits_a_code(&table.to_string(), &cells) {
         for (column, code) in table.column_iter_mut().zip(codes).filter(|(_, code)| *code > 0) {
-            // No code is as long as a table is wide.
+            // A code is always shorter than the table's width.
             let width = u16::try_from(code).unwrap_or(WIDTH).saturating_add(column.padding_width());
             column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(width)));
         }
@@ -66,13 +66,13 @@ fn arranged(heads: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Tabl
     table
 }
 
-/// Whether `text` has fewer codes in one piece than the cells that it was made from.
+/// Whether wrapping split a reason code: `text` has fewer intact codes than `cells`.
 fn splits_a_code(text: &str, cells: &[String]) -> bool {
     let count = |text: &str| words(text).filter(|word| is_code(word)).count();
     count(text) < cells.iter().map(|cell| count(cell)).sum()
 }
 
-/// The length of the longest code in `text`: people look for codes, so they stay in one piece.
+/// The length of the longest reason code in `text`. Codes are never wrapped, because users search for them.
 fn longest_code(text: &str) -> usize {
     words(text).filter(|word| is_code(word)).map(str::len).max().unwrap_or_default()
 }
@@ -88,7 +88,7 @@ fn is_code(word: &str) -> bool {
         || Skipped::ALL.iter().any(|code| code.as_str() == word)
 }
 
-/// Names and values, one a line.
+/// Formats names and values, one pair per line.
 pub(crate) fn pairs(rows: impl IntoIterator<Item = (&'static str, String)>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic).set_width(WIDTH);
@@ -98,7 +98,7 @@ pub(crate) fn pairs(rows: impl IntoIterator<Item = (&'static str, String)>) -> S
     lines(&table)
 }
 
-/// Text in lines of at most as many columns as a table has, less those that it is to be indented by.
+/// Wraps text to the table width minus `indent`.
 pub(crate) fn paragraph(text: &str, indent: usize) -> String {
     let mut table = Table::new();
     table
@@ -122,12 +122,12 @@ pub(crate) fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// How many of what.
+/// Formats a count with its noun, adding `s` unless the count is 1.
 pub(crate) fn count(number: usize, what: &str) -> String {
     if number == 1 { format!("1 {what}") } else { format!("{number} {what}s") }
 }
 
-/// A number of bytes in the unit that fits: `1.5 GiB`.
+/// Formats a size in the largest unit that fits: `1.5 GiB`.
 pub(crate) fn bytes(count: u64) -> String {
     const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
     let mut value = count as f64;
@@ -144,7 +144,7 @@ pub(crate) fn bytes(count: u64) -> String {
     if unit == "B" { format!("{count} B") } else { format!("{value:.1} {unit}") }
 }
 
-/// A span of time in words, to the second.
+/// Formats a duration given in milliseconds, to the second.
 pub(crate) fn span(ms: u64) -> String {
     humantime::format_duration(std::time::Duration::from_secs(ms / 1000)).to_string()
 }
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_code_stays_in_one_piece_however_crowded_its_line() {
+    fn reason_codes_are_never_wrapped() {
         let long = "x".repeat(50);
         for code in Reason::ALL.iter().map(|reason| reason.as_str()).chain(Skipped::ALL.iter().map(|one| one.as_str()))
         {

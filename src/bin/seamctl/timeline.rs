@@ -1,4 +1,4 @@
-//! `seamctl timeline`: the picture of an incident.
+//! `seamctl timeline`: draws an incident timeline from journals.
 
 mod journals;
 
@@ -14,27 +14,25 @@ use crate::output::{self, Output};
 use crate::shell;
 use crate::table::count;
 
-/// What to draw.
+/// The flags of `seamctl timeline`.
 #[derive(Args)]
 pub(crate) struct Timeline {
-    /// Journals, of one node or of many: their files, or the folders that they are in.
+    /// Journal files or directories, from one or more nodes.
     #[arg(value_name = "JOURNAL", required = true)]
     journals: Vec<PathBuf>,
-    /// The picture: an .svg file, or an .html file that adds a magnifier and details where the
-    /// pointer is.
+    /// The output: an .svg file, or an .html file that adds a magnifier and details on hover.
     #[arg(long, value_name = "FILE", value_parser = drawable)]
     out: PathBuf,
-    /// From when: a date such as 2026-05-02T09:00:03.25Z, or milliseconds since 1970; from the first
-    /// entry on if absent.
+    /// Start time: a date such as 2026-05-02T09:00:03.25Z, or milliseconds since 1970 [default: the first entry].
     #[arg(long, value_name = "TIME", allow_negative_numbers = true, value_parser = parse_time)]
     from: Option<u64>,
-    /// Until when; until the last entry if absent.
+    /// End time [default: the last entry].
     #[arg(long, value_name = "TIME", allow_negative_numbers = true, value_parser = parse_time)]
     to: Option<u64>,
-    /// Only paths with this in their name: a host, a rail, p0>d1/r0/quic.
+    /// Only paths whose name contains this text: a host, a rail, or p0>d1/r0/quic.
     #[arg(long, value_name = "PART")]
     paths: Option<String>,
-    /// How wide the picture is, in pixels.
+    /// Image width in pixels.
     #[arg(long, value_name = "PIXELS", default_value_t = WIDTH, allow_negative_numbers = true, value_parser = whole(WIDTHS))]
     width: u32,
 }
@@ -88,9 +86,9 @@ fn closing(picture: &Picture, out: &Path, journals: &str) -> String {
     );
     if picture.left_out > 0 {
         let facts = many(picture.left_out, "fact");
-        text.push_str(&format!("Note: {facts} had no room; --from and --to draw a shorter time whole\n"));
+        text.push_str(&format!("Note: {facts} did not fit; use --from and --to to draw a shorter period in full\n"));
     }
-    // Of a time alone a replay can say nothing.
+    // `replay --at` needs a request too.
     let next = match &picture.example {
         Some(Example { request, at }) => format!("--at {at} --explain {request}"),
         None => "--verify".to_owned(),

@@ -1,5 +1,5 @@
-//! The time and the fields of a line of plain text, as tracing-subscriber writes them, for a third of its instructions:
-//! a gateway writes a line for each request.
+//! Formats the timestamp and fields of plain-text log lines. The output equals tracing-subscriber's, but takes a third
+//! of the instructions, which matters because a gateway logs every request.
 
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -33,7 +33,7 @@ struct Line<'w> {
 }
 
 impl Line<'_> {
-    /// Leaves a field to tracing-subscriber, which keeps a terminal's control codes out of messages and errors.
+    /// Delegates a field to tracing-subscriber, which escapes terminal control codes in messages and errors.
     fn usual(&mut self, record: impl FnOnce(&mut DefaultVisitor<'_>)) {
         let mut usual = DefaultVisitor::new(self.writer.by_ref(), std::mem::take(&mut self.is_empty));
         record(&mut usual);
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_what_the_library_itself_would_write() {
+    fn output_matches_tracing_subscriber() {
         let files = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
         let to =
             |at: usize| tracing_subscriber::fmt().with_ansi(false).with_writer(Arc::new(files[at].reopen().unwrap()));

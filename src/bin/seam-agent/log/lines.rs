@@ -1,5 +1,5 @@
-//! Standard error, in whole lines. That the file behind it is full, or that nobody reads it any more, is no reason to
-//! end: lines that cannot be written are counted.
+//! A batching writer of whole lines to standard error. A full disk or a closed pipe does not stop the process: lines
+//! that cannot be written are dropped and counted.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,24 +11,24 @@ use tokio::time::{Instant, sleep};
 use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// The lines of a gateway's requests that come within so long are written together. Any other takes them along at once.
+/// Request log lines within this window are batched. Any other line flushes the batch immediately.
 const TOGETHER: Duration = Duration::from_millis(10);
-/// Bytes that are written together at most: so many stay in one piece in a pipe that others write to.
+/// Maximum bytes in a batch: `PIPE_BUF`, so that writes to a shared pipe are atomic.
 const IN_ONE_PIECE: usize = 4_096;
 
-/// Where lines go.
+/// The log sink and its buffer.
 pub(super) struct Lines<W> {
     held: Mutex<Held<W>>,
-    /// Lines that could not be written and are not counted yet.
+    /// Dropped lines that have not been added to the metric yet.
     pub(super) lost: AtomicU64,
 }
 
 struct Held<W> {
     out: W,
     bytes: Vec<u8>,
-    /// When the last of a request was written at once.
+    /// The last time that a request log line was written immediately.
     since: Option<Instant>,
-    /// A task will write what is held.
+    /// A task is scheduled to flush the buffer.
     is_due: bool,
 }
 
@@ -37,7 +37,7 @@ impl<W: Write + Send + 'static> Lines<W> {
         Self { held: Mutex::new(Held { out, bytes: Vec::new(), since: None, is_due: false }), lost: AtomicU64::new(0) }
     }
 
-    /// Writes what is held.
+    /// Writes the buffered lines.
     pub(super) fn flush(&self) {
         self.write(&mut self.lock());
     }
@@ -80,7 +80,7 @@ impl<W: Write + Send + 'static> Lines<W> {
     }
 }
 
-/// Takes one whole line a call.
+/// A writer that expects one whole line per call.
 pub(super) struct Line<W: 'static> {
     lines: &'static Lines<W>,
     may_wait: bool,
@@ -113,7 +113,7 @@ impl<W: Write + Send> Write for Line<W> {
 mod tests {
     use super::*;
 
-    /// Keeps each write apart.
+    /// Records each write separately.
     #[derive(Default)]
     struct Writes(Vec<String>);
 
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lines_of_requests_that_follow_each_other_go_together_and_none_is_held_for_long_or_overtaken() {
+    async fn request_lines_are_batched_in_order_and_flushed_promptly() {
         let lines = &*Box::leak(Box::new(Lines::to(Writes::default())));
         let written = || std::mem::take(&mut lines.lock().out.0);
         ["a\n", "b\n", "c\n"].iter().for_each(|line| lines.take(line.as_bytes(), true));

@@ -1,4 +1,4 @@
-//! Certificates for a list of hosts, and which of those in a folder is this host's.
+//! Issues certificates for a list of hosts, and finds this host's certificate in a directory.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -12,23 +12,25 @@ use crate::exit::Failure;
 use crate::shell::word;
 
 pub(super) const USUAL_CLUSTER: &str = "seam";
-/// Names in one message at most.
+/// Maximum number of names in one message.
 const NAMED: usize = 8;
 
-/// A folder of certificates, and what was done to it.
+/// The certificate directory after `issue_all`, with a report of the changes.
 pub(super) struct Made {
     pub(super) dir: PathBuf,
     pub(super) text: String,
-    /// A host that has yet to get its files.
+    /// A host that still needs its files copied to it.
     new: NodeName,
-    /// One that it can join through.
+    /// A host that `new` can use as its seed.
     seed: NodeName,
 }
 
-/// Gives each of `hosts` that has no certificate below `out` one, so that a list may grow.
+/// Issues a certificate for each of `hosts` that has none under `out`, so that the list can be extended later.
 pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> Result<Made, Failure> {
     let name = |typed: &str| match typed.parse::<NodeName>() {
-        Ok(name) if file_names(&name)[0] == CA_CERT => Err(anyhow!("--hosts: found {typed:?}, the authority's name")),
+        Ok(name) if file_names(&name)[0] == CA_CERT => {
+            Err(anyhow!("--hosts: found {typed:?}, which is reserved for the CA"))
+        }
         name => name.map_err(|error| anyhow!("--hosts: {error}")),
     };
     let names = hosts.iter().flat_map(|hosts| hosts.split_whitespace()).map(name);
@@ -36,7 +38,7 @@ pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> 
     let first =
         names.first().cloned().ok_or_else(|| Failure::usage(anyhow!("--hosts: found no name, allowed a,b,c")))?;
     let (authority, dir) = (out.join("authority"), out.join("certs"));
-    // Hosts that had their certificates before run by now.
+    // Hosts that already had certificates are assumed to be running.
     let seed = names_in(&dir).into_iter().next().unwrap_or_else(|| first.clone());
     let new = names.iter().find(|name| !has(&dir, name)).cloned().unwrap_or(first);
     let mut text = String::new();
@@ -44,14 +46,14 @@ pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> 
     if handed_out.is_some() && handed_out != own {
         let (dir, authority) = (dir.display(), authority.display());
         return Err(Failure::usage(anyhow!(
-            "--hosts: {dir} is of an authority that is not in {authority}; put it back"
+            "--hosts: {dir} was issued by a CA that is not in {authority}; restore that CA"
         )));
     }
     if own.is_some() {
         cluster_in(&authority, cluster)?;
     } else if out.join(CA_CERT).exists() {
         return Err(Failure::usage(anyhow!(
-            "--hosts: found {}, of a cluster whose authority is not here; add hosts where that is, or begin a new \
+            "--hosts: found {}, from a cluster whose CA is not here; add hosts where the CA is, or start a new \
              cluster with another --out",
             out.join(CA_CERT).display()
         )));
@@ -59,7 +61,7 @@ pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> 
         let made = init_ca(&authority, cluster.unwrap_or(USUAL_CLUSTER)).map_err(Failure::usage)?;
         let _ = writeln!(
             text,
-            "wrote {}, of a new cluster (keep it here and secret: it lets anyone in)",
+            "wrote {}, for a new cluster (keep it here and secret: it can admit any host)",
             made.key.display()
         );
     }
@@ -93,7 +95,7 @@ impl Made {
     }
 }
 
-/// The agent's name and cluster, by a certificate in `dir` that it can start with.
+/// Returns the agent's name and cluster from a usable certificate in `dir`.
 pub(super) fn identity(
     dir: &Path,
     name: Option<&NodeName>,
@@ -107,14 +109,14 @@ pub(super) fn identity(
     Ok((name, cluster))
 }
 
-/// The cluster of the authority in `dir`, which has to be the one that was `said`.
+/// Returns the cluster of the CA in `dir`. Fails if it differs from `said`, the value of `--cluster`.
 fn cluster_in(dir: &Path, said: Option<&str>) -> Result<String, Failure> {
     let cluster = cluster_of(dir).map_err(Failure::usage)?;
     match said.filter(|said| *said != cluster) {
         Some(said) => {
             let ca = dir.join(CA_CERT);
             Err(Failure::usage(anyhow!(
-                "--cluster: found {said:?}, but {} is of the cluster {cluster:?}",
+                "--cluster: found {said:?}, but {} belongs to the cluster {cluster:?}",
                 ca.display()
             )))
         }
@@ -122,8 +124,8 @@ fn cluster_in(dir: &Path, said: Option<&str>) -> Result<String, Failure> {
     }
 }
 
-/// Whose certificate in `dir` this agent takes: that of the name that was `said`; else that of a `usual` one, or
-/// the only one.
+/// Chooses this agent's certificate in `dir`: the one for `said` (`--name`) if given; otherwise the one for a `usual`
+/// (default) name, or the only one.
 fn own_name(dir: &Path, said: Option<&NodeName>, usual: &[String; 2]) -> Result<NodeName, Failure> {
     let there = names_in(dir);
     let own = usual.iter().filter_map(|name| name.parse().ok()).find(|name| there.contains(name));
@@ -136,10 +138,10 @@ fn own_name(dir: &Path, said: Option<&NodeName>, usual: &[String; 2]) -> Result<
         let wanted = said.map_or(usual[0].as_str(), NodeName::as_str);
         let mut names: Vec<&str> = there.iter().map(NodeName::as_str).take(NAMED).collect();
         names.extend((there.len() > NAMED).then_some("…"));
-        let has = if there.is_empty() { String::new() } else { format!("say with --name which it is ({}), or ", names.join(", ")) };
+        let has = if there.is_empty() { String::new() } else { format!("choose one with --name ({}), or ", names.join(", ")) };
         Failure::usage(anyhow!(
-            "--certs {}: found no {wanted}.pem with {wanted}-key.pem; {has}make them with `seamctl init --hosts {wanted}` \
-             where the authority is",
+            "--certs {}: found no {wanted}.pem with {wanted}-key.pem; {has}create them with `seamctl init --hosts {wanted}` \
+             on the host that has the CA",
             dir.display()
         ))
     })

@@ -1,4 +1,4 @@
-//! What the flags did not say, asked on a terminal. Enter takes what was found.
+//! Interactive prompts for the settings that flags did not provide. Enter accepts the detected default.
 
 use std::io::{BufRead, Read, Write};
 use std::path::PathBuf;
@@ -12,10 +12,10 @@ use super::settle::{role_of, usual_names};
 use super::{Init, address, engine, hosts, role, seed};
 use crate::exit::Failure;
 
-/// Bytes of one answer at most.
+/// Maximum length of one answer, in bytes.
 const MAX_ANSWER: u64 = 64 << 10;
 
-/// Whoever answers.
+/// The input and output of the prompts.
 pub(super) struct Terminal<R, W> {
     answers: R,
     questions: W,
@@ -26,7 +26,7 @@ impl<R: BufRead, W: Write> Terminal<R, W> {
         Self { answers, questions }
     }
 
-    /// Asks until `read` takes the answer.
+    /// Repeats the prompt until `read` accepts the answer.
     fn ask<T>(&mut self, what: &str, usual: &str, read: impl Fn(&str) -> Result<T, String>) -> Result<T, Failure> {
         loop {
             write!(self.questions, "{what} [{usual}]: ")
@@ -58,13 +58,17 @@ impl Init {
                 .look_for_engine()
                 .await
                 .map_or_else(|| super::settle::USUAL_ENGINE.to_owned(), |it| it.url.to_string());
-            self.engine = Some(terminal.ask("Its engine", &url, engine)?);
+            self.engine = Some(terminal.ask("Engine URL", &url, engine)?);
         }
         if self.seed.is_empty() {
-            self.seed = terminal.ask("Other hosts of Seam to join through", NONE, list(seed))?;
+            self.seed = terminal.ask("Other Seam hosts to join through", NONE, list(seed))?;
         }
         if self.certs.is_none() {
-            self.certs = terminal.ask("Folder with its certificate, from seamctl init --hosts", NONE, certificates)?;
+            self.certs = terminal.ask(
+                "Directory with this host's certificate, from seamctl init --hosts",
+                NONE,
+                certificates,
+            )?;
         }
         let there = self.certs.as_deref().map(hosts::names_in).unwrap_or_default();
         let usual = usual_names(&found::host_name(), self.port);
@@ -72,13 +76,13 @@ impl Init {
         if let ([first, _, ..], false) = (there.as_slice(), is_plain) {
             let among = |text: &str| {
                 let name = there.iter().find(|name| name.as_str() == text).cloned();
-                name.ok_or_else(|| "allowed the name of a certificate in that folder, without .pem".to_owned())
+                name.ok_or_else(|| "allowed the name of a certificate in that directory, without .pem".to_owned())
             };
-            self.name = Some(terminal.ask("Which of the certificates is its own", first.as_str(), among)?);
+            self.name = Some(terminal.ask("Name of this host's certificate", first.as_str(), among)?);
         }
         if self.address.is_none() {
             let usual = self.own_address(&found::host_name()).host;
-            self.address = Some(terminal.ask("Address at which other hosts reach it", &usual, address)?);
+            self.address = Some(terminal.ask("Address at which other hosts reach this one", &usual, address)?);
         }
         Ok(())
     }
@@ -86,7 +90,7 @@ impl Init {
 
 const NONE: &str = "none";
 
-/// Words with commas or spaces between them.
+/// Turns `read` into a parser for a list that is separated by commas or spaces.
 fn list<T>(read: fn(&str) -> Result<T, String>) -> impl Fn(&str) -> Result<Vec<T>, String> {
     move |text| match text.eq_ignore_ascii_case(NONE) {
         true => Ok(Vec::new()),
@@ -98,7 +102,7 @@ fn certificates(text: &str) -> Result<Option<PathBuf>, String> {
     if text.eq_ignore_ascii_case(NONE) {
         return Ok(None);
     }
-    // No shell has seen the answer.
+    // The answer has not been through shell expansion.
     let in_home =
         text.strip_prefix('~').and_then(|rest| Some(std::env::home_dir()?.join(rest.trim_start_matches('/'))));
     let dir = in_home.unwrap_or_else(|| text.into());
@@ -109,7 +113,7 @@ fn certificates(text: &str) -> Result<Option<PathBuf>, String> {
 mod tests {
     use super::*;
 
-    /// With an engine that nobody listens at, so that no port of this machine's is asked.
+    /// Uses an engine URL on an unused port, so that the test does not probe real services on this machine.
     async fn answer(typed: &str) -> (Option<Init>, String) {
         let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let mut init = Init { engine: Some(engine(&unused.to_string()).unwrap()), ..Init::default() };
@@ -119,14 +123,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn enter_takes_what_was_found() {
+    async fn enter_accepts_the_detected_defaults() {
         let init = answer("\n\n\n\n").await.0.unwrap();
         assert_eq!((init.role, init.seed, init.certs), (vec![Role::Decode], vec![], None));
         assert!(init.address.unwrap().is_loopback());
     }
 
     #[tokio::test]
-    async fn of_several_certificates_it_asks_for_its_own() {
+    async fn several_certificates_prompt_for_a_choice() {
         let dir = tempfile::tempdir().unwrap();
         let certs = hosts::issue_all(dir.path(), None, &["one two".to_owned()]).ok().unwrap().dir;
         let (init, asked) = answer(&format!("\n\n{}\nthree\ntwo\n127.0.0.1\n", certs.display())).await;
@@ -134,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_bad_answer_is_asked_for_again_and_none_ends_it() {
+    async fn a_bad_answer_repeats_the_prompt_and_end_of_input_aborts() {
         let (init, asked) = answer("both\r\nPrefill, gateway\r\n127.0.0.1 localhost:7991\n/no/where\nnone\n\n").await;
         let init = init.unwrap();
         assert_eq!(init.role, [Role::Prefill, Role::Router]);

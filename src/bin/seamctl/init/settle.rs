@@ -1,4 +1,4 @@
-//! From what was said and what the host has to one [`Setup`].
+//! Combines the flags with what is detected on the host into a [`Setup`].
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -15,22 +15,22 @@ use super::{Init, hosts};
 use crate::exit::Failure;
 
 pub(super) const USUAL_ENGINE: &str = "http://127.0.0.1:8000";
-/// The state of agents that are configured for the whole system.
+/// The state directory of system-wide agents.
 const STATE: &str = "/var/lib/seam";
-/// Keys that others follow from, and the flags that set them.
+/// Keys that other keys are derived from, and the flags that must be used to set them.
 const BY_FLAG: [(&str, &str); 4] =
     [("node.name", "--name"), ("node.cluster", "--cluster"), ("node.roles", "--role"), ("mesh.seeds", "--seed")];
 
-/// A setup, and how it came about.
+/// A resolved setup, with the detection results for the report.
 pub(super) struct Settled {
     pub(super) setup: Setup,
-    /// The folder that its certificates are copied from.
+    /// The directory to copy the certificates from.
     pub(super) certs: Option<PathBuf>,
-    /// Whether the address was found, and not said.
+    /// Whether the address was detected rather than given.
     pub(super) is_address_found: bool,
-    /// Whether the engine answered.
+    /// Whether the engine responded.
     pub(super) has_engine: bool,
-    /// RDMA ports that probes cannot take.
+    /// RDMA ports that cannot be probed.
     pub(super) other_ports: Vec<String>,
 }
 
@@ -39,7 +39,7 @@ impl Init {
         let dir = std::path::absolute(&self.out).map_err(|error| Failure::usage(anyhow!("--out: {error}")))?;
         if let Some((key, flag)) = BY_FLAG.iter().find(|(key, _)| self.set.iter().any(|set| set.key() == *key)) {
             return Err(Failure::usage(anyhow!(
-                "--set: found {key}, which other keys follow from; say it with {flag}"
+                "--set: found {key}, which other keys are derived from; set it with {flag}"
             )));
         }
         let host = found::host_name();
@@ -65,7 +65,7 @@ impl Init {
         let address = self.own_address(&host);
         let measures_rdma = engine.is_some() && !self.no_rdma && !address.is_loopback();
         let (rdma, other_ports) = if measures_rdma { found::rdma_ports(Path::new("/")) } else { Default::default() };
-        // Those of an earlier run, or put there by hand.
+        // Certificates from an earlier run, or copied there by hand.
         let certs = self.certs.clone().or_else(|| dir.join(CA_CERT).exists().then(|| self.out.clone()));
         let usual = usual_names(&host, self.port);
         let (name, cluster) = match &certs {
@@ -92,7 +92,7 @@ impl Init {
         }
     }
 
-    /// Loopback where nothing tells of another host. A host without a route is known by its name.
+    /// The address to advertise: loopback if no other host is specified, and the host name if there is no route.
     pub(super) fn own_address(&self, host: &str) -> Advertised {
         let has_certs = self.certs.is_some() || self.out.join(CA_CERT).exists();
         let is_alone = if self.seed.is_empty() { !has_certs } else { self.seed.iter().all(Advertised::is_loopback) };
@@ -103,19 +103,19 @@ impl Init {
 
     fn own_name(&self, usual: &str) -> Result<NodeName, Failure> {
         let refused =
-            |error| Failure::usage(anyhow!("this host's name is none for an agent, so --name is needed: {error}"));
+            |error| Failure::usage(anyhow!("this host's name is not a valid agent name, so --name is needed: {error}"));
         self.name.clone().map_or_else(|| usual.parse().map_err(refused), Ok)
     }
 }
 
-/// What an agent is called that has no name of its own, with the host's domain and without. Agents of one host differ
-/// in their ports.
+/// An agent's default names: the host name with and without its domain. A non-default port is appended, to distinguish
+/// the agents of one host.
 pub(super) fn usual_names(host: &str, port: u16) -> [String; 2] {
     let short = host.split('.').next().unwrap_or(host);
     [host, short].map(|host| if port == DEFAULT_MESH_PORT { host.to_owned() } else { format!("{host}-{port}") })
 }
 
-/// The role of a host that names none. An engine that does not say is taken for one of decode, which can serve alone.
+/// The default role. An engine that reports no role is treated as decode, which can also serve whole requests.
 pub(super) fn role_of(named: Option<&EngineUrl>, found: Option<&Engine>) -> Role {
     match (named, found) {
         (None, None) => Role::Router,
@@ -123,12 +123,12 @@ pub(super) fn role_of(named: Option<&EngineUrl>, found: Option<&Engine>) -> Role
     }
 }
 
-/// Whether a configuration in `dir` is for a service of the system, and not for whoever writes it.
+/// Whether a configuration in `dir` is for a system service rather than for the current user.
 pub(super) fn is_of_system(dir: &Path) -> bool {
     dir.starts_with("/etc")
 }
 
-/// A folder that all agents of this machine can write which run as the one configured in `dir` does.
+/// A state directory that is writable by all local agents that run as the same user as the one configured in `dir`.
 fn shared_state(dir: &Path) -> PathBuf {
     match std::env::home_dir() {
         _ if is_of_system(dir) => STATE.into(),
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_agent_of_a_host_has_none_of_the_first_ones_names() {
+    fn a_second_agent_on_a_host_gets_different_default_names() {
         assert_eq!(usual_names("gpu-1.example", 7981), ["gpu-1.example", "gpu-1"]);
         assert_eq!(usual_names("gpu-1.example", 7991), ["gpu-1.example-7991", "gpu-1-7991"]);
     }

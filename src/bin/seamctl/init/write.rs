@@ -1,4 +1,4 @@
-//! The files of a setup, all or none, and what is left to do.
+//! Writes the files of a setup, all or none, and prints the next steps.
 
 use std::fmt::Write as _;
 use std::fs::Permissions;
@@ -21,12 +21,12 @@ use crate::exit::Failure;
 use crate::output::Output;
 use crate::shell::word;
 
-/// Where the package has its unit.
+/// The directories in which packages install the unit.
 const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
-/// Where programs go that lie in somebody's home, which the unit hides.
+/// The install location for a binary that is in a home directory, which the unit hides from the service.
 const LOCAL_BIN: &str = "/usr/local/bin";
 
-/// Writes them into `out`, and says what was found, what was written, and what comes next.
+/// Writes the files to `out`. Returns a report of what was detected, what was written, and the next steps.
 pub(super) fn write(settled: &Settled, out: &Path, force: bool) -> Result<String, Failure> {
     let setup = &settled.setup;
     let (text, config) = setup.config().map_err(Failure::usage)?;
@@ -50,7 +50,7 @@ pub(super) fn write(settled: &Settled, out: &Path, force: bool) -> Result<String
     }
     let is_for_service = is_of_system(&setup.dir) && rustix::process::geteuid().is_root();
     if is_for_service {
-        // The service's user has to enter the folders that are made here.
+        // The service's user must be able to enter the directories created here.
         rustix::process::umask(Mode::WGRP | Mode::WOTH);
     }
     let is_replaced = out.join(CONFIG_FILE).exists();
@@ -69,10 +69,10 @@ pub(super) fn write(settled: &Settled, out: &Path, force: bool) -> Result<String
 }
 
 pub(super) fn exists(path: &Path) -> Failure {
-    Failure::usage(anyhow!("{} exists already; --force writes over it", path.display()))
+    Failure::usage(anyhow!("{} exists already; --force overwrites it", path.display()))
 }
 
-/// Lets a service's user read a file whatever root's umask is: a key through the folder's group alone.
+/// Makes a file readable by the service's user regardless of root's umask; a key only through the directory's group.
 fn share(file: &std::fs::File, folder: &Path, is_key: bool) -> std::io::Result<()> {
     fchown(file, None, Some(folder.metadata()?.gid()))?;
     file.set_permissions(Permissions::from_mode(if is_key { 0o640 } else { 0o644 }))
@@ -82,26 +82,25 @@ fn found(Settled { setup, is_address_found, has_engine, other_ports, .. }: &Sett
     let role = |role: &Role| if *role == Role::Router { "gateway" } else { role.as_str() };
     let roles: Vec<&str> = config.node.roles.iter().map(role).collect();
     let alone = match setup.address.is_loopback() {
-        true => ", which no other host reaches",
-        false if *is_address_found => " (if other hosts reach it by another network: --address)",
+        true => ", which other hosts cannot reach",
+        false if *is_address_found => " (if other hosts reach it over another network, use --address)",
         false => "",
     };
     let mut text =
         format!("agent    {}, {}, at {}{alone}\n", config.node.name, roles.join(" and "), setup.address.host);
     let seeds = &config.mesh.seeds;
     let _ = match seeds.is_empty() {
-        true => writeln!(text, "seeds    none: it waits until another agent names it with --seed"),
+        true => writeln!(text, "seeds    none: the agent waits until another agent names it with --seed"),
         false => writeln!(text, "seeds    {}", seeds.join(", ")),
     };
     if let Some(dir) = &setup.throw_away {
-        let _ =
-            writeln!(text, "trust    the agents of this machine alone, by a throw-away authority in {}", dir.display());
+        let _ = writeln!(text, "trust    only agents on this machine, through a development CA in {}", dir.display());
     }
     if let Some(engine) = &config.engine {
         let unseen = match engine.kind {
             _ if *has_engine => "",
-            LocalEngineKind::Vllm => "; none answers there now (for another: --engine URL, --set engine.kind=sglang)",
-            LocalEngineKind::Sglang => "; none answers there now (for another: --engine URL)",
+            LocalEngineKind::Vllm => "; not responding (for another: --engine URL, --set engine.kind=sglang)",
+            LocalEngineKind::Sglang => "; not responding (for another: --engine URL)",
         };
         let _ = writeln!(text, "engine   {} at {}{unseen}", engine.kind.as_str(), engine.url);
     }
@@ -112,17 +111,14 @@ fn found(Settled { setup, is_address_found, has_engine, other_ports, .. }: &Sett
         let _ = writeln!(text, "RDMA     {} at {}: its network is measured too", port.name, port.ip);
     }
     if !other_ports.is_empty() {
-        let _ = writeln!(
-            text,
-            "RDMA     {}: not measured, since down, InfiniBand or without an IP address",
-            other_ports.join(", ")
-        );
+        let _ =
+            writeln!(text, "RDMA     {}: not measured (down, InfiniBand, or no IP address)", other_ports.join(", "));
     }
     text
 }
 
-/// `hidden` is the agent's program, where a service cannot run it. An agent may be running with a configuration that
-/// `is_replaced`.
+/// Lists the commands to run next. `hidden` is the agent's binary, if it is in a place where a service cannot run it.
+/// If `is_replaced`, an agent may still be running with the previous configuration.
 fn next(
     Settled { setup, certs, .. }: &Settled,
     config: &Config,
@@ -135,12 +131,12 @@ fn next(
     let can_start = certs.is_some() || setup.throw_away.is_some();
     if !can_start {
         let ([cert, key], name) = (file_names(&setup.name), &setup.name);
-        steps.push("# It has no certificate yet. Where the cluster's authority is, or shall be:".to_owned());
+        steps.push("# This agent has no certificate yet. On the host that has, or will have, the CA:".to_owned());
         let cluster =
             if setup.cluster == USUAL_CLUSTER { String::new() } else { format!(" --cluster {}", setup.cluster) };
         steps.push(format!("seamctl init --hosts {name}{cluster}"));
         steps.push(format!(
-            "# Bring {CA_CERT}, {cert} and {key} here, and repeat this command with --force --certs DIR."
+            "# Copy {CA_CERT}, {cert} and {key} here, and repeat this command with --force --certs DIR."
         ));
     } else if is_in_pod() {
         steps.push(format!("seam-agent --config {file}"));
@@ -157,7 +153,7 @@ fn next(
         let mut unit = "seam-agent".to_owned();
         let mut enabled = if is_packaged { unit.clone() } else { word(&setup.dir.join(UNIT_FILE)) };
         if setup.dir != Path::new("/etc/seam") {
-            // The unit of a host's second agent needs a name of its own.
+            // A second agent on a host needs its own unit name.
             unit = format!("seam-agent-{}", setup.name);
             steps.push(format!("sudo cp {} /etc/systemd/system/{unit}.service", word(&out.join(UNIT_FILE))));
             enabled.clone_from(&unit);

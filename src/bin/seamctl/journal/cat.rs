@@ -1,4 +1,4 @@
-//! `seamctl journal cat`: every entry as one JSON object a line.
+//! `seamctl journal cat`: prints every entry as one JSON object per line.
 
 use std::io::{BufWriter, ErrorKind, Write};
 use std::path::PathBuf;
@@ -12,19 +12,19 @@ use serde_json::{Error, Value, json};
 use crate::exit::Failure;
 use crate::replay;
 
-/// What to show of journals.
+/// The flags of `seamctl journal cat`.
 #[derive(Args)]
 pub(crate) struct Cat {
-    /// Segments of journals, or folders of them.
+    /// Journal segments, or directories of them.
     #[arg(value_name = "FILE|DIR", required = true)]
     files: Vec<PathBuf>,
     /// Only entries of this core: health, policy, ledger or mesh.
     #[arg(long, value_name = "CORE", value_parser = part)]
     part: Option<Part>,
-    /// Only turns in which something that matters was said: a decision, a change of state.
+    /// Only steps with a significant output, such as a decision or a state change.
     #[arg(long)]
     said: bool,
-    /// With what the snapshots hold.
+    /// Include the contents of snapshots.
     #[arg(long)]
     snapshots: bool,
 }
@@ -129,7 +129,8 @@ impl Cat {
     }
 }
 
-/// What an input or a snapshot holds: the name of its core stands beside it. Null for a mesh core that has run.
+/// The JSON of an input or a snapshot without its core's name, which has its own field. Null for a mesh core that has
+/// already run.
 fn inside(of_core: &impl Serialize) -> Result<Value, Error> {
     Ok(match to_json(of_core)? {
         Value::Object(named) => named.into_values().next().unwrap_or_default(),
@@ -137,7 +138,7 @@ fn inside(of_core: &impl Serialize) -> Result<Value, Error> {
     })
 }
 
-/// A reader that has seen enough ends the program quietly.
+/// Checks the result of a write to standard output. If the pipe is closed, the process exits quietly.
 fn written(result: std::io::Result<()>) -> Result<(), Failure> {
     match result {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),

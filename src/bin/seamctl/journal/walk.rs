@@ -1,4 +1,4 @@
-//! `seamctl journal verify`: the checksums of journals.
+//! `seamctl journal verify`: verifies the checksums of journals.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -13,33 +13,33 @@ use serde::Serialize;
 use crate::exit::{Failure, print, print_json};
 use crate::table::{bytes, count};
 
-/// Whose checksums to look at.
+/// The flags of `seamctl journal verify`.
 #[derive(Args)]
 pub(crate) struct Walk {
-    /// Segments of journals, or folders of them.
+    /// Journal segments, or directories of them.
     #[arg(value_name = "FILE|DIR", required = true)]
     files: Vec<PathBuf>,
-    /// Print what was found as one JSON object.
+    /// Print the results as one JSON object.
     #[arg(long)]
     json: bool,
 }
 
-/// What was found of all files.
+/// The results for all files.
 #[derive(Serialize)]
 struct Found {
     files: Vec<Walked>,
     missing: Vec<Missing>,
 }
 
-/// What was found of one file.
+/// The result for one file.
 #[derive(Serialize)]
 struct Walked {
     file: PathBuf,
-    /// Sound entries, up to the first damage.
+    /// Valid entries before the first damage.
     entries: u64,
     bytes: u64,
     state: State,
-    /// What is wrong, and at which byte if that is known.
+    /// The problem, with its byte offset if known.
     detail: Option<String>,
 }
 
@@ -47,16 +47,16 @@ struct Walked {
 #[serde(rename_all = "snake_case")]
 enum State {
     Sound,
-    /// The life's newest segment, which ends within an entry.
+    /// The incarnation's newest segment, which ends in the middle of an entry.
     Torn,
-    /// The life's newest segment, of which nothing was written, or a part of its head.
+    /// The incarnation's newest segment, which is empty or has only part of its header.
     Empty,
-    /// Another Seam wrote it: nothing is known of its entries.
+    /// Written in another version's format, so its entries cannot be checked.
     OtherFormat,
     Damaged,
 }
 
-/// Segments between others that are not there.
+/// A range of segments that is missing between two others.
 #[derive(Serialize)]
 struct Missing {
     node: NodeName,
@@ -85,7 +85,7 @@ impl Walk {
         match words.is_empty() {
             true => Ok(()),
             false if wrong => Err(Failure::failed(anyhow::anyhow!(words.join(", ")))),
-            // They may be sound; this program cannot tell.
+            // They may be intact, but this version cannot check them.
             false => Err(Failure::usage(anyhow::anyhow!(words.join(", ")))),
         }
     }
@@ -101,7 +101,7 @@ impl Found {
             let (state, detail) = match &stray.error {
                 JournalError::Format { .. } => (State::OtherFormat, stray.error.to_string()),
                 JournalError::Header(Damage::Torn { .. }) => {
-                    (State::Damaged, format!("{NOTHING}, and its name says no life"))
+                    (State::Damaged, format!("{NOTHING}, and its name identifies no incarnation"))
                 }
                 error => (State::Damaged, error.to_string()),
             };
@@ -142,7 +142,7 @@ impl Found {
             text.push_str(&format!("{}: {entries}{}: {words}\n", file.display(), bytes(*size)));
         }
         for Missing { node, generation, first, last } in &self.missing {
-            text.push_str(&format!("{node}, life {generation}: {}\n", missing(&(*first..=*last))));
+            text.push_str(&format!("{node}, incarnation {generation}: {}\n", missing(&(*first..=*last))));
         }
         text
     }
@@ -163,10 +163,10 @@ impl Walked {
     }
 }
 
-/// What is said of a segment whose head is not there, however much of it is.
-const NOTHING: &str = "holds nothing: its head was never written whole";
+/// The message for a segment whose header is missing or incomplete.
+const NOTHING: &str = "is empty: its header was never written completely";
 
-/// What a segment is that cannot be read to its end. `before` is the one before it in its life.
+/// Classifies a segment that cannot be read to its end. `before` is the previous segment of the same incarnation.
 fn judged(broken: &Broken, before: Option<&SegmentFile>) -> (State, String) {
     match &broken.fault {
         Fault::Opening(JournalError::Format { .. }) => (State::OtherFormat, broken.fault.to_string()),
@@ -174,7 +174,7 @@ fn judged(broken: &Broken, before: Option<&SegmentFile>) -> (State, String) {
             (State::Damaged, format!("{NOTHING}, and others follow it"))
         }
         Fault::Opening(JournalError::Header(Damage::Torn { .. })) => match before.is_some_and(is_closed) {
-            true => (State::Damaged, format!("{NOTHING}, and its life was closed before it")),
+            true => (State::Damaged, format!("{NOTHING}, and its incarnation had already shut down")),
             false => (State::Empty, NOTHING.to_owned()),
         },
         fault if broken.is_torn_end() => (State::Torn, fault.to_string()),
@@ -182,7 +182,7 @@ fn judged(broken: &Broken, before: Option<&SegmentFile>) -> (State, String) {
     }
 }
 
-/// Whether its life ends in it, in order.
+/// Whether the segment records a clean shutdown.
 fn is_closed(segment: &SegmentFile) -> bool {
     let reader =
         File::open(&segment.path).map_err(JournalError::Io).and_then(|file| Reader::open(BufReader::new(file)));

@@ -1,4 +1,4 @@
-//! The requests of a trace that begins anew when it ends, read on a thread of its own.
+//! Reads a trace in a loop, on a dedicated thread.
 
 use std::path::PathBuf;
 
@@ -7,15 +7,15 @@ use tokio::sync::mpsc;
 
 use crate::exit::Failure;
 
-/// Requests read ahead at most.
+/// Maximum number of requests to read ahead.
 const READ_AHEAD: usize = 256;
 
 type Requests = Box<dyn Iterator<Item = Result<TraceRequest, TraceError>> + Send>;
 
-/// Requests in the order of their arrival; ends after an error, or with its reader.
+/// Requests in arrival order. The thread stops after an error, or when this receiver is dropped.
 pub(super) type Arrivals = mpsc::Receiver<Result<Arrival, TraceError>>;
 
-/// Opens the trace, or begins the built-in stream.
+/// Opens the trace, or starts the built-in stream.
 pub(super) async fn read(trace: Option<PathBuf>, traffic: Traffic) -> Result<Arrivals, Failure> {
     let (arrivals, read) = mpsc::channel(READ_AHEAD);
     let seed = traffic.seed;
@@ -39,7 +39,7 @@ pub(super) async fn read(trace: Option<PathBuf>, traffic: Traffic) -> Result<Arr
     Ok(read)
 }
 
-/// A trace again and again, each round where the one before it ended.
+/// Repeats a trace forever; each round starts at the time when the previous one ended.
 struct Endless {
     reader: TraceReader,
     path: PathBuf,
@@ -64,7 +64,7 @@ impl Iterator for Endless {
         };
         Some(next.map(|request| {
             self.last_ms = self.begun_ms + request.arrival_ms;
-            // Prefixes play no part here, and are most of a trace's bytes.
+            // Prefixes are unused here, and are most of a trace's bytes.
             TraceRequest { arrival_ms: self.last_ms, prefix_hashes: None, ..request }
         }))
     }
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trace_begins_anew_where_it_ended_and_an_error_ends_it() {
+    fn a_trace_loops_until_an_error() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("trace.csv");
         std::fs::write(&path, "arrival_s,input_tokens,output_tokens\n5,10,1\n6.5,20,1\n").unwrap();

@@ -1,4 +1,4 @@
-//! Sends requests at their time, each a task of its own.
+//! Sends each request at its scheduled time, in its own task.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use super::arrivals::Arrivals;
 use super::tally::{Delivery, Seen, Tally};
 use crate::exit::Failure;
 
-/// What is under way at the end is waited for this long; what is left then expires at its hosts.
+/// How long to wait for requests in flight at the end. The leases of any that remain expire on their hosts.
 const FINISH: Duration = Duration::from_secs(8);
-/// Nobody waits longer.
+/// The upper bound on any wait.
 const LONGEST: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// The agents, by what they do.
+/// The agents, grouped by role.
 pub(super) struct Hosts {
     prefill: Vec<Client>,
     decode: BTreeMap<NodeName, Client>,
@@ -51,7 +51,7 @@ impl Hosts {
     }
 }
 
-/// How fast, how long, how many at once.
+/// The rate, duration and concurrency of a run.
 pub(super) struct Pace {
     pub(super) rate: Option<f64>,
     pub(super) hold: Duration,
@@ -59,7 +59,7 @@ pub(super) struct Pace {
     pub(super) duration: Option<Duration>,
 }
 
-/// Sends until the time is over or `stop`; the trace's error, if it had one, beside what was done.
+/// Sends until the duration elapses or `stop` is cancelled. Returns the tally and the trace's error, if any.
 pub(super) async fn run(
     hosts: Hosts,
     mut arrivals: Arrivals,
@@ -68,7 +68,7 @@ pub(super) async fn run(
 ) -> (Tally, Result<(), Failure>) {
     let (hosts, mut tally, begun) = (Arc::new(hosts), Tally::default(), Instant::now());
     let permits = Arc::new(Semaphore::new(pace.concurrency));
-    // Ends sessions early, and the sending.
+    // Cancelling this stops sending and ends sessions early.
     let over = stop.child_token();
     let mut tasks: JoinSet<(Arrival, Seen)> = JoinSet::new();
     let mut prefill = hosts.prefill.iter().cycle();
@@ -117,7 +117,11 @@ pub(super) async fn run(
         }
     };
     if timeout(FINISH, finishing).await.is_err() {
-        eprintln!("seamctl: {} requests were still under way after {} s and were left", tasks.len(), FINISH.as_secs());
+        eprintln!(
+            "seamctl: {} requests were still in flight after {} s and were abandoned",
+            tasks.len(),
+            FINISH.as_secs()
+        );
         tally.left(tasks.len());
     }
     tally.lasted(begun.elapsed());
@@ -128,13 +132,13 @@ fn note(tally: &mut Tally, done: Result<(Arrival, Seen), tokio::task::JoinError>
     match done {
         Ok((arrival, seen)) => tally.count(arrival.workload.as_str(), seen),
         Err(error) => {
-            eprintln!("seamctl: a request's task ended: {error}");
+            eprintln!("seamctl: a request's task failed: {error}");
             tally.left(1);
         }
     }
 }
 
-/// One request from its route to the end of its session.
+/// Runs one request, from routing to the end of its session.
 async fn serve(hosts: &Hosts, client: &Client, arrival: &Arrival, hold: Duration, over: &CancellationToken) -> Seen {
     let asked = Instant::now();
     let question = RouteRequest::new(arrival.workload.clone(), arrival.kv_bytes);
@@ -163,8 +167,8 @@ async fn serve(hosts: &Hosts, client: &Client, arrival: &Arrival, hold: Duration
     }
 }
 
-/// Ends what attempts that failed may have left: the bytes of one whose answer was lost have landed, and nobody comes
-/// for them. A host that does not answer is left alone: most attempts fail because it is gone.
+/// Releases the leases of failed attempts: if only the response was lost, the bytes have arrived and nothing will
+/// consume them. Errors are ignored, because most attempts fail when their host is gone.
 async fn end_failed(hosts: &Hosts, attempts: &[TransferAttempt]) {
     let failed = attempts.iter().filter(|attempt| attempt.result != TransferResult::Delivered);
     let _ = join_all(failed.map(|attempt| release(hosts, &attempt.lease))).await;
@@ -173,6 +177,6 @@ async fn end_failed(hosts: &Hosts, attempts: &[TransferAttempt]) {
 async fn release(hosts: &Hosts, lease: &LeaseId) -> Result<(), String> {
     match hosts.decode.get(&lease.node) {
         Some(host) => host.release(lease).await.map_err(|error| error.to_string()),
-        None => Err(format!("lease {lease} stays: {} is not among the agents", lease.node)),
+        None => Err(format!("lease {lease} was not released: {} is not among the agents", lease.node)),
     }
 }

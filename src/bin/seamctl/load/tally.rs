@@ -1,4 +1,4 @@
-//! What came of the requests.
+//! Counts request outcomes and formats the summary of `seamctl load`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,39 +7,39 @@ use serde::{Serialize, Serializer};
 
 use crate::table::{bytes, count, numbers};
 
-/// Times kept for each class at most: the newest.
+/// Maximum latency samples per class; the newest are kept.
 const MAX_TIMES: usize = 16_384;
-/// Errors kept in words; later ones are only counted.
+/// Maximum error messages to keep; later errors are only counted.
 const MAX_ERRORS: usize = 16;
 
-/// What became of one request.
+/// The outcome of one request.
 #[derive(Debug)]
 pub(super) enum Seen {
-    /// More requests were under way than may be.
+    /// Not sent, because the limit on requests in flight was reached.
     Shed,
-    /// The agent did not answer, or refused the question.
+    /// The agent did not respond, or returned an error.
     Unanswered(String),
-    /// Decided without a lease.
+    /// The decision granted no lease.
     Refused(Outcome),
-    /// A lease, and no delivery.
+    /// A lease was granted, but the transfer failed.
     Failed(Outcome, String),
-    /// Its bytes landed.
+    /// The transfer completed.
     Delivered(Outcome, Delivery),
 }
 
-/// Bytes that landed.
+/// A completed transfer.
 #[derive(Debug)]
 pub(super) struct Delivery {
     pub(super) bytes: u64,
-    /// From the question to the delivery.
+    /// Time from the route request to delivery.
     pub(super) elapsed_ms: f64,
     pub(super) attempts: usize,
-    /// Whether its session's end was told; if not, why.
+    /// The result of releasing the session.
     pub(super) released: Result<(), String>,
 }
 
-/// The summary of a run. `requests` is the sum of `shed`, `unanswered`, `refused`, `failed`, `delivered`
-/// and `left`; those of a class have no `left`, as what was asked is known of a request once it has ended.
+/// The summary of a run. `requests` is the sum of `shed`, `unanswered`, `refused`, `failed`, `delivered` and `left`.
+/// The per-class counts exclude `left`, because a request's class is reported only when it ends.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Tally {
     requests: u64,
@@ -48,9 +48,9 @@ pub(super) struct Tally {
     refused: u64,
     failed: u64,
     delivered: u64,
-    /// Their end was not seen: they were under way for too long after the last was sent, or their task panicked.
+    /// Requests with an unknown outcome: still in flight at the final timeout, or their task panicked.
     left: u64,
-    /// Of the delivered ones, those that took more than one attempt.
+    /// Delivered requests that took more than one attempt.
     retried: u64,
     released: u64,
     bytes: u64,
@@ -106,7 +106,7 @@ impl Tally {
         }
     }
 
-    /// So many requests' end was not seen.
+    /// Counts requests whose outcome is unknown.
     pub(super) fn left(&mut self, requests: usize) {
         let requests = u64::try_from(requests).unwrap_or(u64::MAX);
         self.requests += requests;
@@ -117,7 +117,7 @@ impl Tally {
         self.elapsed_s = elapsed.as_secs_f64();
     }
 
-    /// Whether any request was decided; true where none was sent.
+    /// Whether any request got a decision. Also true if none was sent.
     pub(super) fn answered_any(&self) -> bool {
         self.requests == self.shed || self.requests > self.shed + self.unanswered + self.left
     }
@@ -130,7 +130,7 @@ impl Tally {
         let table = numbers(["class", "requests", "delivered", "p50 ms", "p99 ms"], rows);
         let mut text = format!(
             "{table}\n{} in {:.1} s: {} delivered ({}), {} after a retry, {} released; {} refused, {} failed, \
-             {} unanswered, {} not sent, {} left under way\n",
+             {} unanswered, {} not sent, {} left in flight\n",
             count(usize::try_from(self.requests).unwrap_or(usize::MAX), "request"),
             self.elapsed_s,
             self.delivered,
@@ -150,7 +150,7 @@ impl Tally {
     }
 }
 
-/// The value below which this share of the times lies.
+/// The `share` quantile (0 to 1) of `times`.
 fn quantile(times: &VecDeque<f64>, share: f64) -> Option<f64> {
     let mut sorted: Vec<f64> = times.iter().copied().collect();
     sorted.sort_by(f64::total_cmp);
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_request_is_counted_once_and_the_times_are_the_newest() {
+    fn every_request_is_counted_once_and_the_newest_latencies_are_kept() {
         let mut tally = Tally::default();
         assert!(tally.answered_any());
         tally.count("batch", Seen::Unanswered("gone".to_owned()));

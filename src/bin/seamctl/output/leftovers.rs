@@ -1,4 +1,4 @@
-//! What would be left of a command that ends before its files are complete.
+//! Cleans up partial output if a command fails or is interrupted.
 
 use std::io::Result;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
-/// Files without a name and folders that were made for them: removed unless they are kept.
+/// Temporary files and the directories created for them. They are removed unless `keep` is called.
 #[derive(Clone, Default)]
 pub(super) struct Leftovers(Arc<Mutex<Paths>>);
 
@@ -20,30 +20,30 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    /// What there is has its names now, and stays.
+    /// Cancels the cleanup, once the files have been renamed.
     pub(super) fn keep(&mut self) {
         *self = Self::default();
     }
 
     fn remove(&mut self) {
         for file in self.files.drain(..) {
-            // One that has gone already is as good.
+            // A file that is already gone is not an error.
             let _ = std::fs::remove_file(file);
         }
         for folder in self.folders.drain(..) {
-            // One that is in use by now stays.
+            // A directory that is not empty stays.
             let _ = std::fs::remove_dir(folder);
         }
     }
 }
 
 impl Leftovers {
-    /// A signal that comes meanwhile waits.
+    /// Locks the paths. Cleanup on a signal waits until the guard is dropped.
     pub(super) fn hold(&self) -> MutexGuard<'_, Paths> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes the folder, and those above it, where there is none.
+    /// Creates the directory and any missing parents.
     pub(super) fn make_folder(&self, dir: &Path) -> Result<()> {
         let missing = |folder: &&Path| !folder.as_os_str().is_empty() && !folder.exists();
         let mut left = self.hold();
@@ -51,7 +51,7 @@ impl Leftovers {
         std::fs::create_dir_all(dir)
     }
 
-    /// Makes a file; no signal comes between making it and knowing it.
+    /// Creates and registers a file under the lock, so that a signal cannot come between the two.
     pub(super) fn add<T>(&self, make: impl FnOnce() -> Result<T>, path: impl FnOnce(&T) -> &Path) -> Result<T> {
         let mut left = self.hold();
         let made = make()?;
@@ -59,8 +59,8 @@ impl Leftovers {
         Ok(made)
     }
 
-    /// From here on a signal that ends the program removes what there is first, and then ends it as if
-    /// nobody had listened. A signal that the caller ignores, as `nohup` does, stays ignored.
+    /// Installs handlers that clean up on a terminating signal and then apply its default action. A signal that the
+    /// parent ignores, as `nohup` does, stays ignored.
     pub(super) fn watch_signals(&self) -> Result<()> {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let mut signals =
@@ -68,11 +68,11 @@ impl Leftovers {
         let left = self.clone();
         std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
             if let Some(signal) = signals.forever().next() {
-                // Held to the end, so that nothing new is made.
+                // Hold the lock until exit, so that no more files are created.
                 let mut left = left.hold();
                 left.remove();
                 let _ = emulate_default_handler(signal);
-                // Only where the default could not be had again.
+                // Reached only if the default action could not be restored.
                 std::process::exit(128 + signal);
             }
         })?;
@@ -82,12 +82,12 @@ impl Leftovers {
 
 impl Drop for Leftovers {
     fn drop(&mut self) {
-        // The thread that listens has one of its own.
+        // The signal thread has its own reference, so clean up explicitly.
         self.hold().remove();
     }
 }
 
-/// Whether the `status` of a process says that it ignores a signal.
+/// Whether `status`, the contents of `/proc/PID/status`, lists `signal` as ignored.
 fn is_ignored(status: &str, signal: i32) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default();
@@ -99,14 +99,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_ignored_is_read_from_the_mask() {
+    fn ignored_signals_are_read_from_the_mask() {
         let status = "Name:\tseamctl\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000001001\n";
         assert_eq!([SIGHUP, SIGINT, SIGTERM].map(|signal| is_ignored(status, signal)), [true, false, false]);
         assert!(!is_ignored("", SIGHUP));
     }
 
     #[test]
-    fn what_is_not_kept_is_removed_and_folders_in_use_stay() {
+    fn cleanup_removes_files_but_keeps_non_empty_directories() {
         let root = tempfile::tempdir().unwrap();
         let deep = root.path().join("a/b");
         let left = Leftovers::default();

@@ -1,13 +1,13 @@
-//! Which requests count as strict, which as tolerant, and how many do as neither.
+//! Text that explains which requests count as strict, tolerant or neither.
 
 use seam::replay::{STRICT_CLASSES, TOLERANT_CLASS, TOLERANT_UP_TO};
 
-/// How many of each: `6 strict, 4 tolerant, 0 neither`.
+/// Formats the counts: `6 strict, 4 tolerant, 0 neither`.
 pub(super) fn counts(strict: u64, tolerant: u64, neither: u64) -> String {
     format!("{strict} strict, {tolerant} tolerant, {neither} neither")
 }
 
-/// What makes a request one or the other.
+/// The note that defines strict and tolerant requests.
 pub(super) fn note() -> String {
     let (last, others) = STRICT_CLASSES.split_last().unwrap_or((&"", &[]));
     format!(

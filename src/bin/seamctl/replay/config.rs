@@ -1,4 +1,4 @@
-//! `--config`: the rules of another configuration, and what they change.
+//! `replay --config`: loads a policy table and reports how it differs from the defaults.
 
 use std::fmt::Write as _;
 
@@ -14,23 +14,23 @@ use crate::exit::Failure;
 
 /// The `policy` table of a configuration.
 pub(super) struct Rules {
-    /// What was said beside it wins.
+    /// `--profile` if given, otherwise the file's.
     pub(super) profile: Profile,
     pub(super) policy: PolicyConfig,
-    /// What the file says itself, where it has nothing but this table.
+    /// The keys that the file sets explicitly, if it contains only this table.
     pub(super) said: Option<Said>,
 }
 
-/// What a replay says of it.
+/// The description of `--config` in a replay's report.
 #[derive(Serialize)]
 pub(super) struct Named {
     file: String,
-    /// Against the defaults of the profile that decides.
+    /// The thresholds that differ from the defaults of the profile in use.
     #[serde(serialize_with = "as_map")]
     thresholds_changed: Vec<Changed>,
 }
 
-/// One threshold.
+/// A threshold that differs from its default.
 struct Changed {
     name: &'static str,
     default: f64,
@@ -45,7 +45,7 @@ pub(super) struct With<'a, T> {
     pub(super) report: &'a T,
 }
 
-/// Reads it, if one was given.
+/// Loads the file of `--config`, if given.
 pub(super) fn load(replay: &Replay) -> Result<Option<Rules>, Failure> {
     let Some(file) = &replay.config else { return Ok(None) };
     let text = PolicyConfig::load(file).map_err(|error| Failure::usage(anyhow::anyhow!("--config {error}")))?;
@@ -55,7 +55,7 @@ pub(super) fn load(replay: &Replay) -> Result<Option<Rules>, Failure> {
 }
 
 impl Rules {
-    /// What is said of it.
+    /// Describes these rules for the report.
     pub(super) fn named(&self, replay: &Replay) -> Named {
         let file = replay.config.as_ref().map(|file| file.display().to_string()).unwrap_or_default();
         let defaults = Thresholds::of(self.profile);
@@ -69,7 +69,7 @@ impl Rules {
 }
 
 impl Named {
-    /// The file, and a line for each threshold that differs.
+    /// Formats the file's name, and a line for each threshold that differs.
     pub(super) fn text(&self, profile: Profile) -> String {
         let mut text = format!("Rules: --config {}, ", self.file);
         text.push_str(match self.thresholds_changed.len() {

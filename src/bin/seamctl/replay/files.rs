@@ -1,4 +1,4 @@
-//! What `--out` writes.
+//! The files that `replay --out` writes.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -19,13 +19,13 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// Makes the folder where there is none, and begins with the choices.
+    /// Creates the directory if it is missing, and starts `choices.csv`.
     pub(super) fn begin(dir: &Path, inputs: &[PathBuf]) -> Result<Self, Failure> {
         let output = Output::in_folder(dir, &NAMES, inputs)?;
         Ok(Self { choices: ChoicesCsv::new(output.begin()?), output })
     }
 
-    /// Writes the rest and gives all files their names.
+    /// Writes the remaining files, and renames all to their final names.
     pub(super) fn finish(self, report: &With<'_, Summary>) -> Result<Vec<PathBuf>, Failure> {
         let Self { choices, output } = self;
         let [json_name, table_name, choices_name] = NAMES;

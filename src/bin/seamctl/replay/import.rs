@@ -1,4 +1,4 @@
-//! Another traffic on journals: the requests of a trace in place of the recorded ones.
+//! `replay --trace`: replays journals with a trace's requests in place of the recorded ones.
 
 use std::path::{Path, PathBuf};
 
@@ -9,25 +9,25 @@ use seam::trace::{KV_SCALE, KvModel, Mix, SPEEDUP, Traffic};
 use crate::number::number;
 use crate::table::{count, paragraph};
 
-/// Which requests to ask of journals.
+/// The flags that substitute a trace's requests.
 #[derive(Args)]
 pub(super) struct Requests {
-    /// Ask the journals the requests of this trace (Mooncake, Qwen-Bailian, Azure, BurstGPT or ServeGen) in place of the
-    /// recorded ones: each node that routes is asked all of them.
+    /// Replace the journals' requests with those of this trace (Mooncake, Qwen-Bailian, Azure, BurstGPT or ServeGen).
+    /// Each routing node gets all of them.
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// The model that turns the trace's tokens into KV bytes.
+    /// The model that determines the KV bytes per token.
     #[arg(long, value_name = "NAME", requires = "trace", default_value_t = KvModel::default())]
     model: KvModel,
-    /// How much faster than the trace the requests come, 0.1 to 10000.
+    /// Playback speed relative to the trace, 0.1 to 10000.
     #[arg(long, value_name = "X", requires = "trace", default_value_t = 1.0, allow_negative_numbers = true,
         value_parser = number(SPEEDUP))]
     speedup: f64,
-    /// What their KV bytes are multiplied by, 1e-9 to 1000: for hosts smaller than the model's.
+    /// Scale KV sizes by this factor, 1e-9 to 1000, for hosts that are too small for the model.
     #[arg(long, value_name = "X", requires = "trace", default_value_t = 1.0, allow_negative_numbers = true,
         value_parser = number(KV_SCALE))]
     kv_scale: f64,
-    /// Their classes and how often each comes.
+    /// The requests' classes and their shares.
     #[arg(long, value_name = "CLASS=SHARE,…", requires = "trace", default_value_t = Mix::default())]
     mix: Mix,
 }
@@ -45,29 +45,31 @@ impl Requests {
     }
 }
 
-/// What is said of a trace's requests.
+/// The report's paragraph about the trace's requests.
 pub(super) fn text(imported: &Imported) -> String {
-    let lives = |number: u64| if number == 1 { "1 life".to_owned() } else { format!("{number} lives") };
+    let lives = |number: u64| if number == 1 { "1 incarnation".to_owned() } else { format!("{number} incarnations") };
     if imported.lives == 0 {
-        return "No node in these journals routes, so nobody was asked: give those of prefill hosts or routers.\n"
+        return "No node in these journals routes requests; use the journals of prefill hosts or gateways.\n"
             .to_owned();
     }
-    let each = if imported.lives == 1 { "" } else { ", each of them all: a request counts once for each" };
+    let each =
+        if imported.lives == 1 { "" } else { ", each of which got all of them (a request counts once for each)" };
     let mut text = paragraph(
         &format!(
-            "The requests are the trace's, asked of {} of nodes that route{each}. Paths and load are as recorded: \
-             what these requests would have done to either is not in it, so every line is an estimate.",
+            "The trace's requests were sent to {} of routing nodes{each}. Paths and load are as recorded \
+             and do not reflect these requests, so every line is an estimate.",
             lives(imported.lives)
         ),
         0,
     );
     if imported.cut_short > 0 {
         let ended = lives(imported.cut_short);
-        text.push_str(&format!("The trace went on when {ended} had ended; --speedup makes it shorter.\n"));
+        text.push_str(&format!("The trace continued after {ended} had ended; --speedup makes it shorter.\n"));
     }
     if let Some(first) = &imported.first_refusal {
         let which = count(imported.refused as usize, "request");
-        let said = format!("Refused as asked: {which}. The first: {first}; --kv-scale and --mix change what is asked.");
+        let said =
+            format!("Rejected as invalid: {which}. The first: {first}; --kv-scale and --mix change the requests.");
         text.push_str(&paragraph(&said, 0));
     }
     text

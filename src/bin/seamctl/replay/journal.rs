@@ -1,4 +1,4 @@
-//! Journals: what is in them, and whether playing them again gives the same.
+//! `seamctl replay` on journals: summarises them, or verifies that a replay gives the same outputs.
 
 pub(super) mod text;
 
@@ -13,7 +13,7 @@ use super::progress::Progress;
 use super::{Replay, cannot_open, whatif};
 use crate::exit::{Failure, print, print_json};
 
-/// Whether journals are given, rather than CSV traces. It must not be both.
+/// Whether `paths` are journals rather than CSV traces. A mix of both is an error.
 pub(super) fn are_given(paths: &[PathBuf]) -> Result<bool, Failure> {
     let mut kinds = Vec::with_capacity(paths.len());
     for path in paths {
@@ -30,8 +30,8 @@ pub(super) fn are_given(paths: &[PathBuf]) -> Result<bool, Failure> {
     }
 }
 
-/// By the content; by the name where a crash or damage has left nothing of it. A pipe cannot be read
-/// twice and is taken for a trace.
+/// Detects a journal by its magic bytes, or by its extension if a crash or damage destroyed them. A pipe cannot be read
+/// twice, so it is assumed to be a trace.
 fn is_journal(path: &Path) -> Result<bool, Failure> {
     const MAGIC: &[u8] = b"SEAMJRNL";
     if path.as_os_str() == "-" {
@@ -47,7 +47,7 @@ fn is_journal(path: &Path) -> Result<bool, Failure> {
     Ok(head == MAGIC || path.extension().is_some_and(|extension| extension == "journal"))
 }
 
-/// Opens journals of which at least one can be read.
+/// Opens the journals. Fails unless at least one is readable.
 pub(crate) fn open(paths: &[PathBuf]) -> Result<History, Failure> {
     let history = History::open(paths).map_err(|error: HistoryError| Failure::usage(error))?;
     if history.is_readable() {
@@ -82,7 +82,7 @@ pub(super) fn run(replay: &Replay) -> Result<(), Failure> {
 
 fn verify(replay: &Replay, history: &History) -> Result<(), Failure> {
     let hook = std::panic::take_hook();
-    // A core that panics in the replay is in the report.
+    // A panic of a core during the replay is shown in the report.
     std::panic::set_hook(Box::new(move |info| {
         if !in_step() {
             hook(info);
@@ -119,15 +119,15 @@ fn verify(replay: &Replay, history: &History) -> Result<(), Failure> {
     }
 }
 
-/// What to do about journals that this program cannot read.
+/// The advice for journals in a format that this version cannot read.
 pub(crate) const OTHER_FORMATS: &str =
-    "some segments are of a later format: take the seamctl of the version that wrote them";
+    "some segments have a later format; use the seamctl of the version that wrote them";
 
 fn overview(replay: &Replay, history: &History) -> Result<(), Failure> {
     let of_choosers = [("--rivals-see", replay.rivals_see.is_some()), ("--seed", replay.seed.is_some())];
     if let Some((option, _)) = of_choosers.into_iter().find(|(_, said)| *said) {
         return Err(Failure::usage(anyhow::anyhow!(
-            "{option} says how other policies choose or a trace is asked: give --policy or --trace as well"
+            "{option} applies only to baseline policies and traces; give --policy or --trace as well"
         )));
     }
     let mut progress = Progress::of_journals(history.bytes());

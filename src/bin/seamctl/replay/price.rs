@@ -1,5 +1,5 @@
-//! What Seam's own choices in a replay were for, and what they cost. The sentences count more than the
-//! columns of the table, which compare policies, and therefore say how many the columns have of them.
+//! Describes the benefit and the latency cost of Seam's choices in a replay. These sentences count more cases than the
+//! columns of the table that compares policies, so they also state how many of them the columns include.
 
 use seam::replay::Summary;
 use seam::rivals::Policy;
@@ -42,7 +42,7 @@ pub(super) fn text(summary: &Summary) -> String {
     text
 }
 
-/// Latency is all that a row says of the cost.
+/// Formats the cost as extra latency, the only cost that a trace row records.
 fn cost(extra_ms: Option<f64>, than: &str) -> String {
     match extra_ms {
         Some(extra_ms) if extra_ms < 0.0 => {

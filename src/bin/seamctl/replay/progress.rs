@@ -1,4 +1,4 @@
-//! How far a replay is: one line on a terminal, in place.
+//! A replay's progress line, updated in place on a terminal.
 
 use std::io::{Read, Write};
 use std::path::PathBuf;
@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 
 use crate::paint::rewrites;
 
-/// How often the line is written at most.
+/// Minimum interval between updates.
 const EVERY: Duration = Duration::from_millis(250);
-/// Rows or entries between two looks at the clock.
+/// Rows or entries between two reads of the clock.
 const LOOK_ROWS: u64 = 1_024;
 
-/// How far a replay is.
+/// The progress of a replay.
 pub(super) struct Progress {
     shown: bool,
-    /// What is counted: `rows`.
+    /// The unit that is counted: `rows` or `entries`.
     unit: &'static str,
-    /// Bytes of all files as they lie on disk, where that is known.
+    /// Total size of the files on disk in bytes, if known.
     size: Option<u64>,
     read: Arc<AtomicU64>,
     rows: u64,
@@ -33,7 +33,7 @@ impl Progress {
         Self::new("rows", files.iter().map(size).sum())
     }
 
-    /// Of so many bytes of journals, whose entries are counted.
+    /// Tracks progress through `bytes` of journals, counting entries.
     pub(super) fn of_journals(bytes: u64) -> Self {
         Self::new("entries", Some(bytes))
     }
@@ -52,7 +52,7 @@ impl Progress {
         }
     }
 
-    /// One entry more, with so many bytes behind it.
+    /// Counts one more entry; `bytes` is the amount of input read so far.
     pub(super) fn passed(&mut self, bytes: u64) {
         self.read.store(bytes, Ordering::Relaxed);
         self.advance(1);
@@ -69,12 +69,12 @@ impl Progress {
             self.written = now;
             let line = line(self.unit, self.rows, self.read.load(Ordering::Relaxed), self.size, now - self.started);
             let mut out = std::io::stderr().lock();
-            // Progress that nobody can read is no reason to stop.
+            // A failure to write progress does not stop the replay.
             let _ = write!(out, "\r\x1b[K{line}").and_then(|()| out.flush());
         }
     }
 
-    /// Takes the line away.
+    /// Clears the line.
     pub(super) fn end(&self) {
         if self.shown && self.written > self.started {
             eprint!("\r\x1b[K");
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_says_how_much_is_left_where_that_can_be_said() {
+    fn the_line_shows_the_remaining_time_if_known() {
         let after = Duration::from_secs(3);
         assert_eq!(line("rows", 3_000, 250, Some(1_000), after), "3000 rows, 25 % of the input, 9 s left");
         assert_eq!(line("rows", 3_000, 250, None, after), "3000 rows");

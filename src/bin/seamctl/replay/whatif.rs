@@ -1,4 +1,4 @@
-//! What-if on journals: other rules and other policies on the same history.
+//! What-if analysis: replays journals with other rules or other policies.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::{Replay, classes, config, import};
 use crate::exit::{Failure, print, print_json};
 use crate::table::{count, numbers, or_dash, paragraph};
 
-/// Changes that are printed at most; `--json` has all that are kept.
+/// Maximum changes to print; `--json` has all that were kept.
 const PRINTED_CHANGES: usize = 20;
 
 pub(super) fn run(replay: &Replay, history: &History) -> Result<(), Failure> {
@@ -44,11 +44,11 @@ pub(super) fn run(replay: &Replay, history: &History) -> Result<(), Failure> {
     print(&text(&report, &asked, &seen))
 }
 
-/// What was asked of the journals.
+/// The parameters of the what-if run.
 #[derive(Serialize)]
 struct Asked {
     config: Option<String>,
-    /// The rules that are tried; none if the recorded ones.
+    /// The profile under test; `None` for the recorded one.
     profile: Option<Profile>,
     rivals_see: &'static str,
     seed: u64,
@@ -88,7 +88,7 @@ impl Asked {
         text
     }
 
-    /// Which paths the others chose from, if there are any.
+    /// A note on which paths the baselines chose from; empty without baselines.
     fn others(&self, rows: &[Row]) -> &'static str {
         match self.rivals_see {
             _ if rows.iter().all(|row| !matches!(row.chooser, Chooser::Rival(_))) => "",
@@ -98,14 +98,14 @@ impl Asked {
     }
 }
 
-/// What the journals hold, and what of them is not there.
+/// The journals' contents and gaps.
 #[derive(Serialize)]
 struct Seen {
     lives: Vec<Overview>,
     strays: Vec<StrayReport>,
 }
 
-/// A report, with what was asked and what the journals hold.
+/// A report with its parameters and the journals' contents.
 #[derive(Serialize)]
 struct With<'a, T> {
     #[serde(flatten)]
@@ -127,7 +127,7 @@ fn wanted(replay: &Replay) -> Result<Option<(RequestId, Option<u64>)>, Failure> 
     let at = match (&replay.at, &replay.explain) {
         (Some(_), None) => {
             return Err(Failure::usage(anyhow::anyhow!(
-                "--at goes with --explain REQUEST: it says which of its decisions"
+                "--at goes with --explain REQUEST: it selects one of that request's decisions"
             )));
         }
         (Some(text), Some(_)) => {
@@ -144,7 +144,7 @@ fn changed(replay: &Replay, rules: Option<config::Rules>) -> Rules {
     };
     let arcs = |classes: Vec<Workload>| Some(classes.into_iter().map(Arc::new).collect());
     match said {
-        // A whole configuration holds as a whole.
+        // A full configuration replaces all recorded thresholds.
         None => Rules {
             profile: Some(profile),
             workloads: arcs(policy.classes()),
@@ -152,7 +152,7 @@ fn changed(replay: &Replay, rules: Option<config::Rules>) -> Rules {
             thresholds: Some(policy.thresholds),
             named: None,
         },
-        // The table alone changes what it names, and leaves the rest as it was recorded.
+        // A file with only the policy table overrides the keys that it sets; the rest stay as recorded.
         Some(said) => Rules {
             profile: Some(profile).filter(|_| said.profile || replay.profile.is_some()),
             workloads: arcs(policy.workloads.iter().map(WorkloadConfig::workload).collect()),
@@ -181,7 +181,7 @@ fn tried(history: &History, settings: Settings) -> Result<(Report, Vec<Explained
                 }
             }
             seam::unstable::retry_item(&mut retrial, item);
-            // The rest would be read in vain.
+            // There is no need to read the rest.
             if retrial.is_broken() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         },
     );
@@ -190,7 +190,7 @@ fn tried(history: &History, settings: Settings) -> Result<(Report, Vec<Explained
     Ok((report, explained, Seen { lives, strays: history.stray_reports() }))
 }
 
-/// The decisions of one request, as they were and as they would be.
+/// Prints one request's recorded decisions and what would be decided instead.
 fn explained_request(
     replay: &Replay,
     request: &RequestId,
@@ -333,7 +333,7 @@ fn cells(name: String, row: &Row) -> [String; 10] {
     ]
 }
 
-/// What the changed rules change, by class and request by request.
+/// Formats the effect of the changed rules, by class and by request.
 fn changes(report: &Report) -> String {
     let mut text = String::from("\nBy class, under the recorded rules and the changed ones:\n\n");
     let shown = |class: &&ClassRow| matches!(class.row.chooser, Chooser::Seam | Chooser::Changed);
@@ -354,8 +354,8 @@ fn changes(report: &Report) -> String {
     if let Some(first) = report.first_change {
         text.push_str(&paragraph(
             &format!(
-                "The first at {}. After the first of a life its history itself would have been another one (load, \
-                 probes, transfers): the {} that follow in their lives are estimates.",
+                "The first at {}. After the first change in an incarnation, its history would have diverged (load, \
+                 probes, transfers): the {} that follow in those incarnations are estimates.",
                 utc(first),
                 count(report.estimates as usize, "request")
             ),
@@ -372,7 +372,7 @@ fn changes(report: &Report) -> String {
     text
 }
 
-/// One change, in lines that fit.
+/// Formats one change, wrapped to the table width.
 fn line(change: &Change) -> String {
     let name = |path: &Option<String>| path.clone().unwrap_or_else(|| "nothing".to_owned());
     let head = format!(
@@ -388,7 +388,7 @@ fn line(change: &Change) -> String {
     paragraph(&head, 0) + &whys.collect::<String>()
 }
 
-/// Columns before a line that explains the one above.
+/// Indentation of an explanation, in columns.
 const INDENT: usize = 2;
 
 fn indented(text: &str) -> String {

@@ -1,10 +1,9 @@
-//! Journals, read life by life into a timeline.
+//! Feeds journals into a timeline, one incarnation at a time.
 
 use seam::replay::journal::{History, Item, Life, What, missing, not_understood};
 use seam::timeline::{Lack, Timeline};
 
-/// Feeds all segments, those of one life in their order, and says what of them is not there or could
-/// not be read.
+/// Feeds all segments, in order within each incarnation. Returns a message for each missing or unreadable part.
 pub(super) fn feed(history: &History, timeline: &mut Timeline) -> Vec<String> {
     let strays = history.strays().iter().map(|stray| format!("{}: {}", stray.path.display(), stray.error));
     let mut lacks: Vec<String> = strays.collect();
@@ -13,14 +12,14 @@ pub(super) fn feed(history: &History, timeline: &mut Timeline) -> Vec<String> {
 }
 
 fn feed_life(life: &Life, timeline: &mut Timeline, lacks: &mut Vec<String>) {
-    // What is damaged before the first head that can be read interrupts nothing that is drawn.
+    // Damage before the first readable header causes no gap in the drawing.
     let mut begun = false;
     for Item { place, what, .. } in life.items() {
         let mut says = |words: String| lacks.push(format!("{}: {words}", place.path.display()));
         match what {
             What::Segment(header) => {
                 if !begun && header.segment > 0 {
-                    says(format!("begins at segment {}: those before it are not there", header.segment));
+                    says(format!("begins at segment {}: earlier segments are missing", header.segment));
                 }
                 timeline.life(&header);
                 begun = true;
@@ -36,7 +35,7 @@ fn feed_life(life: &Life, timeline: &mut Timeline, lacks: &mut Vec<String>) {
             }
             What::Broken(broken) => {
                 says(broken.fault.to_string());
-                // A torn end is how a process leaves its journal that was killed while it wrote.
+                // A torn end is normal for a process that was killed during a write.
                 if begun && !broken.is_torn_end() {
                     timeline.interrupted(Lack::Damaged);
                 }

@@ -1,4 +1,4 @@
-//! Reports on journals as people read them.
+//! Formats journal reports as text.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use seam::replay::journal::{CoreReport, LifeReport, Note, Noted, Overview, Repor
 
 use crate::table::{count, grid, numbers};
 
-/// The report of a verification.
+/// Formats the result of `--verify`.
 pub(super) fn of_report(report: &Report) -> String {
     let mut text = String::new();
     for life in &report.lives {
@@ -22,7 +22,7 @@ pub(super) fn of_report(report: &Report) -> String {
                 core.differences.to_string(),
             ]
         });
-        text.push_str(&numbers(["core", "turns", "verified", "not verifiable", "differ"], rows));
+        text.push_str(&numbers(["core", "steps", "verified", "not verifiable", "differ"], rows));
         text.push('\n');
     }
     let mut notable = String::new();
@@ -47,54 +47,56 @@ pub(super) fn of_report(report: &Report) -> String {
         text.push_str(&notable);
         text.push('\n');
     }
-    let verified = count(report.verified() as usize, "turn");
+    let verified = count(report.verified() as usize, "step");
     if !report.is_of_this_build() {
-        text.push_str("Another build wrote some of it: of that only what was said is compared.\n");
+        text.push_str(
+            "Another build wrote part of the journal; for that part, only the recorded outputs are compared.\n",
+        );
     }
     text.push_str(&match (report.differences(), report.unverifiable(), report.is_damaged()) {
         _ if report.departures() > 0 && report.differences() == 0 && !report.is_damaged() => {
-            let other = count(report.departures() as usize, "turn");
+            let other = count(report.departures() as usize, "step");
             format!(
-                "Other rules: {verified} as recorded, {other} in which today's rules say something else, {} not\n\
+                "Other rules: {verified} as recorded, {other} where the current rules give other outputs, {} not\n\
                  verifiable.\n",
                 report.unverifiable()
             )
         }
         (0, 0, false) if !report.is_of_this_build() => {
-            format!("Alike: {verified} played again, all that was said as recorded.\n")
+            format!("Alike: {verified} replayed, all recorded outputs match.\n")
         }
         (0, lost, false) if !report.is_of_this_build() => {
-            format!("Alike as far as it goes: {verified} played again, {lost} not verifiable.\n")
+            format!("Alike as far as it goes: {verified} replayed, {lost} not verifiable.\n")
         }
-        (0, 0, false) => format!("Identical: {verified} played again, every output as recorded.\n"),
-        (0, lost, false) => format!("Identical as far as it goes: {verified} played again, {lost} not verifiable.\n"),
+        (0, 0, false) => format!("Identical: {verified} replayed, every output as recorded.\n"),
+        (0, lost, false) => format!("Identical as far as it goes: {verified} replayed, {lost} not verifiable.\n"),
         (0, lost, true) => {
-            format!("Damaged: {verified} played again as recorded, {lost} not verifiable, and more that is not there.\n")
+            format!("Damaged: {verified} replayed as recorded, {lost} not verifiable, and more are missing.\n")
         }
         (differ, lost, false) => {
-            format!("Different: {verified} as recorded, {differ} otherwise, {lost} not verifiable.\n")
+            format!("Different: {verified} as recorded, {differ} different, {lost} not verifiable.\n")
         }
         (differ, lost, true) => format!(
-            "Different and damaged: {verified} as recorded, {differ} otherwise, {lost} not verifiable, and more that is\n\
-             not there.\n"
+            "Different and damaged: {verified} as recorded, {differ} different, {lost} not verifiable, and more are\n\
+             missing.\n"
         ),
     });
     text.push_str(&format!("Hash of all outputs: {}\n", report.hash));
     text.push_str(match (report.differences(), report.is_damaged()) {
-        (0, false) => "Next: seamctl journal cat FILE --said shows what was decided, one JSON object a line\n",
+        (0, false) => "Next: seamctl journal cat FILE --said shows what was decided, one JSON object per line\n",
         (0, true) => "Next: seamctl journal verify names every file that is damaged or missing\n",
         _ => "Next: compare the build that wrote the journal with this one; seamctl journal cat shows the entries\n",
     });
     text
 }
 
-/// What is there, without playing it.
+/// Summarises the journals' contents without replaying them.
 pub(super) fn of_overviews(lives: &[Overview], unplaced: &[StrayReport]) -> String {
     let mut text = String::new();
     for life in lives {
         text.push_str(&heading(life));
         let rows = Part::ALL.iter().map(|part| [part.to_string(), life.turns(*part).to_string()]);
-        text.push_str(&numbers(["core", "turns"], rows));
+        text.push_str(&numbers(["core", "steps"], rows));
         if life.tally.decisions > 0 {
             text.push('\n');
             text.push_str(&decisions(&life.tally.outcomes));
@@ -106,16 +108,16 @@ pub(super) fn of_overviews(lives: &[Overview], unplaced: &[StrayReport]) -> Stri
         text.push_str(&notable);
         text.push('\n');
     }
-    text.push_str("Next: --verify plays it again and compares every output\n");
+    text.push_str("Next: --verify replays the journal and compares every output\n");
     text
 }
 
-/// A line for everything that is worth one.
+/// Formats the notes of all incarnations and the stray files, one per line.
 pub(in crate::replay) fn notable(lives: &[Overview], unplaced: &[StrayReport]) -> String {
     lives.iter().map(|life| notes(life, |_| "")).collect::<String>() + &strays(unplaced)
 }
 
-/// A line for each outcome: side by side they would not fit.
+/// A table with one row per outcome, because outcomes would not fit as columns.
 fn decisions(classes: &BTreeMap<String, BTreeMap<Outcome, u64>>) -> String {
     let met = |outcome: &&Outcome| classes.values().any(|outcomes| outcomes.contains_key(outcome));
     let mut heads = vec!["outcome"];
@@ -128,7 +130,7 @@ fn decisions(classes: &BTreeMap<String, BTreeMap<Outcome, u64>>) -> String {
 }
 
 fn name(life: &Overview) -> String {
-    format!("{}, life {}", life.node, life.generation)
+    format!("{}, incarnation {}", life.node, life.generation)
 }
 
 fn heading(life: &Overview) -> String {
@@ -144,9 +146,9 @@ fn heading(life: &Overview) -> String {
     };
     let gaps = match tally.gaps {
         0 => "no gaps".to_owned(),
-        gaps => format!("{} ({} lost)", count(gaps as usize, "gap"), count(tally.lost_turns as usize, "turn")),
+        gaps => format!("{} ({} lost)", count(gaps as usize, "gap"), count(tally.lost_turns as usize, "step")),
     };
-    let end = if tally.closed { "ended in order" } else { "no end recorded" };
+    let end = if tally.closed { "clean shutdown" } else { "no end recorded" };
     let decisions = count(tally.decisions as usize, "decision");
     let build = tally.builds.join(", ");
     format!("{}: {segments}{time}\n{decisions}, {gaps}, {end}; written by Seam {build}\n", name(life))
@@ -163,13 +165,13 @@ fn notes(life: &Overview, beside: impl Fn(&Note) -> &'static str) -> String {
     text
 }
 
-/// Why turns of a core are not verifiable.
+/// Explains why some of a core's steps cannot be verified.
 fn left_out(life: &LifeReport, core: &CoreReport) -> String {
     if core.not_verifiable.is_empty() {
         return String::new();
     }
     let reasons: Vec<String> = core.not_verifiable.iter().map(|(why, turns)| format!("{why} {turns}")).collect();
-    let turns = count(core.unverifiable() as usize, "turn");
+    let turns = count(core.unverifiable() as usize, "step");
     format!(
         "Note, {}: {turns} of the {} core not verifiable: {}\n",
         name(&life.overview),
