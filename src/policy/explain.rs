@@ -314,7 +314,8 @@ fn in_words(code: Reason) -> &'static str {
         Reason::RejectedLeaseRefused => "it granted no lease",
         Reason::RejectedTransferBudget => "too slow for the transfer budget",
         Reason::RejectedOverride => {
-            "excluded by an operator's override, or by the caller (a gateway leaves out engines that are down, full or failing)"
+            "excluded by an operator's override, or by the caller \
+             (a gateway leaves out engines that are down, full or failing)"
         }
         Reason::RejectedBandwidth => "its bandwidth collapsed",
     }
