@@ -1,4 +1,5 @@
-//! The mesh core: who is alive, and what each says of itself.
+//! The mesh core: SWIM membership and gossip of each node's signed records. It runs off the request path, and feeds the
+//! policy core's view of hosts and paths.
 //!
 //! ```text
 //! packets ──▶ membership (foca) ──▶ up, down, rejoined ──┐
@@ -6,19 +7,18 @@
 //! exchanges ─────┴──▶ records: newer? proven? in time? ──┘
 //! ```
 //!
-//! Membership spreads in packets of at most [`MAX_PACKET`] bytes. Records spread as rumours in the
-//! same packets, except for `node` records, which are large and rare; exchanges with one other
-//! member at a time repair what rumours missed, and bring in whoever joins. An exchange compares a
-//! hash of everything, then, where that differs, 64 hashes, then the entries behind those that
-//! differ, and only then moves records (`core/sync.rs`). Only its
-//! origin can write a record: it is signed, and the key is the one in the certificate that the
-//! cluster's authority gave to that name. A record holds while its origin takes part in the life
-//! that wrote it, and no longer than it says, by the clock of whoever keeps it; of the time that it
-//! is said to have been under way half its own time counts at most, for nothing proves that. A
-//! member is gone when membership says so, not when its records expire.
+//! Membership spreads in packets of at most [`MAX_PACKET`] bytes. Load and paths records are piggybacked on them as
+//! *rumours*; node and host records are too large for that. An anti-entropy *exchange* with one member at a time
+//! spreads those, repairs what rumours missed, and brings new members up to date. It compares a root hash, then 64
+//! bucket hashes, then the entries of the buckets that differ, and only then moves records (`core/sync.rs`).
 //!
-//! The core holds no private key: it asks for signatures ([`Output::Sign`]) and is given them
-//! ([`Input::Signed`]), so a tape of its inputs replays without one.
+//! Only its origin can write a record: it is signed with the key in the certificate that the cluster's CA issued for
+//! that name. A record is valid while the incarnation that wrote it is a member, and for at most its TTL on the local
+//! clock. The age claimed by a relay cannot be verified, so it counts for at most half the TTL. A member is gone when
+//! membership says so, not when its records expire.
+//!
+//! The core holds no private key. It requests signatures ([`Output::Sign`]) and receives them ([`Input::Signed`]), so
+//! its inputs can be replayed without the key.
 
 mod core;
 mod identity;
@@ -48,222 +48,221 @@ pub use wire::{
     SyncPush, SyncReply, first,
 };
 
-/// Records of at most this many nodes are kept.
+/// Maximum number of nodes whose records are kept.
 pub const MAX_ORIGINS: usize = 1024;
-/// At most this many members are known, those that are down included.
+/// Maximum number of known members, including those that are down.
 pub const MAX_MEMBERS: usize = 4096;
 /// A node may publish at most this many chunks of paths.
 pub const MAX_CHUNKS: usize = 64;
-/// No life may begin later than this after the present, in milliseconds: a day. A clock that is off
-/// by hours, as by a time zone, locks nobody out, neither the node that has it nor all the others
-/// from their only seed. What a life claims falsely is contained all the same: time itself gives the
-/// true one room to outrank it.
+/// How far in the future a generation may lie, in milliseconds (one day). A clock that is off by hours, as by a time
+/// zone, locks out neither its own node nor, if it is the only seed, the others. A false claim is still contained: as
+/// time passes, the real node can choose a higher generation.
 pub const MAX_AHEAD_MS: u64 = 24 * 3_600_000;
 
-/// What a member of the mesh learns of another: the face of the mesh towards policy and probes.
+/// An update about another node, for the policy core and the prober.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum MeshEvent {
-    /// A node is alive, or said something new of itself.
+    /// A node is alive, or has changed its node record.
     Node {
         /// Its generation.
         generation: Generation,
-        /// What it says.
+        /// The node record.
         record: Arc<NodeRecord>,
     },
     /// A node's headroom.
     Load {
-        /// Whose.
+        /// The node.
         node: NodeName,
-        /// In which life.
+        /// The node's incarnation.
         generation: Generation,
-        /// What it says.
+        /// The load record.
         record: LoadRecord,
     },
-    /// A node's view of paths that are not healthy; replaces its earlier chunk of the same number.
-    /// One without paths voids that chunk.
+    /// One chunk of a node's unhealthy paths, which replaces the earlier chunk of that number. An empty one clears it.
     Paths {
-        /// Whose view.
+        /// The observing node.
         observer: NodeName,
-        /// What it says.
+        /// The chunk.
         record: PathsRecord,
     },
-    /// What a node says of itself beyond what the first release understands.
+    /// A node's host record: the status that 0.1 agents cannot read.
     Host {
-        /// Whose.
+        /// The node.
         node: NodeName,
-        /// In which life.
+        /// The node's incarnation.
         generation: Generation,
-        /// What it says.
+        /// The host record.
         record: HostRecord,
     },
-    /// A node left, is down, or lives anew: this life is over, and everything said in it void.
+    /// A node has left, is down or has restarted. All records of this incarnation are void.
     Gone {
-        /// Which.
+        /// The node.
         node: NodeName,
-        /// Which life of it.
+        /// The incarnation that is gone.
         generation: Generation,
     },
 }
 
-/// Who this node is and how fast its mesh beats; fixed for a life.
+/// This node's identity and the mesh's timing; fixed for one incarnation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Settings {
     /// This node.
     pub node: NodeName,
     /// Its cluster; part of every certificate's name and of every signature.
     pub cluster: String,
-    /// The certificate of the cluster's CA, DER; of several, one after the other.
+    /// The DER certificate of the cluster's CA, or several concatenated.
     pub ca_der: Vec<u8>,
-    /// Where others reach this node's mesh endpoint.
+    /// The advertised address of this node's mesh endpoint.
     pub addr: SocketAddr,
-    /// This life; larger than any earlier one.
+    /// This incarnation; larger than any earlier one.
     pub generation: Generation,
-    /// How fast the mesh beats.
+    /// The network size, which sets the protocol's intervals.
     pub size: MeshSize,
     /// Seeds every random choice.
     pub seed: u64,
 }
 
-/// What the shell tells the mesh core. Names of peers are those of their certificates.
+/// An input from the shell to the mesh core. Peer names are taken from their certificates.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Input {
-    /// A seed answered: it is there, and this is its name.
+    /// A seed responded.
     SeedSeen {
-        /// Its name.
+        /// The seed's name.
         node: NodeName,
-        /// Where it was reached.
+        /// The seed's address.
         addr: SocketAddr,
     },
     /// A packet arrived.
     Packet {
-        /// From whom.
+        /// The sender.
         from: NodeName,
-        /// What.
+        /// The packet.
         bytes: Blob,
     },
     /// Another member opened a round of an exchange; a [`SyncAsk`].
     SyncAsked {
-        /// Numbers what others open, by the shell.
+        /// The shell's number for this incoming round.
         exchange: u64,
-        /// Who.
+        /// The sender.
         from: NodeName,
-        /// What.
+        /// The encoded message.
         bytes: Blob,
     },
-    /// The answer to a round of this node; a [`SyncReply`].
+    /// The response to a round that this node opened; a [`SyncReply`].
     SyncReplied {
-        /// Which.
+        /// The round's number.
         exchange: u64,
-        /// From whom.
+        /// The sender.
         from: NodeName,
-        /// What.
+        /// The encoded message.
         bytes: Blob,
     },
-    /// The end of an exchange that another opened; a [`SyncPush`].
+    /// The last message of an exchange that another member opened; a [`SyncPush`].
     SyncPushed {
-        /// From whom.
+        /// The sender.
         from: NodeName,
-        /// What.
+        /// The encoded message.
         bytes: Blob,
     },
-    /// A round of this node came to nothing.
+    /// A round that this node opened has failed.
     SyncFailed {
-        /// Which.
+        /// The round's number.
         exchange: u64,
     },
-    /// What this node says of itself from now on. CA certificates that follow its own in `certificate` are not
-    /// published: they replace [`Settings::ca_der`].
+    /// Publishes this node's node record. CA certificates that follow its own in `certificate` are not published: they
+    /// replace [`Settings::ca_der`].
     PublishNode(NodeRecord),
-    /// Its headroom from now on.
+    /// Publishes this node's headroom.
     PublishLoad(LoadRecord),
-    /// Its paths that are not healthy from now on, all of them.
+    /// Publishes the complete set of this node's unhealthy paths.
     PublishPaths(Vec<PathsRecord>),
-    /// The signature that was asked for.
+    /// A requested signature.
     Signed {
-        /// Of which record.
+        /// The record's kind.
         kind: RecordKind,
-        /// Of which version.
+        /// The record's version.
         seq: u64,
         /// The signature.
         signature: Blob,
     },
-    /// This node leaves. What comes after changes nothing.
+    /// Leaves the mesh. Later inputs are ignored.
     Leave,
     /// Time has passed.
     Tick,
-    /// What this node says beyond that from now on.
+    /// Publishes this node's host record.
     PublishHost(HostRecord),
-    /// Others reach this node's mesh endpoint here from now on.
+    /// Changes the advertised address of this node's mesh endpoint.
     Moved(SocketAddr),
 }
 
-/// What the mesh core wants done.
+/// A command or an event from the mesh core to the shell.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum Output {
     /// Send a packet, of at most [`MAX_PACKET`] bytes.
     Packet {
-        /// To whom.
+        /// The recipient.
         to: NodeName,
-        /// Where it listens.
+        /// The recipient's address.
         addr: SocketAddr,
-        /// What.
+        /// The packet.
         bytes: Vec<u8>,
     },
-    /// Open a round of an exchange: send the bytes, bring back the answer or say that it failed.
+    /// Open a round of an exchange: send the bytes, and feed back the response or the failure.
     SyncAsk {
-        /// Its number.
+        /// The round's number.
         exchange: u64,
-        /// With whom.
+        /// The recipient.
         to: NodeName,
-        /// Where it listens.
+        /// The recipient's address.
         addr: SocketAddr,
-        /// What.
+        /// The encoded message.
         bytes: Vec<u8>,
     },
-    /// Answer a round that another opened.
+    /// Respond to a round that another member opened.
     SyncReply {
-        /// Which.
+        /// The round's number.
         exchange: u64,
-        /// What.
+        /// The encoded message.
         bytes: Vec<u8>,
     },
-    /// End an exchange of this node.
+    /// Send the last message of an exchange that this node opened.
     SyncPush {
-        /// Which.
+        /// The round's number.
         exchange: u64,
-        /// What.
+        /// The encoded message.
         bytes: Vec<u8>,
     },
-    /// Sign these bytes with this node's key, and bring back [`Input::Signed`].
+    /// Sign these bytes with this node's key, and feed back [`Input::Signed`].
     Sign {
-        /// Which record.
+        /// The record's kind.
         kind: RecordKind,
-        /// Which version.
+        /// The record's version.
         seq: u64,
-        /// The bytes.
+        /// The bytes to sign.
         bytes: Vec<u8>,
     },
-    /// News of another node.
+    /// An update about another node.
     Event(MeshEvent),
-    /// A member appeared, or moved, or is no more.
+    /// A member joined, changed its address, or went down.
     Member {
-        /// Which.
+        /// The member.
         member: Member,
         /// [`MemberState::Alive`] or [`MemberState::Down`].
         state: MemberState,
     },
-    /// This node appears anew: others had taken it for down, or held a later life of its name.
+    /// This node rejoined with a new identity, because others had declared it down or knew a later incarnation of its
+    /// name.
     Renewed(Member),
-    /// Others say that a node of this one's name takes part elsewhere.
+    /// Others report a member with this node's name at a different address.
     Rival {
-        /// Where.
+        /// That address.
         addr: SocketAddr,
     },
-    /// Something was not believed.
+    /// A packet, record or membership claim was rejected.
     Refused {
-        /// Why.
+        /// The reason.
         reason: Refusal,
-        /// Who brought it, where somebody did.
+        /// The sender, if there was one.
         from: Option<NodeName>,
     },
 }

@@ -1,4 +1,4 @@
-//! The turn of the mesh core: what is due, then the input, then what follows from both.
+//! The mesh core's state and its `step` function, which fires due timers and then handles the input.
 
 mod departures;
 mod doubt;
@@ -32,30 +32,30 @@ pub struct MeshCore {
     settings: Settings,
     beat: Beat,
     membership: Membership,
-    /// Who takes part, this node excepted.
+    /// The live members, excluding this node.
     live: BTreeMap<NodeName, Member>,
     records: Records,
     own: Own,
     syncs: Syncs,
     doubts: Doubts,
     departures: Departures,
-    /// When anything last arrived from anyone.
+    /// The time of the last message from any peer.
     heard: Option<Mono>,
-    /// Who was known when this node went deaf, while it is.
+    /// The members known when this node stopped hearing any peer; set until it hears one again.
     before_deaf: Option<Vec<foca::Member<Member>>>,
     left: bool,
-    /// It has taken a turn.
+    /// The core has taken at least one step.
     run: bool,
     rng: ChaCha8Rng,
 }
 
-/// Enough to make a core that has yet to start: a tape of the mesh begins with a life.
+/// The settings needed to recreate a core at the start of an incarnation.
 ///
-/// foca's state cannot be written down, so a core that ran for a while cannot be made again from
-/// its snapshot alone; fed its tape from the first input on, it can.
+/// foca's state cannot be serialised, so a core that has run can be rebuilt only by replaying all its inputs from the
+/// first.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// What the core was made with.
+    /// The core's initial settings.
     pub settings: Settings,
 }
 
@@ -64,12 +64,12 @@ pub struct Snapshot {
 pub struct RecordView<'a> {
     /// The record.
     pub envelope: &'a Envelope,
-    /// How long ago it was written, as far as this node knows, in milliseconds.
+    /// The record's estimated age, in milliseconds.
     pub age_ms: u64,
 }
 
 impl MeshCore {
-    /// A node that knows nobody yet.
+    /// Creates a core that knows no other member.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         let beat = settings.size.beat();
@@ -94,7 +94,7 @@ impl MeshCore {
         }
     }
 
-    /// Whether it has taken a turn: from then on its snapshot alone does not make it again.
+    /// Whether the core has taken a step, after which its snapshot alone cannot restore it.
     #[must_use]
     pub fn has_run(&self) -> bool {
         self.run
@@ -106,24 +106,24 @@ impl MeshCore {
         self.membership.identity()
     }
 
-    /// Everyone known, this node excepted, those that are down included.
+    /// Returns all known members except this node, including those that are down.
     pub fn members(&self) -> impl Iterator<Item = (&Member, MemberState)> {
         self.membership.known().map(|member| (member.id(), member.state().into()))
     }
 
-    /// How many others take part.
+    /// Returns the number of other live members.
     #[must_use]
     pub fn live_count(&self) -> usize {
         self.live.len()
     }
 
-    /// What a node says it is, this node included.
+    /// Returns the node record of any node, including this one.
     #[must_use]
     pub fn node_record(&self, node: &NodeName) -> Option<&NodeRecord> {
         self.records.node(node).map(AsRef::as_ref)
     }
 
-    /// Every record that holds.
+    /// Returns every unexpired record.
     pub fn records(&self, now: Now) -> impl Iterator<Item = RecordView<'_>> {
         self.records.iter(now.mono).map(|(envelope, age_ms)| RecordView { envelope, age_ms })
     }
@@ -166,10 +166,10 @@ impl MeshCore {
             return;
         }
         match kind {
-            // Whoever takes part is not gone, and its leases are not void, because it was not heard
-            // for a while. Without its key nothing new of it is believed: its headroom grows old.
+            // A live member keeps its leases even if its records expire. Without its key, its new records are rejected,
+            // so its headroom goes stale.
             RecordKind::Node | RecordKind::Load => {}
-            // What it said beyond that holds no longer.
+            // Reset the host record to its defaults.
             RecordKind::Host => {
                 if let Some(generation) = self.live.get(&origin).map(|member| member.generation) {
                     let record = HostRecord::default();
@@ -201,7 +201,7 @@ impl MeshCore {
         for claim in claims() {
             self.outrank(now, claim, out);
         }
-        // This says in as many words that the receiver is down.
+        // `TurnUndead` tells the receiver that it has been declared down.
         if packet.header.message == foca::Message::TurnUndead
             && packet.header.dst == *self.membership.identity()
             && !self.doubts.may_reappear(now)
@@ -239,7 +239,7 @@ impl MeshCore {
         }
     }
 
-    /// Whether there is room for a member.
+    /// Checks that the member is already known, or fits within `MAX_MEMBERS`.
     fn room_for(&self, member: &Member) -> Result<(), Refusal> {
         let mut known = self.membership.known();
         if known.len() < MAX_MEMBERS || member.name == self.settings.node || known.any(|m| m.id().name == member.name) {
@@ -248,7 +248,7 @@ impl MeshCore {
         Err(Refusal::TooManyMembers)
     }
 
-    /// What counts of a claim that `from` brought; nothing of it may.
+    /// Vets a membership claim relayed by `from`. Returns the claim, a suspicion in its place, or `None` to drop it.
     fn judge(
         &mut self,
         now: Now,
@@ -261,7 +261,7 @@ impl MeshCore {
             None
         };
         if *claim.id() == *self.membership.identity() {
-            // A suspicion of the last incarnation there is cannot be refuted otherwise either.
+            // A suspicion at the highest SWIM incarnation number cannot be refuted, so it counts as down.
             let over = claim.state() == foca::State::Down
                 || claim.state() == foca::State::Suspect && claim.incarnation() == foca::Incarnation::MAX;
             return if over && !self.doubts.may_reappear(now) { refused(out) } else { Some(claim) };
@@ -275,7 +275,7 @@ impl MeshCore {
                 }
                 return Some(claim);
             }
-            // Everybody may say so of itself.
+            // Any member may declare itself down.
             foca::State::Down if claim.id().name == *from => return Some(claim),
             foca::State::Down => {}
         }
@@ -295,8 +295,8 @@ impl MeshCore {
         }
     }
 
-    /// Tells of a claim that this node's name takes part at another address: a process that should
-    /// not be, or an earlier life that nobody has missed yet. Where this life itself was earlier is neither.
+    /// Reports a claim that this node's name is live at another address: a duplicate process, or an earlier incarnation
+    /// not yet detected as down. This incarnation's own previous address does not count.
     fn rival(&self, claim: &foca::Member<Member>, out: &mut Vec<Output>) {
         let (Member { name, addr, generation, renewals }, mine) = (claim.id(), self.membership.identity());
         let moved = *generation == mine.generation && *renewals < mine.renewals;
@@ -305,7 +305,7 @@ impl MeshCore {
         }
     }
 
-    /// Appears anew at another address, in the same life.
+    /// Rejoins at a new address, in the same incarnation.
     fn moved(&mut self, now: Now, addr: SocketAddr, out: &mut Vec<Output>) {
         let mine = self.membership.identity();
         if mine.addr == addr {
@@ -317,8 +317,8 @@ impl MeshCore {
         self.follow(now, &mut effects, out);
     }
 
-    /// Takes the place of any later appearance of this node's own name: it can only be a life that
-    /// is over, or a claim that is false.
+    /// Raises this node's generation above any later claim to its name, which can only be a dead incarnation or a false
+    /// claim.
     fn outrank(&mut self, now: Now, claim: &Member, out: &mut Vec<Output>) {
         let mine = self.membership.identity();
         if claim.name != mine.name || !claim.supersedes(mine) {
@@ -337,7 +337,7 @@ impl MeshCore {
         self.publish_again(now, out);
     }
 
-    /// Takes a record that somebody brought; `rumour` is its bytes if it came as one.
+    /// Handles a record received from a peer; `rumour` has its bytes if it came in a packet.
     fn record(&mut self, now: Now, aged: Aged, rumour: Option<&[u8]>, out: &mut Vec<Output>) -> Result<(), Refusal> {
         let origin = aged.envelope.origin.clone();
         let generation = aged.envelope.generation;
@@ -364,7 +364,7 @@ impl MeshCore {
         Ok(())
     }
 
-    /// Carries out what membership decided.
+    /// Applies the effects of a call into membership.
     fn follow(&mut self, now: Now, effects: &mut Effects, out: &mut Vec<Output>) {
         if std::mem::take(&mut effects.failed) {
             out.push(Output::Refused { reason: Refusal::Protocol, from: None });
@@ -412,7 +412,7 @@ impl MeshCore {
     }
 
     fn renamed(&mut self, now: Now, old: &Member, new: Member, out: &mut Vec<Output>) {
-        // Without a change of liveness nothing but this says that the old appearance is over.
+        // If liveness is unchanged, a rename is foca's only signal that the old identity is gone.
         if self.live.contains_key(&new.name) {
             if old.generation != new.generation {
                 self.syncs.forget(&old.name);
@@ -427,21 +427,21 @@ impl MeshCore {
         out.push(Output::Event(MeshEvent::Gone { node: node.clone(), generation }));
     }
 
-    /// A node that hears nobody may be the only one that cannot hear, and must not spread its
-    /// belief that all the others are down. Exchanges go on, and end the silence.
+    /// Whether this node has heard no peer for too long. The fault may be its own, so it must not spread the claim that
+    /// all others are down. Exchanges continue, and end this state.
     fn deaf(&self, now: Now) -> bool {
         self.heard.is_some_and(|heard| now.mono.ms_since(heard) >= self.beat.deaf)
     }
 
-    /// Remembers who was there before this node went deaf.
+    /// Saves the member list when this node goes deaf.
     fn listen(&mut self, now: Now) {
         if self.before_deaf.is_none() && self.deaf(now) {
             self.before_deaf = Some(self.membership.known().cloned().collect());
         }
     }
 
-    /// Somebody was heard. What a deaf node concluded meanwhile is forgotten: it appears anew among
-    /// those who were there before.
+    /// Notes a message from a peer. If this node was deaf, it discards what it concluded meanwhile and rejoins with the
+    /// saved member list.
     fn heard_from(&mut self, now: Now, out: &mut Vec<Output>) {
         self.heard = Some(now.mono);
         let Some(before) = self.before_deaf.take() else { return };
@@ -458,7 +458,7 @@ impl MeshCore {
     }
 
     fn leave(&mut self, now: Now, out: &mut Vec<Output>) {
-        // Others believe it at once only of this node itself.
+        // Tell each member directly: only a node's own claim to be down is accepted at once.
         let farewell = |member: &Member| Some((member.clone(), self.membership.farewell(member, 0).ok()?));
         let farewells: Vec<_> = self.live.values().filter_map(farewell).collect();
         let mut effects = Effects::default();
@@ -501,14 +501,13 @@ impl Core for MeshCore {
     }
 }
 
-/// The seed of this node in this life: nodes that are given the same seed must not make the same
-/// choices.
+/// Derives a seed for this node and incarnation, so that nodes configured with the same seed make different choices.
 fn own_seed(settings: &Settings) -> u64 {
     let hash = fnv(FNV_BASIS, &settings.seed.to_le_bytes());
     fnv(fnv(hash, &settings.generation.to_le_bytes()), settings.node.as_str().as_bytes())
 }
 
-/// Whether a member's life can have begun.
+/// Rejects a generation that lies too far in the future.
 fn in_time(now: Now, member: &Member) -> Result<(), Refusal> {
     if member.generation > now.wall_ms.saturating_add(MAX_AHEAD_MS) {
         return Err(Refusal::FutureGeneration);

@@ -1,4 +1,4 @@
-//! Whose word a record is: certificates of the cluster's authority, and Ed25519 signatures.
+//! Authenticates mesh records: node certificates issued by the cluster's CA, and Ed25519 signatures.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 
 use crate::model::NodeName;
 
-/// What the name in a node's certificate must be.
+/// Returns the SPIFFE URI that a node's certificate must contain.
 #[must_use]
 pub fn node_uri(cluster: &str, node: &NodeName) -> String {
     format!("spiffe://seam/{cluster}/{node}")
@@ -31,7 +31,7 @@ impl fmt::Debug for PublicKey {
     }
 }
 
-/// The algorithms with which an authority may have signed a certificate.
+/// The algorithms with which a CA may sign a certificate.
 static SIGNED_WITH: &[&dyn SignatureVerificationAlgorithm] = &[
     webpki::ring::ED25519,
     webpki::ring::ECDSA_P256_SHA256,
@@ -86,15 +86,15 @@ pub(crate) fn key_of(
 pub struct RecordSigner(Ed25519KeyPair);
 
 impl RecordSigner {
-    /// Takes a PKCS#8 private key.
+    /// Creates a signer from a PKCS#8 private key.
     ///
     /// # Errors
-    /// The bytes are no Ed25519 key.
+    /// The bytes are not an Ed25519 key.
     pub fn from_pkcs8(der: &[u8]) -> Result<Self, NotEd25519> {
         Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(Self).map_err(|error| NotEd25519(error.to_string()))
     }
 
-    /// The signature of `bytes`, 64 bytes; always the same.
+    /// Returns the deterministic 64-byte signature of `bytes`.
     #[must_use]
     pub fn sign(&self, bytes: &[u8]) -> Vec<u8> {
         self.0.sign(bytes).as_ref().to_vec()

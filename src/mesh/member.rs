@@ -1,4 +1,4 @@
-//! Who takes part.
+//! The identity and state of a mesh member.
 
 use std::net::SocketAddr;
 
@@ -6,23 +6,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Generation, NodeName};
 
-/// One appearance of a node in the mesh. A later one replaces an earlier one of the same name, so
-/// a node that restarts takes its own place at once.
+/// A node's identity in the mesh. A later one replaces an earlier one of the same name, so a restarted node rejoins at
+/// once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its name.
+    /// The node's name.
     pub name: NodeName,
-    /// Where its mesh endpoint listens.
+    /// The address of its mesh endpoint.
     pub addr: SocketAddr,
-    /// Its life.
+    /// The node's incarnation.
     pub generation: Generation,
-    /// How often it rejoined in this life after others took it for down.
+    /// Number of times that it has rejoined or changed its address in this incarnation.
     pub renewals: u32,
 }
 
 impl Member {
-    /// Whether this appearance is later than `other`, of the same name. The address decides
-    /// between two that claim the same moment, so that all sides choose alike.
+    /// Whether this identity is later than `other`, of the same name. The address breaks ties, so that all members
+    /// agree.
     #[must_use]
     pub fn supersedes(&self, other: &Self) -> bool {
         (self.generation, self.renewals, self.addr) > (other.generation, other.renewals, other.addr)
@@ -45,15 +45,15 @@ impl foca::Identity for Member {
     }
 }
 
-/// Whether a member takes part.
+/// A member's SWIM state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberState {
-    /// It answers.
+    /// It responds to probes.
     Alive,
-    /// It did not answer a probe, and has not yet said otherwise.
+    /// It missed a probe, and has not refuted the suspicion yet.
     Suspect,
-    /// It left, or did not answer in time.
+    /// It left, or did not refute a suspicion in time.
     Down,
 }
 

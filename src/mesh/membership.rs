@@ -1,4 +1,4 @@
-//! Who is alive: foca, with its timers kept here and its effects collected.
+//! Wraps the SWIM library foca for use in a pure core: keeps its timers and collects its effects.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,33 +14,32 @@ use crate::codec::{self, CodecError, PacketCodec};
 use crate::core::Mono;
 use crate::model::{Generation, NodeName};
 
-/// At most this many rumours are under way at once.
+/// Maximum number of rumours queued for broadcast.
 const MAX_RUMOURS: usize = 2048;
 
 /// The membership protocol of one node.
 pub(crate) struct Membership {
     foca: Foca<Member, PacketCodec, ChaCha8Rng, Rumours>,
-    /// foca needs every one of them back; those due at once fire in the order they were made.
+    /// foca needs every timer back; those due at the same time fire in order of creation.
     timers: BTreeMap<(Mono, u64), Timer<Member>>,
     next_timer: u64,
-    /// The timers that forget who is down, one a name: whoever comes and goes all the time must not
-    /// leave one behind each time, for a day.
+    /// The tombstone timers, one per name, so that a flapping member does not leave a day-long timer behind each time.
     forgetting: BTreeMap<NodeName, (Mono, u64)>,
 }
 
-/// What a call into foca led to.
+/// The effects of a call into foca.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     pub(crate) sends: Vec<(Member, Vec<u8>)>,
     pub(crate) notes: Vec<OwnedNotification<Member>>,
-    /// Whom this node suspects from now on, by its own probes.
+    /// New suspicions raised by this node's own probes.
     pub(crate) suspicions: Vec<Suspicion>,
-    /// foca found something odd, and went on.
+    /// foca returned an error, and continued.
     pub(crate) failed: bool,
     timers: Vec<(Timer<Member>, Duration)>,
 }
 
-/// An appearance of a member that is suspected; it refutes with a higher incarnation.
+/// A suspected member, which refutes the suspicion with a higher SWIM incarnation number.
 #[derive(Debug)]
 pub(crate) struct Suspicion {
     pub(crate) member: Member,
@@ -62,7 +61,7 @@ impl Membership {
         self.timers.first_key_value().map(|((due, _), _)| *due)
     }
 
-    /// Everyone known, this node excepted, those that are down included.
+    /// Returns all known members except this node, including those that are down.
     pub(crate) fn known(&self) -> impl ExactSizeIterator<Item = &foca::Member<Member>> {
         self.foca.iter_membership_state()
     }
@@ -91,7 +90,7 @@ impl Membership {
         true
     }
 
-    /// Makes the timer due that forgets a member that is down.
+    /// Makes a down member's tombstone timer due now.
     pub(crate) fn forget(&mut self, now: Mono, name: &NodeName) {
         if let Some(key) = self.forgetting.get_mut(name)
             && let Some(timer) = self.timers.remove(key)
@@ -101,7 +100,7 @@ impl Membership {
         }
     }
 
-    /// The same for all but the newest `keep`, as far as they have been down for `min_age_ms`. Returns their names.
+    /// Expires all tombstones but the newest `keep`, if they are at least `min_age_ms` old. Returns their names.
     pub(crate) fn forget_oldest(&mut self, now: Mono, keep: usize, min_age_ms: u64) -> Vec<NodeName> {
         let Some(excess) = self.forgetting.len().checked_sub(keep) else { return Vec::new() };
         let mut by_age: Vec<_> = self.forgetting.iter().map(|(name, key)| (*key, name)).collect();
@@ -113,17 +112,17 @@ impl Membership {
         names
     }
 
-    /// Takes the membership part of a packet.
+    /// Handles the membership part of a packet.
     pub(crate) fn packet(&mut self, now: Mono, packet: &[u8], effects: &mut Effects) {
         self.run(now, effects, |foca, effects| foca.handle_data(packet, effects));
     }
 
-    /// What is known of a name.
+    /// Looks up a member by name.
     pub(crate) fn get(&self, name: &NodeName) -> Option<&foca::Member<Member>> {
         self.known().find(|member| member.id().name == *name)
     }
 
-    /// A packet's membership part with other claims in it.
+    /// Encodes the membership part of a packet with different claims.
     pub(crate) fn repack(
         header: &foca::Header<Member>,
         claims: &[foca::Member<Member>],
@@ -131,7 +130,7 @@ impl Membership {
         use foca::Codec as _;
         let mut bytes = Vec::with_capacity(super::MAX_PACKET);
         PacketCodec.encode_header(header, &mut bytes)?;
-        // As many as there were at most, so the number fits.
+        // There are no more claims than in the original packet, so the count fits.
         bytes.extend(u16::try_from(claims.len()).unwrap_or_default().to_be_bytes());
         for claim in claims {
             PacketCodec.encode_member(claim, &mut bytes)?;
@@ -139,7 +138,7 @@ impl Membership {
         Ok(bytes)
     }
 
-    /// The packet by which a member that leaves tells another so itself.
+    /// Builds the packet by which this node tells a member directly that it is leaving.
     pub(crate) fn farewell(&self, to: &Member, incarnation: Incarnation) -> Result<Vec<u8>, CodecError> {
         let me = self.identity().clone();
         let claims = [foca::Member::new(me.clone(), incarnation, foca::State::Down)];
@@ -147,22 +146,22 @@ impl Membership {
         Self::repack(&header, &claims)
     }
 
-    /// Takes what another member knows of everyone, and spreads it if asked to.
+    /// Merges a peer's member list, and gossips the changes if `spread` is set.
     pub(crate) fn learn(&mut self, now: Mono, members: Vec<foca::Member<Member>>, spread: bool, effects: &mut Effects) {
         self.run(now, effects, |foca, effects| foca.apply_many(members.into_iter(), spread, effects));
     }
 
-    /// Hands a record to the rumours. It was judged before. With too many under way it is left to
-    /// the exchanges, which says false.
+    /// Queues a validated record for gossip. Returns false if it was not queued, as when the queue is full; exchanges
+    /// then spread it.
     pub(crate) fn spread(&mut self, record: &[u8]) -> bool {
         self.foca.custom_broadcast_backlog() < MAX_RUMOURS && self.foca.add_broadcast(record).unwrap_or(false)
     }
 
-    /// Appears anew as `identity`.
+    /// Rejoins as `identity`.
     pub(crate) fn become_identity(&mut self, now: Mono, identity: Member, effects: &mut Effects) {
         self.run(now, effects, |foca, effects| {
             foca.change_identity(identity, &mut *effects)?;
-            // Lets it notice that it still has company, and take up its timers again.
+            // Makes foca notice that it still has members, and restart its timers.
             foca.apply_many(std::iter::empty(), false, effects)
         });
     }
@@ -189,7 +188,7 @@ impl Membership {
             if let Timer::RemoveDown(member) = &timer
                 && let Some(earlier) = self.forgetting.insert(member.name.clone(), key)
             {
-                // It was for an earlier appearance, which this one has replaced.
+                // That timer was for an earlier identity, which this one replaces.
                 self.timers.remove(&earlier);
             }
             self.timers.insert(key, timer);
@@ -212,11 +211,11 @@ impl Runtime<Member> for Effects {
     }
 }
 
-/// Tells foca which rumour replaces which. Rumours that arrive are taken out of the packet before
-/// foca sees it, judged, and given back one by one, so nothing is decided here.
+/// Tells foca which rumour replaces which. Incoming rumours are removed from the packet before foca sees it, validated,
+/// and queued one by one, so this handler validates nothing.
 struct Rumours;
 
-/// Which record a rumour is.
+/// The key and version of the record in a rumour.
 struct Rumour {
     origin: NodeName,
     kind: RecordKind,
@@ -253,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_comes_and_goes_a_thousand_times_leaves_one_timer_behind() {
+    fn member_that_flaps_a_thousand_times_leaves_one_timer() {
         let mut membership = Membership::new(member("me", 0), &MeshSize::Lan.beat(), 1);
         let mut effects = Effects::default();
         for renewals in 0..1_000 {

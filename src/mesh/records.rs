@@ -1,4 +1,4 @@
-//! What members said of themselves: the newest version of each record, until it expires.
+//! The mesh's record store: verifies each member's records, and keeps the newest version until it expires.
 
 mod body;
 
@@ -15,18 +15,18 @@ use super::{MAX_CHUNKS, MAX_ORIGINS, Refusal};
 use crate::core::{Mono, Now};
 use crate::model::{Generation, NodeName, NodeRecord};
 
-/// No record holds longer than this after it arrived.
+/// Upper limit of a record's TTL, in milliseconds.
 const MAX_TTL_MS: u64 = 600_000;
 /// A sequence number may be at most this far beyond the last one seen.
 const MAX_SEQ_STEP: u64 = 1 << 32;
-/// What an envelope adds to its body at most, in bytes.
+/// Maximum bytes that an envelope adds to its body.
 const ENVELOPE_OVERHEAD: usize = 192;
 
-/// The names of wanted records may fill this much of a message; the rest waits for the next one.
+/// Bytes of a message available for the names of wanted records; the rest wait for the next exchange.
 const WANT_BUDGET: usize = MAX_SYNC / 16;
-/// What the name of a wanted record takes beside its origin's at most, in bytes.
+/// Maximum bytes per wanted record, excluding the origin's name.
 const WANT_OVERHEAD: usize = 5;
-/// What a version in a digest takes beside its origin's name at most, in bytes.
+/// Maximum bytes per version in a digest, excluding the origin's name.
 const VERSION_OVERHEAD: usize = 25;
 
 /// Every record that this node keeps, its own included.
@@ -36,7 +36,7 @@ pub(crate) struct Records {
     ca_der: Vec<u8>,
     origins: BTreeMap<NodeName, Origin>,
     expiries: BTreeSet<(Mono, NodeName, RecordKind)>,
-    /// Of the records that hold: of those that the first release knows, and of all.
+    /// The summary of the unexpired records that 0.1 agents understand, followed by the summary of all.
     first: Summary,
     summary: Summary,
 }
@@ -44,7 +44,7 @@ pub(crate) struct Records {
 /// An origin's key, with the record that brought it.
 type Key = (PublicKey, Arc<NodeRecord>);
 
-/// One origin's records, all of one life.
+/// One origin's records, all from one incarnation.
 #[derive(Debug)]
 struct Origin {
     generation: Generation,
@@ -55,15 +55,15 @@ struct Origin {
 #[derive(Debug)]
 struct Held {
     seq: u64,
-    /// Absent once it expired; the number stays, so that nobody brings it back.
+    /// `None` once expired; `seq` is kept, so that the record cannot be replayed.
     envelope: Option<Envelope>,
-    /// When it was written, as far as this node believes.
+    /// The estimated time at which it was written.
     written: Mono,
     expires: Option<Mono>,
 }
 
 impl Held {
-    /// What it counts as, while it holds.
+    /// Returns the summary entry, unless the record has expired.
     fn entry(&self) -> Option<Entry> {
         let envelope = self.envelope.as_ref()?;
         Some(Entry::of_record(&envelope.origin, envelope.kind, (envelope.generation, envelope.seq)))
@@ -81,9 +81,8 @@ impl Records {
         self.ca_der = ca_der.to_vec();
     }
 
-    /// Keeps a record of another node if it is newer than what is known and proves its origin.
-    /// `life` is the generation in which the origin takes part, if it does. Nothing comes back for
-    /// a version that is known already.
+    /// Stores another node's record if it is newer than the known one and its signature verifies. `life` is the
+    /// origin's generation if it is a live member. Returns `None` for a version that is already known.
     pub(crate) fn accept(&mut self, now: Now, life: Option<Generation>, aged: Aged) -> Result<Option<Body>, Refusal> {
         let Aged { age_ms, envelope } = aged;
         let age_ms = counted_age_ms(age_ms, envelope.ttl_ms)?;
@@ -121,7 +120,7 @@ impl Records {
         Ok(Some(body))
     }
 
-    /// Keeps a record of this node itself, for as long as others do: it is said again before then.
+    /// Stores one of this node's own records, with the same TTL as others use. It is refreshed before it expires.
     pub(crate) fn keep_own(&mut self, now: Now, envelope: Envelope) -> Result<(), Refusal> {
         let node = match envelope.kind {
             RecordKind::Node => self.prove(now, None, &envelope)?.1,
@@ -132,7 +131,7 @@ impl Records {
         Ok(())
     }
 
-    /// Forgets all that `origin` said.
+    /// Removes all records of an origin.
     pub(crate) fn drop_origin(&mut self, name: &NodeName) {
         if let Some(origin) = self.origins.remove(name) {
             for (kind, held) in origin.held {
@@ -144,7 +143,7 @@ impl Records {
         }
     }
 
-    /// Counts an entry in the summaries that it belongs to, or no longer.
+    /// Adds an entry to its summaries, or removes it.
     fn toggle(&mut self, kind: RecordKind, entry: Option<Entry>) {
         let Some(entry) = entry else { return };
         self.summary.toggle(entry);
@@ -153,7 +152,7 @@ impl Records {
         }
     }
 
-    /// Voids the records whose time is over, and says which.
+    /// Expires the records whose TTL has passed, and returns their keys.
     pub(crate) fn expire(&mut self, now: Mono) -> Vec<(NodeName, RecordKind)> {
         let mut expired = Vec::new();
         while let Some(first) = self.expiries.first().filter(|(due, ..)| *due <= now).cloned() {
@@ -179,31 +178,31 @@ impl Records {
         self.expiries.first().map(|(due, ..)| *due)
     }
 
-    /// What `origin` says it is.
+    /// Returns the node record of `origin`.
     pub(crate) fn node(&self, origin: &NodeName) -> Option<&Arc<NodeRecord>> {
         self.origins.get(origin)?.node.as_ref().map(|(_, record)| record)
     }
 
-    /// Every record that holds, with its age in milliseconds.
+    /// Returns every unexpired record, with its age in milliseconds.
     pub(crate) fn iter(&self, now: Mono) -> impl Iterator<Item = (&Envelope, u64)> {
         self.origins.values().flat_map(move |origin| {
             origin.held.values().filter_map(move |held| Some((held.envelope.as_ref()?, now.ms_since(held.written))))
         })
     }
 
-    /// The records that hold and that whoever speaks this form knows, in short.
+    /// Returns the summary of the unexpired records that a peer using `form` understands.
     pub(crate) fn summary(&self, form: Form) -> &Summary {
         if form == Form::First { &self.first } else { &self.summary }
     }
 
-    /// Whether `origin` speaks with names: whoever has said something in that form understands it.
+    /// Whether `origin` understands the named form, as shown by its having a host record.
     pub(crate) fn speaks_named(&self, origin: &NodeName) -> bool {
         let held = self.origins.get(origin).and_then(|origin| origin.held.get(&RecordKind::Host));
         held.is_some_and(|held| held.envelope.is_some())
     }
 
-    /// The newest versions known of what is in `buckets`, as long as they fit `budget` bytes; which
-    /// buckets those are, beginning with number `first`, comes back.
+    /// Lists the known record versions in `buckets`, starting at bucket `first`, as far as they fit `budget` bytes.
+    /// Also returns the buckets that were included.
     pub(crate) fn digest(
         &self,
         form: Form,
@@ -240,9 +239,9 @@ impl Records {
         (chosen, self.origins.iter().filter_map(digest).collect())
     }
 
-    /// What the writer of `digest`, which covers `buckets`, lacks, at most `budget` bytes of it, and
-    /// what is newer there, at most [`WANT_BUDGET`] bytes of it: what others are proven by, and what
-    /// cannot be had any more in the last place.
+    /// Compares with a peer's `digest` of `buckets`. Returns the records that the peer lacks, up to `budget` bytes, and
+    /// the names of those that are newer there, up to [`WANT_BUDGET`] bytes. Node records are wanted first, because
+    /// their keys verify the others.
     pub(crate) fn compare(
         &self,
         now: Mono,
@@ -282,13 +281,13 @@ impl Records {
         (within(now, newer.map(|(.., held)| held), budget), want)
     }
 
-    /// The records named, at most `budget` bytes of them.
+    /// Returns the named records, up to `budget` bytes.
     pub(crate) fn take(&self, now: Mono, wanted: &[(NodeName, RecordKind)], budget: usize) -> Vec<Aged> {
         let held = wanted.iter().filter_map(|(name, kind)| self.origins.get(name)?.held.get(kind));
         within(now, held, budget)
     }
 
-    /// Checks a record's size, content and signature; a node's own record brings its key.
+    /// Verifies a record's size, content and signature. A node record carries its own key.
     fn prove(&self, now: Now, known: Option<&Origin>, envelope: &Envelope) -> Result<(Body, Option<Key>), Refusal> {
         let limit = match envelope.kind {
             RecordKind::Node | RecordKind::Host => MAX_RECORD,
@@ -344,22 +343,21 @@ impl Records {
     }
 }
 
-/// Whether whoever speaks this form knows records of this kind.
+/// Whether a peer using `form` understands records of this kind.
 fn knows(form: Form, kind: RecordKind) -> bool {
     form == Form::Named || kind.form() == Form::First
 }
 
-/// How much counts of the age that whoever passes a record on gives it: nothing proves that age.
-/// A record that is said to be over is refused before its number is noted, so that it can still
-/// come from another. Of any other half its time is left at least, by when its origin has said it
-/// again (`core/own.rs`).
+/// Caps the age that a relay claims for a record, which cannot be verified. A record claimed to be expired is rejected
+/// before its version is stored, so it can still arrive from another peer. Any other keeps at least half its TTL, by
+/// which time its origin has refreshed it (`core/own.rs`).
 fn counted_age_ms(age_ms: u32, ttl_ms: u32) -> Result<u64, Refusal> {
     let ttl_ms = u64::from(ttl_ms).min(MAX_TTL_MS);
     let age_ms = u64::from(age_ms);
     if age_ms >= ttl_ms { Err(Refusal::Stale) } else { Ok(age_ms.min(ttl_ms / 2)) }
 }
 
-/// The records in `held` that hold, as long as they fit `budget` bytes together.
+/// Returns the unexpired records in `held`, up to `budget` bytes in total.
 fn within<'a>(now: Mono, held: impl Iterator<Item = &'a Held>, budget: usize) -> Vec<Aged> {
     let mut left = budget;
     let mut records = Vec::new();

@@ -1,27 +1,27 @@
-//! Why the mesh does not believe something.
+//! The reason codes for mesh messages that are rejected.
 
 use serde::{Deserialize, Serialize};
 
 crate::model::coded!(
     /// Why a packet, a record or a claim about a member was refused. Nothing changed.
     Refusal {
-        /// The bytes are no such message, or a number in it is impossible.
+        /// The message cannot be decoded, or has an impossible value.
         Malformed = "malformed",
-        /// The packet names a sender that its certificate does not.
+        /// The sender named in the packet differs from the one in its certificate.
         WrongSource = "wrong_source",
-        /// A life that begins more than a day from now.
+        /// A generation more than a day in the future.
         FutureGeneration = "future_generation",
-        /// A record of an earlier life, or one already replaced.
+        /// A record that is from an earlier incarnation, superseded or expired.
         Stale = "stale",
         /// A sequence number absurdly far ahead of the last one.
         SequenceJump = "sequence_jump",
         /// The signature is not the origin's.
         BadSignature = "bad_signature",
-        /// The certificate is not one of this cluster for this node, or its time is over.
+        /// The certificate was not issued for this cluster and node, or has expired.
         BadCertificate = "bad_certificate",
-        /// A record of a node that does not take part, or not in that life.
+        /// A record from a node, or an incarnation, that is not a live member.
         UnknownOrigin = "unknown_origin",
-        /// A record whose origin's own record, and so its key, is not known yet.
+        /// A record whose origin's node record, and so its key, is not known yet.
         UnknownKey = "unknown_key",
         /// A record in this node's own name that it never wrote.
         OwnName = "own_name",
@@ -35,12 +35,12 @@ crate::model::coded!(
         TooManyChunks = "too_many_chunks",
         /// More members than are kept.
         TooManyMembers = "too_many_members",
-        /// An answer to a question that was not asked, or no longer waits.
+        /// A response that matches no request in flight.
         Unasked = "unasked",
-        /// A claim that a member is down which nobody had suspected before, or that this node is, too
-        /// soon after the last.
+        /// A claim that a member is down without a prior suspicion, or that this node is down too soon after its last
+        /// rejoin.
         UnprovenDown = "unproven_down",
-        /// The membership protocol found an inconsistency and went on.
+        /// The membership protocol reported an error and continued.
         Protocol = "protocol",
     }
 );

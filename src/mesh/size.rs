@@ -1,4 +1,4 @@
-//! How fast the mesh beats, by the size of the network it spans.
+//! The mesh's protocol intervals for each size of network.
 
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
@@ -6,11 +6,10 @@ use std::time::Duration;
 use foca::{Config, PeriodicParams};
 use serde::{Deserialize, Serialize};
 
-/// A packet of membership has at most this many bytes: what a QUIC datagram carries from the first
-/// round trip on, over any network.
+/// Maximum size of a membership packet, in bytes. It fits a QUIC datagram on any network, before MTU discovery.
 pub const MAX_PACKET: usize = 1150;
 
-/// How long a member that is down is remembered at most, in milliseconds.
+/// Maximum time for which a down member's tombstone is kept, in milliseconds.
 pub(crate) const TOMBSTONE_MS: u64 = 24 * 3_600_000;
 
 /// The network that the mesh spans.
@@ -26,7 +25,7 @@ pub enum MeshSize {
     Wan,
 }
 
-/// The periods that follow from a size, in milliseconds.
+/// The protocol intervals for one size, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Beat {
     probe: u64,
@@ -34,9 +33,9 @@ pub(crate) struct Beat {
     suspicion: u64,
     gossip: u64,
     announce_down: u64,
-    /// Between two exchanges of everything with one other member.
+    /// The interval between anti-entropy exchanges.
     pub(crate) sync: u64,
-    /// Silence from everybody after which this node takes itself for deaf.
+    /// The time without a message from any peer after which this node considers itself deaf.
     pub(crate) deaf: u64,
 }
 
@@ -75,13 +74,13 @@ impl MeshSize {
 }
 
 impl Beat {
-    /// How old a suspicion must be before this node takes another's word that a member is down: a
-    /// quarter of the time that whoever raised it waits itself, since it takes time to spread.
+    /// Returns how old a suspicion must be before this node accepts another's claim that the member is down: a quarter
+    /// of the suspicion timeout, since a suspicion takes time to spread.
     pub(crate) fn doubt_ms(&self) -> u64 {
         self.suspicion / 4
     }
 
-    /// What foca is told.
+    /// Returns foca's configuration.
     pub(crate) fn config(&self) -> Config {
         let every =
             |ms, members| Some(PeriodicParams { frequency: Duration::from_millis(ms), num_members: count(members) });
@@ -89,7 +88,7 @@ impl Beat {
             probe_period: Duration::from_millis(self.probe),
             probe_rtt: Duration::from_millis(self.probe_rtt),
             num_indirect_probes: count(5),
-            // A rumour that each passes on to four misses two hosts in a hundred, who wait for an exchange.
+            // With only four transmissions a rumour would miss 2 % of hosts, which must then wait for an exchange.
             max_transmissions: NonZeroU8::MIN.saturating_add(4),
             suspect_to_down_after: Duration::from_millis(self.suspicion),
             remove_down_after: Some(Duration::from_millis(TOMBSTONE_MS)),

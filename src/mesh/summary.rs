@@ -1,23 +1,22 @@
-//! A set in short: what two members compare before they tell each other anything.
+//! A two-level hash summary of a set, which two members compare at the start of an exchange.
 
 use super::Member;
 use super::wire::RecordKind;
 use crate::model::{Generation, NodeName};
 
-/// Into how many buckets a set falls; one bit each in a `u64`.
+/// Number of buckets; one bit each in a `u64`.
 pub(crate) const BUCKETS: usize = 64;
 
-/// For each bucket the exclusive or of its entries' hashes. Equal sets have equal summaries; that
-/// unequal ones do is as likely as two equal random numbers of 64 bits. Whoever contrives such a
-/// case can hide its own entries, and nobody else's.
+/// The XOR of the entries' hashes in each bucket. Equal sets have equal summaries; different sets collide with the
+/// probability of two random 64-bit numbers. A node that crafts a collision can hide only its own entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Summary([u64; BUCKETS]);
 
-/// Which buckets, a bit each.
+/// A set of buckets, as a bit mask.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BucketSet(pub(crate) u64);
 
-/// Where an entry is counted, and as what.
+/// The bucket and hash of one element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     bucket: usize,
@@ -38,8 +37,8 @@ impl Entry {
         Self { bucket: bucket(key), hash: mix(hash) }
     }
 
-    /// A member that is not down. How often it refuted a suspicion is left out, since a member does
-    /// not count its own refutations where this could be compared.
+    /// A member that is not down. Its SWIM incarnation number is left out, because a member's own number is not
+    /// available for comparison.
     pub(crate) fn of_member(member: &Member, state: foca::State) -> Self {
         let key = fnv(FNV_BASIS, member.name.as_str().as_bytes());
         let ip = match member.addr.ip() {
@@ -67,14 +66,14 @@ impl Default for Summary {
 }
 
 impl Summary {
-    /// Puts an entry in, or takes it out again.
+    /// Adds an entry, or removes it if it is present.
     pub(crate) fn toggle(&mut self, entry: Entry) {
         if let Some(bucket) = self.0.get_mut(entry.bucket) {
             *bucket ^= entry.hash;
         }
     }
 
-    /// One number for all of it.
+    /// Returns the hash of all buckets.
     pub(crate) fn root(&self) -> u64 {
         self.0.iter().fold(FNV_BASIS, |hash, bucket| fnv(hash, &bucket.to_le_bytes()))
     }
@@ -83,7 +82,7 @@ impl Summary {
         self.0.to_vec()
     }
 
-    /// In which buckets another's set differs.
+    /// Returns the buckets in which a peer's set differs.
     pub(crate) fn differing(&self, theirs: &[u64]) -> BucketSet {
         let differs = |(index, (mine, theirs)): (usize, (&u64, &u64))| (mine != theirs).then_some(1 << index);
         BucketSet(self.0.iter().zip(theirs).enumerate().filter_map(differs).fold(0, |set, bit: u64| set | bit))
@@ -99,7 +98,7 @@ impl FromIterator<Entry> for Summary {
 }
 
 impl BucketSet {
-    /// The buckets in it one by one, from `first` on and around.
+    /// Iterates over the buckets in the set, starting at `first` and wrapping around.
     pub(crate) fn from(self, first: usize) -> impl Iterator<Item = Self> {
         (0..BUCKETS).map(move |step| Self(1 << ((first + step) % BUCKETS))).filter(move |one| self.0 & one.0 != 0)
     }
@@ -109,7 +108,7 @@ impl BucketSet {
     }
 }
 
-/// Where FNV-1a begins.
+/// The FNV-1a offset basis.
 pub(crate) const FNV_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 
 /// FNV-1a, continued from `hash`.
@@ -138,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_has_one_summary_however_it_came_about_and_a_change_shows_in_its_bucket_alone() {
+    fn summary_is_independent_of_history_and_a_change_affects_one_bucket() {
         let all: Summary = (0..500).map(|index| entry(index, 1)).collect();
         let mut other: Summary = (0..500).rev().map(|index| entry(index, 1)).collect();
         assert_eq!(other, all);
@@ -188,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_buckets_of_a_set_come_one_by_one_from_anywhere_on() {
+    fn bucket_iteration_starts_anywhere_and_wraps_around() {
         let set = BucketSet(1 | 1 << 5 | 1 << 63);
         assert_eq!(set.from(6).map(|one| one.0).collect::<Vec<_>>(), [1 << 63, 1, 1 << 5]);
         assert_eq!(set.from(0).fold(BucketSet::default(), BucketSet::with), set);

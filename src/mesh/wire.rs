@@ -1,9 +1,9 @@
-//! The messages of the mesh, as they go over the wire.
+//! The wire format of the mesh's messages.
 //!
-//! What the first release reads is positional and stays as it is ([`first`]). Between later agents the
-//! messages of an exchange have names ([`Form`]), and each says in one record of its own, a
-//! [`HostRecord`](crate::model::HostRecord), whatever that release cannot be told. That record grows by fields;
-//! kinds of records and what is signed of them stay as they are.
+//! The messages that 0.1 agents read are positional and frozen ([`first`]). Between newer agents, exchange messages
+//! have named fields ([`Form`]), and each agent publishes whatever 0.1 cannot read in its
+//! [`HostRecord`](crate::model::HostRecord). That record may gain fields; the record kinds and their signed bytes are
+//! frozen.
 
 pub mod first;
 
@@ -20,21 +20,21 @@ pub const MAX_RECORD: usize = 16 * 1024;
 /// An exchange's message has at most this many bytes; what does not fit waits for the next one.
 pub const MAX_SYNC: usize = 1024 * 1024;
 
-/// The same with names, which take room.
+/// The limit for the named form, in which field names take space.
 pub const MAX_NAMED_SYNC: usize = NAMES * MAX_SYNC;
-/// How many times the bytes a message may have with names.
+/// The ratio of the named form's size limits to the positional form's.
 const NAMES: usize = 2;
 
-/// Which of its origin's records a record is.
+/// The kind of a record, which identifies it among its origin's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RecordKind {
-    /// Who the node is.
+    /// The node's identity, roles and rails.
     Node,
-    /// How loaded it is.
+    /// The node's headroom.
     Load,
     /// One chunk of its paths that are not healthy.
     Paths(u16),
-    /// What it says beyond that: for agents after the first release alone.
+    /// The node's other status, which only agents newer than 0.1 read.
     Host,
 }
 
@@ -50,7 +50,7 @@ impl RecordKind {
         }
     }
 
-    /// In which form it is written and signed.
+    /// Returns the form in which this kind is encoded and signed.
     #[must_use]
     pub fn form(self) -> Form {
         match self {
@@ -60,12 +60,12 @@ impl RecordKind {
     }
 }
 
-/// How messages are written: a first byte tells which it is.
+/// The encoding of a message, identified by its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// By position, as the first release reads them.
+    /// Positional, as 0.1 agents read it.
     First,
-    /// With names, for all later ones.
+    /// With field names, for newer agents.
     Named,
 }
 
@@ -79,10 +79,10 @@ impl Form {
         }
     }
 
-    /// The bytes of a message.
+    /// Encodes a message in this form.
     ///
     /// # Errors
-    /// It is longer than its limit, or holds something that has no form in bytes.
+    /// The message exceeds its size limit, or cannot be serialised.
     pub fn encode<T: Wire>(self, message: &T) -> Result<Vec<u8>, CodecError> {
         if self == Self::First {
             return codec::encode(message);
@@ -92,10 +92,10 @@ impl Form {
         fits::<T>(&bytes).map(|()| bytes)
     }
 
-    /// The message of these bytes, in whichever form they are.
+    /// Decodes a message in either form.
     ///
     /// # Errors
-    /// They are too many, or no such message.
+    /// The bytes exceed the size limit, or are not a valid message of this type.
     pub fn decode<T: Wire>(bytes: &[u8]) -> Result<T, CodecError> {
         match Self::of(bytes) {
             Self::First => codec::decode(bytes),
@@ -112,20 +112,20 @@ fn fits<T: Wire>(bytes: &[u8]) -> Result<(), CodecError> {
     }
 }
 
-/// A record with what versions it and proves its origin. Only the origin can make one.
+/// A record with its version and signature. Only the origin can create one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// Who wrote it.
+    /// The node that wrote it.
     pub origin: NodeName,
-    /// Which of its records it is.
+    /// The record's kind.
     pub kind: RecordKind,
-    /// In which life.
+    /// The origin's incarnation.
     pub generation: Generation,
-    /// Counts the versions of this record in that life, from 1.
+    /// The record's version within that incarnation, from 1.
     pub seq: u64,
-    /// How long it holds from when it was written, in milliseconds.
+    /// The TTL from the time of writing, in milliseconds.
     pub ttl_ms: u32,
-    /// What it says: a record of the model, encoded.
+    /// The encoded record.
     pub body: Blob,
     /// The origin's Ed25519 signature over all of the above.
     pub signature: Blob,
@@ -136,7 +136,7 @@ impl Wire for Envelope {
     const LIMIT: usize = MAX_RECORD;
 }
 
-/// What a record's signature covers.
+/// The fields that a record's signature covers.
 #[derive(Serialize, Deserialize)]
 struct Claim {
     domain: String,
@@ -175,68 +175,68 @@ impl Envelope {
     }
 }
 
-/// What is known of some of one origin's records: enough to say which are newer.
+/// The versions of some of one origin's records, for finding which side has the newer ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OriginDigest {
-    /// Whose.
+    /// The node that wrote the records.
     pub origin: NodeName,
-    /// Of which life.
+    /// The origin's incarnation.
     pub generation: Generation,
     /// The newest version known of each.
     pub seqs: Vec<(RecordKind, u64)>,
 }
 
-/// A record on its way between two that keep it.
+/// A record in transit, with its age.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Aged {
-    /// How long ago it was written, as far as the sender knows, in milliseconds.
+    /// The age according to the sender, in milliseconds.
     pub age_ms: u32,
     /// The record.
     pub envelope: Envelope,
 }
 
-/// What opens a round of an exchange. A round costs next to nothing where both know the same.
+/// The request of one round of an exchange. An exchange costs almost nothing if both sides agree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyncAsk {
-    /// The first round: all the asker knows, in two numbers.
+    /// The first round: two hashes of the requester's whole state.
     Roots {
-        /// Of its members that are not down.
+        /// The hash of its members that are not down.
         members: u64,
-        /// Of its records.
+        /// The hash of its records.
         records: u64,
     },
-    /// The second: what is in the buckets that differ.
+    /// The second round: the contents of the buckets that differ.
     Entries {
-        /// Which buckets of members, a bit each.
+        /// The member buckets, as a bit mask.
         member_buckets: u64,
-        /// The members in them, the asker itself included.
+        /// The members in them, including the requester.
         members: Vec<foca::Member<Member>>,
-        /// Which buckets of records, a bit each.
+        /// The record buckets, as a bit mask.
         record_buckets: u64,
         /// The versions of the records in them.
         digest: Vec<OriginDigest>,
     },
 }
 
-/// The answer to a round.
+/// The response of one round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyncReply {
-    /// To the first: the asked knows the same.
+    /// First round: both hashes match.
     Same,
-    /// To the first: something differs. A list is empty where nothing of its sort does.
+    /// First round: a hash differs. The list for a matching hash is empty.
     Buckets {
-        /// A number for each bucket of members.
+        /// The hash of each member bucket.
         members: Vec<u64>,
-        /// A number for each bucket of records.
+        /// The hash of each record bucket.
         records: Vec<u64>,
     },
-    /// To the second: what the asker lacks, and what the asked lacks.
+    /// Second round: the differences in both directions.
     Delta {
-        /// The members in the buckets that the asker named.
+        /// The members in the requested buckets.
         members: Vec<foca::Member<Member>>,
-        /// Records that the asker lacks.
+        /// Records that the requester lacks.
         records: Vec<Aged>,
-        /// Records that the asked lacks.
+        /// Records that the responder lacks.
         want: Vec<(NodeName, RecordKind)>,
     },
 }

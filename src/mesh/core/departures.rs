@@ -1,8 +1,8 @@
 //! Members that are gone: whether each left or died, and when it is forgotten.
 //!
 //! Membership knows only "down", and keeps that tombstone for a day so that the halves of a partition find each other.
-//! A member leaves by declaring itself down. Later releases than 0.2 do so with [`LEFT`] as the incarnation number, which
-//! every release passes on unchanged, so that a node that missed the farewell learns from others that it was one.
+//! A member leaves by declaring itself down. Versions after 0.2 use [`LEFT`] as the SWIM incarnation number, which
+//! every version relays unchanged, so a node that missed this *farewell* still learns that the member left cleanly.
 //!
 //! Forgetting a tombstone changes the packets that follow. To keep the journals of earlier releases replayable, that is
 //! done early only after such a farewell, or when there are more tombstones than [`MAX_TOMBSTONES`].
@@ -20,7 +20,7 @@ const LEFT: foca::Incarnation = foca::Incarnation::MAX;
 const RETENTION_MS: u64 = 600_000;
 /// Beyond this many tombstones the oldest are forgotten.
 const MAX_TOMBSTONES: usize = 256;
-/// But none before it is this many milliseconds old, or late gossip would bring its member back.
+/// Minimum age of a tombstone before it is forgotten, in milliseconds; otherwise late gossip would revive its member.
 const MIN_TOMBSTONE_MS: u64 = 60_000;
 const UPKEEP_MS: u64 = 1_000;
 
@@ -47,7 +47,7 @@ pub(super) enum Cause {
     Farewell,
 }
 
-/// The farewells among `claims`. `sender` is the member whose own packet has them, if they came in one.
+/// Returns the farewells among `claims`. `sender` is the member that sent them in a packet, if any.
 pub(super) fn farewells(claims: &[foca::Member<Member>], sender: Option<&Member>) -> Vec<(Member, Cause)> {
     let farewell = |claim: &foca::Member<Member>| match claim.incarnation() {
         LEFT => Some((claim.id().clone(), Cause::Farewell)),
@@ -72,8 +72,7 @@ impl Departures {
 }
 
 impl MeshCore {
-    /// The members that operators see, this node excepted: those that take part, and those that died in the last ten
-    /// minutes.
+    /// Returns the other members to show to operators: the live ones, and those that died in the last ten minutes.
     pub fn listed_members(&self, now: Now) -> impl Iterator<Item = (&Member, MemberState)> {
         self.members().filter(move |(member, state)| {
             let is_recent_death = |it: &Departure| it.cause == Cause::Died && now.mono.ms_since(it.at) < RETENTION_MS;
@@ -81,7 +80,7 @@ impl MeshCore {
         })
     }
 
-    /// The members that have lately left cleanly.
+    /// Returns the members that recently left cleanly.
     pub fn members_that_left(&self) -> impl Iterator<Item = &NodeName> {
         let left = self.departures.by_name.iter().filter(|(_, departure)| departure.cause != Cause::Died);
         left.map(|(name, _)| name).filter(|name| !self.live.contains_key(*name))
@@ -108,7 +107,7 @@ impl MeshCore {
         }
     }
 
-    /// Makes due the timers that forget tombstones.
+    /// Expires old departures, and triggers the timers that remove their tombstones.
     pub(super) fn expire_departures(&mut self, now: Now) {
         if now.mono < self.departures.next_upkeep {
             return;

@@ -1,8 +1,7 @@
-//! Whose word it is that a member is down.
+//! Vets other members' claims that a member is down.
 //!
-//! A member that is really down was suspected everywhere before: whoever probed it in vain told the
-//! others, and waited. So a claim that comes out of the blue, of a member that cannot hear well or
-//! that lies, is not believed; it raises a suspicion, which a member that is there refutes.
+//! In SWIM, a member is suspected everywhere before it is declared down. A claim without a prior suspicion, from a
+//! faulty or dishonest member, is therefore downgraded to a suspicion, which a live member refutes.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +10,10 @@ use super::super::{Member, Refusal};
 use crate::core::{Mono, Now};
 use crate::model::NodeName;
 
-/// A member that others take for down appears anew at most this often, in milliseconds.
+/// Minimum interval between rejoins after others declare this node down, in milliseconds.
 const REAPPEAR_EVERY_MS: u64 = 5_000;
 
-/// Since when members are suspected.
+/// The start time of each member's suspicion.
 #[derive(Debug, Default)]
 pub(super) struct Doubts {
     since: BTreeMap<NodeName, Doubt>,
@@ -26,23 +25,23 @@ struct Doubt {
     member: Member,
     incarnation: foca::Incarnation,
     since: Mono,
-    /// When a claim last raised the suspicion anew.
+    /// The last time that a claim was downgraded to this suspicion.
     raised: Option<Mono>,
 }
 
-/// What becomes of a claim about another member.
+/// The verdict on a claim that another member is down.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It counts as it is.
+    /// Accept the claim.
     Believed,
-    /// It does not count.
+    /// Reject the claim.
     Refused(Refusal),
-    /// It does not count, but this suspicion takes its place.
+    /// Replace the claim with this suspicion.
     Doubted(foca::Member<Member>),
 }
 
 impl Doubts {
-    /// A suspicion arose here, or somebody brought one. One of the same appearance is older.
+    /// Records a local or relayed suspicion. A repeated one keeps its original start time.
     pub(super) fn note(&mut self, now: Now, suspicion: &Suspicion) {
         let Suspicion { member, incarnation } = suspicion;
         let known = self.since.get(&member.name);
@@ -54,13 +53,13 @@ impl Doubts {
         self.since.insert(member.name.clone(), doubt);
     }
 
-    /// Forgets what is no longer a member of any kind.
+    /// Forgets the suspicion of a member that is down.
     pub(super) fn forget(&mut self, name: &NodeName) {
         self.since.remove(name);
     }
 
-    /// Judges the claim that a member is down which this node knows as `known` and which is not
-    /// down here. It counts once the suspicion is `patience_ms` old.
+    /// Judges a claim that `known`, which is not down here, is down. The claim is accepted once the suspicion is
+    /// `patience_ms` old.
     pub(super) fn judge(&mut self, now: Now, known: &foca::Member<Member>, patience_ms: u64) -> Verdict {
         let suspected = known.state() == foca::State::Suspect;
         let doubt = self.since.get_mut(&known.id().name).filter(|doubt| doubt.member == *known.id());
@@ -80,7 +79,7 @@ impl Doubts {
         Verdict::Doubted(foca::Member::new(suspicion.member, suspicion.incarnation, foca::State::Suspect))
     }
 
-    /// Whether this node may appear anew because others take it for down.
+    /// Rate-limits this node's rejoins after others declare it down.
     pub(super) fn may_reappear(&mut self, now: Now) -> bool {
         let may = self.reappeared.is_none_or(|last| now.mono.ms_since(last) >= REAPPEAR_EVERY_MS);
         if may {
@@ -107,7 +106,7 @@ mod tests {
         Member { name, addr: "10.0.0.1:7".parse().unwrap(), generation: WALL_MS, renewals: 0 }
     }
 
-    /// What comes of a step at `ms`: reasons of refusal, and whether `x` is gone and this node anew.
+    /// Takes a step at `ms`. Returns the refusals, whether `x` is gone, and whether this node rejoined.
     fn step(core: &mut MeshCore, ms: u64, input: Input) -> (Vec<Refusal>, bool, bool) {
         let mut out = Vec::new();
         core.step(Now { mono: Mono(1).plus_ms(ms), wall_ms: WALL_MS + ms }, input, &mut out);
@@ -146,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packets_claim_that_another_is_down_counts_after_a_suspicion_and_of_oneself_at_once() {
+    fn down_claim_needs_a_prior_suspicion_unless_it_is_about_the_sender() {
         let mut core = met();
         let claim = |name, state| [foca::Member::new(member(name), 0, state)];
         let down = packet(&core, "liar", Message::Gossip, &claim("x", State::Down));
@@ -165,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_told_that_it_is_down_appears_anew_but_not_each_time() {
+    fn node_declared_down_rejoins_at_a_limited_rate() {
         let mut core = met();
         let mut anew = 0;
         for ms in 0..9_000 {

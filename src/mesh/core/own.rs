@@ -1,4 +1,4 @@
-//! What this node says of itself: numbered, signed, and said again before it expires.
+//! Publishes this node's own records: versions them, has them signed, and refreshes them before they expire.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,11 @@ use crate::codec::{Blob, Wire};
 use crate::core::{Mono, Now};
 use crate::model::{Generation, HostRecord, LoadRecord, NodeRecord, PathsRecord};
 
-/// A node or host record holds this long, in milliseconds.
+/// TTL of a node or host record, in milliseconds.
 const NODE_TTL_MS: u32 = 300_000;
-/// A load or paths record holds this long, in milliseconds.
+/// TTL of a load or paths record, in milliseconds.
 const RUMOUR_TTL_MS: u32 = 60_000;
-/// A name that two nodes claim changes hands at most this often, in milliseconds.
+/// Minimum interval between generation bumps when two nodes claim one name, in milliseconds.
 const OUTRANK_EVERY_MS: u64 = 1_000;
 
 /// This node's records.
@@ -28,7 +28,7 @@ pub(super) struct Own {
 struct OwnRecord {
     body: Vec<u8>,
     seq: u64,
-    /// When it must be said again; never for a chunk that has become empty.
+    /// The time of the next refresh; `None` for a chunk that has become empty.
     again: Option<Mono>,
 }
 
@@ -37,7 +37,7 @@ impl Own {
         self.records.values().filter_map(|record| record.again).min()
     }
 
-    /// Whether this node wrote a record in its own name.
+    /// Whether a record in this node's name has a version that this node could have written.
     pub(super) fn wrote(&self, envelope: &Envelope, generation: Generation) -> bool {
         let newest = self.records.get(&envelope.kind).map_or(0, |record| record.seq);
         (envelope.generation, envelope.seq) <= (generation, newest)
@@ -63,7 +63,7 @@ impl MeshCore {
         let new_key = known.is_some_and(|known| known.certificate != record.certificate);
         self.publish(now, RecordKind::Node, &first::Node::from(record), out);
         if new_key {
-            // Nobody could prove by the new certificate what the old key has signed.
+            // Records signed with the old key do not verify against the new certificate.
             self.publish_again(now, out);
         }
     }
@@ -100,7 +100,7 @@ impl MeshCore {
         }
     }
 
-    /// Says everything again, as after a change of this node's generation.
+    /// Republishes all records, after a change of generation or key.
     pub(super) fn publish_again(&mut self, now: Now, out: &mut Vec<Output>) {
         let kinds: Vec<_> = self.own.records.keys().copied().collect();
         for kind in kinds {
@@ -108,7 +108,7 @@ impl MeshCore {
         }
     }
 
-    /// Says again what is about to expire.
+    /// Republishes the records that are due for a refresh.
     pub(super) fn refresh(&mut self, now: Now, out: &mut Vec<Output>) {
         let due = |(kind, record): (&RecordKind, &OwnRecord)| {
             record.again.is_some_and(|again| again <= now.mono).then_some(*kind)
@@ -120,7 +120,7 @@ impl MeshCore {
     }
 
     pub(super) fn signed(&mut self, now: Now, kind: RecordKind, seq: u64, signature: Blob, out: &mut Vec<Output>) {
-        // A newer version is being signed already, or nothing is.
+        // Ignore the signature if a newer version is being signed, or none is.
         let Some(envelope) = self.draft(kind).filter(|draft| draft.seq == seq) else { return };
         let envelope = Envelope { signature, ..envelope };
         let Ok(bytes) = kind.form().encode(&envelope) else { return };
@@ -140,7 +140,7 @@ impl MeshCore {
         };
         let entry = self.own.records.entry(kind).or_insert(OwnRecord { body: Vec::new(), seq: 0, again: None });
         if entry.body == body && entry.again.is_some_and(|again| again > now.mono) {
-            // It is said already, and will be again.
+            // Unchanged, and a refresh is already scheduled.
             return;
         }
         let before = std::mem::replace(&mut entry.body, body);
@@ -186,7 +186,7 @@ impl MeshCore {
     }
 }
 
-/// What a signature adds to a draft at most, with longer numbers than it has yet.
+/// Maximum bytes that signing adds to a draft, with a margin for longer numbers.
 const SIGNATURE: usize = 64 + 8;
 
 fn ttl_ms(kind: RecordKind) -> u32 {
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_changed_or_would_expire_is_said_again() {
+    fn only_changed_or_expiring_records_are_republished() {
         let mut core = MeshCore::new(Settings {
             node: NodeName::new("p0").unwrap(),
             cluster: "c".to_owned(),

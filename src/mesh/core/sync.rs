@@ -1,4 +1,4 @@
-//! Exchanges: two members find out where their knowledge differs, and both fetch what they lack.
+//! Anti-entropy exchanges: two members compare hashes of their state, and each fetches what it lacks.
 //!
 //! ```text
 //! asker                                   asked
@@ -23,19 +23,19 @@ use super::{MeshCore, departures, refusal_of, refuse};
 use crate::core::{Mono, Now};
 use crate::model::NodeName;
 
-/// An exchange that takes longer than this is given up, in milliseconds.
+/// Timeout of a round, in milliseconds.
 const PATIENCE_MS: u64 = 5_000;
-/// At most this many exchanges of this node are under way at once.
+/// Maximum number of this node's exchanges in flight.
 const MAX_UNDER_WAY: usize = 8;
-/// Records may fill this much of a message; members take the rest.
+/// Bytes of a message available for records; members take the rest.
 const RECORD_BUDGET: usize = MAX_SYNC / 2;
-/// Versions of records may fill this much of a message, members less than half of it.
+/// Bytes of a message available for record versions; members take less than half of it.
 const DIGEST_BUDGET: usize = MAX_SYNC / 4;
-/// After this many false proofs in one message the rest of it is not looked at.
+/// After this many bad signatures or certificates, the rest of a message is ignored.
 const MAX_FORGERIES: usize = 16;
-/// One in so many exchanges with a member of the first release asks whether it is one still.
+/// One in this many exchanges with a 0.1 agent tests whether it understands the named form.
 const TRY_AGAIN: u32 = 16;
-/// News of more members than this is left to the exchanges of the others.
+/// Updates on more members than this are not gossiped, but left to the other members' exchanges.
 const SPREAD_AT_MOST: usize = 16;
 
 /// This node's exchanges.
@@ -45,8 +45,8 @@ pub(super) struct Syncs {
     under_way: BTreeMap<u64, Round>,
     due: Option<Mono>,
     hurry_until: Option<Mono>,
-    /// Members that ended a question with names unanswered, as the first release does: they are asked in its
-    /// form, but for one time in [`TRY_AGAIN`], for the question may have been lost.
+    /// Members that did not respond to the named form, like a 0.1 agent. They get the positional form, except one time
+    /// in [`TRY_AGAIN`], since the request may just have been lost.
     first: BTreeSet<NodeName>,
 }
 
@@ -56,7 +56,7 @@ struct Round {
     to: NodeName,
     addr: SocketAddr,
     until: Mono,
-    /// Whether it is the first of its exchange.
+    /// Whether this is the first round of its exchange.
     first: bool,
     form: Form,
 }
@@ -66,23 +66,22 @@ impl Syncs {
         self.due
     }
 
-    /// Gives up what has waited for too long: an answer, or the word that none will come, may be
-    /// lost.
+    /// Drops rounds that have timed out, since both the response and the failure notice can be lost.
     fn give_up(&mut self, now: Now) {
         self.under_way.retain(|_, round| round.until > now.mono);
     }
 
-    /// Another life of that name may speak otherwise.
+    /// Forgets a member's wire form, since its next incarnation may be another version.
     pub(super) fn forget(&mut self, name: &NodeName) {
         self.first.remove(name);
     }
 
-    /// Something appeared: exchange more often for a while, until its records are everywhere.
+    /// After a join or a new record, exchanges more often for a while, until the records have spread.
     pub(super) fn soon(&mut self, now: Now, beat: &Beat) {
         self.hurry(now, beat, beat.sync * 2);
     }
 
-    /// Something vanished: rumours tell nearly everybody, a few exchanges the rest.
+    /// After a departure, runs a few extra exchanges for the members that rumours miss.
     pub(super) fn a_few(&mut self, now: Now, beat: &Beat) {
         self.hurry(now, beat, beat.sync / 2);
     }
@@ -110,11 +109,10 @@ impl MeshCore {
         self.syncs.give_up(now);
         let hurry = self.syncs.hurry_until.is_some_and(|until| until > now.mono);
         let pause = if hurry { self.beat.sync / 8 } else { self.beat.sync };
-        // A little disorder keeps nodes that started together from asking together.
+        // Jitter, so that nodes that started together do not stay in step.
         let pause = pause - pause / 8 + self.rng.random_range(0..=pause / 4);
         self.syncs.due = Some(now.mono.plus_ms(pause));
-        // What only later agents say spreads among them alone: while they are few, each asks the others more
-        // often than chance would have it.
+        // Host records spread only among agents newer than 0.1, so in a mixed mesh those prefer each other.
         let later = |member: &&Member| !self.syncs.first.contains(&member.name);
         let (all, few) = (self.live.len(), self.live.values().filter(later).count());
         let chosen = match few > 0 && few < all && self.rng.random_range(0..2) == 0 {
@@ -161,8 +159,8 @@ impl MeshCore {
         }
     }
 
-    /// A round came to nothing. One that spoke with names may have met the first release: that is asked again
-    /// at once, in its own form.
+    /// Handles a failed round. If it used the named form, the peer may be a 0.1 agent, so it is retried at once in the
+    /// positional form.
     pub(super) fn sync_failed(&mut self, now: Now, exchange: u64, out: &mut Vec<Output>) {
         let Some(round) = self.syncs.under_way.remove(&exchange) else { return };
         if round.first && round.form == Form::Named && !self.records.speaks_named(&round.to) {
@@ -226,7 +224,7 @@ impl MeshCore {
         }
     }
 
-    /// Opens an exchange in the form that the other understands, as far as that is known.
+    /// Opens an exchange in the form that the peer is known or assumed to understand.
     fn open(&mut self, now: Now, to: NodeName, addr: SocketAddr, out: &mut Vec<Output>) {
         let first = self.syncs.first.contains(&to) && !self.records.speaks_named(&to);
         let form = if first && self.rng.random_range(0..TRY_AGAIN) > 0 { Form::First } else { Form::Named };
@@ -242,9 +240,9 @@ impl MeshCore {
         self.ask(Round { to, addr, until: now.mono.plus_ms(PATIENCE_MS), first: true, form }, &ask, out);
     }
 
-    /// The second round, about the buckets of members and of records that differ.
+    /// Starts the second round, for the member and record buckets that differ.
     fn go_on(&mut self, now: Now, round: Round, differing: (BucketSet, BucketSet), out: &mut Vec<Output>) {
-        // What does not fit this time begins the next one, by chance at least.
+        // Start at a random bucket, so that those that do not fit get their turn later.
         let first = self.rng.random_range(0..BUCKETS);
         let (record_buckets, digest) = self.records.digest(round.form, differing.1, first, DIGEST_BUDGET);
         let ask = SyncAsk::Entries {
@@ -268,7 +266,7 @@ impl MeshCore {
         }
     }
 
-    /// Everyone who is not down, in short.
+    /// Returns the summary of all members that are not down.
     fn members_summary(&self) -> Summary {
         let up = |member: &foca::Member<Member>| {
             (member.state() != foca::State::Down).then(|| Entry::of_member(member.id(), member.state()))
@@ -277,14 +275,14 @@ impl MeshCore {
         self.membership.known().filter_map(up).chain([me]).collect()
     }
 
-    /// Everyone in `buckets`, those that are down included.
+    /// Returns the members in `buckets`, including those that are down.
     fn members_in(&self, buckets: BucketSet) -> Vec<foca::Member<Member>> {
         let me = foca::Member::alive(self.membership.identity().clone());
         let is_in = |member: &foca::Member<Member>| Entry::of_member(member.id(), member.state()).is_in(buckets);
         std::iter::once(me).chain(self.membership.known().cloned()).filter(is_in).collect()
     }
 
-    /// Takes another's view of the members: what is news, and can be true.
+    /// Merges a peer's member list, keeping only claims that are new and plausible.
     fn learn(&mut self, now: Now, from: &NodeName, members: Vec<foca::Member<Member>>, out: &mut Vec<Output>) {
         self.heard_from(now, out);
         let known: BTreeMap<_, _> =
@@ -304,8 +302,7 @@ impl MeshCore {
             } else if known.contains_key(&member.id().name) {
                 news.extend(self.judge(now, from, member, out));
             } else if member.state() == foca::State::Down {
-                // Whoever was never met is not missed. Members told one another for ever of those
-                // that are gone for good, if this were taken in.
+                // Ignore unknown members that are down; otherwise their tombstones would circulate forever.
             } else if room > 0 {
                 room -= 1;
                 news.push(member);
@@ -332,7 +329,7 @@ impl MeshCore {
         for record in records.into_iter().take(MAX_ORIGINS * 4) {
             if let Err(reason) = self.record(now, record, None, out) {
                 refuse(out, reason, from);
-                // To check a proof takes time, and whoever passes on honestly has checked it.
+                // Verification is expensive, and an honest relay sends only records that it has verified.
                 forgeries += usize::from(matches!(reason, Refusal::BadSignature | Refusal::BadCertificate));
                 if forgeries >= MAX_FORGERIES {
                     return;
@@ -349,7 +346,7 @@ mod tests {
     use crate::core::Core;
 
     #[test]
-    fn a_lone_node_that_hears_nothing_of_a_round_opens_another_once_it_took_too_long() {
+    fn lone_node_opens_another_round_after_a_timeout() {
         let name = |text: &str| NodeName::new(text).unwrap();
         let addr = "127.0.0.1:1".parse().unwrap();
         let mut core = MeshCore::new(Settings {
@@ -370,7 +367,7 @@ mod tests {
         assert_eq!(opened(0, "d0"), 1);
         assert_eq!(opened(PATIENCE_MS - 1, "d0"), 0, "one is under way");
         assert_eq!(opened(PATIENCE_MS, "d0"), 1);
-        // Rounds that came to nothing do not count towards the limit either.
+        // Timed-out rounds do not count towards the limit either.
         for seed in 1..MAX_UNDER_WAY {
             assert_eq!(opened(PATIENCE_MS, &format!("d{seed}")), 1);
         }

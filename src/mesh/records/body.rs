@@ -1,4 +1,4 @@
-//! What a record says, and whether it can be true.
+//! Decodes a record's body and checks that its values are plausible.
 
 use std::sync::Arc;
 
@@ -23,17 +23,17 @@ impl Wire for HostRecord {
     const LIMIT: usize = MAX_RECORD;
 }
 
-/// The content of a paths record may have this many bytes: what the longest envelope leaves.
+/// Maximum size of a paths record's body, in bytes: the rumour limit less the longest envelope.
 const MAX_PATHS_BODY: usize = MAX_RUMOUR - 168;
 /// A node has at most this many rails.
 const MAX_RAILS: usize = 64;
-/// A host's word on its program or its engine has at most this many bytes.
+/// Maximum length of a text field in a host record, in bytes.
 const MAX_WORD: usize = 2_048;
 /// A rail's address has at most this many bytes.
 const MAX_ADDRESS: usize = 256;
 
 impl Body {
-    /// The content of a record, if its origin may say so.
+    /// Decodes a record's body, and checks that it is valid and that its origin may publish it.
     pub(crate) fn decode(envelope: &Envelope) -> Result<Self, Refusal> {
         let bytes = &envelope.body.0;
         match envelope.kind {
@@ -94,8 +94,8 @@ fn refusal(error: CodecError) -> Refusal {
     if matches!(error, CodecError::TooLong { .. }) { Refusal::TooLarge } else { Refusal::Malformed }
 }
 
-/// Cuts an observer's paths that are not healthy into chunks that fit their records, in order. What
-/// does not fit [`MAX_CHUNKS`] of them is left out.
+/// Splits an observer's unhealthy paths, in order, into chunks that each fit a record. Paths beyond [`MAX_CHUNKS`]
+/// chunks are dropped.
 #[must_use]
 pub fn chunk_paths(paths: &[ObservedPath]) -> Vec<PathsRecord> {
     let mut chunks: Vec<PathsRecord> = Vec::new();
@@ -123,7 +123,7 @@ mod tests {
     use crate::model::{BackendKind, NodeName, PathId, RailName};
 
     #[test]
-    fn health_that_nobody_can_have_measured_is_malformed() {
+    fn impossible_health_is_malformed() {
         let said = |health: PathHealth| {
             let path: PathId = "p0>d0/r0/quic".parse().unwrap();
             let record = PathsRecord { chunk: 0, paths: vec![ObservedPath { path, health }] };

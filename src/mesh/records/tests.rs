@@ -80,7 +80,7 @@ fn load() -> Vec<u8> {
 }
 
 #[test]
-fn a_record_holds_until_its_time_is_over_wherever_it_came_from_and_does_not_come_back() {
+fn record_expires_at_its_ttl_and_cannot_be_replayed() {
     let cluster = Cluster::new();
     let (signer, node) = cluster.node(0);
     let mut records = cluster.records();
@@ -100,7 +100,7 @@ fn a_record_holds_until_its_time_is_over_wherever_it_came_from_and_does_not_come
 }
 
 #[test]
-fn an_age_that_nobody_can_prove_voids_no_record_and_leaves_it_until_its_origin_says_it_again() {
+fn false_age_cannot_expire_a_record_before_its_refresh() {
     let cluster = Cluster::new();
     let (signer, node) = cluster.node(0);
     let mut records = cluster.records();
@@ -126,7 +126,7 @@ fn an_age_that_nobody_can_prove_voids_no_record_and_leaves_it_until_its_origin_s
 }
 
 #[test]
-fn a_load_record_waits_for_the_key_that_proves_it() {
+fn a_load_record_waits_for_the_key_that_verifies_it() {
     let cluster = Cluster::new();
     let (signer, node) = cluster.node(0);
     let mut records = cluster.records();
@@ -188,7 +188,7 @@ fn what_differs_by_more_than_a_message_is_compared_bucket_by_bucket() {
 }
 
 #[test]
-fn the_summary_follows_what_holds_and_nothing_else() {
+fn summary_covers_exactly_the_unexpired_records() {
     let cluster = Cluster::new();
     let (one, other) = (cluster.node(0), cluster.node(1));
     let mut records = cluster.records();
@@ -208,7 +208,7 @@ fn the_summary_follows_what_holds_and_nothing_else() {
 }
 
 #[test]
-fn an_answer_fits_its_message_however_much_is_wanted_and_asks_for_keys_first() {
+fn response_always_fits_its_message_and_wants_keys_first() {
     let records = Cluster::new().records();
     let kinds = [RecordKind::Node, RecordKind::Load];
     let chunks = (0..u16::try_from(MAX_CHUNKS).unwrap()).map(RecordKind::Paths);
@@ -242,7 +242,7 @@ fn an_answer_fits_its_message_however_much_is_wanted_and_asks_for_keys_first() {
 }
 
 #[test]
-fn the_records_of_only_so_many_origins_are_kept() {
+fn number_of_origins_is_bounded() {
     let cluster = Cluster::new();
     let mut records = cluster.records();
     for index in 0..MAX_ORIGINS {

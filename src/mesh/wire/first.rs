@@ -1,9 +1,9 @@
-//! What the first release says of the model on the wire, field by field in this order: its agents read no
-//! other. These types never change, and tests hold their bytes.
+//! The positional wire types that 0.1 agents read, in this exact field order. They must never change, and tests pin
+//! their bytes.
 //!
-//! A field or a variant that the model gains has no place here. The compiler asks at the conversions what an
-//! agent of that release is told instead, and what is taken for granted of one; between later agents it
-//! travels in a [`HostRecord`](crate::model::HostRecord).
+//! Do not add new fields or variants of the model here. The conversions then fail to compile, which forces a choice of
+//! what to send to a 0.1 agent and what to assume of one. Between newer agents, the new data travels in a
+//! [`HostRecord`](crate::model::HostRecord).
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,7 @@ use super::{MAX_RECORD, MAX_RUMOUR};
 use crate::codec::Wire;
 use crate::model::{self, LeaseId, ModelName, NodeName, PoolName, RailName, RequestId, RiskGroup, stand_in};
 
-/// A struct of the wire beside its like in the model, with the same fields.
+/// Defines a wire type with the same fields as a model type, and the conversions between them.
 macro_rules! mirror {
     ($(#[$doc:meta])* $name:ident = $model:ident { $($field:ident: $type:ty $(= $each:ident)?),+ $(,)? }) => {
         $(#[$doc])*
@@ -56,17 +56,17 @@ macro_rules! mirror {
 }
 
 mirror!(
-    /// What a node does.
+    /// A node's role.
     enum Role = Role { Prefill, Decode, Router }
 );
 
 mirror!(
-    /// What moves bytes on a rail.
+    /// A rail's transport backend.
     enum Backend = BackendKind { Quic, Mock, Nixl, Verbs, Ucx }
 );
 
 mirror!(
-    /// How well a path does its work.
+    /// A path's state.
     enum State = PathState { Healthy, Restored, DegradedUsable, DegradedRestricted, QuarantineCandidate, Quarantined }
 );
 
@@ -76,7 +76,7 @@ mirror!(
 );
 
 mirror!(
-    /// Who a node is.
+    /// A node's identity, roles and rails.
     Node = NodeRecord {
         node: NodeName,
         roles: Vec<Role> = each,
@@ -90,7 +90,7 @@ mirror!(
 );
 
 mirror!(
-    /// How loaded a decode host is.
+    /// A decode host's headroom.
     Load = LoadRecord {
         revision: u64,
         active_sessions: u32,
@@ -137,17 +137,16 @@ mirror!(
     Extent = Extent { offset: u64, bytes: u64 }
 );
 
-/// Characters of a request's name that agents of the first release read.
+/// Maximum length of a request id that 0.1 agents read.
 pub const MAX_REQUEST: usize = 128;
 
-/// A request's name, or what stands for one that is longer than they read. Later agents are told the whole after the
-/// call.
+/// A request id, shortened with a hash if it is too long for 0.1 agents. Newer agents get the full id after the call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Request(RequestId);
 
 impl From<RequestId> for Request {
     fn from(name: RequestId) -> Self {
-        // A stand-in is of the characters that a name may have.
+        // The shortened form uses only characters that are valid in an id.
         Self(RequestId::new(&stand_in(name.as_str(), MAX_REQUEST)).unwrap_or(name))
     }
 }
@@ -159,7 +158,7 @@ impl From<Request> for RequestId {
 }
 
 mirror!(
-    /// A question for a lease.
+    /// A lease request.
     Ask = LeaseAsk {
         holder: NodeName,
         holder_generation: u64,
@@ -177,7 +176,7 @@ mirror!(
 );
 
 mirror!(
-    /// A host's headroom, with an answer.
+    /// A host's headroom, sent with a lease response.
     Quote = Quote {
         revision: u64,
         active_sessions: u32,
@@ -189,13 +188,13 @@ mirror!(
 );
 
 mirror!(
-    /// Why there is no lease.
+    /// The reason that a lease is refused.
     enum Refusal = LeaseRefusal {
         Sessions, KvBytes, Size, Draining, Model, NotHolder, NotDecode, Overloaded, Unreachable, Recovering,
     }
 );
 
-/// What one agent asks of another's ledger.
+/// An RPC to another agent's ledger.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "as in the model")]
 pub enum Call {
@@ -205,7 +204,7 @@ pub enum Call {
     GiveUp(LeaseId),
 }
 
-/// The answer to an [`Ask`].
+/// The response to an [`Ask`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "as in the model")]
 pub enum Reply {
@@ -213,7 +212,7 @@ pub enum Reply {
     Refused { refusal: Refusal, quote: Option<Quote> },
 }
 
-/// The answer to a [`Call`].
+/// The response to a [`Call`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "as in the model")]
 pub enum CallReply {

@@ -52,7 +52,7 @@ fn the_form_of_every_message_is_fixed() {
     assert_eq!(encode(&entries).unwrap(), [&[1, 1, 3][..], &member, &[8, 1, 1, b'p', 5, 1, 0, 1]].concat());
 }
 
-/// Everything that a record of the first release can say, in the model's words and in its bytes.
+/// Records that use every field that 0.1 agents read.
 fn said() -> (NodeRecord, LoadRecord, PathsRecord) {
     let rail = |backend| RailRecord {
         name: "r0".parse().unwrap(),
@@ -99,7 +99,7 @@ fn said() -> (NodeRecord, LoadRecord, PathsRecord) {
 }
 
 #[test]
-fn what_the_first_release_reads_of_a_record_is_fixed() {
+fn positional_record_bytes_are_pinned() {
     let (node, load, paths) = said();
     let mut bytes = vec![1, 2, b'd', b'0', 3, 0, 1, 2, 1, 1, b'a', 1, 1, b'm', 0, 1, 4, b'r', b'a', b'c', b'k', 5];
     for backend in 0..5 {
@@ -124,7 +124,7 @@ fn what_the_first_release_reads_of_a_record_is_fixed() {
     assert_eq!(PathsRecord::from(decode::<first::Paths>(&bytes).unwrap()), paths);
 }
 
-/// Whatever a node's record or a load's gains is said in the record of its host.
+/// New node or load data goes into the host record.
 #[test]
 fn a_host_record_may_gain_fields_in_any_later_version() {
     #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -188,7 +188,7 @@ fn the_names_of_every_message_are_fixed() {
 }
 
 #[test]
-fn what_is_signed_of_a_host_record_is_fixed() {
+fn signed_bytes_of_a_host_record_are_pinned() {
     let text = |text: &str| [&[0xa0 + u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
     let signed = Envelope { kind: RecordKind::Host, ..envelope() }.signed_bytes("c").unwrap();
     let fields = [
