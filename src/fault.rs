@@ -1,8 +1,8 @@
-//! The published prototype's fault modes: the latency that one operation on a path draws from each,
-//! and whether it is dropped. The mock backend, simulated meshes and the scenarios draw alike.
+//! The published prototype's fault modes: random distributions of an operation's latency and loss. The mock backend,
+//! simulated meshes and scenarios share them.
 //!
-//! Equal seeds give equal draws on any machine: the functions are [`libm`]'s, and a mode always takes
-//! as many random numbers in the same order.
+//! Equal seeds give equal draws on any machine, because the maths comes from [`libm`] and each mode consumes random
+//! numbers in a fixed order.
 
 use std::f64::consts::TAU;
 
@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::coded;
 
-/// No latency that is drawn is shorter, in milliseconds.
+/// Lower bound of a drawn latency, in milliseconds.
 pub const MIN_LATENCY_MS: f64 = 0.1;
-/// The standard deviation of a sound path's latency, in milliseconds.
+/// The standard deviation of a healthy path's latency, in milliseconds.
 const CLEAN_DEVIATION_MS: f64 = 0.3;
 /// The share of slow operations on a degraded path.
 const DEGRADED_OUTLIERS: f64 = 0.05;
@@ -21,10 +21,10 @@ const DEGRADED_OUTLIERS: f64 = 0.05;
 const DROPPED: f64 = 0.04;
 
 coded!(
-    /// How a path's latency is spread around its base latency `b`, which is at least 0. Latencies are
-    /// in milliseconds and at least [`MIN_LATENCY_MS`].
+    /// The distribution of a path's latency around its base latency `b`, which is at least 0. Latencies are in
+    /// milliseconds and at least [`MIN_LATENCY_MS`].
     FaultPattern {
-        /// Normal (b, 0.3): a sound path.
+        /// Normal (b, 0.3): a healthy path.
         Clean = "clean",
         /// 5 % uniform between 4 b and 8 b, the others normal (1.5 b, 0.8).
         Degraded = "degraded",
@@ -35,17 +35,17 @@ coded!(
     }
 );
 
-/// What one operation meets.
+/// The latency and loss drawn for one operation.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Drawn {
     /// Its latency in milliseconds, at least [`MIN_LATENCY_MS`].
     pub latency_ms: f64,
-    /// It is lost, which shows after its latency.
+    /// The operation is lost, which is detected after its latency.
     pub dropped: bool,
 }
 
 impl FaultPattern {
-    /// What the next operation meets on a path of this base latency, in milliseconds.
+    /// Draws the next operation on a path with base latency `base_ms`.
     pub fn draw(self, base_ms: f64, rng: &mut impl Rng) -> Drawn {
         let mut dropped = false;
         let latency_ms = match self {
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_draws_of_a_seed_are_fixed_for_good() {
+    fn the_draws_of_a_seed_are_pinned() {
         let first = |pattern: FaultPattern| latencies_ms(pattern, 6.0).into_iter().take(3).collect::<Vec<_>>();
         assert_eq!(first(FaultPattern::Clean), [6.0866405527234555, 5.931807440197336, 5.741939259438106]);
         assert_eq!(first(FaultPattern::Degraded), [8.862519887667467, 8.311838025168282, 7.974694855938501]);

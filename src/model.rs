@@ -1,5 +1,5 @@
-//! The words that every layer shares: names, workloads, path health, capacity, reasons, leases and
-//! the records that the mesh spreads. Data only; the rules live in the cores.
+//! The data types that all layers share: names, classes, path health, capacity, reason codes, leases and mesh records.
+//! The rules that use them are in the cores.
 
 mod capacity;
 mod ids;

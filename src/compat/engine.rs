@@ -13,7 +13,7 @@ use crate::model::Role;
 pub mod sglang;
 pub mod vllm;
 
-/// What moves the KV cache between two engines: the values of `engine.connector`.
+/// The KV connector between two engines: the values of `engine.connector`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Connector {
@@ -23,7 +23,7 @@ pub enum Connector {
     Mooncake,
     SharedCache,
     Sglang,
-    /// One that 0.2 did not have.
+    /// A connector that 0.2 did not have.
     #[serde(other)]
     Unknown,
 }
@@ -60,7 +60,7 @@ impl Connector {
     }
 }
 
-/// What two engines must share to exchange a KV cache.
+/// The properties that two engines must share to exchange a KV cache.
 #[deprecated = "the gateway's internals are no longer public; read `GET /v1/engines`"]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

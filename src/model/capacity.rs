@@ -1,13 +1,13 @@
-//! Session capacity of a decode host and what follows from it.
+//! A decode host's session capacity, with its derived limits.
 
 use serde::{Deserialize, Serialize};
 
-/// Sessions in use and sessions that fit.
+/// Sessions in use and the limits on them.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Capacity {
     /// Sessions in use.
     pub active_sessions: u32,
-    /// Sessions that fit, at least 1.
+    /// Maximum number of sessions, at least 1.
     pub max_capacity: u32,
     /// The share of `max_capacity` from which the host counts as soft saturated, in (0, 1].
     pub soft_fraction: f64,
@@ -18,20 +18,20 @@ impl Capacity {
     #[must_use]
     #[inline]
     pub fn soft_limit(&self) -> u32 {
-        // Doubles from here on have no fraction: adding it rounds, and leaves what was rounded in the lowest bits.
+        // Doubles from here on have no fraction, so adding this rounds to an integer and leaves it in the low bits.
         const NO_FRACTION: f64 = (1_u64 << 52) as f64;
         let lifted = f64::from(self.max_capacity) * self.soft_fraction + NO_FRACTION;
         u32::try_from(lifted.to_bits().wrapping_sub(NO_FRACTION.to_bits())).map_or(1, |limit| limit.max(1))
     }
 
-    /// Sessions in use as a share of those that fit.
+    /// Sessions in use as a fraction of the maximum.
     #[must_use]
     #[inline]
     pub fn utilization(&self) -> f64 {
         f64::from(self.active_sessions) / f64::from(self.max_capacity.max(1))
     }
 
-    /// Sessions that still fit.
+    /// Free sessions.
     #[must_use]
     pub fn remaining(&self) -> u32 {
         self.max_capacity.saturating_sub(self.active_sessions)
@@ -43,7 +43,7 @@ impl Capacity {
         self.active_sessions >= self.soft_limit()
     }
 
-    /// Full.
+    /// Whether no session is free.
     #[must_use]
     pub fn hard_saturated(&self) -> bool {
         self.active_sessions >= self.max_capacity

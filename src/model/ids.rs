@@ -1,5 +1,5 @@
-//! Names and numbers that identify things. Every name is validated where it enters, so the rest of
-//! the crate never meets an empty, endless or unprintable one.
+//! Names and ids. Each name is validated on construction, so the rest of the crate never sees an empty, overlong or
+//! unprintable one.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,20 +9,20 @@ use std::sync::Arc;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Characters of a node's name: agents of the first release read no more.
+/// Maximum length of a node name, which is the limit of 0.1 agents.
 const MAX_NODE_NAME: usize = 64;
-/// Characters of a host's name, as DNS allows them.
+/// Maximum length of a host name, as in DNS.
 const MAX_HOST_NAME: usize = 253;
 
-/// A name that cannot be used, and why.
+/// A name that failed validation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{kind} {found:?} is not allowed: {allowed}")]
 pub struct InvalidName {
-    /// Which kind of name.
+    /// The kind of name.
     pub kind: &'static str,
-    /// What was found, cut to a printable length.
+    /// The rejected text, truncated to 80 characters.
     pub found: String,
-    /// What is allowed instead.
+    /// A description of the valid names.
     pub allowed: &'static str,
 }
 
@@ -39,10 +39,10 @@ macro_rules! name {
         pub struct $ty(Arc<str>);
 
         impl $ty {
-            /// Checks `text` and makes the name.
+            /// Validates `text` and creates the name.
             ///
             /// # Errors
-            /// Says what was found and what is allowed.
+            /// Gives the rejected text and the allowed form.
             pub fn new(text: &str) -> Result<Self, InvalidName> {
                 let ok: fn(u8) -> bool = $ok;
                 if text.is_empty() || text.len() > $max || !text.bytes().all(ok) {
@@ -78,7 +78,7 @@ macro_rules! name {
     };
 }
 
-/// Names that are read as they are, wherever they come from.
+/// Implements parsing and deserialisation for names that are never shortened.
 macro_rules! plain {
     ($($ty:ident),+) => {$(
         impl FromStr for $ty {
@@ -125,13 +125,13 @@ name!(
     ModelName, "model", 128, "1 to 128 printable ASCII characters without space", |b| b.is_ascii_graphic()
 );
 name!(
-    /// The caller's name of one request.
+    /// The caller's id for one request.
     RequestId, "request_id", 256, "1 to 256 printable ASCII characters without space", |b| b.is_ascii_graphic()
 );
 plain!(PoolName, RailName, WorkloadName, RiskGroup, ModelName, RequestId);
 
-/// What a person, a file or a call says: a host's own name may have up to 253 characters, and a node's has 64. A
-/// longer one means the node whose name is its stand-in, everywhere.
+/// Parses a name from a user, a file or the API. A host name may have 253 characters and a node name only 64, so a
+/// longer one is shortened with a hash, in the same way everywhere.
 impl FromStr for NodeName {
     type Err = InvalidName;
     fn from_str(text: &str) -> Result<Self, InvalidName> {
@@ -150,7 +150,7 @@ impl NodeName {
     }
 }
 
-/// Agents say each other's names as they are: none is longer there.
+/// Binary formats carry names that are already shortened, so they reject longer ones.
 impl<'de> Deserialize<'de> for NodeName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let is_text = deserializer.is_human_readable();
@@ -159,8 +159,7 @@ impl<'de> Deserialize<'de> for NodeName {
     }
 }
 
-/// `text`, or where it has more than `most` bytes what stands for it: its beginning, `-`, and 16 hexadecimal digits
-/// of the SHA-256 of the whole.
+/// Returns `text`, shortened if it exceeds `most` bytes: a prefix, `-`, and 16 hexadecimal digits of its SHA-256.
 pub(crate) fn stand_in(text: &str, most: usize) -> Cow<'_, str> {
     if text.len() <= most {
         return text.into();
@@ -171,7 +170,7 @@ pub(crate) fn stand_in(text: &str, most: usize) -> Cow<'_, str> {
     format!("{head}-{hash}").into()
 }
 
-/// One life of an agent: larger than any earlier life of the same name.
+/// The number of an agent's incarnation: larger than that of any earlier one with the same name.
 pub type Generation = u64;
 
 /// The library that moves the bytes of a path.
@@ -180,7 +179,7 @@ pub type Generation = u64;
 pub enum BackendKind {
     /// QUIC over UDP sockets.
     Quic,
-    /// QUIC with faults that may be switched on.
+    /// QUIC with optional fault injection.
     Mock,
     /// NVIDIA's NIXL.
     Nixl,
@@ -223,17 +222,17 @@ impl FromStr for BackendKind {
     }
 }
 
-/// A directed route: source instance, destination instance, rail (the source's name of it),
-/// backend. Written `source>destination/rail/backend`.
+/// A directed path: source node, destination node, rail (by the source's name for it) and backend. Written
+/// `source>destination/rail/backend`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PathId {
-    /// Where the bytes come from.
+    /// The sending node.
     pub source: NodeName,
-    /// Where the bytes go.
+    /// The receiving node.
     pub destination: NodeName,
     /// The source's rail.
     pub rail: RailName,
-    /// What moves the bytes.
+    /// The transport backend.
     pub backend: BackendKind,
 }
 
@@ -275,9 +274,9 @@ macro_rules! numbered_id {
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
         #[serde(try_from = "String")]
         pub struct $ty {
-            /// The node that gave the number.
+            /// The node that issued the id.
             pub node: NodeName,
-            /// The life of that node in which it did.
+            /// That node's incarnation.
             pub generation: Generation,
             $(#[$fdoc])*
             pub $field: u64,
@@ -329,7 +328,7 @@ macro_rules! numbered_id {
 numbered_id!(
     /// One decode host's grant. Written `node.generation.number`.
     LeaseId, "lease", number,
-    /// Counts the grants of that life.
+    /// The grant's sequence number within that incarnation.
 );
 numbered_id!(
     /// One routing decision. Written `node.generation.input`.
@@ -342,7 +341,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_outside_their_alphabet_or_length_are_refused_with_what_is_allowed() {
+    fn invalid_names_are_rejected_with_the_allowed_form() {
         for bad in ["", "a b", "a/b", "ä", &"x".repeat(65)] {
             let error = NodeName::new(bad).unwrap_err();
             assert!(error.to_string().contains("1 to 64"), "{error}");
@@ -350,9 +349,9 @@ mod tests {
         assert_eq!(NodeName::new("p-0.rack_1").unwrap().as_str(), "p-0.rack_1");
     }
 
-    /// Certificates bear these names, and agents of all versions must make the same of a host's.
+    /// Certificates contain these names, so all versions must shorten a host name alike.
     #[test]
-    fn a_hosts_long_name_means_the_node_of_its_beginning_and_hash_wherever_it_is_said() {
+    fn long_host_name_is_shortened_to_prefix_and_hash_everywhere() {
         let host = "gpu-decode-worker-01a346cae00e2fcda.inference.region-2.cloud.example.org";
         let short = "gpu-decode-worker-01a346cae00e2fcda.inference.r-39257cd482b9a616";
         let node: NodeName = host.parse().unwrap();

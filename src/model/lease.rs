@@ -1,4 +1,4 @@
-//! Leases: what a prefill host asks of a decode host, and what it hears.
+//! Leases, and the RPCs by which a prefill host obtains them from a decode host before a KV transfer.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use super::{Generation, LeaseId, ModelName, NodeName, RequestId};
 pub const PAGE_BYTES: u64 = 64 * 1024;
 
 coded!(
-    /// Who moves the bytes of a lease.
+    /// The component that moves the KV bytes of a lease.
     Mover {
         /// Seam, from arena to arena.
         Seam = "seam",
@@ -35,53 +35,53 @@ pub struct Extent {
 }
 
 impl Extent {
-    /// The first byte after the extent, if that is a number at all.
+    /// Returns the offset of the first byte after the extent, or `None` on overflow.
     #[must_use]
     pub fn end(&self) -> Option<u64> {
         self.offset.checked_add(self.bytes)
     }
 }
 
-/// A prefill host's question for one session and its bytes.
+/// A lease request from a prefill host, for one session and its KV bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseAsk {
-    /// Who asks; the network layer has checked that it is so.
+    /// The requesting node, authenticated by the network layer.
     pub holder: NodeName,
-    /// In which life.
+    /// The holder's incarnation.
     pub holder_generation: Generation,
-    /// Numbers the asks of that life: asked again, it is answered the same.
+    /// The request's number within that incarnation; an idempotency key.
     pub ask: u64,
-    /// For which request.
+    /// The client request that the lease is for.
     pub request_id: RequestId,
-    /// How many bytes will come, at least 1.
+    /// The size of the transfer, at least 1.
     pub kv_bytes: u64,
-    /// How long the bytes may take, in milliseconds.
+    /// The time allowed for the bytes to arrive, in milliseconds.
     pub ttl_ms: u64,
-    /// The asker's model: a host of another refuses.
+    /// The holder's model; a host that serves another refuses.
     pub model: Option<ModelName>,
 }
 
 /// A decode host's grant of one session and its bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// Its name: who granted it, in which life, the how-manieth.
+    /// The lease's id: the granting node, its incarnation and a sequence number.
     pub id: LeaseId,
-    /// How many bytes were asked for.
+    /// The requested size, in bytes.
     pub kv_bytes: u64,
-    /// Where in the arena they go, in order; whole pages, so their sum may exceed `kv_bytes`.
+    /// The destination in the arena, in order; whole pages, so their sum may exceed `kv_bytes`.
     pub extents: Vec<Extent>,
-    /// How long the bytes may take, counted by the decode host from the grant, in milliseconds.
+    /// The time allowed for the bytes to arrive, in milliseconds from the grant on the decode host's clock.
     pub ttl_ms: u64,
 }
 
-/// A decode host's fresh word on its headroom; comes with every answer.
+/// A decode host's current headroom, sent with a lease response.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Quote {
-    /// Counts the changes of this host's headroom in this life; the larger is the newer.
+    /// Increases with every change of this host's headroom within an incarnation.
     pub revision: u64,
     /// Sessions in use, the one just granted included.
     pub active_sessions: u32,
-    /// Sessions that fit.
+    /// Maximum number of sessions.
     pub max_sessions: u32,
     /// KV bytes free for leases.
     pub kv_bytes_free: u64,
@@ -92,7 +92,7 @@ pub struct Quote {
 }
 
 coded!(
-    /// Why a decode host grants no lease.
+    /// The reason that a lease is refused.
     LeaseRefusal {
         /// No session free.
         Sessions = "sessions",
@@ -102,61 +102,61 @@ coded!(
         Size = "size",
         /// The host is draining.
         Draining = "draining",
-        /// Another model.
+        /// The host serves a different model.
         Model = "model",
-        /// The asker is not who it says.
+        /// The caller is not the holder named in the request.
         NotHolder = "not_holder",
-        /// The host is no decode host.
+        /// The host is not a decode host.
         NotDecode = "not_decode",
-        /// Too many leases, or too many asks waiting.
+        /// Too many leases, or too many lease requests queued.
         Overloaded = "overloaded",
-        /// The host could not be asked, or did not answer in time.
+        /// The host was unreachable, or the request timed out.
         Unreachable = "unreachable",
-        /// The host was restarted and does not know yet what its earlier life granted.
+        /// The host restarted, and leases of its previous incarnation may still be in use.
         Recovering = "recovering",
     }
 );
 
-/// The answer to a [`LeaseAsk`].
+/// The response to a [`LeaseAsk`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LeaseReply {
-    /// One session and its bytes.
+    /// The lease was granted.
     Granted {
         /// The grant.
         lease: Lease,
         /// The headroom after it.
         quote: Quote,
     },
-    /// Nothing.
+    /// The lease was refused.
     Refused {
-        /// Why.
+        /// The reason.
         refusal: LeaseRefusal,
-        /// The headroom, where the host could be asked.
+        /// The headroom, if the host sent it.
         quote: Option<Quote>,
     },
 }
 
-/// What one agent asks of another's ledger, over a stream of the mesh endpoint.
+/// An RPC to another agent's ledger, sent on a stream of the mesh endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseCall {
-    /// One session and its bytes, please.
+    /// Requests a lease.
     Ask(LeaseAsk),
-    /// The holder needs it no longer, and no write of it is under way.
+    /// Releases a lease; the holder has no write in flight.
     Release(LeaseId),
-    /// The holder needs it for `ttl_ms` more milliseconds.
+    /// Extends a lease.
     Renew {
-        /// Which.
+        /// The lease.
         lease: LeaseId,
-        /// How much longer, counted from now.
+        /// The new TTL, in milliseconds from this call.
         ttl_ms: u64,
     },
-    /// The holder has given it up, and does not know whether its bytes have landed: void unless
-    /// they have been delivered, for then the session is the decode engine's.
+    /// Abandons a lease when the holder does not know whether its bytes arrived. It becomes void unless they were
+    /// delivered, in which case the decode engine owns the session.
     GiveUp(LeaseId),
 }
 
 impl LeaseCall {
-    /// What is asked, as logs say it.
+    /// Returns the RPC's name for logs.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -168,11 +168,11 @@ impl LeaseCall {
     }
 }
 
-/// The answer to a [`LeaseCall`].
+/// The response to a [`LeaseCall`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LeaseCallReply {
-    /// To [`LeaseCall::Ask`].
+    /// The response to [`LeaseCall::Ask`].
     Lease(LeaseReply),
-    /// To the others: whether the lease was known and still in a state to be changed.
+    /// The response to the other calls: whether the lease was known and could still be changed.
     Changed(bool),
 }

@@ -1,4 +1,4 @@
-//! An operator's order to the mesh: what, to whom, why and for how long.
+//! Operator orders, which spread through the mesh: a mode change, a drain, or taking a path out of service.
 
 use std::fmt;
 
@@ -6,27 +6,27 @@ use serde::{Deserialize, Serialize};
 
 use super::{Generation, Mode, NodeName, PathId, RailName, WorkloadName};
 
-/// What is ordered.
+/// The action of an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// Decide as [`Mode::Observe`] says, whatever is configured.
+    /// Use [`Mode::Observe`], whatever is configured.
     Observe,
-    /// As [`Mode::Advise`] says.
+    /// Use [`Mode::Advise`], whatever is configured.
     Advise,
-    /// As [`Mode::Enforce`] says.
+    /// Use [`Mode::Enforce`], whatever is configured.
     Enforce,
-    /// As is configured.
+    /// Return to the configured mode.
     Normal,
     /// Take no new work.
     Drain,
     /// Take work again.
     Undrain,
-    /// Use a path for nothing.
+    /// Take a path out of service.
     TakeOut,
-    /// Go by what is measured of it again.
+    /// Return a path to its measured state.
     PutBack,
-    /// One of a later version: nothing is done.
+    /// An action of a later version, which is ignored.
     #[serde(other)]
     Unknown,
 }
@@ -43,7 +43,7 @@ impl Action {
         }
     }
 
-    /// What ends it early. Actions with the same end replace each other.
+    /// Returns the action that cancels this one. Actions with the same one replace each other.
     #[must_use]
     pub fn end(self) -> Self {
         match self {
@@ -54,49 +54,49 @@ impl Action {
         }
     }
 
-    /// Whether it only ends another.
+    /// Whether this action only cancels another.
     #[must_use]
     pub fn is_end(self) -> bool {
         self.end() == self
     }
 }
 
-/// One order. It has named fields: later versions may add some.
+/// An operator's order. It is encoded with field names, so later versions may add fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
-    /// What.
+    /// The action.
     pub action: Action,
-    /// The host that is to obey, of a path its source; every host if absent.
+    /// The target host, or a path's source; every host if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<NodeName>,
-    /// Of a drain: the life of that host. The next one takes work again.
+    /// For a drain: the host's incarnation. A restart ends the drain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<Generation>,
-    /// Of a mode: only this class.
+    /// For a mode: limits it to this class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<WorkloadName>,
-    /// Of a path: its destination.
+    /// For a path: its destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<NodeName>,
-    /// Of a path: only this rail.
+    /// For a path: limits it to this rail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rail: Option<RailName>,
-    /// Why, in the operator's words.
+    /// The reason that the operator gave.
     pub reason: String,
-    /// The agent that it was given to.
+    /// The agent that received the order.
     pub by: NodeName,
-    /// When, in milliseconds since the Unix epoch; later than every order that this agent knew.
+    /// The time of issue, in milliseconds since the Unix epoch; later than every order that the agent knew.
     pub given_ms: u64,
-    /// For how long it holds, in milliseconds.
+    /// The duration, in milliseconds.
     pub for_ms: u64,
-    /// Until when one that it has replaced would have held, in milliseconds since the Unix epoch; 0 if there was none.
-    /// It is passed on for so long, also when it is over, so that a host that was cut off does not bring that one back.
+    /// The expiry of the order that this one replaced, in milliseconds since the Unix epoch; 0 if none. This order is
+    /// gossiped until then, even after its own expiry, so that a partitioned host cannot revive the replaced one.
     #[serde(default)]
     pub replaces_until_ms: u64,
 }
 
 impl Order {
-    /// Whether it is about all that `other` is about.
+    /// Whether this order's scope includes all of `other`'s.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         fn within<T: PartialEq>(wide: &Option<T>, narrow: &Option<T>) -> bool {
@@ -108,7 +108,7 @@ impl Order {
             && within(&self.rail, &other.rail)
     }
 
-    /// Whether it is about something that `other` is about.
+    /// Whether this order's scope overlaps `other`'s.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         fn meet<T: PartialEq>(one: &Option<T>, other: &Option<T>) -> bool {
@@ -120,14 +120,14 @@ impl Order {
             && meet(&self.rail, &other.rail)
     }
 
-    /// Whether it is about this path.
+    /// Whether this order applies to `path`.
     #[must_use]
     pub fn meets(&self, path: &PathId) -> bool {
         (self.host.as_ref(), self.to.as_ref()) == (Some(&path.source), Some(&path.destination))
             && self.rail.as_ref().is_none_or(|rail| *rail == path.rail)
     }
 
-    /// Its path as people write it, if it is about one: `source>destination`, and `/rail` where only one is meant.
+    /// Formats the order's path, if it has one: `source>destination`, plus `/rail` if it is limited to one.
     #[must_use]
     pub fn path(&self) -> Option<String> {
         let rail = self.rail.as_ref().map(|rail| format!("/{rail}")).unwrap_or_default();
@@ -135,7 +135,7 @@ impl Order {
     }
 }
 
-/// What holds by it, in words.
+/// Describes the order's effect.
 impl fmt::Display for Order {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let host = self.host.as_ref().map_or("every host", NodeName::as_str);

@@ -1,4 +1,4 @@
-//! What is known of a path, and which paths exist between two hosts.
+//! A path's state and health, and the pairing of rails that defines the paths between two hosts.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,25 +7,25 @@ use super::records::{NodeRecord, RailRecord};
 use super::{NodeName, PathId};
 
 coded!(
-    /// How well a path does its work. Not binary: most states still carry something.
+    /// The health state of a path. Most states still admit some classes.
     PathState {
-        /// Carries everything.
+        /// Admits every class.
         Healthy = "healthy",
-        /// Was degraded, looks clean again, not yet trusted with the most critical.
+        /// Recovering: clean again, but not yet trusted with the most critical classes.
         Restored = "restored",
-        /// Carries what tolerates it.
+        /// Admits the classes that tolerate degradation.
         DegradedUsable = "degraded_usable",
-        /// Carries only what hardly matters.
+        /// Admits only classes of low criticality.
         DegradedRestricted = "degraded_restricted",
-        /// Carries nothing while it persists.
+        /// Admits no traffic while the degradation lasts.
         QuarantineCandidate = "quarantine_candidate",
-        /// Carries nothing but probes.
+        /// Carries only probes.
         Quarantined = "quarantined",
     }
 );
 
 impl PathState {
-    /// How severe the state is, in [0, 1].
+    /// Returns the state's severity, in [0, 1].
     #[must_use]
     pub fn severity(self) -> f64 {
         match self {
@@ -38,33 +38,33 @@ impl PathState {
         }
     }
 
-    /// Whether a path in this state is complained of: RESTORED is on its way back.
+    /// Whether the state counts as degraded. RESTORED does not.
     #[must_use]
     pub fn is_degraded(self) -> bool {
         self.severity() >= Self::DegradedUsable.severity()
     }
 
-    /// Whether a path in this state carries any work at all.
+    /// Whether a path in this state admits any traffic.
     #[must_use]
     pub fn carries(self) -> bool {
         !matches!(self, Self::QuarantineCandidate | Self::Quarantined)
     }
 }
 
-/// Whose samples speak for a path.
+/// The origin of a path's health data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Evidence {
-    /// This node's own.
+    /// This node's own samples.
     Own,
-    /// Another observer's, through the mesh.
+    /// Another observer's report, through the mesh.
     Observed,
-    /// Nobody's.
+    /// No data.
     None,
 }
 
 coded!(
-    /// Which part of a path its degradation is placed on.
+    /// The component to which a path's degradation is attributed.
     Blame {
         /// The host that sends.
         Source = "source",
@@ -82,7 +82,7 @@ pub struct PathHealth {
     pub state: PathState,
     /// Gray Failure Score in [0, 1], unrounded.
     pub gfs: f64,
-    /// 99th percentile of the size-free latency over the window, in milliseconds.
+    /// 99th percentile of the size-normalised latency over the window, in milliseconds.
     pub p99_latency_ms: f64,
     /// Sample standard deviation of that latency, in milliseconds.
     pub jitter_ms: f64,
@@ -93,14 +93,13 @@ pub struct PathHealth {
     /// Achieved over expected bandwidth of its newest large samples, where there are any.
     #[serde(default)]
     pub bandwidth_ratio: Option<f64>,
-    /// Bytes of the largest transfer that failed here while nothing of that size has worked since;
-    /// 0 if there is none.
+    /// Size in bytes of the largest failed transfer, until one of that size succeeds; otherwise 0.
     #[serde(default)]
     pub failed_bytes: u64,
 }
 
 impl PathHealth {
-    /// A path that nobody has sampled yet.
+    /// The health of a path without samples.
     pub const UNKNOWN: Self = Self {
         state: PathState::Healthy,
         gfs: 0.0,
@@ -113,12 +112,12 @@ impl PathHealth {
     };
 }
 
-/// One path that exists: its name, the rails at both ends, the bandwidth that both share.
+/// A path between two hosts, with its destination address and bandwidth.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PathSpec {
     /// The path.
     pub id: PathId,
-    /// Where the destination's rail listens, in the backend's own words.
+    /// The address of the destination's rail, in the backend's format.
     pub address: String,
     /// The smaller of both rails' bandwidth, in gigabits per second.
     pub bandwidth_gbps: f64,

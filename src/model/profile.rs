@@ -1,17 +1,17 @@
-//! Which set of rules decides.
+//! The profiles: the rule sets by which paths are scored and chosen.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Which set of rules decides.
+/// The rule set for health and routing decisions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Profile {
     /// The published prototype exactly.
     Reference,
-    /// The prototype with its weaknesses mended.
+    /// The prototype's rules, corrected and extended for a live mesh.
     #[default]
     Mesh,
 }

@@ -34,11 +34,11 @@ macro_rules! coded {
 pub(crate) use coded;
 
 coded!(
-    /// Why a candidate was taken or refused.
+    /// The reason that a candidate was admitted or refused.
     Reason {
-        /// Nothing speaks against it.
+        /// Every check passed.
         Admitted = "admitted",
-        /// Degraded, and the class bears it.
+        /// Degraded, but the class tolerates it.
         AdmittedDespiteDegradation = "admitted_despite_degradation",
         /// The path is quarantined or a candidate for it.
         RejectedPoolState = "rejected_pool_state",
@@ -46,7 +46,7 @@ coded!(
         RejectedPrsTooHigh = "rejected_prs_too_high",
         /// The p99 latency is above the class's limit.
         RejectedLatencySlaViolation = "rejected_latency_sla_violation",
-        /// The jitter is above what the class bears.
+        /// The jitter is above the class's limit.
         RejectedJitterIntolerance = "rejected_jitter_intolerance",
         /// The class is too critical for a path in this state.
         RejectedCriticalityTooHighForState = "rejected_criticality_too_high_for_state",
@@ -60,27 +60,27 @@ coded!(
         AdmittedLeastBad = "admitted_least_bad",
         /// Too few fresh samples.
         RejectedUnproven = "rejected_unproven",
-        /// The telemetry went silent.
+        /// The newest sample is too old.
         RejectedStale = "rejected_stale",
         /// The host is draining.
         RejectedDraining = "rejected_draining",
-        /// Another model or compatibility tag.
+        /// A different model or compatibility tag.
         RejectedIncompatible = "rejected_incompatible",
         /// The decode host refused the lease or did not answer.
         RejectedLeaseRefused = "rejected_lease_refused",
         /// The predicted time is above the transfer budget.
         RejectedTransferBudget = "rejected_transfer_budget",
-        /// An operator excluded it.
+        /// An operator's override or the caller excluded it.
         RejectedOverride = "rejected_override",
         /// The achieved bandwidth collapsed.
         RejectedBandwidth = "rejected_bandwidth",
-        /// The host was restarted, and does not know yet what its earlier life had granted.
+        /// The host restarted, and leases of its previous incarnation may still be in use.
         RejectedRecovering = "rejected_recovering",
     }
 );
 
 coded!(
-    /// How a routing request ended.
+    /// The outcome of a routing request.
     Outcome {
         /// The chosen path is healthy and the healthiest.
         Admitted = "admitted",

@@ -1,11 +1,11 @@
-//! What a node says about itself through the mesh: the bodies of its records. The envelope that
-//! versions and signs them is the mesh core's.
+//! The bodies of the records that a node publishes through the mesh. The mesh core adds the envelope that versions and
+//! signs them.
 
 use serde::{Deserialize, Serialize};
 
 use super::{BackendKind, ModelName, NodeName, PathHealth, PathId, PoolName, RailName, RiskGroup};
 
-/// What a node does.
+/// A node's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
@@ -13,7 +13,7 @@ pub enum Role {
     Prefill,
     /// Grants leases and receives KV caches.
     Decode,
-    /// Asks for paths on behalf of others.
+    /// A gateway: asks for paths on behalf of others.
     Router,
 }
 
@@ -32,32 +32,32 @@ impl Role {
 /// One network attachment as a node advertises it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RailRecord {
-    /// The node's own name of it.
+    /// The rail's name on this node.
     pub name: RailName,
     /// Rails pair within one group.
     pub group: RailName,
-    /// What moves bytes on it.
+    /// The transport backend.
     pub backend: BackendKind,
-    /// Where it listens, in the backend's own words (a socket address for `quic` and `mock`).
+    /// The listening address, in the backend's format (a socket address for `quic` and `mock`).
     pub address: String,
     /// Its bandwidth in gigabits per second.
     pub bandwidth_gbps: f64,
 }
 
-/// Who a node is. Rare, large, sent on streams only.
+/// A node's identity, roles and rails. It is large and changes rarely, so it is sent only on streams.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeRecord {
     /// The node.
     pub node: NodeName,
-    /// What it does.
+    /// The node's roles.
     pub roles: Vec<Role>,
     /// The pool it decodes for.
     pub pool: Option<PoolName>,
     /// The model it serves.
     pub model: Option<ModelName>,
-    /// Nodes of unequal tags never pair.
+    /// The compatibility tag. Nodes with different tags never pair.
     pub compat: Option<ModelName>,
-    /// Hosts that fail together.
+    /// The node's failure domain.
     pub risk_group: Option<RiskGroup>,
     /// Its rails, in order of preference.
     pub rails: Vec<RailRecord>,
@@ -72,22 +72,21 @@ impl NodeRecord {
         self.roles.contains(&role)
     }
 
-    /// Whether KV caches leave from it. A router without a rail only passes questions on.
+    /// Whether the node sends KV caches. A gateway without a rail only forwards routing requests.
     #[must_use]
     pub fn sends(&self) -> bool {
         (self.has_role(Role::Prefill) || self.has_role(Role::Router)) && !self.rails.is_empty()
     }
 }
 
-/// How loaded a decode host is. Small, frequent, sent as a rumour.
+/// A decode host's headroom. It is small and changes often, so it is piggybacked on gossip packets.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LoadRecord {
-    /// Counts the changes of this host's headroom in this life; the larger is the newer. A lease's
-    /// quote carries the same count.
+    /// Increases with every change of this host's headroom within an incarnation. Lease quotes use the same counter.
     pub revision: u64,
     /// Sessions in use.
     pub active_sessions: u32,
-    /// Sessions that fit.
+    /// Maximum number of sessions.
     pub max_sessions: u32,
     /// The share from which the host counts as soft saturated, in (0, 1].
     pub soft_fraction: f64,
@@ -101,43 +100,42 @@ pub struct LoadRecord {
     pub draining: bool,
 }
 
-/// What a host says of itself beyond what the first release understands. It has named fields: a later version
-/// adds some, an earlier one skips them, and each has a default for a host that has not said it.
+/// A host's status that 0.1 agents cannot read. It is encoded with field names: a later version may add fields, an
+/// earlier one skips them, and missing ones take their defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostRecord {
-    /// The program that runs there, [`BUILD`](crate::BUILD); empty for one of the first release.
+    /// The agent's build, [`BUILD`](crate::BUILD); empty for a 0.1 agent.
     pub build: String,
-    /// It was restarted, and grants nothing until it knows what its earlier life had granted. Its
-    /// [`LoadRecord`] says that it is full, which is all that the first release understands.
+    /// The host restarted, and grants nothing until its previous incarnation's leases are accounted for. Its
+    /// [`LoadRecord`] reports it as full, because 0.1 agents understand nothing else.
     pub recovering: bool,
-    /// Its engine used to report its load by the clock and has fallen silent: what the host says of its
-    /// headroom is that engine's last word.
+    /// The engine has stopped its periodic load reports, so the host's headroom is the last known value.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub engine_silent: bool,
-    /// The inference engine beside it, where there is one.
+    /// The host's inference engine, if it has one.
     pub engine: Option<HostEngine>,
-    /// The orders that were given to it, and hold.
+    /// The orders that this host received and still publishes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub orders: Vec<super::Order>,
 }
 
 impl HostRecord {
-    /// Whether the host recovers still, if so many of its KV bytes are free: its headroom is told sooner than
-    /// this record, and is none until then.
+    /// Whether the host is still recovering, given its free KV bytes. Load records spread faster than this record, and
+    /// show no free bytes until recovery ends.
     #[must_use]
     pub fn recovers(&self, kv_bytes_free: u64) -> bool {
         self.recovering && kv_bytes_free == 0
     }
 }
 
-/// Which inference engine a host has.
+/// A host's inference engine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostEngine {
-    /// Which program it is: `vllm`.
+    /// The kind of engine, such as `vllm`.
     pub kind: String,
-    /// Where others reach it.
+    /// The engine's advertised URL.
     pub url: String,
 }
 
@@ -146,14 +144,14 @@ pub struct HostEngine {
 pub struct ObservedPath {
     /// The path.
     pub path: PathId,
-    /// What the observer measured.
+    /// The observer's measurements.
     pub health: PathHealth,
 }
 
 /// An observer's paths that are not healthy, one bounded chunk of them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PathsRecord {
-    /// Which chunk this is; a chunk replaces the earlier one of the same number.
+    /// The chunk's number; it replaces the earlier chunk of that number.
     pub chunk: u16,
     /// The paths in it; none when all are healthy again.
     pub paths: Vec<ObservedPath>,

@@ -1,48 +1,48 @@
-//! Workload classes: what a request needs from a path.
+//! Request classes, and their requirements on a path.
 
 use serde::{Deserialize, Serialize};
 
 use super::WorkloadName;
 
-/// How far Seam's word binds for one class.
+/// The degree to which Seam's decisions bind a class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// Decide and record, and lease nothing: the caller does what it would have done anyway.
+    /// Decide and record, but lease nothing; the caller routes as it would without Seam.
     Observe,
-    /// Decide, lease and recommend: where nothing is admissible, the least bad.
+    /// Decide, lease and recommend, using the least bad path if none is admissible.
     Advise,
     /// Decide; only an admissible path is leased.
     #[default]
     Enforce,
 }
 
-/// What to answer when no candidate is admissible.
+/// The behaviour when no candidate is admissible.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnNoAdmissible {
-    /// Say so, and lease nothing.
+    /// Refuse the request, and lease nothing.
     #[default]
     Refuse,
-    /// Take the least bad candidate and say so.
+    /// Use the least bad candidate, and report that in the outcome.
     LeastBad,
 }
 
-/// A class of requests and what it demands.
+/// A class of requests and its requirements.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Workload {
     /// The class's name.
     pub name: WorkloadName,
-    /// How much harm a slow request does, in [0, 1].
+    /// The harm that a slow request does, in [0, 1].
     pub criticality: f64,
     /// The largest acceptable p99 path latency in milliseconds, above 0.
     pub latency_sla_ms: f64,
-    /// How much jitter the class bears, in [0, 1].
+    /// The class's tolerance of jitter, in [0, 1].
     pub jitter_tolerance: f64,
-    /// How often the class synchronises, in [0, 1]. Carried, not scored.
+    /// How often the class synchronises, in [0, 1]. Recorded, but not scored.
     #[serde(default)]
     pub sync_frequency: f64,
-    /// The size of a checkpoint in mebibytes, at least 0. Carried, not scored.
+    /// The size of a checkpoint in mebibytes, at least 0. Recorded, but not scored.
     #[serde(default)]
     pub checkpoint_size_mb: f64,
     /// The request releases a result to the outside.
@@ -51,10 +51,10 @@ pub struct Workload {
     /// Prefill and decode wait for each other.
     #[serde(default)]
     pub is_prefill_decode_strict: bool,
-    /// How far Seam's word binds.
+    /// Whether decisions are enforced, advisory or only observed.
     #[serde(default)]
     pub mode: Mode,
-    /// What to answer when nothing is admissible.
+    /// The behaviour when no candidate is admissible.
     #[serde(default)]
     pub on_no_admissible: OnNoAdmissible,
 }
@@ -76,7 +76,7 @@ impl Workload {
     /// Checks every number against its range.
     ///
     /// # Errors
-    /// Names the field, what was found and what is allowed.
+    /// Names the field, its value and the allowed range.
     pub fn validate(&self) -> Result<(), String> {
         let unit = |field: &str, value: f64| {
             if (0.0..=1.0).contains(&value) { Ok(()) } else { Err(format!("{field}: found {value}, allowed 0 to 1")) }
@@ -97,8 +97,8 @@ impl Workload {
     }
 }
 
-/// From this effective criticality on work counts as strict in pictures and experiments: from here on the
-/// mesh profile's own rules rank it health first, unless configured otherwise.
+/// The effective criticality from which a class counts as strict in charts and experiments. It matches the mesh
+/// profile's default for ranking health first.
 pub const STRICT_FROM: f64 = 0.70;
 
 /// The classes that exist without configuration: the published prototype's five.
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_floors_of_effective_criticality_hold() {
+    fn effective_criticality_has_its_floors() {
         let find = |name: &str| builtin_workloads().into_iter().find(|w| w.name.as_str() == name).unwrap();
         assert_eq!(builtin_workloads().len(), 5);
         assert_eq!(find("batch").effective_criticality(), 0.2);

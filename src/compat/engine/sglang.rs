@@ -6,7 +6,7 @@ use super::{Facts, Priority, Served};
 use crate::engines::adapter::sglang::{normalize_model, parse_loads, parse_server_info};
 use crate::model::Role;
 
-/// How the engine was started.
+/// The engine's launch settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     pub role: Option<Role>,

@@ -1,4 +1,4 @@
-//! `Ask`, over the real `Request`.
+//! The 0.2 type `Ask`, as an adapter over `Request`.
 
 use bytes::Bytes;
 
@@ -8,7 +8,7 @@ use crate::engines::connector::sglang::bootstrap_fields;
 use crate::engines::{Feature, Features};
 use crate::routing::{self, Additions, Demand, Leg, Request, Unsplittable};
 
-/// What makes an `Ask` whole, which cannot depend on the engines.
+/// The features that prevent splitting an `Ask`. In 0.2 this cannot depend on the engines.
 const NEVER_SPLIT: Features =
     Features::of(&[Feature::BestOf, Feature::BeamSearch, Feature::NamedTool, Feature::PromptLogprobs]);
 
@@ -55,7 +55,7 @@ impl Route {
     }
 }
 
-/// What an engine is asked to do with a request.
+/// The kind of call that an engine gets for a request.
 #[deprecated = "the gateway's internals are no longer public"]
 #[derive(Clone, Copy, Debug)]
 pub enum Errand<'a> {
@@ -102,7 +102,7 @@ impl Ask {
         Self { route, model, tokens, whole, blocks, fetches: request.fetches_media, request }
     }
 
-    /// From the public fields, because callers may have changed them.
+    /// Builds the demand from the public fields, because callers may have changed them.
     pub(super) fn demand(&self) -> Demand {
         let parsed = &self.request.demand;
         Demand {

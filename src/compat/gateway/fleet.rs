@@ -1,4 +1,4 @@
-//! `Fleet`, over the real one.
+//! The 0.2 type `Fleet`, as an adapter over `routing::Fleet`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +37,7 @@ impl Chosen {
 #[derive(Clone, Debug, Default)]
 pub struct Fleet {
     pub(super) real: routing::Fleet,
-    /// Kept only because the released methods lend them out.
+    /// Kept only because the released methods return references to them.
     cards: BTreeMap<NodeName, Card>,
     departed: BTreeSet<NodeName>,
 }

@@ -1,4 +1,4 @@
-//! `Life` and its steps, over the real `RequestState`.
+//! The 0.2 type `Life` and its steps, as an adapter over `RequestState`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl Rules {
     }
 }
 
-/// What to do next for a request.
+/// The next action for a request.
 #[deprecated = "it names no rank"]
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
@@ -53,7 +53,7 @@ pub enum Told {
     Waited,
 }
 
-/// Why a leg produced no response.
+/// The reason that a leg produced no response.
 #[deprecated = "the gateway's internals are no longer public"]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
@@ -153,7 +153,7 @@ impl Life {
         self.released(step)
     }
 
-    /// The real steps leave reasons and leases to the record of the attempt.
+    /// Converts a step to its 0.2 form, taking the reasons and the lease from the attempt's record.
     fn released(&self, step: routing::Step) -> Step {
         let Try { prefill_why, decode_why: why, lease, decision, .. } =
             self.tries().last().cloned().unwrap_or_default();
