@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 crate::model::coded!(
-    /// Why a packet, a record or a claim about a member was refused. Nothing changed.
+    /// The reason that a packet, a record or a membership claim was rejected, leaving the state unchanged.
     Refusal {
         /// The message cannot be decoded, or has an impossible value.
         Malformed = "malformed",

@@ -10,7 +10,7 @@ pub const JITTER_JUDGED_BELOW: f64 = 0.4;
 /// The parameters of one decision.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms<'a> {
-    /// Which set of rules decides.
+    /// The rule set.
     pub profile: Profile,
     /// The thresholds, already validated.
     pub thresholds: &'a Thresholds,
