@@ -1,6 +1,5 @@
-//! The agent's configuration: one TOML file, read and checked as a whole. A [`Config`] that exists
-//! is valid; an error names every problem that was found, each with its key, what was found and
-//! what is allowed.
+//! The agent's configuration: one TOML file, parsed and validated as a whole at startup and at each reload. A loaded
+//! [`Config`] is always valid. An error lists every problem, each with its key, the value found and the values allowed.
 
 mod address;
 pub(crate) mod agent;
@@ -41,86 +40,86 @@ pub(crate) use source::ConfigSource;
 pub(crate) use suggest::unknown_key;
 pub use units::{format_size, parse_duration, parse_size};
 
-/// The engines that one agent watches.
+/// Maximum number of engines that one agent watches.
 pub(crate) const MAX_ENGINES: usize = 4_096;
-/// A configuration file is no larger than this many bytes.
+/// Maximum size of a configuration file, in bytes.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
-/// The whole configuration of one agent.
+/// The configuration of one agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Who this agent is.
+    /// The agent's identity and roles.
     pub node: NodeConfig,
-    /// How agents find and watch each other.
+    /// Mesh membership and failure detection.
     #[serde(default)]
     pub mesh: MeshConfig,
-    /// The mutual authentication of agents.
+    /// Mutual TLS between agents.
     #[serde(default)]
     pub tls: TlsConfig,
     /// The HTTP API.
     #[serde(default)]
     pub api: ApiConfig,
-    /// The inference engine beside this agent; what it says itself need not be configured.
+    /// The inference engine beside this agent. Settings that the engine reports need not be configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine: Option<LocalEngineConfig>,
-    /// One address that speaks OpenAI's API for all engines of the mesh.
+    /// The OpenAI-compatible gateway for all engines of the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<GatewayConfig>,
-    /// What this decode host offers; for the role `decode`.
+    /// This host's decode capacity; only for the role `decode`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub decode: Option<DecodeConfig>,
-    /// Its network attachments, in order of preference.
+    /// This host's network attachments, in order of preference.
     #[serde(default)]
     pub rails: Vec<RailConfig>,
-    /// How paths are measured.
+    /// Path probing.
     #[serde(default)]
     pub probe: ProbeConfig,
-    /// How routes are decided.
+    /// The routing policy.
     #[serde(default)]
     pub policy: PolicyConfig,
-    /// Who moves the bytes, and for how long.
+    /// The KV mover, and the time limits of transfers.
     #[serde(default)]
     pub transfer: TransferConfig,
     /// This host's registered KV memory; needed when Seam moves the bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arena: Option<ArenaConfig>,
-    /// Limits of the metrics.
+    /// The metrics endpoint and its limits.
     #[serde(default)]
     pub metrics: MetricsConfig,
-    /// What every core is told, kept in files; without the section nothing is.
+    /// The on-disk journal of every core's inputs; disabled without this section.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub journal: Option<JournalConfig>,
-    /// Decision records as JSON lines; without the section none are written.
+    /// Decision records as JSON lines; disabled without this section.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub records: Option<RecordsConfig>,
 }
 
-/// Where an agent's certificate comes from.
+/// The source of an agent's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credentials {
-    /// From files that an operator made.
+    /// Files provided by the operator.
     Files {
         /// The CA's certificate, PEM.
         ca: PathBuf,
         /// This node's certificate, PEM.
         cert: PathBuf,
-        /// Its key, PEM.
+        /// The certificate's private key, PEM.
         key: PathBuf,
     },
-    /// From a throw-away CA in this folder, made when it is not there yet.
+    /// A development CA, which is created if it does not exist.
     Dev {
-        /// The folder.
+        /// The CA's directory.
         dir: PathBuf,
     },
 }
 
 impl Config {
-    /// Reads `text`; `origin` names it in errors.
+    /// Parses `text`; `origin` names it in errors.
     ///
     /// # Errors
-    /// Every problem found. Keys that are unknown or cannot be read come first; ranges and rules
-    /// across keys are checked once every key can be read.
+    /// Lists every problem found. Unknown and malformed keys are reported first; ranges and cross-key rules are checked
+    /// only once every key parses.
     pub fn from_toml(text: &str, origin: &str) -> Result<Self, ConfigError> {
         let document = reader::read::<Self>(text, origin)?;
         let (config, problems) = Self::settle(&document, false);
@@ -132,7 +131,7 @@ impl Config {
         let mut config = document.value.clone();
         config.policy.settle(document.names(policy_file::PRS_LIMIT));
         let missing = config.settle_engine(|key| document.names(key));
-        // What is missing would be out of its range, too.
+        // A missing key would also be reported as out of range.
         let problems = if missing.is_empty() { check::check(&config, has_secret) } else { missing };
         (config, problems)
     }
@@ -146,7 +145,7 @@ impl Config {
         Self::from_toml(&text, &origin)
     }
 
-    /// Checks a configuration that was put together in memory.
+    /// Validates a configuration that was built in memory.
     ///
     /// # Errors
     /// Every problem found.
@@ -155,14 +154,14 @@ impl Config {
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { origin: "configuration".to_owned(), problems }) }
     }
 
-    /// The effective configuration, every default written out. It reads back as an equal value.
+    /// The effective configuration, with every default written out. It parses back to an equal value.
     #[must_use]
     pub fn to_toml(&self) -> String {
-        // Only a map with keys that are no strings, or an integer past i64, cannot be written;
-        // the types have no such map, and `validate` bounds every integer.
+        // Serialisation fails only for a map with non-string keys or an integer beyond i64. The types have no such map,
+        // and `validate` bounds every integer.
         let written = match &self.engine {
             None => toml::to_string(self),
-            // An engine of its own says all that `decode.engine` could, so that is refused beside it.
+            // `[engine]` supersedes `decode.engine`, and validation rejects the two together.
             Some(_) => toml::Table::try_from(self).and_then(|mut table| {
                 if let Some(decode) = table.get_mut("decode").and_then(toml::Value::as_table_mut) {
                     decode.remove("engine");
@@ -185,14 +184,14 @@ impl Config {
         self.node.roles.contains(&role)
     }
 
-    /// Every class: the built-in ones, each replaced by a configured one of its name, then the
-    /// configured others.
+    /// All classes: the built-in ones, each replaced by a configured class of the same name, then the other configured
+    /// ones.
     #[must_use]
     pub fn workloads(&self) -> Vec<Workload> {
         self.policy.classes()
     }
 
-    /// Where the certificate comes from.
+    /// The source of the agent's certificate.
     #[must_use]
     pub fn credentials(&self) -> Credentials {
         match (&self.tls.ca, &self.tls.cert, &self.tls.key) {
@@ -210,7 +209,7 @@ fn fingerprint(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_hex().chars().take(16).collect()
 }
 
-/// The text of a file, and its name.
+/// Returns the file's text and its name for error messages.
 fn read_file(path: &Path) -> Result<(String, String), ConfigError> {
     let origin = path.display().to_string();
     let unreadable = |detail: String| ConfigError::of(&origin, "", detail);
@@ -222,21 +221,21 @@ fn read_file(path: &Path) -> Result<(String, String), ConfigError> {
     Ok((text, origin))
 }
 
-/// One thing that is wrong with a configuration.
+/// One problem in a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// The line, counted from 1, where it is known.
+    /// The 1-based line number, if known.
     pub line: Option<usize>,
     /// The key, as `section.key` or `section[index].key`; empty for the file as a whole.
     pub key: String,
-    /// What was found and what is allowed.
+    /// The value found and the values allowed.
     pub detail: String,
 }
 
-/// A configuration that cannot be used, and why.
+/// An invalid configuration, with all of its problems.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
-    /// The file.
+    /// The name of the file or other source.
     pub origin: String,
     /// Every problem found, at least one.
     pub problems: Vec<Problem>,
@@ -247,7 +246,7 @@ impl ConfigError {
         Self { origin: origin.to_owned(), problems: vec![Problem { line: None, key: key.to_owned(), detail }] }
     }
 
-    /// The problems of several passes over one text, each once, in the order of their lines.
+    /// Merges the problems of several passes over one text, without duplicates and in line order.
     fn merge(origin: &str, errors: impl Iterator<Item = Self>) -> Self {
         let mut problems: Vec<Problem> = Vec::new();
         for problem in errors.flat_map(|error| error.problems) {

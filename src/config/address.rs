@@ -1,4 +1,4 @@
-//! Addresses: where an agent listens, and where others are told that it does.
+//! Bind addresses and advertised addresses.
 
 use std::net::SocketAddr;
 
@@ -7,10 +7,10 @@ use serde::{Deserialize, Deserializer, de::Error};
 use super::{Config, RailConfig};
 use crate::net::Advertised;
 
-/// An address of this host to listen on.
+/// Parses a local address to listen on.
 pub(super) fn bind<'de, D: Deserializer<'de>>(from: D) -> Result<SocketAddr, D::Error> {
     let text = String::deserialize(from)?;
-    // The one name that needs no looking up.
+    // `localhost` is the only name that needs no DNS lookup.
     let address = match text.strip_prefix("localhost:") {
         Some(port) => format!("127.0.0.1:{port}").parse(),
         None => text.parse(),
@@ -22,21 +22,21 @@ pub(super) fn bind<'de, D: Deserializer<'de>>(from: D) -> Result<SocketAddr, D::
     })
 }
 
-/// As [`bind`], for a key that may be missing.
+/// Like [`bind`], for an optional key.
 pub(super) fn bind_if_any<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
     bind(from).map(Some)
 }
 
 impl Config {
-    /// The host at which others are told to reach this one's mesh.
+    /// The advertised address of this host's mesh endpoint.
     #[must_use]
     pub fn mesh_host(&self) -> Advertised {
         let told = self.mesh.advertise.clone().unwrap_or_else(|| self.mesh.bind.ip().into());
         Advertised { port: None, ..told }
     }
 
-    /// Where others are told to reach a rail, if not where it listens. One that listens everywhere is reached at the
-    /// mesh's host.
+    /// A rail's advertised address, if it differs from its bind address. A rail that listens on all interfaces is
+    /// advertised at the mesh's host.
     #[must_use]
     pub fn rail_advertise(&self, rail: &RailConfig) -> Option<Advertised> {
         let everywhere = || rail.bind.ip().is_unspecified().then(|| self.mesh_host());

@@ -1,4 +1,4 @@
-//! The whole configuration of an agent: the released [`Config`], which cannot grow, and the keys added since.
+//! An agent's complete configuration: the released [`Config`], which cannot gain fields, and the keys that it lacks.
 
 use std::ops::Deref;
 use std::path::Path;
@@ -66,13 +66,13 @@ pub struct AgentConfig {
     pub(super) has_split_threshold: bool,
     /// Whether `decode.pool` is set. If it is not, the host's pool is named after its engine's model.
     pub(crate) has_pool: bool,
-    /// The rails whose `bandwidth_gbps` is set. The others have a default that says nothing about their network.
+    /// The rails whose `bandwidth_gbps` is set. The others have a default that may not match their network.
     pub(crate) rails_with_bandwidth: Vec<RailName>,
-    /// `base.engine` only stands for the first of `engines` that this agent hosts.
+    /// Whether `base.engine` is only a placeholder for the first of `engines` that this agent hosts.
     pub(crate) has_implied_engine: bool,
-    /// What was left out or ignored, and why.
+    /// Settings that were dropped or ignored, with the reasons.
     pub warnings: Vec<String>,
-    /// Where it came from, for a reload.
+    /// The source to read again at a reload.
     pub(crate) source: ConfigSource,
     pub(crate) fallbacks: Fallbacks,
 }
@@ -170,7 +170,8 @@ impl AgentConfig {
         Ok(config)
     }
 
-    /// A repeated URL is usually a slip in a generated list, and no reason not to serve.
+    /// Drops repeated URLs with a warning. They are usually a mistake in a generated list, and no reason to refuse to
+    /// start.
     fn drop_duplicates(&mut self) {
         let section = self.base.engine.as_ref().filter(|_| !self.has_implied_engine);
         let mut seen: Vec<_> = section.map(|engine| engine.url.clone()).into_iter().collect();
@@ -187,7 +188,7 @@ impl AgentConfig {
         });
     }
 
-    /// The part that 0.2 had too.
+    /// The part of the configuration that 0.2 also had.
     #[must_use]
     pub fn base(&self) -> &Config {
         &self.base
@@ -301,7 +302,7 @@ impl AgentConfig {
         }
     }
 
-    /// Takes over what a reload may change of the added keys: all but which engines this agent hosts.
+    /// Applies the reloadable added keys from `new`: all except the set of engines that this agent hosts.
     pub(crate) fn reload_added(&mut self, new: &Self) {
         let identity =
             |entry: &EngineEntry| (entry.url.clone(), entry.role, entry.name.clone(), entry.advertise.clone());
@@ -326,7 +327,7 @@ impl AgentConfig {
         (self.warnings, self.source) = (new.warnings.clone(), new.source.clone());
     }
 
-    /// Checks a configuration that a reload has put together.
+    /// Validates a configuration that a reload has merged.
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         let mut problems = check::check(&self.base, self.uses_secret());
         problems.extend(check::check_added(self));

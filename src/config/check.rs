@@ -1,4 +1,4 @@
-//! Ranges, and rules across keys.
+//! Validates value ranges and cross-key rules, after parsing.
 
 pub(super) mod plan;
 mod serving;
@@ -20,17 +20,19 @@ const MAX_SEEDS: usize = 64;
 const MAX_RAILS: usize = 64;
 const MAX_WORKLOADS: usize = 256;
 const MAX_ARENA_BYTES: u64 = 64 << 40;
-/// As many bytes as a rail takes for a probe.
+/// The largest probe that a rail accepts, in bytes.
 const MAX_BULK_BYTES: u64 = 16 << 20;
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
-/// The smallest and the largest file of a journal, in bytes.
+/// Minimum and maximum size of a journal or records file, in bytes.
 const FILE_BYTES: (u64, u64) = (64 << 10, 4 << 30);
-/// Where nobody is kept out of the arena, a lease's pages must stay fenced for longer than its sender may
-/// still write: it waits 3 s for what it gave up, and its library gives up the peer up to 5 s after that.
+/// Minimum `fence_max` with a backend that cannot revoke a sender's access to the arena. A lease's pages must stay
+/// fenced for longer than the sender may still write: it waits 3 s for an abandoned transfer, and its library drops the
+/// peer up to 5 s after that.
 const LEAST_OPEN_FENCE: Duration = Duration::from_secs(10);
 
-/// Everything that is wrong with `config`, which does not know itself whether the agent has a cluster secret.
+/// Returns all problems of `config`. `has_secret` says whether the agent has a cluster secret, which `Config` does not
+/// record.
 pub(super) fn check(config: &Config, has_secret: bool) -> Vec<Problem> {
     let mut checks = Checks::default();
     node(&mut checks, config);
@@ -51,7 +53,7 @@ pub(super) fn check(config: &Config, has_secret: bool) -> Vec<Problem> {
     checks.0
 }
 
-/// Everything that is wrong with the keys that [`Config`] does not have.
+/// Returns all problems of the keys that [`Config`] does not have.
 pub(super) fn check_added(config: &AgentConfig) -> Vec<Problem> {
     let mut checks = Checks::default();
     serving::added(&mut checks, config);
@@ -59,14 +61,14 @@ pub(super) fn check_added(config: &AgentConfig) -> Vec<Problem> {
     checks.0
 }
 
-/// Everything that is wrong with an engine that is added at run time.
+/// Returns all problems of an engine that is added at run time.
 pub(super) fn check_entry(entry: &EngineEntry) -> Vec<Problem> {
     let mut checks = Checks::default();
     serving::entry(&mut checks, "engine", entry);
     checks.0
 }
 
-/// Everything that is wrong with a `policy` table where paths are probed this often.
+/// Returns all problems of a `policy` table, given the probe interval.
 pub(super) fn check_policy(found: &PolicyConfig, probe_interval: Duration) -> Vec<Problem> {
     let mut checks = Checks::default();
     policy(&mut checks, found, probe_interval);
@@ -87,7 +89,7 @@ impl Checks {
         }
     }
 
-    /// NaN is between nothing.
+    /// NaN is outside every range.
     fn between<T: PartialOrd + Display>(&mut self, key: &str, found: T, least: T, most: T) {
         self.require(found >= least && found <= most, key, || format!("found {found}, allowed {least} to {most}"));
     }
@@ -128,7 +130,7 @@ fn node(checks: &mut Checks, config: &Config) {
     let repeated = (1..roles.len()).any(|index| roles.iter().take(index).any(|role| Some(role) == roles.get(index)));
     checks.require(!repeated, "node.roles", || "found a role twice, allowed each at most once".to_owned());
     checks.require(!config.node.data_dir.as_os_str().is_empty(), "node.data_dir", || {
-        "found \"\", allowed the path of a folder".to_owned()
+        "found \"\", allowed the path of a directory".to_owned()
     });
 }
 
@@ -136,7 +138,10 @@ fn mesh(checks: &mut Checks, config: &Config) {
     let mesh = &config.mesh;
     checks.require(mesh.advertise.is_some() || !mesh.bind.ip().is_unspecified(), "mesh.advertise", || {
         let bind = mesh.bind;
-        format!("the key is missing: mesh.bind is {bind}, which tells others nothing; say by which name or address they reach this host")
+        format!(
+            "the key is missing: mesh.bind is {bind}, which other hosts cannot connect to; \
+             set the name or address at which they reach this host"
+        )
     });
     checks.at_most("mesh.seeds", mesh.seeds.len(), MAX_SEEDS);
     for (index, seed) in mesh.seeds.iter().enumerate() {
@@ -160,13 +165,13 @@ fn tls(checks: &mut Checks, config: &Config, has_secret: bool) {
         });
         let far = !config.mesh.bind.ip().is_loopback() || config.rails.iter().any(|rail| !rail.bind.ip().is_loopback());
         checks.require(!far || tls.allow_insecure_dev, "tls.dev", || {
-            "found true while mesh.bind or a rail is not on loopback; make certificates with `seamctl certs`, \
-             or set tls.allow_insecure_dev = true to accept that anyone with the folder can join"
+            "found true while mesh.bind or a rail is not on loopback; create certificates with `seamctl certs`, \
+             or set tls.allow_insecure_dev = true to accept that anyone with access to the CA's directory can join"
                 .to_owned()
         });
     } else if given == 0 {
-        let detail = "found neither dev = true nor the files ca, cert and key, nor a secret; make one with `seamctl secret`, \
-                      and give it by secret_file or SEAM_SECRET";
+        let detail = "found neither dev = true nor the files ca, cert and key, nor a secret; create one with `seamctl secret`, \
+                      and pass it in secret_file or SEAM_SECRET";
         checks.refuse("tls", detail);
     } else {
         for (key, _) in files.iter().filter(|(_, path)| path.is_none()) {
@@ -174,7 +179,7 @@ fn tls(checks: &mut Checks, config: &Config, has_secret: bool) {
         }
     }
     checks.require(tls.dev || tls.dev_dir.is_none(), "tls.dev_dir", || {
-        "found without dev = true; it has no meaning then".to_owned()
+        "found without dev = true; it applies only to the development CA".to_owned()
     });
 }
 
@@ -182,7 +187,7 @@ fn secret(checks: &mut Checks, config: &AgentConfig) {
     if let Some(path) = &config.tls_options.secret_file {
         let text = path.to_string_lossy();
         checks.require(!text.is_empty(), "tls.secret_file", || "found \"\", allowed the path of a file".to_owned());
-        // A path is logged and printed.
+        // Paths are logged and printed, so a secret must not be accepted as one.
         let is_secret =
             text.split("seam1_").skip(1).any(|rest| rest.bytes().take_while(u8::is_ascii_hexdigit).count() >= 16);
         checks.require(!is_secret, "tls.secret_file", || {
@@ -200,7 +205,7 @@ fn secret(checks: &mut Checks, config: &AgentConfig) {
 fn api(checks: &mut Checks, config: &Config) {
     let api = &config.api;
     checks.require(api.bind.ip().is_loopback() || api.token_file.is_some(), "api.token_file", || {
-        format!("the key is missing: api.bind is {}, not loopback, so callers must show a token", api.bind)
+        format!("the key is missing: api.bind is {}, not loopback, so callers must present a token", api.bind)
     });
 }
 
@@ -220,7 +225,7 @@ fn decode(checks: &mut Checks, config: &Config) {
     match decode.engine.kind {
         EngineKind::Static | EngineKind::Api => {
             checks.require(decode.engine.url.is_none(), "decode.engine.url", || {
-                "found for a kind that is not asked over HTTP; allowed only with vllm or sglang".to_owned()
+                "found for a kind that is not polled over HTTP; allowed only with vllm or sglang".to_owned()
             });
         }
         EngineKind::Vllm | EngineKind::Sglang => {
@@ -234,7 +239,7 @@ fn decode(checks: &mut Checks, config: &Config) {
     }
 }
 
-/// The backends that are part of this build.
+/// The backends compiled into this build.
 const AVAILABLE: &[BackendKind] = &[
     BackendKind::Quic,
     BackendKind::Mock,
@@ -297,7 +302,7 @@ fn check_faults(checks: &mut Checks, key: &str, rail: &RailConfig, faults: &Faul
 }
 
 impl RailConfig {
-    /// Whether faults may be switched on, at start or at run time.
+    /// Whether fault injection is allowed, at startup or at run time.
     #[must_use]
     pub fn may_have_faults(&self) -> bool {
         self.allow_faults || self.backend == BackendKind::Mock
@@ -333,7 +338,7 @@ fn policy(checks: &mut Checks, policy: &PolicyConfig, probe_interval: Duration) 
     }
 }
 
-/// What the mesh profile's numbers must be to each other, and to how often paths are probed.
+/// Checks the mesh profile's thresholds against each other and against the probe interval.
 fn mesh_rules(checks: &mut Checks, found: &Thresholds, probe_interval: Duration) {
     let interval_ms = probe_interval.as_secs_f64() * 1000.0;
     let key = |name: &str| format!("policy.thresholds.{name}");
@@ -385,7 +390,7 @@ fn transfer(checks: &mut Checks, config: &Config) {
         checks.require(transfer.fence_max >= LEAST_OPEN_FENCE, "transfer.fence_max", || {
             let show = humantime::format_duration;
             format!(
-                "found {}, allowed at least {} beside the {} rail {}: what its sender gave up may land until then",
+                "found {}, allowed at least {} beside the {} rail {}: an abandoned transfer may write until then",
                 show(transfer.fence_max),
                 show(LEAST_OPEN_FENCE),
                 rail.backend,
@@ -425,7 +430,7 @@ fn records(checks: &mut Checks, config: &Config) {
 }
 
 fn files(checks: &mut Checks, dir: &Path, key: &str, (size, size_key): (u64, &str)) {
-    checks.require(!dir.as_os_str().is_empty(), key, || "found \"\", allowed the path of a folder".to_owned());
+    checks.require(!dir.as_os_str().is_empty(), key, || "found \"\", allowed the path of a directory".to_owned());
     checks.measures(size_key, size, FILE_BYTES.0, FILE_BYTES.1);
 }
 

@@ -14,17 +14,17 @@ use super::{EngineEntry, EngineSpec, EngineUrl};
 use crate::model::NodeName;
 use crate::routing::EngineRole;
 
-/// That of vllm-router and sglang-router.
+/// The default of vllm-router and sglang-router.
 pub(crate) const DEFAULT_PORT: u16 = 80;
 const DEFAULT_WATCH_TIMEOUT: Duration = Duration::from_secs(30);
-/// The keys of an engine that follow from its pod.
+/// The engine keys that are derived from the pod.
 const POD_KEYS: [&str; 5] = ["url", "role", "name", "advertise", "bootstrap"];
 
 /// Label selectors for the pods of one namespace, and how to reach the API server.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct DiscoveryConfig {
-    /// By default the gateway's own.
+    /// Defaults to the gateway's own namespace.
     pub(crate) namespace: Option<String>,
     /// The engines' port, unless a pod's annotation names others.
     pub(crate) port: Option<u16>,
@@ -32,7 +32,7 @@ pub(crate) struct DiscoveryConfig {
     pub(crate) selector: Option<Selector>,
     pub(crate) prefill_selector: Option<Selector>,
     pub(crate) decode_selector: Option<Selector>,
-    /// By default that of the gateway's own cluster. Another one gets no credentials but those named here.
+    /// Defaults to the gateway's own cluster. Any other server gets only the credentials configured here.
     pub(crate) api_server: Option<EngineUrl>,
     pub(crate) token_file: Option<PathBuf>,
     pub(crate) ca: Option<PathBuf>,
@@ -73,7 +73,7 @@ impl DiscoveryConfig {
         self.watch_timeout.map_or(DEFAULT_WATCH_TIMEOUT, |Span(timeout)| timeout)
     }
 
-    /// What all discovered engines share, with a placeholder for the address. A CA implies `https://`.
+    /// The settings that all discovered engines share, with a placeholder address. A CA implies `https://`.
     pub(crate) fn engine_template(&self) -> Result<EngineEntry, String> {
         if let Some(key) = POD_KEYS.into_iter().find(|key| self.engine.contains_key(*key)) {
             return Err(format!("found `{key}`, which each discovered engine takes from its pod"));
@@ -85,7 +85,7 @@ impl DiscoveryConfig {
 }
 
 impl EngineSpec {
-    /// This template for one engine of a pod.
+    /// Instantiates this template for one engine of a pod.
     pub(crate) fn for_pod(
         &self,
         name: NodeName,

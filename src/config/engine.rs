@@ -14,52 +14,52 @@ use crate::engine::Connector;
 use crate::engines::{EngineKind, Facts};
 use crate::model::{BackendKind, Mover, PoolName, RailName, Role};
 
-/// The limit on running and waiting requests per rank, unless `decode.max_sessions` is set: what vLLM runs at once on
-/// large GPUs.
+/// The limit on running and waiting requests per rank, unless `decode.max_sessions` is set. It is vLLM's default batch
+/// limit on large GPUs.
 pub(crate) const MAX_SESSIONS: u32 = 1_024;
-/// The KV bytes that an engine may say it has, unless `decode.kv_bytes` says less.
+/// The cap on the KV bytes that an engine may report, unless `decode.kv_bytes` is lower.
 const KV_BYTES: u64 = 64 << 40;
-/// The port of a rail that is not configured is so far above that of the mesh: agents that share a host
-/// take ports that follow each other.
+/// Offset of the default rail's port from the mesh port. It is large because agents that share a host use consecutive
+/// mesh ports.
 const RAIL_PORT_STEP: u16 = 1_000;
 
 /// `[engine]`: the inference engine beside this agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LocalEngineConfig {
-    /// Which program it is.
+    /// The engine's kind.
     #[serde(default)]
     pub kind: LocalEngineKind,
-    /// Where this agent reaches it.
+    /// The URL at which this agent reaches the engine.
     pub url: EngineUrl,
-    /// Where others reach it, if not at `url`. Where `url` is on loopback and the mesh is not, the host of
-    /// the mesh's address is meant.
+    /// The URL at which other hosts reach the engine. Defaults to `url`; if that is on loopback and the mesh is not,
+    /// with the mesh's host instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advertise: Option<EngineUrl>,
-    /// A file with the key that the engine asks for, which vLLM has from `--api-key`.
+    /// A file with the engine's API key (vLLM's `--api-key`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
-    /// A file with the certificates, in PEM form, of the authorities that an engine at `https://` may have its own
-    /// from. Without it those that the system of each gateway trusts are.
+    /// A PEM file with the CAs that verify an `https://` engine. Defaults to each gateway's system trust store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
-    /// It is stuck where requests have run for so long without any work being done.
+    /// The engine counts as stuck if it has requests but makes no progress for this long.
     #[serde(default = "default_stuck_after", with = "duration")]
     pub stuck_after: Duration,
-    /// KV bytes of one token, until they are learned from what is moved.
+    /// KV bytes per token, used until the value is learned from transfers.
     #[serde(default = "default_bytes_per_token", with = "size")]
     pub kv_bytes_per_token: u64,
-    /// vLLM runs with `--scheduling-policy priority`, which none of its routes tells.
+    /// Whether vLLM runs with `--scheduling-policy priority`, which its API does not reveal.
     #[serde(default)]
     pub priority: bool,
-    /// What moves vLLM's KV, which none of its routes tells either; NIXL unless said.
+    /// vLLM's KV connector, which its API does not reveal either. Defaults to NIXL.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "super::engines::connector")]
     pub connector: Option<Connector>,
-    /// Where decode engines meet this prefill engine of SGLang or with Mooncake, if not at the host of `advertise` and
-    /// the usual port.
+    /// The bootstrap server of an SGLang or Mooncake prefill engine. Defaults to the host of `advertise` and the
+    /// standard port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<EngineUrl>,
-    /// What it is paired by, beside and in place of what it says itself. An empty value leaves that fact out.
+    /// Compatibility facts for pairing, which extend or override those that the engine reports. An empty value removes
+    /// a fact.
     #[serde(default, skip_serializing_if = "Facts::is_empty")]
     pub facts: Facts,
 }
@@ -99,8 +99,8 @@ impl LocalEngineKind {
     }
 }
 
-/// `http://host:port` or `https://host:port`, and a path where the engine is behind one. What clients write at the
-/// end is left out: `/v1` with what follows, or a slash.
+/// An engine's base URL: `http://host:port` or `https://host:port`, with an optional path prefix. Parsing strips a
+/// trailing slash, or `/v1` and whatever follows it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct EngineUrl {
@@ -111,42 +111,42 @@ pub struct EngineUrl {
 }
 
 impl EngineUrl {
-    /// Its host: a name, an IPv4 address, or an IPv6 address without brackets.
+    /// The host: a name, an IPv4 address, or an IPv6 address without brackets.
     #[must_use]
     pub fn host(&self) -> &str {
         &self.host
     }
 
-    /// Its port.
+    /// The TCP port.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Its path prefix, without a trailing slash.
+    /// The path prefix, without a trailing slash.
     pub(crate) fn path(&self) -> &str {
         &self.path
     }
 
-    /// Whether it is spoken to over TLS.
+    /// Whether the scheme is `https`.
     #[must_use]
     pub fn is_tls(&self) -> bool {
         self.is_tls
     }
 
-    /// Whether only this host reaches it.
+    /// Whether the host is `localhost` or a loopback address.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         self.host == "localhost" || self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
     }
 
-    /// Whether it is what an engine prints that listens everywhere, and no address for others.
+    /// Whether the host is a wildcard such as `0.0.0.0`, which an engine prints but other hosts cannot connect to.
     #[must_use]
     pub fn is_unspecified(&self) -> bool {
         self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
     }
 
-    /// The same on another host.
+    /// Returns this URL with another host.
     #[must_use]
     pub fn at(&self, host: impl fmt::Display) -> Self {
         Self { host: host.to_string(), ..self.clone() }
@@ -200,7 +200,7 @@ impl FromStr for EngineUrl {
         let after_host = uri.authority().map_or("", |authority| authority.as_str()).rsplit(']').next().unwrap_or("");
         let port = after_host.rsplit_once(':').map(|(_, port)| port.parse::<u16>().ok().filter(|port| *port > 0));
         if port == Some(None) {
-            return Err(refuse(", whose port is none of 1 to 65535"));
+            return Err(refuse(", whose port is not in 1 to 65535"));
         }
         if uri.query().is_some() {
             return Err(refuse(" with a query"));
@@ -218,8 +218,8 @@ impl FromStr for EngineUrl {
 }
 
 impl Config {
-    /// Fills in what follows from `[engine]`, where the text does not name it. What it names and must not is
-    /// said.
+    /// Fills in the defaults that `[engine]` implies, for the keys that the text does not set. Returns a problem for
+    /// each key that conflicts with it, or that is required without it.
     pub(super) fn settle_engine(&mut self, names: impl Fn(&str) -> bool) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut refuse = |key: &str, detail: String| problems.push(Problem { line: None, key: key.to_owned(), detail });
@@ -232,7 +232,7 @@ impl Config {
             return problems;
         }
         if names("decode.engine") {
-            refuse("decode.engine", "found beside [engine], which says all of it; leave it out".to_owned());
+            refuse("decode.engine", "found beside [engine], which supersedes it; remove it".to_owned());
         }
         if !names("transfer.mover") {
             self.transfer.mover = Mover::Engine;
@@ -252,7 +252,7 @@ impl Config {
         problems
     }
 
-    /// A rail beside the mesh, which others reach at the same host.
+    /// The default rail, on the same host as the mesh endpoint.
     fn mesh_rail(&self) -> Option<RailConfig> {
         let bind = self.mesh.bind;
         let port = probe_port(bind.port());
@@ -260,13 +260,13 @@ impl Config {
         Some(RailConfig { advertise: self.mesh.advertise.is_some().then(|| self.mesh_host()), ..rail })
     }
 
-    /// Where others reach this host's engine.
+    /// The advertised URL of this host's engine.
     #[must_use]
     pub fn engine_address(&self) -> Option<EngineUrl> {
         self.engine.as_ref().map(|engine| self.advertised(&engine.url, engine.advertise.as_ref()))
     }
 
-    /// Where others reach an engine that this agent reaches at `url`.
+    /// The advertised URL of an engine that this agent reaches at `url`.
     pub(crate) fn advertised(&self, url: &EngineUrl, configured: Option<&EngineUrl>) -> EngineUrl {
         let mesh = self.mesh_host();
         let is_here = url.is_unspecified() || url.is_loopback() && !mesh.is_loopback();
@@ -275,7 +275,7 @@ impl Config {
     }
 }
 
-/// The port of the rail beside a mesh at this one.
+/// The default rail's port for a given mesh port.
 pub(crate) fn probe_port(mesh_port: u16) -> u16 {
     match mesh_port {
         0 => 0,
@@ -284,7 +284,7 @@ pub(crate) fn probe_port(mesh_port: u16) -> u16 {
 }
 
 impl DecodeConfig {
-    /// What a host with an engine offers that says nothing of it.
+    /// The default `[decode]` of a host with an engine.
     fn of_engine() -> Self {
         Self {
             pool: default_pool(),
@@ -297,7 +297,7 @@ impl DecodeConfig {
     }
 }
 
-/// The pool of a host with an engine that names none.
+/// The default pool of a host with an engine.
 pub(super) fn default_pool() -> PoolName {
     // As in `GatewayConfig::default`.
     PoolName::new("default").unwrap_or_else(|_| unreachable!("a valid literal"))
@@ -316,7 +316,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_is_taken_as_clients_write_it() {
+    fn urls_are_normalised_or_rejected_with_a_cause() {
         for (text, shown) in [
             ("http://127.0.0.1:8000", "http://127.0.0.1:8000"),
             (" HTTP://gpu-1:8000/v1/ ", "http://gpu-1:8000"),
@@ -336,10 +336,10 @@ mod tests {
             ("http://", "allowed http://HOST:PORT"),
             ("http://user:secret@gpu-1", "found a user or a password"),
             ("http://gpu-1/?a=b", "with a query"),
-            ("http://gpu-1:81000", "none of 1 to 65535"),
-            ("http://gpu-1:82oo", "none of 1 to 65535"),
-            ("http://[::1]:0/", "none of 1 to 65535"),
-            ("http://gpu-1:", "none of 1 to 65535"),
+            ("http://gpu-1:81000", "not in 1 to 65535"),
+            ("http://gpu-1:82oo", "not in 1 to 65535"),
+            ("http://[::1]:0/", "not in 1 to 65535"),
+            ("http://gpu-1:", "not in 1 to 65535"),
         ] {
             let error = text.parse::<EngineUrl>().unwrap_err();
             assert!(error.contains(words) && !error.contains("secret"), "{error}");
@@ -362,7 +362,7 @@ mod tests {
     "#;
 
     #[test]
-    fn the_rest_follows_from_an_engine() {
+    fn an_engine_section_implies_the_other_defaults() {
         let config = Config::from_toml(SHORTEST, "d0").unwrap();
         let decode = config.decode.as_ref().unwrap();
         assert_eq!((decode.pool.as_str(), decode.max_sessions), ("default", 1_024));
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_that_listens_everywhere_is_reached_at_the_meshs_address() {
+    fn a_wildcard_engine_url_is_advertised_at_the_mesh_address() {
         let everywhere = SHORTEST.replace("localhost", "0.0.0.0");
         let address = |text: &str| Config::from_toml(text, "d0").unwrap().engine_address().unwrap().to_string();
         assert_eq!(address(&everywhere), "http://10.0.0.5:8000");
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_nat_the_engine_and_the_rail_are_where_the_mesh_is_said_to_be() {
+    fn behind_nat_the_engine_and_rail_use_the_advertised_mesh_host() {
         let told = SHORTEST.replace("seeds", "advertise = \"gpu-5.example:30981\"\nseeds");
         let config = Config::from_toml(&told, "d0").unwrap();
         assert_eq!(config.engine_address().unwrap().to_string(), "http://gpu-5.example:8000");
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_engine_says_itself_is_refused_beside_it() {
+    fn keys_that_conflict_with_the_engine_section_are_rejected() {
         for (more, words) in [
             ("[decode]\npool = \"a\"\nengine = {kind = \"api\"}", "decode.engine: found beside [engine]"),
             ("[transfer]\nmover = \"seam\"", "transfer.mover: found seam beside [engine]"),

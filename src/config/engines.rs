@@ -62,7 +62,7 @@ impl EngineEntry {
         }
     }
 
-    /// The connector that it runs with: its kind's, the configured one, or the default.
+    /// The engine's connector: the one that its kind implies, the configured one, or the default.
     pub(crate) fn connector_for(&self, kind: Option<EngineKind>) -> Connector {
         kind.and_then(|kind| kind.adapter().fixed_connector).or(self.connector).unwrap_or_default()
     }
@@ -105,18 +105,18 @@ impl EngineEntry {
     }
 }
 
-/// All that a watcher needs to know about one engine.
+/// The resolved settings with which a watcher polls one engine.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct EngineSpec {
     /// Unique in the mesh.
     pub(crate) name: NodeName,
     pub(crate) entry: EngineEntry,
-    /// Where gateways reach it.
+    /// The URL at which gateways reach the engine.
     pub(crate) address: EngineUrl,
     pub(crate) roles: Vec<Role>,
     /// `decode.max_sessions`, if that is set.
     pub(crate) max_sessions: Option<u32>,
-    /// It is `[engine]`, whose role says nothing about how it was started.
+    /// Whether it comes from `[engine]`, whose role does not indicate how the engine was started.
     pub(crate) is_section: bool,
 }
 

@@ -1,4 +1,4 @@
-//! `[gateway]`: one address for clients, and the classes of their requests.
+//! `[gateway]`: the listener for clients, and the rules that classify their requests.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,46 +14,46 @@ use super::{AgentConfig, ApiTls, EngineUrl};
 use crate::model::WorkloadName;
 use crate::routing::Policy;
 
-/// `[gateway]`: one address that speaks OpenAI's API for all engines of the mesh.
+/// `[gateway]`: the OpenAI-compatible gateway for all engines of the mesh.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GatewayConfig {
-    /// Where it listens (TCP). Port 0 takes a free one.
+    /// The TCP listen address. Port 0 picks a free port.
     #[serde(deserialize_with = "bind")]
     pub bind: SocketAddr,
-    /// The class of a request that names none in `x-seam-workload`.
+    /// The class of a request without an `x-seam-workload` header.
     pub workload: WorkloadName,
-    /// Whether a decode engine may serve a request alone, its prompt included.
+    /// Whether a decode engine may serve a whole request, including its prefill.
     pub local: bool,
-    /// Shorter prompts are served so at once; in tokens, of which one counts four bytes.
+    /// Prompts with fewer tokens than this go straight to a decode engine. A token is estimated as four bytes.
     pub local_below_tokens: u64,
-    /// A file with clients' keys, a name and a key a line. Without it whoever reaches the gateway may use it, and
-    /// a client's own key goes on to the engines.
+    /// A file of client keys, with a name and a key on each line. Without it, anyone who can reach the gateway may use
+    /// it, and a client's own key is forwarded to the engines.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
-    /// How long a request waits for an engine with room, before its client hears 503.
+    /// The queue timeout: how long a request waits for an engine with capacity before it gets 503.
     #[serde(with = "duration")]
     pub wait: Duration,
-    /// How long it still serves new requests when the agent ends, while `/health` says 503.
+    /// The time at shutdown during which new requests are still served while `/health` returns 503.
     #[serde(with = "duration")]
     pub notice: Duration,
-    /// How long answers that have begun may take after that.
+    /// The time after `notice` that responses in flight have to finish.
     #[serde(with = "duration")]
     pub drain: Duration,
-    /// A collector that takes a span of each request, by OTLP over HTTP.
+    /// An OTLP/HTTP collector that receives a span for each request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub otlp: Option<EngineUrl>,
-    /// For a class, the share of the decode hosts' sessions and KV that less critical ones leave free; at most 0.9
-    /// together.
+    /// For each class, the share of the decode hosts' sessions and KV that less critical classes must leave free; at
+    /// most 0.9 in total.
     pub reserve: BTreeMap<WorkloadName, f64>,
-    /// Classes by key, model or route: the first rule that meets a request counts.
+    /// Rules that assign classes by key, model or route. The first match wins.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub classes: Vec<ClassRule>,
 }
 
 impl Default for GatewayConfig {
     fn default() -> Self {
-        // The literal is in the name's alphabet, so the fallback never runs; it avoids a panic path.
+        // The literal is a valid name, so the fallback never runs.
         let workload = WorkloadName::new("interactive").unwrap_or_else(|_| unreachable!("a valid literal"));
         Self {
             bind: SocketAddr::from(([127, 0, 0, 1], 7985)),
@@ -90,7 +90,7 @@ pub(crate) struct GatewayOptions {
     /// Whether `POST` and `DELETE /workers` work without the API's token.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) allow_worker_changes: bool,
-    /// Models that exist even while no engine lists them.
+    /// Models that are treated as known even while no engine lists them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) models: Vec<String>,
     pub(super) max_body: Option<Size>,
@@ -99,18 +99,19 @@ pub(crate) struct GatewayOptions {
     pub(super) connect_timeout: Option<Span>,
     pub(super) read_timeout: Option<Span>,
     pub(super) idle_timeout: Option<Span>,
-    /// The certificate that clients are shown. Without it the gateway serves plain HTTP.
+    /// The gateway's server certificate. Without it the gateway serves plain HTTP.
     pub(crate) tls: Option<ApiTls>,
     pub(crate) discovery: Option<DiscoveryConfig>,
 }
 
 impl GatewayOptions {
-    /// The limit on a request body in bytes, also after it is unpacked. By default, a conversation with images.
+    /// The limit on a request body in bytes, before and after decompression. The default fits a conversation with
+    /// images.
     pub(crate) fn max_body(&self) -> usize {
         self.max_body.map_or(32 << 20, |Size(bytes)| bytes as usize)
     }
 
-    /// The time between comments to a stream that has not begun; zero for none.
+    /// The interval between SSE keep-alive comments before a stream's first token; zero disables them.
     pub(crate) fn keep_alive(&self) -> Duration {
         seconds_or(self.keep_alive, 10)
     }
@@ -119,20 +120,20 @@ impl GatewayOptions {
         seconds_or(self.connect_timeout, 2)
     }
 
-    /// How long a client may take to send a body.
+    /// The timeout for reading a client's request body.
     pub(crate) fn read_timeout(&self) -> Duration {
         seconds_or(self.read_timeout, 60)
     }
 
-    /// By default longer than load balancers keep idle connections, because one that the gateway closes first costs a
-    /// request.
+    /// The idle timeout of client connections. The default outlasts those of load balancers, because a request can be
+    /// lost if the gateway closes first.
     pub(crate) fn idle_timeout(&self) -> Duration {
         seconds_or(self.idle_timeout, 620)
     }
 }
 
 impl AgentConfig {
-    /// Whether clients call the gateway by `https`.
+    /// Whether the gateway serves HTTPS.
     #[must_use]
     pub fn gateway_has_tls(&self) -> bool {
         self.gateway_options.tls.is_some()
@@ -143,13 +144,13 @@ fn seconds_or(set: Option<Span>, default: u64) -> Duration {
     set.map_or(Duration::from_secs(default), |Span(duration)| duration)
 }
 
-/// `[[gateway.classes]]`: the class of requests that have all that is named here.
+/// `[[gateway.classes]]`: assigns a class to the requests that match all fields that are set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClassRule {
-    /// The class.
+    /// The class to assign.
     pub workload: WorkloadName,
-    /// The name of a key in `gateway.token_file`. Its owner cannot ask for a more critical class.
+    /// The name of a key in `gateway.token_file`. That client cannot request a more critical class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
     /// A model or an adapter.
@@ -161,7 +162,7 @@ pub struct ClassRule {
 }
 
 impl ClassRule {
-    /// Whether it is for such a request.
+    /// Whether the rule matches a request with these properties.
     #[must_use]
     pub fn meets(&self, client: Option<&str>, model: Option<&str>, route: &str) -> bool {
         let pairs = [(&self.client, client), (&self.model, model), (&self.route, Some(route))];

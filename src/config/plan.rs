@@ -9,45 +9,45 @@ use super::policy_file::PRS_LIMIT;
 use super::{ConfigError, PolicyConfig, check, read_file, reader, units};
 use crate::model::{WorkloadName, coded};
 
-/// The name of the trace that is no file.
+/// The name of the built-in trace, which needs no file.
 pub const BUILTIN: &str = "builtin";
-/// Seeds of one comparison at most.
+/// Maximum seeds in one comparison.
 pub const MAX_SEEDS: u64 = 200;
-/// What results call the strict classes together, and all classes.
+/// The names in results for the group of strict classes and the group of all classes.
 pub const GROUPS: [&str; 2] = ["strict", "all"];
 
 coded!(
-    /// What goes wrong. The seed says where.
+    /// The fault to inject. The seed determines its location.
     FaultName {
-        /// Nothing.
+        /// No fault.
         None = "none",
         /// One path delays by 10 ± 12 ms.
         Jitter = "jitter",
         /// One path has a tenth of its bandwidth.
         SlowPath = "slow_path",
-        /// One decode host's cards have a fifth.
+        /// One decode host's NICs have a fifth of their bandwidth.
         DecodeNic = "decode_nic",
-        /// One prefill host's cards have a fifth.
+        /// One prefill host's NICs have a fifth of their bandwidth.
         PrefillNic = "prefill_nic",
         /// One decode engine's tokens take three times as long.
         SlowEngine = "slow_engine",
         /// Transfers to one decode host hang, while small probes pass.
         Stuck = "stuck",
-        /// Each decode host in turn drains, is killed, and starts.
+        /// Each decode host in turn drains, is killed, and restarts.
         RollingRestart = "rolling_restart",
         /// One path loses 2 % of transfers and probes.
         Drops = "drops",
-        /// One rail, of four at least, has 2 % of its bandwidth everywhere.
+        /// One rail, out of at least four, has 2 % of its bandwidth on all hosts.
         DeadRail = "dead_rail",
-        /// One decode host's cards have a tenth, on and off every 5 to 60 s.
+        /// One decode host's NICs flap between full bandwidth and a tenth of it, every 5 to 60 s.
         Flapping = "flapping",
-        /// No headroom is heard by gossip.
+        /// Gossip delivers no headroom updates.
         StaleHeadroom = "stale_headroom",
-        /// Neither that nor any probe, for 30 s.
+        /// Neither headroom updates nor probes arrive for 30 s.
         Silence = "silence",
         /// A quarter of the hosts is cut off from the others.
         Partition = "partition",
-        /// Every 15 s other work takes all sessions but one, as each prefill host has a request ready.
+        /// Every 15 s, other work takes all sessions but one just as each prefill host has a request ready.
         Burst = "burst",
         /// `decode_nic`, and `slow_engine` on the next host.
         TwoFaults = "two_faults",
@@ -55,60 +55,60 @@ coded!(
 );
 
 coded!(
-    /// Who chooses the path and the decode host.
+    /// A policy that chooses the path and the decode host.
     Contender {
         /// Seam's agents, moving the bytes themselves, with `least_bad` in every class.
         Seam = "seam",
-        /// The same as `/v1/route` asks them: by each class's `on_no_admissible`.
+        /// Seam as `/v1/route` decides, with each class's `on_no_admissible`.
         SeamRoute = "seam_route",
-        /// One after another.
+        /// Round robin.
         RoundRobin = "round_robin",
-        /// The fewest requests.
+        /// Least outstanding requests.
         LeastLoaded = "least_loaded",
-        /// Two random choices, by latency.
+        /// Power of two choices, by latency EWMA.
         P2cEwma = "p2c_ewma",
-        /// Two random choices, by slowdown and with a lease.
+        /// Power of two choices, by slowdown and with a lease.
         P2cSlowdownLease = "p2c_slowdown_lease",
-        /// Hot and cold by requests in flight, then the lowest latency.
+        /// Prequal: splits candidates into hot and cold by requests in flight, then takes the lowest latency.
         Prequal = "prequal",
-        /// One after another; a path with errors pauses.
+        /// Round robin that pauses a path after errors.
         RailMonitor = "rail_monitor",
-        /// Knows every fault and every transfer under way, and nothing of the future.
+        /// An oracle that knows every fault and every transfer in flight, but not the future.
         Oracle = "oracle",
     }
 );
 
-/// A plan. `configs/plans/builtin.toml` has every key with its default and its range.
+/// A comparison plan. `configs/plans/builtin.toml` has every key with its default and its range.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Plan {
-    /// Files, or [`BUILTIN`].
+    /// Trace files, or [`BUILTIN`].
     pub traces: Vec<String>,
-    /// What turns tokens into KV bytes.
+    /// Model names, which determine the KV bytes per token.
     pub models: Vec<String>,
     /// Speeds of a rail, in gigabits per second.
     pub link_gbps: Vec<f64>,
-    /// How busy the busiest of prefill hosts, links and sessions is without a fault, in per cent.
+    /// Fault-free utilisation of the busiest resource (prefill hosts, links or sessions), in per cent.
     pub loads: Vec<u32>,
-    /// What goes wrong.
+    /// The faults to inject.
     pub faults: Vec<FaultName>,
-    /// Who chooses.
+    /// The policies to compare.
     pub policies: Vec<Contender>,
     /// Runs of each cell.
     pub seeds: u64,
-    /// The hosts.
+    /// The simulated hosts.
     pub fleet: Fleet,
-    /// The course of a run.
+    /// The phases of a run.
     pub time: Time,
     /// The requests' classes.
     pub classes: Vec<Class>,
-    /// As an agent's.
+    /// The policy table, as in an agent's configuration.
     pub policy: PolicyConfig,
-    /// Sizes of meshes whose gossip is measured. A plan that has any does nothing else.
+    /// Mesh sizes at which to measure gossip. If there are any, the plan runs nothing else.
     pub mesh_hosts: Vec<usize>,
 }
 
-/// The hosts. The default times are lines through Splitwise's measurements of Llama-2-70B on eight H100
+/// The simulated hosts. The default times are linear fits to Splitwise's measurements of Llama-2-70B on eight H100
 /// (`data/perf_model.csv` of Mutinifni/splitwise-sim, commit 3780880).
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -117,49 +117,49 @@ pub struct Fleet {
     pub prefill: usize,
     /// Decode hosts.
     pub decode: usize,
-    /// Rails of each.
+    /// Rails per host.
     pub rails: usize,
-    /// Sessions of a decode host.
+    /// Maximum sessions per decode host.
     pub max_sessions: u32,
-    /// What a token of a prompt takes.
+    /// Prefill time per prompt token, in milliseconds.
     pub prompt_token_ms: f64,
-    /// What a prompt takes at least.
+    /// Minimum prefill time, in milliseconds.
     pub least_prompt_ms: f64,
-    /// What a step of decoding takes, in which each session gets a token.
+    /// Base time of a decode step, which gives each session one token, in milliseconds.
     pub step_ms: f64,
-    /// What each session adds to that.
+    /// Time that each session adds to a decode step, in milliseconds.
     pub session_ms: f64,
 }
 
-/// The course of a run.
+/// The durations of a run's phases.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Time {
-    /// Requests before the fault.
+    /// Duration of traffic before the fault.
     #[serde(with = "units::duration")]
     pub before: Duration,
-    /// The fault.
+    /// Duration of the fault.
     #[serde(with = "units::duration")]
     pub fault: Duration,
-    /// Requests after it.
+    /// Duration of traffic after the fault.
     #[serde(with = "units::duration")]
     pub after: Duration,
-    /// A client leaves when its first token is late by so much.
+    /// A client gives up when its first token is this late.
     #[serde(with = "units::duration")]
     pub patience: Duration,
 }
 
-/// A class of requests, and when its first token is in time.
+/// A request class and its deadline for the first token.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Class {
     /// A built-in class, or one of `policy.workloads`.
     pub name: WorkloadName,
-    /// How often it is drawn, beside the others.
+    /// The class's weight in the request mix.
     pub share: u32,
-    /// Tokens may take so many times as long as on an idle, sound fleet.
+    /// Allowed token latency, as a multiple of that on an idle, healthy fleet.
     pub slowdown: f64,
-    /// The first one so much more.
+    /// Extra time allowed for the first token.
     #[serde(with = "units::duration")]
     pub slack: Duration,
 }
@@ -186,7 +186,7 @@ impl Plan {
         Self::from_toml(&text, &origin)
     }
 
-    /// Checks a plan that was changed since it was read; `origin` names who did.
+    /// Validates a plan that was modified after loading; `origin` names the source of the changes in errors.
     ///
     /// # Errors
     /// Every problem found.

@@ -1,4 +1,5 @@
-//! The `policy` table by itself: of a whole agent's configuration, or of a file that has nothing else.
+//! Loads only the `policy` table, for `seamctl replay --config`: from a full configuration, or from a file with nothing
+//! else.
 
 use std::path::Path;
 
@@ -9,38 +10,37 @@ use crate::health::Thresholds;
 use crate::health::score::ThresholdField;
 use crate::model::{Profile, Workload, builtin_workloads};
 
-/// A file that has the table alone.
+/// A file that contains only the policy table.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PolicyFile {
     policy: PolicyConfig,
 }
 
-/// The table, and how much of it a file says itself.
+/// A policy table, and which of its keys the file set explicitly.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PolicyText {
-    /// What holds: what the file says, and the defaults for the rest.
+    /// The effective policy: the file's values, and defaults for the rest.
     pub policy: PolicyConfig,
-    /// What the file says itself, where it has the table alone; none for a whole agent's configuration, which
-    /// is meant as a whole.
+    /// The explicit keys of a file that has only this table. `None` for a full configuration, whose defaults apply too.
     pub said: Option<Said>,
-    /// The threshold whose default depends on the profile is named.
+    /// Whether the file sets the threshold whose default depends on the profile.
     names_limit: bool,
 }
 
-/// The keys that a file with the table alone has.
+/// The keys that a policy-only file sets explicitly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Said {
-    /// `policy.profile`.
+    /// Whether `policy.profile` is set.
     pub profile: bool,
-    /// `policy.max_excluded_fraction`.
+    /// Whether `policy.max_excluded_fraction` is set.
     pub max_excluded_fraction: bool,
-    /// Thresholds, by name.
+    /// The names of the thresholds that are set.
     pub thresholds: Vec<&'static str>,
 }
 
 impl PolicyText {
-    /// The same under another profile: the threshold whose default depends on it follows.
+    /// Switches to another profile, and updates the threshold whose default depends on it.
     #[must_use]
     pub fn under(mut self, profile: Profile) -> Self {
         self.policy.profile = profile;
@@ -50,11 +50,11 @@ impl PolicyText {
 }
 
 impl PolicyConfig {
-    /// Reads the table from `text`; `origin` names it in errors. Without other tables beside it, it is
-    /// checked as beside the defaults of all others.
+    /// Parses the table from `text`; `origin` names it in errors. If `text` has no other tables, the policy is
+    /// validated against their defaults.
     ///
     /// # Errors
-    /// Every problem found, those of the other tables among them.
+    /// Every problem found, including those of other tables.
     pub fn from_toml(text: &str, origin: &str) -> Result<PolicyText, ConfigError> {
         match reader::tables(text).as_deref() {
             Some([table]) if table == "policy" => {
@@ -95,8 +95,8 @@ impl PolicyConfig {
         Self::from_toml(&text, &origin)
     }
 
-    /// Every class: the built-in ones, each replaced by a configured one of its name, then the
-    /// configured others.
+    /// All classes: the built-in ones, each replaced by a configured class of the same name, then the other configured
+    /// ones.
     #[must_use]
     pub fn classes(&self) -> Vec<Workload> {
         let mut classes = builtin_workloads();
@@ -109,7 +109,7 @@ impl PolicyConfig {
         classes
     }
 
-    /// The one threshold whose default depends on the profile takes it, unless the text names it.
+    /// Applies the one profile-dependent default, unless the text sets that threshold (`names_limit`).
     pub(super) fn settle(&mut self, names_limit: bool) {
         if !names_limit {
             self.thresholds.prs_reject_threshold = Thresholds::of(self.profile).prs_reject_threshold;

@@ -1,5 +1,5 @@
-//! TOML to a typed value, with every problem found instead of the first: an entry that cannot be
-//! read is noted, taken out, and the rest is read again.
+//! Deserialises TOML and reports every problem, not only the first: an invalid entry is recorded and removed, and the
+//! rest is parsed again.
 
 use std::ops::Range;
 
@@ -9,10 +9,10 @@ use toml::de::{DeArray, DeTable, DeValue};
 
 use super::{ConfigError, Problem, unknown_key};
 
-/// So many problems are listed at most.
+/// Maximum problems to report.
 const MAX_PROBLEMS: usize = 32;
 
-/// A value and the text that it came from.
+/// A parsed value with its source text.
 pub(super) struct Document<'t, T> {
     pub(super) value: T,
     text: &'t str,
@@ -21,7 +21,7 @@ pub(super) struct Document<'t, T> {
 }
 
 impl<T> Document<'_, T> {
-    /// Whether the text has the entry of a dotted key.
+    /// Whether the text sets this dotted key.
     pub(super) fn names(&self, key: &str) -> bool {
         let mut table = Some(self.root.get_ref());
         key.split('.').all(|part| {
@@ -34,7 +34,7 @@ impl<T> Document<'_, T> {
         })
     }
 
-    /// An error that places `problems` in the text.
+    /// Builds an error from `problems`, adding their line numbers.
     pub(super) fn refuse(&self, mut problems: Vec<Problem>) -> ConfigError {
         for problem in &mut problems {
             problem.line = locate(&self.root, &problem.key).map(|offset| line_of(self.text, offset));
@@ -43,7 +43,7 @@ impl<T> Document<'_, T> {
     }
 }
 
-/// The names of the outermost tables and keys; none where the text is no TOML.
+/// The names of the top-level tables and keys; `None` if the text is not TOML.
 pub(super) fn tables(text: &str) -> Option<Vec<String>> {
     let (root, errors) = DeTable::parse_recoverable(text);
     errors.is_empty().then(|| root.get_ref().keys().map(|key| key.get_ref().to_string()).collect())
@@ -106,12 +106,12 @@ pub(super) fn read_without<'t, T: DeserializeOwned>(
             break;
         }
     }
-    // What is missing may be only misspelt, and what is misspelt has a line.
+    // A missing key may be just misspelt, and the misspelling has a line number.
     problems.sort_by_key(|problem| (problem.line.is_none(), problem.line));
     Err(ConfigError { origin: origin.to_owned(), problems })
 }
 
-/// Whether a key is missing only because it was taken out.
+/// Whether a key is missing only because it was removed as invalid.
 fn is_echo(message: &str, table: &str, problems: &[Problem]) -> bool {
     let Some(field) = message.strip_prefix("missing field `").and_then(|rest| rest.strip_suffix('`')) else {
         return false;
@@ -167,7 +167,7 @@ fn remove_in_value(value: &mut DeValue<'_>, span: &Range<usize>) -> bool {
     }
 }
 
-/// Where the entry of a dotted key starts, or the nearest entry around it that exists.
+/// The byte offset of a dotted key's entry, or of the nearest enclosing entry that exists.
 fn locate(root: &Spanned<DeTable<'_>>, key: &str) -> Option<usize> {
     let mut table = root.get_ref();
     let mut at = None;
@@ -191,7 +191,7 @@ fn locate(root: &Spanned<DeTable<'_>>, key: &str) -> Option<usize> {
     at
 }
 
-/// A message of serde in Seam's words: what is unknown gets its nearest neighbour.
+/// Rewrites a serde error for operators. An unknown key gets a suggestion of the nearest known one.
 fn explain(message: &str, key: &str, found: &str) -> String {
     let leaf = key.rsplit('.').next().unwrap_or(key);
     if let Some(rest) = message.strip_prefix("unknown field ") {
@@ -221,7 +221,7 @@ fn explain(message: &str, key: &str, found: &str) -> String {
     message.to_owned()
 }
 
-/// What serde expects, in words of somebody who writes TOML.
+/// Translates serde's expected type into TOML terms.
 fn kind(expected: &str) -> String {
     match expected {
         "f32" | "f64" => "a number".to_owned(),

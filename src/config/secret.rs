@@ -27,7 +27,7 @@ impl TlsOptions {
 }
 
 impl TlsConfig {
-    /// Whether it names `dev` or any of the three files. In a valid configuration the alternative is a secret.
+    /// Whether `dev` or any of the three files is set. If not, a valid configuration has a secret.
     pub(crate) fn names_certificates(&self) -> bool {
         self.dev || self.ca.is_some() || self.cert.is_some() || self.key.is_some()
     }

@@ -1,5 +1,5 @@
-//! One struct a section. A missing key takes the default named here; a section without a default
-//! is off.
+//! One struct for each section of the configuration. A missing key takes the default given here; a missing section
+//! without a default is disabled.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -22,42 +22,42 @@ use crate::transport::nixl::NixlConfig;
 use crate::transport::ucx::UcxConfig;
 use crate::transport::verbs::VerbsConfig;
 
-/// `[node]`: who this agent is.
+/// `[node]`: the agent's identity and roles.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
-    /// Its name, unique in the cluster.
+    /// The agent's name, unique in the cluster.
     pub name: NodeName,
-    /// The cluster, a name like a node's.
+    /// The cluster's name, with the same syntax as a node name.
     #[serde(default = "default_cluster")]
     pub cluster: String,
-    /// What it does; at least one.
+    /// The agent's roles; at least one.
     pub roles: Vec<Role>,
-    /// Where it keeps its generation and its own credentials.
+    /// The directory for the agent's generation number and its own credentials.
     #[serde(default = "default_data_dir")]
     pub data_dir: PathBuf,
-    /// The model that its engine serves.
+    /// The model that the host's engine serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub model: Option<ModelName>,
-    /// Nodes of unequal tags never pair.
+    /// A compatibility tag. Nodes with different tags are never paired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compat: Option<ModelName>,
 }
 
-/// `[mesh]`: how agents find and watch each other.
+/// `[mesh]`: membership and failure detection.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct MeshConfig {
-    /// Where it listens (UDP). Port 0 takes a free one.
+    /// The UDP listen address. Port 0 picks a free port.
     #[serde(deserialize_with = "bind")]
     pub bind: SocketAddr,
-    /// Where others reach it, a name or an address, if not at `bind`; needed when that is unspecified.
+    /// The name or address that other agents connect to. Defaults to `bind`; required if that is a wildcard.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise: Option<Advertised>,
-    /// Members to join through, `host:port`; without a port 7981 is meant, an IPv6 address with one
-    /// needs brackets. None: this node waits to be joined.
+    /// Members to join through, as `host:port`. The port defaults to 7981; an IPv6 address with a port needs brackets.
+    /// If empty, this node waits for others to join it.
     pub seeds: Vec<String>,
-    /// How patient membership is.
+    /// The preset for failure-detection timing.
     pub size: MeshSize,
 }
 
@@ -72,7 +72,7 @@ impl Default for MeshConfig {
     }
 }
 
-/// `[tls]`: the mutual authentication of agents: three files, or `dev`.
+/// `[tls]`: mutual TLS between agents, from three files or with `dev`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsConfig {
@@ -82,12 +82,12 @@ pub struct TlsConfig {
     /// This node's certificate, PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cert: Option<PathBuf>,
-    /// Its key, PEM.
+    /// The certificate's private key, PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
-    /// A throw-away CA instead of the three files.
+    /// Use a development CA instead of the three files.
     pub dev: bool,
-    /// Where that CA lives; agents that shall trust each other name the same folder.
+    /// The development CA's directory. Agents that must trust each other use the same one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dev_dir: Option<PathBuf>,
     /// Allow `dev` beyond loopback.
@@ -98,10 +98,10 @@ pub struct TlsConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ApiConfig {
-    /// Where it listens (TCP). Port 0 takes a free one.
+    /// The TCP listen address. Port 0 picks a free port.
     #[serde(deserialize_with = "bind")]
     pub bind: SocketAddr,
-    /// A Unix socket beside it.
+    /// An additional Unix socket to listen on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub socket: Option<PathBuf>,
     /// A file with the bearer token; needed when `bind` is not loopback.
@@ -124,50 +124,50 @@ impl Default for ApiConfig {
 pub struct ApiTls {
     /// The certificate chain, PEM.
     pub cert: PathBuf,
-    /// Its key, PEM.
+    /// The certificate's private key, PEM.
     pub key: PathBuf,
 }
 
-/// `[decode]`: what this decode host offers.
+/// `[decode]`: this host's decode capacity.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DecodeConfig {
-    /// The resource group that it belongs to; need not be said beside `[engine]`.
+    /// The host's pool; optional with `[engine]`.
     #[serde(default = "super::engine::default_pool")]
     pub pool: PoolName,
-    /// Sessions that fit; need not be said beside `[engine]`.
+    /// Maximum concurrent sessions; optional with `[engine]`.
     #[serde(default)]
     pub max_sessions: u32,
-    /// The share of `max_sessions` from which it counts as soft saturated, in (0, 1].
+    /// The share of `max_sessions` at which the host counts as soft saturated, in (0, 1].
     #[serde(default = "default_soft_fraction")]
     pub soft_fraction: f64,
-    /// KV bytes that may be leased; need not be said beside `[engine]`.
+    /// KV bytes that may be leased; optional with `[engine]`.
     #[serde(default, with = "size")]
     pub kv_bytes: u64,
-    /// Hosts that fail together with it.
+    /// The failure domain: hosts in one group fail together.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub risk_group: Option<RiskGroup>,
-    /// Where the engine's own word on its capacity comes from.
+    /// The source of the engine's capacity reports.
     #[serde(default)]
     pub engine: EngineConfig,
 }
 
-/// `decode.engine`.
+/// `decode.engine`: the source of the engine's capacity reports.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct EngineConfig {
-    /// How it is asked.
+    /// The reporting mechanism.
     pub kind: EngineKind,
-    /// Where; for the kinds that are asked over HTTP.
+    /// The engine's URL, for the kinds that are polled over HTTP.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
 }
 
-/// Where a decode engine's own word comes from.
+/// The mechanism by which a decode engine reports its capacity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EngineKind {
-    /// Nowhere: the leases are the sessions.
+    /// No reports: each lease counts as one session.
     Static,
     /// The engine reports with `PUT /v1/capacity`.
     #[default]
@@ -182,47 +182,47 @@ pub enum EngineKind {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RailConfig {
-    /// Its name, unique on this host.
+    /// The rail's name, unique on this host.
     pub name: RailName,
-    /// Rails pair within one group.
+    /// Only rails in the same group are paired.
     #[serde(default = "default_rail_group")]
     pub group: RailName,
-    /// What moves bytes on it.
+    /// The transport backend.
     #[serde(default = "default_backend")]
     pub backend: BackendKind,
-    /// Where it listens (UDP). Port 0 takes a free one.
+    /// The UDP listen address. Port 0 picks a free port.
     #[serde(deserialize_with = "bind")]
     pub bind: SocketAddr,
-    /// Where others reach it, a name or an address, if not at `bind`. Where that is unspecified, the mesh's host is
-    /// meant.
+    /// The name or address that other agents connect to. Defaults to `bind`, or to the mesh's host if that is a
+    /// wildcard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advertise: Option<Advertised>,
-    /// Its bandwidth in gigabits per second.
+    /// The rail's bandwidth in gigabits per second.
     #[serde(default = "default_bandwidth_gbps")]
     pub bandwidth_gbps: f64,
-    /// Let the kernel or the network card cut up batches of datagrams, where they can, which is up
-    /// to four times as fast; `false` for one that does it wrong. Loopback does without.
+    /// Use UDP segmentation offload (GSO) where the kernel or NIC supports it, which is up to four times as fast. Set
+    /// it to `false` for a NIC that implements it incorrectly. Loopback does not use it.
     #[serde(default = "yes")]
     pub segmentation_offload: bool,
-    /// Allow faults on a backend other than `mock`.
+    /// Allow fault injection on a backend other than `mock`.
     #[serde(default)]
     pub allow_faults: bool,
-    /// Faults from the start on.
+    /// Faults to inject from startup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub faults: Option<Faults>,
-    /// Where NIXL is and how it moves bytes, on a rail of that backend.
+    /// NIXL's library path and options, for a `nixl` rail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nixl: Option<NixlConfig>,
-    /// Where UCX is and how it moves bytes, on a rail of that backend.
+    /// UCX's library path and options, for a `ucx` rail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ucx: Option<UcxConfig>,
-    /// Which device, on a rail of the backend verbs.
+    /// The RDMA device and its options, for a `verbs` rail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verbs: Option<VerbsConfig>,
 }
 
 impl RailConfig {
-    /// A rail that says no more than it must.
+    /// A rail with defaults for all optional keys.
     pub(super) fn plain(name: RailName, backend: BackendKind, bind: SocketAddr) -> Self {
         Self {
             name,
@@ -241,25 +241,25 @@ impl RailConfig {
     }
 }
 
-/// `[probe]`: how paths are measured.
+/// `[probe]`: path probing.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ProbeConfig {
-    /// How often an active path is probed, on average.
+    /// The mean interval between probes of an active path.
     #[serde(with = "duration")]
     pub interval: Duration,
-    /// How many bytes a probe carries.
+    /// The size of a probe, in bytes.
     #[serde(with = "size")]
     pub payload: u64,
-    /// Probes per second at most, all paths together.
+    /// Maximum probes per second, across all paths.
     pub budget_per_s: u32,
-    /// How many bytes a bulk probe carries at most; 0: none are sent on a schedule.
+    /// Maximum size of a bulk probe, in bytes; 0 disables scheduled bulk probes.
     #[serde(with = "size")]
     pub bulk: u64,
-    /// How often an active path gets a bulk probe, on average.
+    /// The mean interval between bulk probes of an active path.
     #[serde(with = "duration")]
     pub bulk_interval: Duration,
-    /// Bytes of bulk probes per second at most, all paths together.
+    /// Maximum bytes of bulk probes per second, across all paths.
     #[serde(with = "size")]
     pub bulk_budget: u64,
 }
@@ -277,19 +277,19 @@ impl Default for ProbeConfig {
     }
 }
 
-/// `[policy]`: how routes are decided.
+/// `[policy]`: the routing policy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PolicyConfig {
-    /// Which set of rules decides.
+    /// The rule set.
     pub profile: Profile,
-    /// The share of a pool that may be excluded; beyond it candidates are ranked instead of
-    /// refused. The reference profile knows no such limit and ignores it.
+    /// The largest share of a pool that may be excluded; beyond it, candidates are ranked instead of refused. The
+    /// reference profile ignores it.
     pub max_excluded_fraction: f64,
     /// Weights and limits of the rules.
     #[serde(deserialize_with = "super::thresholds::deserialize")]
     pub thresholds: Thresholds,
-    /// Classes beside the built-in ones, or instead of one of the same name.
+    /// Additional classes. One with the name of a built-in class replaces that class.
     pub workloads: Vec<WorkloadConfig>,
 }
 
@@ -308,31 +308,31 @@ impl Default for PolicyConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WorkloadConfig {
-    /// Its name.
+    /// The class's name.
     pub name: WorkloadName,
-    /// How much harm a slow request does, in [0, 1].
+    /// The harm that a slow request causes, in [0, 1].
     pub criticality: f64,
     /// The largest acceptable p99 path latency.
     #[serde(with = "duration")]
     pub latency_sla: Duration,
-    /// How much jitter it bears, in [0, 1].
+    /// The class's tolerance of jitter, in [0, 1].
     pub jitter_tolerance: f64,
-    /// It releases a result to the outside.
+    /// Whether the requests release results to users.
     #[serde(default)]
     pub is_release_path: bool,
-    /// Prefill and decode wait for each other.
+    /// Whether prefill and decode wait for each other.
     #[serde(default)]
     pub is_prefill_decode_strict: bool,
-    /// How far Seam's word binds.
+    /// The enforcement mode: observe, advise or enforce.
     #[serde(default)]
     pub mode: Mode,
-    /// What to answer when nothing is admissible.
+    /// The behaviour when no path is admissible.
     #[serde(default)]
     pub on_no_admissible: OnNoAdmissible,
 }
 
 impl WorkloadConfig {
-    /// The class as the policy knows it.
+    /// Converts this entry to the policy's class type.
     #[must_use]
     pub fn workload(&self) -> Workload {
         Workload {
@@ -350,21 +350,21 @@ impl WorkloadConfig {
     }
 }
 
-/// `[transfer]`: who moves the bytes, and for how long.
+/// `[transfer]`: the KV mover, and the time limits of transfers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TransferConfig {
-    /// Who moves.
+    /// The component that moves the bytes: Seam or the engine.
     pub mover: Mover,
-    /// How long a transfer may take, all attempts together, where the request does not say.
+    /// The default timeout of a transfer, across all attempts. A request can override it.
     #[serde(with = "duration")]
     pub budget: Duration,
-    /// Attempts at most.
+    /// Maximum attempts per transfer.
     pub attempts: u32,
-    /// How long the bytes of a lease may take, counted from its grant.
+    /// The time from a lease's grant within which its transfer must complete.
     #[serde(with = "duration")]
     pub lease_ttl: Duration,
-    /// After this long a fenced lease is freed even if its holder never said that it is quiet.
+    /// A fenced lease is freed after this long, even if its holder never confirmed that it stopped writing.
     #[serde(with = "duration")]
     pub fence_max: Duration,
 }
@@ -387,19 +387,19 @@ impl Default for TransferConfig {
 pub struct ArenaConfig {
     /// The shared-memory file.
     pub path: PathBuf,
-    /// Its size in bytes; leases take whole pages of 64 KiB of it.
+    /// The size in bytes. Leases are allocated in whole pages of 64 KiB.
     #[serde(with = "size")]
     pub size: u64,
 }
 
-/// `[metrics]`: where else they are read, and their limits.
+/// `[metrics]`: a separate metrics listener, and cardinality limits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct MetricsConfig {
-    /// `GET /metrics` without a token at an address of its own (TCP), which has nothing else. Port 0 takes any.
+    /// A separate TCP address that serves only `GET /metrics`, without a token. Port 0 picks a free port.
     #[serde(deserialize_with = "bind_if_any", skip_serializing_if = "Option::is_none")]
     pub bind: Option<SocketAddr>,
-    /// Paths with series of their own at most; the rest are counted.
+    /// Maximum paths with their own series; the rest are only counted.
     pub max_paths: usize,
 }
 
@@ -409,22 +409,22 @@ impl Default for MetricsConfig {
     }
 }
 
-/// `[journal]`: what every core is told, kept in files.
+/// `[journal]`: the on-disk log of every core's inputs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JournalConfig {
-    /// The folder of the segments; one agent's alone.
+    /// The directory of the segments. It must not be shared with another agent.
     pub dir: PathBuf,
-    /// How large a segment grows before the next one begins, in bytes.
+    /// The size in bytes at which a segment is rotated.
     #[serde(default = "default_file_size", with = "size")]
     pub segment_size: u64,
-    /// How old a segment grows before the next one begins.
+    /// The age at which a segment is rotated.
     #[serde(default = "default_max_age", with = "duration")]
     pub max_age: Duration,
-    /// How often what was written is forced to the disk.
+    /// The interval between fsyncs.
     #[serde(default = "default_fsync", with = "duration")]
     pub fsync: Duration,
-    /// How many bytes all segments of this node have at most; the oldest are deleted.
+    /// Maximum total bytes of this node's segments; the oldest are deleted.
     #[serde(default = "default_retain", with = "size")]
     pub retain: u64,
 }
@@ -433,12 +433,12 @@ pub struct JournalConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecordsConfig {
-    /// The folder of the files.
+    /// The directory of the files.
     pub dir: PathBuf,
-    /// How large a file grows before the next one begins, in bytes.
+    /// The size in bytes at which a file is rotated.
     #[serde(default = "default_file_size", with = "size")]
     pub rotate: u64,
-    /// How many bytes all files of this node have at most; the oldest are deleted.
+    /// Maximum total bytes of this node's files; the oldest are deleted.
     #[serde(default = "default_retain", with = "size")]
     pub retain: u64,
 }
@@ -472,7 +472,7 @@ pub(super) fn default_soft_fraction() -> f64 {
 }
 
 fn default_rail_group() -> RailName {
-    // The literal is in the name's alphabet, so the fallback never runs; it avoids a panic path.
+    // The literal is a valid name, so the fallback never runs.
     RailName::new("default").unwrap_or_else(|_| unreachable!("a valid literal"))
 }
 

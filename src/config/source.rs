@@ -1,4 +1,4 @@
-//! Where a configuration comes from: a file, the command line, or both.
+//! Merges a configuration from a file, the command line, or both.
 
 mod defaults;
 
@@ -18,7 +18,7 @@ const COMMAND_LINE: &str = "command line";
 /// A file, and the flags that override it.
 #[derive(Clone, Debug, Default)]
 pub struct ConfigSource {
-    /// Without one, the agent needs no certificate and writes nothing.
+    /// The configuration file. Without one, the agent needs no certificate and writes nothing.
     pub file: Option<PathBuf>,
     /// The gateway's IP address.
     pub host: Option<IpAddr>,
@@ -54,7 +54,7 @@ impl ConfigSource {
     /// Takes the cluster secret from `SEAM_SECRET`, unless that is unset or empty.
     ///
     /// # Errors
-    /// It holds something else.
+    /// The variable does not hold a valid secret.
     pub fn read_env(&mut self) -> Result<(), ConfigError> {
         let text = std::env::var_os(SECRET_VARIABLE).filter(|text| !text.is_empty());
         let secrets = text.map(|text| text.to_string_lossy().parse::<Secrets>()).transpose();
@@ -62,7 +62,7 @@ impl ConfigSource {
         Ok(())
     }
 
-    /// Overrides a key, given as `KEY=VALUE`. The value is TOML, or else text.
+    /// Overrides a key, given as `KEY=VALUE`. A value that is not valid TOML is taken as a string.
     ///
     /// # Errors
     /// There is no `=`, or no key before it.
@@ -76,7 +76,7 @@ impl ConfigSource {
         Ok(())
     }
 
-    /// Whether it names any engine outside its file.
+    /// Whether any engine is given outside the file.
     #[must_use]
     pub fn has_engines(&self) -> bool {
         !self.engines.is_empty() || !self.hosted.is_empty()
@@ -163,7 +163,8 @@ impl ConfigSource {
         entry.map(drop).map_err(|detail| ("engine".to_owned(), detail))
     }
 
-    /// The merged text has no lines that a user could look up, and repeats each `engine.…` for every engine.
+    /// Restates errors in terms of flags. The merged text has no lines that a user could look up, and repeats each
+    /// `engine.…` for every engine.
     fn in_terms_of_flags(&self, error: ConfigError) -> ConfigError {
         let mut problems: Vec<Problem> = Vec::new();
         for Problem { key, detail, .. } in error.problems {

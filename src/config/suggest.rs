@@ -1,6 +1,6 @@
-//! Words for a key that is not known.
+//! "Did you mean" suggestions for unknown keys.
 
-/// Says that `unknown` is not known, which of `known` is nearest, and all of them.
+/// Formats the error for the key `unknown`, with the nearest of `known` if it is close, and a list of all of them.
 pub(crate) fn unknown_key(unknown: &str, known: &[&str]) -> String {
     let unknown: String = unknown.chars().take(80).collect();
     let nearest = known

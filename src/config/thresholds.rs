@@ -1,5 +1,5 @@
-//! The thresholds as a configuration names them: one that does not exist is an error there. A journal may have
-//! those of a later version, which are skipped.
+//! Strict parsing of `[policy.thresholds]`: an unknown name is an error in a configuration. In a journal it is skipped,
+//! because a later version may have written it.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -33,7 +33,7 @@ impl<'de> Visitor<'de> for Table {
     }
 }
 
-/// A table of which every key is a threshold.
+/// A map wrapper that rejects keys that are not thresholds.
 struct Known<A>(A);
 
 impl<'de, A: MapAccess<'de>> MapAccess<'de> for Known<A> {

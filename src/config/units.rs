@@ -1,4 +1,4 @@
-//! Durations and sizes as people write them, both ways and without loss: `"250ms"`, `"64MiB"`.
+//! Lossless parsing and formatting of durations and sizes: `"250ms"`, `"64MiB"`.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub(crate) mod duration {
     }
 }
 
-/// For `#[serde(with = "…")]` on a number of bytes, which may also stand there as a plain number.
+/// For `#[serde(with = "…")]` on a number of bytes, which may also be written as a plain integer.
 pub(crate) mod size {
     use std::fmt;
 
@@ -54,13 +54,13 @@ pub(crate) mod size {
 
 const SIZE: &str = "a size such as \"4KiB\", \"64MiB\" or \"1GB\"";
 
-/// Reads a duration such as `250ms`, `1m 30s`, in any case.
+/// Parses a duration such as `250ms` or `1m 30s`, case-insensitively.
 ///
 /// # Errors
-/// Says what was found and what is allowed.
+/// The text is not a duration. The message shows it, with examples.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let read = humantime::parse_duration(text).or_else(|error| {
-        // An M that stands alone is a month, and may have been meant as a minute.
+        // A lone `M` means months to the parser, but may have been meant as minutes.
         let is_month = |unit: &str| unit == "M";
         let ambiguous = text.split(|letter: char| !letter.is_ascii_alphabetic()).any(is_month);
         if ambiguous { Err(error) } else { humantime::parse_duration(&text.to_ascii_lowercase()) }
@@ -68,14 +68,13 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     read.map_err(|_| format!("found {:?}, allowed a duration such as \"250ms\", \"5s\" or \"1m 30s\"", cut(text)))
 }
 
-/// Reads a size such as `64MiB` (of 1024 · 1024 bytes), `64MB` (of a million) or `4096B`, in any case; a bare
-/// number counts bytes.
+/// Parses a size such as `64MiB` (binary), `64MB` (decimal) or `4096B`, case-insensitively. A bare number is in bytes.
 ///
 /// # Errors
-/// Says what was found and what is allowed.
+/// The text is not a size. The message shows it, with examples.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     match text.trim().parse::<bytesize::ByteSize>() {
-        // The parser saturates; a size that large is a slip of the hand.
+        // The parser saturates; a size that large is a typo.
         Ok(size) if size.as_u64() < u64::MAX => Ok(size.as_u64()),
         _ => Err(format!("found {:?}, allowed {SIZE}", cut(text))),
     }
@@ -101,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_exact_in_their_own_form() {
+    fn sizes_are_formatted_and_parsed_exactly() {
         for (bytes, text) in
             [(0, "0B"), (1, "1B"), (1500, "1500B"), (4096, "4KiB"), (64 << 20, "64MiB"), (3 << 60, "3EiB")]
         {
@@ -123,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_duration_may_be_in_capitals_where_it_is_no_month() {
+    fn durations_may_be_upper_case_except_for_a_lone_m() {
         for (text, ms) in [("250MS", 250), ("5S", 5_000), ("1H 30MIN", 5_400_000), ("1m 5S", 65_000)] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }

@@ -146,7 +146,7 @@ fn cost_decides_whether_to_split_unless_a_threshold_is_set() {
 }
 
 #[test]
-fn a_pool_that_is_set_is_told_from_the_default() {
+fn an_explicit_pool_is_distinguished_from_the_default() {
     for (section, has_pool) in
         [("", false), ("[decode]\nmax_sessions = 8", false), ("[decode]\npool = 'default'", true)]
     {

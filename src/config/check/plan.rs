@@ -1,4 +1,4 @@
-//! What a plan of a comparison may say.
+//! Validates a plan for `seamctl compare`.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -8,11 +8,11 @@ use crate::config::plan::{GROUPS, MAX_SEEDS, Plan};
 use crate::config::{ProbeConfig, Problem};
 use crate::trace::{KvModel, MAX_SHARE};
 
-/// Entries of one list at most.
+/// Maximum entries in one list.
 const MAX_ENTRIES: usize = 16;
-/// Runs of one plan at most: hours of processor time, and their results are all kept.
+/// Maximum runs in one plan. That many take hours of CPU time, and all results stay in memory.
 const MAX_RUNS: usize = 200_000;
-/// Each is probed every second of every run.
+/// Maximum paths in the fleet; each is probed every second of every run.
 const MAX_PATHS: usize = 16_384;
 const LONGEST: Duration = Duration::from_secs(4 * 3_600);
 
@@ -73,7 +73,7 @@ pub(in crate::config) fn check(plan: &Plan) -> Vec<Problem> {
 }
 
 impl Checks {
-    /// A list has some entries, each once; how many.
+    /// Checks that a list is non-empty, within the limit and free of duplicates. Returns its length.
     fn list<T: PartialEq + Display>(&mut self, key: &str, entries: &[T]) -> usize {
         let count = entries.len();
         self.require((1..=MAX_ENTRIES).contains(&count), key, || {

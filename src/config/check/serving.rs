@@ -10,17 +10,17 @@ use crate::config::{AgentConfig, Config, EngineEntry, GatewayConfig, MAX_ENGINES
 use crate::model::{Mover, Role, Workload, WorkloadName};
 use crate::routing::Route;
 
-/// Bytes of `engine.facts`, which go to every gateway with each word on the engine.
+/// Maximum bytes of `engine.facts`, which are sent to every gateway with each engine status.
 const MAX_FACTS: usize = 4_096;
-/// The engines that one agent reports to the mesh, all in one message.
+/// Maximum engines that one agent reports to the mesh; they share one message.
 const MAX_HOSTED: usize = 64;
 /// A request's record keeps eight attempts.
 const MAX_RETRIES: u32 = 7;
-/// Names in `gateway.models`.
+/// Maximum names in `gateway.models`.
 const MAX_MODELS: usize = 10_000;
-/// Rules in `gateway.classes`: each request is held against them.
+/// Maximum rules in `gateway.classes`; every request is matched against them.
 const MAX_RULES: usize = 10_000;
-/// Something is left for the least critical class.
+/// Maximum reserved share, so that some capacity remains for the least critical class.
 const MAX_RESERVE: f64 = 0.9;
 
 pub(super) fn engine(checks: &mut Checks, config: &Config) {
@@ -30,7 +30,7 @@ pub(super) fn engine(checks: &mut Checks, config: &Config) {
         "found the section, but node.roles names neither prefill nor decode".to_owned()
     });
     checks.require(config.transfer.mover == Mover::Engine, "transfer.mover", || {
-        "found seam beside [engine]; allowed engine, which it is without the key: vLLM moves its KV itself".to_owned()
+        "found seam beside [engine]; allowed engine, the default there, because the engine moves its own KV".to_owned()
     });
 }
 
@@ -41,7 +41,7 @@ pub(super) fn entry(checks: &mut Checks, section: &str, engine: &EngineEntry) {
         let is_self_describing = kind.adapter().fixed_connector.is_some();
         for (name, is_set) in [("connector", engine.connector.is_some()), ("priority", engine.priority)] {
             checks.require(!(is_self_describing && is_set), &key(name), || {
-                format!("found for {}, which says it itself; allowed for vllm", kind.as_str())
+                format!("found for {}, which reports this itself; allowed for vllm", kind.as_str())
             });
         }
         let has_bootstrap_server = engine.connector_for(Some(kind)).is_concurrent();
@@ -139,7 +139,7 @@ pub(super) fn gateway(checks: &mut Checks, config: &Config) {
     let others = [("api.bind", Some(config.api.bind)), ("metrics.bind", config.metrics.bind)];
     for (key, other) in others {
         checks.require(gateway.bind.port() == 0 || other != Some(gateway.bind), "gateway.bind", || {
-            format!("found {}, which is {key} too; allowed an address of its own", gateway.bind)
+            format!("found {}, which is also {key}; allowed an address of its own", gateway.bind)
         });
     }
     checks.between("gateway.local_below_tokens", gateway.local_below_tokens, 0, 1_000_000_000);
@@ -152,7 +152,7 @@ fn classes(checks: &mut Checks, gateway: &GatewayConfig, classes: &[Workload]) {
     let known = |checks: &mut Checks, key: &str, name: &WorkloadName| {
         checks.require(classes.iter().any(|class| class.name == *name), key, || {
             let known: Vec<&str> = classes.iter().map(|class| class.name.as_str()).collect();
-            format!("found {name}, known are {}", known.join(", "))
+            format!("found {name}, allowed one of {}", known.join(", "))
         });
     };
     known(checks, "gateway.workload", &gateway.workload);

@@ -10,14 +10,14 @@ use crate::model::NodeName;
 use crate::net::{Advertised, DEFAULT_MESH_PORT, reaches};
 use crate::setup::found;
 
-/// What an agent without a file does in place of keys that are not set.
+/// The fallbacks that an agent without a file uses for keys that are not set.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Fallbacks {
-    /// It stores nothing.
+    /// The agent stores nothing on disk.
     pub(crate) no_data_dir: bool,
-    /// Its certificate is from a CA that exists only in its memory, so nobody can join its mesh.
+    /// The agent's CA exists only in its memory, so no other agent can join its mesh.
     pub(crate) private_ca: bool,
-    /// Its API takes any free port if the default one is in use.
+    /// The API picks any free port if the default one is in use.
     pub(crate) any_api_port: bool,
 }
 
@@ -56,7 +56,7 @@ impl ConfigSource {
         let needs_peers = !self.hosted.is_empty() || !seeds(table).is_empty();
         if needs_peers && fallbacks.private_ca {
             return Err("joining a mesh needs the cluster's secret: pass --secret-file FILE or set SEAM_SECRET. \
-                        `seamctl secret` makes one; every agent and gateway gets the same"
+                        `seamctl secret` creates one; give the same secret to every agent and gateway"
                 .to_owned());
         }
         let mut defaults = match self.hosted.first() {
@@ -87,7 +87,7 @@ fn gateway(table: &Table, host: &impl Host) -> Defaults {
         ("node.roles", vec!["router"].into()),
         ("gateway.bind", bind.to_string().into()),
     ];
-    // No load balancer has to notice that a gateway on loopback stops.
+    // A gateway on loopback has no load balancer that needs notice of a shutdown.
     defaults.extend(bind.ip().is_loopback().then(|| ("gateway.notice", "0s".into())));
     defaults
 }
