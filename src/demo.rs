@@ -1,4 +1,4 @@
-//! The main job on one machine: real agents on loopback, a request stream, one path turning gray.
+//! `seamctl demo`: real agents on loopback serve a request stream while one path turns gray.
 //!
 //! ```text
 //! trace ─▶ plan ─▶ mesh (agents) ─▶ stream ──▶ gateway, source ──HTTP──▶ prefill agents
@@ -7,8 +7,8 @@
 //!                       summary ◀── book, watch ◀── engine ◀──HTTP── decode agents
 //! ```
 //!
-//! Everything goes through the agents' HTTP API and the arenas' files, as engines and gateways do;
-//! what is reported was seen from outside.
+//! All interaction goes through the agents' HTTP API and the arena files, as with real engines and gateways, so the
+//! report contains only what can be observed from outside.
 
 mod agents;
 mod audit;
@@ -43,14 +43,14 @@ pub use run::Run;
 
 pub use crate::trace::SPEEDUP;
 
-/// How many prefill hosts there may be.
+/// The allowed number of prefill hosts.
 pub const PREFILL: RangeInclusive<usize> = 1..=8;
-/// How many decode hosts there may be.
+/// The allowed number of decode hosts.
 pub const DECODE: RangeInclusive<usize> = 1..=16;
-/// How many requests may be sent.
+/// The allowed number of requests.
 pub const REQUESTS: RangeInclusive<usize> = 1..=100_000;
 
-/// What to run.
+/// The parameters of a demo run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Options {
     /// Prefill hosts, 1 to 8.
@@ -59,15 +59,15 @@ pub struct Options {
     pub decode: usize,
     /// A trace file; the built-in stream if absent.
     pub trace: Option<PathBuf>,
-    /// Turns tokens into KV bytes.
+    /// The model that determines the KV bytes per token.
     pub model: KvModel,
     /// Requests to send, 1 to 100,000; fewer if the trace has fewer.
     pub requests: usize,
-    /// How much faster than the trace, 0.1 to 10,000.
+    /// Playback speed relative to the trace, 0.1 to 10,000.
     pub speedup: f64,
-    /// Of every random draw.
+    /// The random seed.
     pub seed: u64,
-    /// One folder of journals for every host goes in here; none are kept if absent.
+    /// The directory in which each host gets a subdirectory for its journal; `None` disables journals.
     pub journal_dir: Option<PathBuf>,
 }
 
@@ -90,7 +90,7 @@ impl Options {
     /// Checks every number against its range.
     ///
     /// # Errors
-    /// Names the option, what was found and what is allowed.
+    /// An option is out of range. The error names it, its value and the allowed range.
     pub fn check(&self) -> Result<(), DemoError> {
         within("--prefill", self.prefill, &PREFILL)?;
         within("--decode", self.decode, &DECODE)?;
@@ -107,37 +107,37 @@ fn within<T: PartialOrd + Display>(option: &'static str, found: T, range: &Range
     Err(DemoError::BadOption { option, found: found.to_string(), allowed })
 }
 
-/// Why a run did not get to its end. Nothing is left behind.
+/// The reason why a run did not complete. Its agents and temporary files have been cleaned up.
 #[derive(Debug, thiserror::Error)]
 pub enum DemoError {
     /// An option is out of its range.
     #[error("{option}: found {found}, allowed {allowed}")]
     BadOption {
-        /// Which.
+        /// The option's flag.
         option: &'static str,
-        /// What was given.
+        /// The value given.
         found: String,
-        /// What may be given.
+        /// The allowed range.
         allowed: String,
     },
     /// The trace cannot be used.
     #[error(transparent)]
     Trace(#[from] TraceError),
-    /// The folder for the agents' files cannot be made.
-    #[error("a folder for the agents' files: {0}")]
+    /// The temporary directory for the agents' files cannot be created.
+    #[error("failed to create a directory for the agents' files: {0}")]
     Folder(#[source] std::io::Error),
-    /// An agent does not work.
+    /// An agent failed to start or to become ready.
     #[error("agent {name}: {detail}")]
     Agent {
-        /// Which.
+        /// The agent's name.
         name: String,
-        /// Why.
+        /// The cause.
         detail: String,
     },
-    /// An agent does not answer as it must.
+    /// A request to an agent failed.
     #[error(transparent)]
     Call(#[from] ClientError),
-    /// The run was ended early.
+    /// The run was interrupted.
     #[error("ended early; nothing is left behind")]
     Interrupted,
 }

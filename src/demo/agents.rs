@@ -1,4 +1,4 @@
-//! The agents of a run: started, waited for, stopped, and nothing left of them.
+//! Starts the demo's agents, waits until they are ready, and cleans up after them.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -19,13 +19,13 @@ use crate::client::Client;
 use crate::config::Config;
 use crate::model::PathState;
 
-/// How long the agents may take to find each other and measure their paths.
+/// Timeout for the agents to find each other and measure their paths.
 const READY_WITHIN: Duration = Duration::from_secs(30);
-/// How long they may take for every path to be healthy; on a busy machine some never are.
+/// Time to wait for all paths to become healthy; on a busy machine some never do.
 const CALM_WITHIN: Duration = Duration::from_secs(5);
-/// How often they are asked meanwhile.
+/// The polling interval during those waits.
 const ASK_EVERY: Duration = Duration::from_millis(50);
-/// Samples that a path needs before requests come: a whole window.
+/// Samples that a path needs before traffic starts: a full window.
 const SAMPLES: u32 = 10;
 
 /// Every agent of a run, in one process.
@@ -34,17 +34,17 @@ pub(crate) struct Mesh {
     dir: TempDir,
 }
 
-/// One of them.
+/// One agent and its API client.
 pub(crate) struct Host {
     pub(crate) spec: HostSpec,
-    /// Where its API listens.
+    /// The URL of the agent's API.
     pub(crate) url: String,
     pub(crate) client: Client,
     agent: Agent,
 }
 
 impl Mesh {
-    /// Starts every agent, and waits until each prefill host has measured every path, or `stop`.
+    /// Starts all agents, and waits until each prefill host has measured every path or `stop` is cancelled.
     pub(crate) async fn start(options: &Options, plan: &Plan, stop: &CancellationToken) -> Result<Self, DemoError> {
         let dir = tempfile::Builder::new().prefix("seam-demo-").tempdir().map_err(DemoError::Folder)?;
         let mut mesh = Self { hosts: Vec::new(), dir };
@@ -85,8 +85,8 @@ impl Mesh {
         self.hosts.iter().filter(|host| host.spec.kind == Kind::Decode)
     }
 
-    /// Waits until every path has been measured, and a little longer for all to be healthy: the
-    /// first samples of a path also measure its handshake.
+    /// Waits until every path has been measured, and then briefly for all to be healthy, because a path's first samples
+    /// include its handshake.
     async fn ready(&self, decode: usize) -> Result<(), DemoError> {
         let start = Instant::now();
         for host in self.prefill() {
@@ -100,7 +100,7 @@ impl Mesh {
                 if start.elapsed() >= READY_WITHIN {
                     let detail = format!(
                         "after {} s it has measured {measured} of {decode} paths and knows {}; if this machine is busy, \
-                         end other work or start fewer hosts (--prefill, --decode)",
+                         stop other work or start fewer hosts (--prefill, --decode)",
                         READY_WITHIN.as_secs(),
                         lines.len()
                     );
@@ -112,15 +112,15 @@ impl Mesh {
         Ok(())
     }
 
-    /// Stops every agent and removes what they left.
+    /// Stops all agents and removes their files.
     pub(crate) async fn shutdown(mut self) {
-        // Decode hosts go last, so that prefill hosts can still hand back their leases.
+        // Stop decode hosts last, so that prefill hosts can still release their leases.
         for kind in [Kind::Prefill, Kind::Decode] {
             let (of_kind, rest): (Vec<_>, _) = self.hosts.into_iter().partition(|host| host.spec.kind == kind);
             join_all(of_kind.into_iter().map(|host| host.agent.shutdown())).await;
             self.hosts = rest;
         }
-        // The folder goes as `dir` drops; by then nobody uses it.
+        // Dropping `dir` removes the directory, which is unused by then.
         drop(self.dir);
     }
 }

@@ -1,24 +1,24 @@
-//! Over-commits, found from outside: from the leases as an engine learns of them.
+//! Detects over-commits from outside, using the leases as an engine sees them.
 
 use std::collections::BTreeMap;
 
 use crate::model::{Extent, LeaseId, NodeName};
 
-/// One lease as the demo knows it: held for certain from `from_ns` to `until_ns`.
+/// A lease that was certainly held from `from_ns` to `until_ns`.
 ///
-/// The demo learns of a grant after it was made, and says before it asks for a release that the
-/// lease ended; so what it takes for held is held, and an over-commit found here is one.
+/// The demo learns of a grant after it is made, and records the end before it requests the release. The interval is
+/// therefore within the real one, and the audit has no false positives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Held {
     pub(crate) lease: LeaseId,
     pub(crate) extents: Vec<Extent>,
-    /// From the run's start.
+    /// Nanoseconds since the start of the run.
     pub(crate) from_ns: u64,
-    /// From the run's start; the end itself is not included.
+    /// Nanoseconds since the start of the run; exclusive.
     pub(crate) until_ns: u64,
 }
 
-/// Counts grants that gave a host more sessions than it has, or an extent twice.
+/// Counts grants that exceeded a host's session limit or overlapped another lease's extents.
 pub(crate) fn over_commits(held: &[Held], max_sessions: u32) -> u64 {
     let mut hosts: BTreeMap<&NodeName, Vec<&Held>> = BTreeMap::new();
     for lease in held.iter().filter(|lease| lease.from_ns < lease.until_ns) {
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_ended_makes_room_and_hosts_do_not_share() {
+    fn ended_sessions_free_capacity_and_hosts_are_counted_separately() {
         let leases = [held("d0.1.1", &[], 0, 10), held("d0.1.2", &[], 10, 20), held("d1.1.1", &[], 5, 15)];
         assert_eq!(over_commits(&leases, 1), 0);
     }
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_was_never_certain_counts_for_nothing() {
+    fn a_lease_with_an_empty_interval_is_ignored() {
         assert_eq!(over_commits(&[held("d0.1.1", &[], 5, 5), held("d0.1.2", &[], 5, 9)], 1), 0);
     }
 }

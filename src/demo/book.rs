@@ -1,5 +1,5 @@
-//! What the simulated engines and the gateway know together: hashes written and read back, and
-//! the life of every lease, for the audit.
+//! The audit log that the simulated engines and the gateway share: hashes written and read back, and the lifetime of
+//! every lease.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,10 +13,10 @@ use crate::model::{Lease, LeaseId, RequestId};
 /// A BLAKE3 hash.
 pub(crate) type Hash = [u8; 32];
 
-/// Errors kept in words; later ones are only counted.
+/// Maximum error messages to keep.
 const MAX_ERRORS: usize = 32;
 
-/// One for the whole run.
+/// The audit log of one run.
 pub(crate) struct Book {
     start: Instant,
     seed: u64,
@@ -33,7 +33,7 @@ struct Pages {
 }
 
 impl Book {
-    /// Opens the book; its clock starts.
+    /// Creates the log and starts its clock.
     pub(crate) fn new(seed: u64) -> Self {
         Self { start: Instant::now(), seed, pages: Mutex::default(), changed: Notify::new() }
     }
@@ -47,35 +47,35 @@ impl Book {
         u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// The name of the run's n-th request.
+    /// The ID of the request at `index`.
     pub(crate) fn request_id(&self, index: usize) -> Option<RequestId> {
         RequestId::new(&format!("demo-{}-{index}", self.seed)).ok()
     }
 
-    /// Which request has this name.
+    /// The index of the request with this ID.
     pub(crate) fn index(&self, id: &RequestId) -> Option<usize> {
         id.as_str().strip_prefix(&format!("demo-{}-", self.seed))?.parse().ok()
     }
 
-    /// The prefill engine has written the request's bytes.
+    /// Records the hash of the bytes that the prefill engine wrote for a request.
     pub(crate) fn wrote(&self, index: usize, hash: Hash) {
         self.pages().written.insert(index, hash);
     }
 
-    /// A lease was granted; known from now on.
+    /// Records that a lease is held from now on.
     pub(crate) fn granted(&self, lease: &Lease) {
         let from_ns = self.now_ns();
         let held = Held { lease: lease.id.clone(), extents: lease.extents.clone(), from_ns, until_ns: u64::MAX };
         self.pages().held.entry(lease.id.clone()).or_insert(held);
     }
 
-    /// The lease may end from now on without our doing; called before what ends it.
+    /// Records that the lease may end from now on. Call it before the action that ends the lease.
     pub(crate) fn ending(&self, lease: &LeaseId) {
         let now_ns = self.now_ns();
         self.end_at(lease, now_ns);
     }
 
-    /// The lease ended during a call that began at `since`, who knows when.
+    /// Records that the lease ended at an unknown time during a call that began at `since`.
     pub(crate) fn ended_since(&self, lease: &LeaseId, since: Instant) {
         let since_ns = u64::try_from(since.duration_since(self.start).as_nanos()).unwrap_or(u64::MAX);
         self.end_at(lease, since_ns);
@@ -87,29 +87,29 @@ impl Book {
         }
     }
 
-    /// A decode engine read `hash` out of its arena where the request's bytes landed, and Seam
-    /// said that it is `claimed`.
+    /// Records the `hash` that a decode engine read from its arena for a request, and checks it and the hash that Seam
+    /// `claimed` against what was written.
     pub(crate) fn arrived(&self, index: usize, hash: Hash, claimed: &str) {
         let mut pages = self.pages();
         let same = pages.written.get(&index) == Some(&hash) && claimed == hex(&hash);
-        // Bytes that landed twice must be right both times.
+        // Bytes that arrive twice must be correct both times.
         let verified = pages.verified.entry(index).or_insert(true);
         *verified &= same;
         drop(pages);
         self.changed.notify_waiters();
     }
 
-    /// Whether the request's bytes were read back right; `None` if nobody has read them.
+    /// Whether the request's bytes were read back correctly; `None` if they have not been read.
     pub(crate) fn verified(&self, index: usize) -> Option<bool> {
         self.pages().verified.get(&index).copied()
     }
 
-    /// How many requests' bytes were read back right.
+    /// The number of requests whose bytes were read back correctly.
     pub(crate) fn verified_count(&self) -> usize {
         self.pages().verified.values().filter(|verified| **verified).count()
     }
 
-    /// Waits until the bytes of all these requests have been read back, however long it takes.
+    /// Waits, without a timeout, until the bytes of all these requests have been read back.
     pub(crate) async fn all_read(&self, indices: &[usize]) {
         loop {
             let changed = self.changed.notified();
@@ -120,7 +120,7 @@ impl Book {
         }
     }
 
-    /// Notes what went wrong.
+    /// Records an error.
     pub(crate) fn error(&self, error: impl std::fmt::Display) {
         let mut pages = self.pages();
         if pages.errors.len() < MAX_ERRORS {
@@ -128,7 +128,7 @@ impl Book {
         }
     }
 
-    /// What went wrong.
+    /// The recorded errors.
     pub(crate) fn errors(&self) -> Vec<String> {
         self.pages().errors.clone()
     }
@@ -139,12 +139,12 @@ impl Book {
     }
 
     fn pages(&self) -> MutexGuard<'_, Pages> {
-        // Every change is one insert: a panic elsewhere leaves nothing half done.
+        // Each update is a single insert, so a poisoned lock still guards consistent data.
         self.pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A hash as the API writes it.
+/// Formats a hash in hexadecimal, as the API does.
 pub(crate) fn hex(hash: &Hash) -> String {
     blake3::Hash::from_bytes(*hash).to_hex().to_string()
 }
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_name_leads_back_to_its_number_in_this_run_only() {
+    async fn a_request_id_maps_back_to_its_index_only_in_this_run() {
         let book = Book::new(7);
         let id = book.request_id(12).unwrap();
         assert_eq!(book.index(&id), Some(12));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lease_is_certain_from_its_grant_to_the_first_moment_it_may_have_ended() {
+    async fn a_lease_is_held_from_its_grant_to_its_earliest_possible_end() {
         let book = Book::new(7);
         tokio::time::advance(std::time::Duration::from_nanos(5)).await;
         book.granted(&lease("d0.1.1"));
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn waiting_ends_with_the_last_reading() {
+    async fn all_read_returns_after_the_last_arrival() {
         let book = std::sync::Arc::new(Book::new(7));
         let waiting = tokio::spawn({
             let book = book.clone();

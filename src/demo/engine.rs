@@ -1,5 +1,5 @@
-//! A simulated decode engine: it adopts what arrives, reads it back, keeps a session for its
-//! length, frees it, and reports its capacity late, as real engines do.
+//! A simulated decode engine. It adopts each arrival, reads it back, holds the session for its duration and releases
+//! it. Like a real engine, it reports its capacity with a delay.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use crate::arena::Arena;
 use crate::client::Client;
 use crate::model::{Lease, LeaseId};
 
-/// How often the engine takes a reading of itself.
+/// The interval between samples of the engine's own load.
 const READING_EVERY: Duration = Duration::from_millis(100);
-/// How old a reading is when it is reported.
+/// The age of a sample when it is reported.
 const READING_AGE: Duration = Duration::from_millis(150);
 
 /// The engine of one decode host.
@@ -30,12 +30,12 @@ pub(crate) struct Engine {
     book: Arc<Book>,
     sessions: Sessions,
     readings: Readings,
-    /// Hashing, releases, reports: as many as there are sessions, and two.
+    /// Background tasks for hashing, releases and reports: at most one per session, plus two.
     work: JoinSet<Worked>,
     reporting: bool,
 }
 
-/// What a piece of background work leads to.
+/// The result of a background task.
 enum Worked {
     /// The bytes of a session were read back.
     Adopted(LeaseId, Duration),
@@ -57,7 +57,7 @@ impl Engine {
         }
     }
 
-    /// Works until `stop`.
+    /// Runs until `stop` is cancelled.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut arrivals = match self.client.events("/v1/arrivals").await {
             Ok(arrivals) => arrivals,
@@ -72,7 +72,7 @@ impl Engine {
                 arrival = arrivals.next() => match arrival {
                     Ok(Some(event)) => match event.json() {
                         Ok(arrival) => self.adopt(arrival),
-                        Err(error) => self.book.error(format!("an event that is no arrival: {error}")),
+                        Err(error) => self.book.error(format!("failed to parse an arrival event: {error}")),
                     },
                     Ok(None) => return self.book.error("a stream of arrivals ended"),
                     Err(error) => return self.book.error(error),
@@ -89,12 +89,12 @@ impl Engine {
         }
     }
 
-    /// The bytes are here: the session counts from now on, and decodes once they are read back.
+    /// Handles an arrival. The session counts from now on, and starts decoding once its bytes are read back.
     fn adopt(&mut self, arrival: Arrival) {
         let Some((index, planned)) =
             self.book.index(&arrival.request_id).and_then(|index| Some((index, self.plan.requests.get(index)?)))
         else {
-            // Somebody else's request, on a mesh that was kept: nobody decodes it, so it is freed.
+            // A request from outside the demo, under `--keep`. Nothing will decode it, so release it.
             return self.release(arrival.lease);
         };
         self.book.granted(&Lease {
@@ -131,7 +131,7 @@ impl Engine {
         });
     }
 
-    /// Takes a reading, and reports the newest that is old enough.
+    /// Takes a sample, and reports the newest one that is old enough.
     fn read(&mut self) {
         self.readings.take(Instant::now(), SystemTime::now(), self.sessions.leases());
         if self.reporting {
@@ -187,7 +187,7 @@ impl Sessions {
     }
 }
 
-/// What the engine said of itself, and when.
+/// A timestamped sample of the engine's leases.
 struct Reading {
     taken: Instant,
     /// In milliseconds since the Unix epoch.
@@ -195,7 +195,7 @@ struct Reading {
     leases: Vec<LeaseId>,
 }
 
-/// Readings that are not reported yet; a few.
+/// A short queue of samples that have not been reported yet.
 #[derive(Default)]
 struct Readings(VecDeque<Reading>);
 
@@ -204,13 +204,13 @@ impl Readings {
         let since = wall.duration_since(UNIX_EPOCH).unwrap_or_default();
         let as_of = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
         self.0.push_back(Reading { taken: now, as_of, leases });
-        // With a report under way none leaves; the oldest is worth least.
+        // The queue does not drain while a report is in flight, so drop the oldest sample.
         while self.0.len() > 8 {
             self.0.pop_front();
         }
     }
 
-    /// The newest that is as old as a report must be; older ones are dropped.
+    /// Returns the newest sample that is old enough to report, and drops older ones.
     fn due(&mut self, now: Instant) -> Option<Reading> {
         let due = self.0.iter().take_while(|reading| now.duration_since(reading.taken) >= READING_AGE).count();
         self.0.drain(..due).next_back()
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reading_is_reported_late_with_the_time_at_which_it_was_true() {
+    fn a_reading_is_reported_late_with_its_original_timestamp() {
         let start = Instant::now();
         let mut readings = Readings::default();
         for step in 0..3_u64 {

@@ -1,5 +1,5 @@
-//! One request from its prompt to its delivery: a prefill engine fills its arena, a gateway asks
-//! for a route, Seam moves the bytes.
+//! Drives one request from prompt to delivery: a prefill engine fills its arena, a gateway requests a route, and Seam
+//! moves the bytes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +16,7 @@ use crate::client::{Client, Undelivered};
 use crate::model::{Extent, ModelName, Outcome, PathId, WorkloadName};
 use crate::policy::record::DecisionRecord;
 
-/// Everything that requests share.
+/// The state that all requests share.
 pub(crate) struct Gateway {
     /// The API and the engine of each prefill host.
     pub(crate) prefill: Vec<(Client, Arc<Source>)>,
@@ -25,11 +25,11 @@ pub(crate) struct Gateway {
     pub(crate) model: Option<ModelName>,
     pub(crate) seed: u64,
     pub(crate) counts: Counts,
-    /// How often each path was chosen.
+    /// The number of times that each path was chosen.
     pub(crate) used: Mutex<BTreeMap<PathId, u64>>,
 }
 
-/// For the progress line.
+/// Counters for the progress line.
 #[derive(Default)]
 pub(crate) struct Counts {
     pub(crate) in_flight: AtomicU64,
@@ -38,7 +38,7 @@ pub(crate) struct Counts {
 }
 
 impl Gateway {
-    /// Serves the run's n-th request, and says what was seen of it.
+    /// Serves the request at `index`, and returns what was observed.
     pub(crate) async fn serve(&self, index: usize) -> Option<Observation> {
         let planned = self.plan.requests.get(index)?;
         let mut seen = Observation { class: planned.class, routed: None, moved: None, error: None };
@@ -109,7 +109,7 @@ impl Gateway {
     }
 }
 
-/// What the summary needs of a decision record.
+/// Extracts the fields that the summary needs from a decision record.
 fn routed(record: &DecisionRecord, at_ms: f64) -> Routed {
     let chosen = record.candidates.iter().find(|candidate| candidate.chosen);
     Routed {

@@ -1,4 +1,4 @@
-//! The agents of the run: their names and their configuration.
+//! The names and configurations of the demo's agents.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use super::plan::Plan;
 
-/// How often a path is probed.
+/// The interval between probes of a path.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(50);
-/// The one rail of every host.
+/// The name of each host's only rail.
 pub(crate) const RAIL: &str = "r0";
-/// What a rail is taken to carry: loopback shared by every agent, with encryption and two hashes.
+/// The assumed bandwidth of a rail: loopback shared by all agents, with encryption and two hashes.
 const BANDWIDTH_GBPS: f64 = 2.0;
 
-/// What a host does.
+/// A host's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Prefill,
@@ -26,7 +26,7 @@ pub(crate) enum Kind {
 pub(crate) struct HostSpec {
     pub(crate) name: String,
     pub(crate) kind: Kind,
-    /// Its arena.
+    /// The path of the host's arena file.
     pub(crate) arena: PathBuf,
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn hosts(dir: &Path, prefill: usize, decode: usize) -> Vec<HostSpec> 
     prefill.chain((0..decode).map(|index| host(Kind::Decode, 'd', index))).collect()
 }
 
-/// The part of a host's configuration that keeps its journal in a folder of its own in `dir`.
+/// The `[journal]` section that keeps a host's journal in its own subdirectory of `dir`.
 pub(crate) fn journal(host: &HostSpec, dir: &Path) -> String {
     let dir = toml::Value::String(dir.join(&host.name).display().to_string());
     format!("[journal]\ndir = {dir}\n")
@@ -82,10 +82,10 @@ fn write(
     writeln!(out, "[tls]\ndev = true\ndev_dir = {}", quoted(&dir.join("ca")))?;
     writeln!(out, "[api]\nbind = \"127.0.0.1:0\"")?;
     writeln!(out, "[probe]\ninterval = \"{}ms\"", PROBE_INTERVAL.as_millis())?;
-    // Every path at its interval, and as much again.
+    // Twice the rate needed to probe every path at its interval.
     let per_s = 2 * decode_hosts as u128 * 1_000 / PROBE_INTERVAL.as_millis();
     writeln!(out, "budget_per_s = {per_s}")?;
-    // Bandwidth between hosts that are one process says how busy its processors are, and no more.
+    // Bandwidth between hosts in one process reflects only CPU load.
     writeln!(out, "bulk = \"0B\"\n[policy.thresholds]")?;
     writeln!(out, "bandwidth_degraded = 0.0\nbandwidth_restricted = 0.0\nbandwidth_quarantine = 0.0")?;
     writeln!(out, "[transfer]\nmover = \"seam\"")?;

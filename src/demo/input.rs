@@ -1,9 +1,9 @@
-//! Where the requests come from.
+//! Reads the demo's requests from a trace or the built-in stream.
 
 use super::{DemoError, Options};
 use crate::trace::{Builtin, TraceReader, TraceRequest};
 
-/// The first requests of the trace, or of the built-in stream, and its name.
+/// Returns the source's name and its first `options.requests` requests.
 pub(crate) fn read(options: &Options) -> Result<(String, Vec<TraceRequest>), DemoError> {
     let Some(path) = &options.trace else {
         return Ok(("the built-in stream".to_owned(), Builtin::new(options.seed).take(options.requests).collect()));
@@ -13,7 +13,7 @@ pub(crate) fn read(options: &Options) -> Result<(String, Vec<TraceRequest>), Dem
     let source = format!("{name} ({})", reader.format().as_str());
     let mut requests = Vec::new();
     for request in reader.take(options.requests) {
-        // Prefixes play no part here, and are most of a trace's bytes.
+        // Prefixes are unused here, and are most of a trace's bytes.
         requests.push(TraceRequest { prefix_hashes: None, ..request? });
     }
     Ok((source, requests))

@@ -1,5 +1,5 @@
-//! Whether the machine keeps up. Agents that wait for a processor measure that wait as their paths' latency, and here
-//! all of them share one process: a run on a busy machine says more about the machine than about any path.
+//! Detects an overloaded machine. Agents measure time spent waiting for a CPU as path latency, and here they all share
+//! one process, so a run on a busy machine measures the machine rather than the paths.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,14 +9,14 @@ use tokio::time::{Instant, sleep_until};
 
 use super::report::{GrayReport, MachineReport, Report};
 
-/// How often the machine is tried.
+/// The interval between measurements of scheduling delay.
 const BEAT: Duration = Duration::from_millis(5);
-/// A wait from which a sample looks worse than any of a sound path on loopback: `latency_degraded_ms`.
+/// The delay at which a sample looks worse than any healthy loopback path: `latency_degraded_ms`.
 const HELD_UP: Duration = Duration::from_millis(5);
-/// The share of the stream's time in such waits from which they may hide a fault.
+/// The share of the stream's duration above which such delays may hide a fault.
 const HIDES: f64 = 0.1;
 
-/// How late a task that does nothing gets its turns among the agents'.
+/// The scheduling delay of an idle task on the agents' runtime.
 #[derive(Default)]
 pub(crate) struct Lateness {
     longest_us: AtomicU64,
@@ -24,7 +24,7 @@ pub(crate) struct Lateness {
 }
 
 impl Lateness {
-    /// Measures until it is dropped; to be run as a task of the agents' runtime.
+    /// Measures until it is dropped. Run it as a task on the agents' runtime.
     pub(crate) async fn watch(&self) -> Infallible {
         loop {
             let due = Instant::now() + BEAT;
@@ -41,7 +41,7 @@ impl Lateness {
         }
     }
 
-    /// What it means for a run. A late machine is harmless while the one fault, and nothing else, was seen.
+    /// Judges the effect on a run. Delays are harmless if the injected fault, and nothing else, was detected.
     pub(crate) fn judge(&self, report: &Report) -> MachineReport {
         let ms = |us: &AtomicU64| us.load(Ordering::Relaxed) as f64 / 1_000.0;
         let held_up_ms = ms(&self.held_up_us);
@@ -49,7 +49,7 @@ impl Lateness {
         let is_early =
             |gray: &GrayReport| gray.timeline.iter().any(|it| it.at_ms < gray.at_ms && it.state != "healthy");
         let has_false_alarm = !report.other_paths.is_empty() || gray.is_some_and(is_early);
-        // One wait can make a path look gray. It takes many to hide one that is, which a short stream does too.
+        // One delay can make a path look gray. Hiding a gray path takes many, and a short stream can hide it too.
         let has_missed = gray.is_some_and(|gray| gray.healthy_after_ms.is_none());
         let too_slow = has_false_alarm && held_up_ms > 0.0 || has_missed && held_up_ms > HIDES * report.stream_ms;
         MachineReport { longest_wait_ms: ms(&self.longest_us), held_up_ms, too_slow }
@@ -62,7 +62,7 @@ mod tests {
     use crate::demo::report::{OtherPath, StateAt};
 
     #[test]
-    fn the_machine_is_blamed_only_where_it_was_late_and_the_run_is_muddled() {
+    fn the_machine_is_blamed_only_if_it_was_late_and_detection_was_wrong() {
         let state = |at_ms, state: &str| StateAt { at_ms, state: state.into() };
         let timeline = vec![state(0.0, "healthy"), state(1_100.0, "degraded_usable")];
         let seen = GrayReport { at_ms: 1_000.0, healthy_after_ms: Some(500.0), timeline, ..GrayReport::default() };
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_turn_that_comes_late_is_measured() {
+    async fn scheduling_delay_is_measured() {
         let lateness = Lateness::default();
         let mut watching = std::pin::pin!(lateness.watch());
         assert!(futures_util::FutureExt::now_or_never(&mut watching).is_none());

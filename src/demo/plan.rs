@@ -1,5 +1,5 @@
-//! What will happen: a trace and the options in, every request's class, size and length out.
-//! Pure, so that the same options give the same plan.
+//! Plans a run: derives each request's class, size and duration from the trace and the options. It is deterministic, so
+//! the same options give the same plan.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::trace::{KvModel, Mix, TraceRequest};
 
 /// The largest request of a run becomes this many bytes; the others shrink by the same factor.
 pub(crate) const LARGEST_BYTES: u64 = 1024 * 1024;
-/// KV blocks, as a paged prefill engine has them.
+/// The size of a KV block, as in a paged prefill engine.
 pub(crate) const BLOCK_BYTES: u64 = 256 * 1024;
 /// Requests whose KV caches a prefill arena holds at once.
 pub(crate) const SLOTS: usize = 4;
@@ -20,8 +20,8 @@ pub(crate) const SLOTS: usize = 4;
 pub(crate) const TOKEN_TIME_MS: f64 = 20.0;
 /// The mean share of the sessions that the stream keeps busy.
 const TARGET_LOAD: f64 = 0.60;
-/// How long a session counts beyond its own length, whatever the speedup: the transfer before it,
-/// and until a reading of the engine that knows of its end has arrived.
+/// The time that a session counts beyond its own duration, at any speedup: the transfer before it, and the delay until
+/// the engine reports its end.
 const OVERHEAD_MS: f64 = 250.0;
 const SESSIONS: (f64, f64) = (4.0, 256.0);
 const MIB: u64 = 1024 * 1024;
@@ -37,7 +37,7 @@ pub(crate) enum Class {
 impl Class {
     pub(crate) const ALL: [Self; 3] = [Self::Batch, Self::Interactive, Self::Release];
 
-    /// The name of the workload.
+    /// The class's name.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Batch => "batch",
@@ -46,7 +46,7 @@ impl Class {
         }
     }
 
-    /// Must be served by a healthy path: the built-in class's effective criticality is at least 0.7.
+    /// Whether the class needs a healthy path: its built-in effective criticality is at least 0.7.
     pub(crate) fn is_strict(self) -> bool {
         matches!(self, Self::Interactive | Self::Release)
     }
@@ -61,18 +61,18 @@ impl Class {
 /// One request of the run.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Planned {
-    /// When it is sent, counted from the stream's start.
+    /// The send time, relative to the start of the stream.
     pub(crate) at: Duration,
     pub(crate) class: Class,
-    /// What it moves, scaled.
+    /// The transfer size in bytes, after scaling.
     pub(crate) kv_bytes: u64,
-    /// How long its session decodes.
+    /// The duration of the decode session.
     pub(crate) session: Duration,
-    /// Which prefill host it came to.
+    /// The index of the prefill host that receives the request.
     pub(crate) prefill: usize,
 }
 
-/// A whole run.
+/// The schedule and sizing of a whole run.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) requests: Vec<Planned>,
@@ -81,7 +81,7 @@ pub(crate) struct Plan {
     /// The largest request's true KV bytes.
     pub(crate) largest_true_bytes: u64,
     pub(crate) max_sessions: u32,
-    /// Sessions that one decode host has on average.
+    /// The mean number of sessions on one decode host.
     pub(crate) mean_sessions: f64,
     pub(crate) token_time_ms: f64,
     pub(crate) slot_bytes: u64,
@@ -90,7 +90,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Lays out the run. `trace` has at least one request.
+    /// Plans the run. `trace` must have at least one request.
     pub(crate) fn new(options: &Options, model: KvModel, trace: &[TraceRequest]) -> Self {
         let largest_true_bytes = trace.iter().map(|request| model.kv_bytes(request.input_tokens)).max().unwrap_or(0);
         let shrink = (largest_true_bytes as f64 / LARGEST_BYTES as f64).max(1.0);
@@ -129,7 +129,7 @@ impl Plan {
         }
     }
 
-    /// The place in the stream at which the path turns gray.
+    /// The index of the request at which the path turns gray.
     pub(crate) fn half_way(&self) -> usize {
         self.requests.len() / 2
     }
@@ -139,7 +139,7 @@ impl Plan {
 fn mean_sessions(requests: &[Planned]) -> f64 {
     let Some(last) = requests.last() else { return 0.0 };
     let held_ms: f64 = requests.iter().map(|request| request.session.as_secs_f64() * 1_000.0 + OVERHEAD_MS).sum();
-    // A stream shorter than what one request takes has no rate to speak of.
+    // A stream that is shorter than one request has no meaningful rate.
     let span_ms = (last.at.as_secs_f64() * 1_000.0).max(held_ms / requests.len() as f64);
     held_ms / span_ms
 }
@@ -149,7 +149,7 @@ fn shrunk(bytes: u64, shrink: f64) -> u64 {
     ((bytes as f64 / shrink) as u64).clamp(PAGE_BYTES, LARGEST_BYTES)
 }
 
-/// At most a day: traces of longer gaps are no use here.
+/// Converts milliseconds to a duration of at most a day; longer gaps are useless here.
 fn millis(ms: f64) -> Duration {
     Duration::try_from_secs_f64(ms / 1_000.0).unwrap_or(Duration::MAX).min(Duration::from_secs(86_400))
 }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn small_requests_are_not_blown_up() {
+    fn small_requests_are_not_scaled_up() {
         let plan = plan(&Options::default(), &[request(0.0, 4, 10)]);
         assert_eq!((plan.shrink, plan.requests[0].kv_bytes), (1.0, 4 * 131_072));
     }

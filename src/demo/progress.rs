@@ -1,35 +1,35 @@
-//! What happens while a run runs, one line each.
+//! The progress events of a run, each displayed as one line.
 
 use std::fmt;
 
 use super::report::{AgentReport, ScaleReport};
 
-/// One piece of news.
+/// A progress event.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Progress {
-    /// The plan stands; the agents are being started.
+    /// The plan is ready, and the agents are starting.
     Planned {
         /// Prefill hosts.
         prefill: usize,
         /// Decode hosts.
         decode: usize,
-        /// How the trace was fitted.
+        /// The scaling applied to the trace.
         scale: ScaleReport,
     },
-    /// Every agent runs and has measured its paths.
+    /// All agents are running and have measured their paths.
     Up {
-        /// Where to reach them.
+        /// The agents and their API addresses.
         agents: Vec<AgentReport>,
     },
     /// Once a second while requests are served.
     Stream {
         /// Since the stream's start, in milliseconds.
         elapsed_ms: f64,
-        /// Requests in all.
+        /// Total requests.
         requests: usize,
         /// Requests served, whatever their outcome.
         finished: u64,
-        /// Requests under way.
+        /// Requests in flight.
         in_flight: u64,
         /// Transfers delivered.
         delivered: u64,
@@ -38,14 +38,14 @@ pub enum Progress {
     },
     /// A path turned gray.
     Gray {
-        /// Which.
+        /// The path's ID.
         path: String,
         /// Since the stream's start, in milliseconds.
         at_ms: f64,
     },
-    /// Its fault was cleared; its return is being watched.
+    /// The path's fault was cleared, and the demo is waiting for it to recover.
     Cleared {
-        /// Which.
+        /// The path's ID.
         path: String,
         /// Since the stream's start, in milliseconds.
         at_ms: f64,
@@ -73,13 +73,13 @@ impl fmt::Display for Progress {
             Self::Up { agents } => write!(f, "{} agents are up and have measured their paths", agents.len()),
             Self::Stream { elapsed_ms, requests, finished, in_flight, delivered, verified } => write!(
                 f,
-                "{:6.1} s  {finished}/{requests} requests served, {in_flight} under way, {delivered} delivered, \
+                "{:6.1} s  {finished}/{requests} requests served, {in_flight} in flight, {delivered} delivered, \
                  {verified} verified",
                 elapsed_ms / 1_000.0
             ),
             Self::Gray { path, at_ms } => write!(f, "{:6.1} s  {path} turns gray", at_ms / 1_000.0),
             Self::Cleared { path, at_ms } => {
-                write!(f, "{:6.1} s  {path} is mended; watching its return", at_ms / 1_000.0)
+                write!(f, "{:6.1} s  {path} is repaired; waiting for it to recover", at_ms / 1_000.0)
             }
         }
     }

@@ -1,4 +1,4 @@
-//! What a run found, as `seamctl demo --json` prints it.
+//! The results of a run, as `seamctl demo --json` prints them.
 
 use std::collections::BTreeMap;
 
@@ -11,43 +11,43 @@ pub struct Report {
     pub requests: u64,
     /// Decisions by outcome. `no_answer` counts requests that got none.
     pub decisions: BTreeMap<String, u64>,
-    /// Where nothing was admissible: the candidates' reasons, by how many candidates had them.
+    /// For requests without an admissible path: the number of candidates rejected for each reason.
     pub refusals: BTreeMap<String, u64>,
-    /// What became of the bytes.
+    /// Transfer counts.
     pub transfers: Transfers,
-    /// Grants that gave a host more sessions than it has, or memory twice; 0 unless Seam is broken.
+    /// Grants that exceeded a host's session limit or allocated memory twice; 0 unless Seam has a bug.
     pub over_commits: u64,
-    /// By class.
+    /// Results by class.
     pub classes: BTreeMap<String, ClassReport>,
     /// The path that turned gray, `source>destination/rail/backend`.
     pub gray_path: Option<String>,
-    /// Every agent and where its API listened.
+    /// The agents and their API addresses.
     pub agents: Vec<AgentReport>,
-    /// What happened on and around the gray path.
+    /// Detection, recovery and traffic of the gray path.
     pub gray: Option<GrayReport>,
     /// Other paths that were not healthy for a while.
     pub other_paths: Vec<OtherPath>,
     /// Whether this machine kept up.
     pub machine: MachineReport,
-    /// How the trace was fitted to this machine.
+    /// The scaling that fitted the trace to this machine.
     pub scale: ScaleReport,
-    /// From the first request to the last answer, in milliseconds.
+    /// From the first request to the last response, in milliseconds.
     pub stream_ms: f64,
-    /// What went wrong on the way, the first few in words.
+    /// The first few error messages.
     pub errors: Vec<String>,
-    /// A decision worth explaining, and the API that knows it.
+    /// An example decision for `seamctl explain`.
     pub interesting: Option<Interesting>,
 }
 
 impl Report {
-    /// Whether the run showed what it must: every delivered byte verified, nothing over-committed.
+    /// Whether the run passed: every delivered byte was verified, and nothing was over-committed.
     #[must_use]
     pub fn passed(&self) -> bool {
         self.over_commits == 0 && self.transfers.verified == self.transfers.ok
     }
 }
 
-/// What became of the transfers.
+/// Transfer counts by outcome.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Transfers {
     /// Delivered, as Seam reports.
@@ -60,7 +60,7 @@ pub struct Transfers {
     pub bytes: u64,
 }
 
-/// One class's share.
+/// The results of one class.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct ClassReport {
     /// Requests of the class.
@@ -72,7 +72,7 @@ pub struct ClassReport {
     /// Of the placed requests of a tolerant class that had a degraded candidate, the percentage on
     /// a degraded path.
     pub tolerant_on_degraded_pct: Option<f64>,
-    /// The counts behind the percentage: how many, and of how many.
+    /// The numerator and denominator of that percentage.
     pub placement: Share,
     /// Delivered transfers.
     pub ok: u64,
@@ -84,12 +84,12 @@ pub struct ClassReport {
     pub p99_ms: Option<f64>,
 }
 
-/// So many of so many.
+/// A count out of a total.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Share {
-    /// How many.
+    /// The numerator.
     pub count: u64,
-    /// Of how many.
+    /// The denominator.
     pub of: u64,
 }
 
@@ -99,42 +99,42 @@ impl Share {
         self.of += 1;
     }
 
-    /// The share in percent; none of nothing.
+    /// The share in per cent; `None` if the total is zero.
     #[must_use]
     pub fn percent(&self) -> Option<f64> {
         (self.of > 0).then(|| 100.0 * self.count as f64 / self.of as f64)
     }
 }
 
-/// An agent.
+/// An agent's name and address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct AgentReport {
-    /// Its name.
+    /// The node name.
     pub name: String,
     /// The URL of its API.
     pub api: String,
 }
 
-/// The gray path.
+/// Detection, recovery and traffic of the gray path.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct GrayReport {
-    /// When it turned gray, in milliseconds from the stream's start.
+    /// The time of the fault's injection, in milliseconds from the stream's start.
     pub at_ms: f64,
-    /// How long its source took to see it, in milliseconds.
+    /// The time that the source host took to detect the fault, in milliseconds.
     pub detected_after_ms: Option<f64>,
-    /// When the fault was cleared, in milliseconds from the stream's start.
+    /// The time at which the fault was cleared, in milliseconds from the stream's start.
     pub cleared_at_ms: Option<f64>,
-    /// How long the path took from then to healthy, in milliseconds.
+    /// The time from then until the path was healthy, in milliseconds.
     pub healthy_after_ms: Option<f64>,
-    /// The states that its source saw.
+    /// The path's states as its source host saw them.
     pub timeline: Vec<StateAt>,
-    /// By class: of the source's placed requests before the path was seen gray, those on the path.
+    /// By class, the share of the source's placed requests that used the path before the fault was detected.
     pub before: BTreeMap<String, Share>,
-    /// The same from then on.
+    /// The same share after detection.
     pub after: BTreeMap<String, Share>,
 }
 
-/// A state and since when.
+/// A path state and the time at which it began.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct StateAt {
     /// In milliseconds from the stream's start; 0 for the first state.
@@ -146,49 +146,49 @@ pub struct StateAt {
 /// Another path that was not healthy for a while.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct OtherPath {
-    /// Which.
+    /// The path's ID.
     pub path: String,
-    /// Its states.
+    /// The path's states over time.
     pub timeline: Vec<StateAt>,
 }
 
-/// How long the agents had to wait for a processor.
+/// The time that the agents spent waiting for a CPU.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct MachineReport {
     /// The longest wait, in milliseconds.
     pub longest_wait_ms: f64,
-    /// All waits of 5 ms or more together, in milliseconds.
+    /// The sum of all waits of 5 ms or more, in milliseconds.
     pub held_up_ms: f64,
-    /// There were such waits, and paths were not judged as the fault alone would have it.
+    /// Whether there were such waits, and the path states differ from what the fault alone would cause.
     pub too_slow: bool,
 }
 
-/// How the trace was fitted to this machine.
+/// The scaling that fitted the trace to this machine.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct ScaleReport {
-    /// Where the requests came from.
+    /// The name of the trace or stream.
     pub source: String,
-    /// The model that turned tokens into bytes.
+    /// The model that determined the KV bytes per token.
     pub model: String,
     /// True KV bytes for each byte moved.
     pub shrink: f64,
     /// The largest request's true KV bytes.
     pub largest_true_bytes: u64,
-    /// How much faster than the trace.
+    /// Playback speed relative to the trace.
     pub speedup: f64,
-    /// Sessions that fit a decode host.
+    /// Maximum sessions per decode host.
     pub max_sessions: u32,
     /// Sessions that a decode host was expected to have on average.
     pub mean_sessions: f64,
 }
 
-/// A decision worth explaining.
+/// An example decision for `seamctl explain`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Interesting {
-    /// Its id.
+    /// The decision's ID.
     pub decision: String,
     /// The URL of the agent that made it.
     pub api: String,
-    /// Why it is worth a look.
+    /// The reason why it was selected.
     pub why: String,
 }

@@ -1,4 +1,4 @@
-//! The run itself.
+//! Runs the demo: sends the stream, injects and clears the fault, and builds the report.
 
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
@@ -27,21 +27,21 @@ use super::{DemoError, Options, input};
 use crate::api::Done;
 use crate::model::{BackendKind, ModelName, NodeName, PathId, PathState, RailName};
 
-/// Requests under way at most; a further one waits.
+/// Maximum requests in flight; further ones wait.
 const MAX_IN_FLIGHT: usize = 256;
-/// How long delivered bytes may take to be read back once the stream has ended.
+/// Timeout for reading back delivered bytes after the stream ends.
 const READ_BACK_WITHIN: Duration = Duration::from_secs(10);
-/// How long the gray path's return is watched.
+/// Timeout for the gray path's recovery.
 const RETURN_WITHIN: Duration = Duration::from_secs(10);
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// The latency around which the gray path jitters, in milliseconds.
 const GRAY_BASE_MS: f64 = 7.0;
-/// Errors shown in words.
+/// Maximum error messages in the report.
 const MAX_ERRORS: usize = 5;
 
 /// A run whose stream has ended, with its mesh still up.
 pub struct Run {
-    /// What was found.
+    /// The results.
     pub report: Report,
     mesh: Mesh,
     tasks: Tasks,
@@ -54,11 +54,11 @@ struct Tasks {
 }
 
 impl Run {
-    /// Runs the demo. `say` hears what happens while it does; `stop` ends it early.
+    /// Runs the demo. `say` receives progress events; `stop` interrupts the run.
     ///
     /// # Errors
-    /// An option or the trace cannot be used, an agent does not start, or `stop` came first.
-    /// Nothing is left behind then.
+    /// An option or the trace is invalid, an agent fails to start, or `stop` is cancelled. Everything is cleaned up in
+    /// these cases.
     pub async fn start(
         options: &Options,
         stop: &CancellationToken,
@@ -97,7 +97,7 @@ impl Run {
         }
     }
 
-    /// Stops the engines and the agents, and removes what they left.
+    /// Stops the engines and the agents, and removes their files.
     pub async fn shutdown(self) {
         self.tasks.end().await;
         self.mesh.shutdown().await;
@@ -150,7 +150,7 @@ async fn drive(
     stage.play().await
 }
 
-/// What the acts of a run share.
+/// The state that the phases of a run share.
 struct Stage<'a> {
     options: &'a Options,
     mesh: &'a Mesh,
@@ -173,7 +173,7 @@ impl Stage<'_> {
             .filter(|(_, seen)| seen.moved.as_ref().is_some_and(|moved| moved.delivered))
             .map(|(index, _)| index)
             .collect();
-        // What has not been read by then counts as not verified.
+        // Bytes that have not been read by then count as not verified.
         let _ = timeout(READ_BACK_WITHIN, book.all_read(&delivered)).await;
         for (index, seen) in observations.iter_mut().enumerate() {
             if let Some(moved) = &mut seen.moved {
@@ -195,7 +195,7 @@ impl Stage<'_> {
         Ok(report)
     }
 
-    /// Sends every request at its time; half way, the path turns gray.
+    /// Sends each request at its scheduled time, and injects the fault half way through.
     async fn stream(&self) -> Result<(Vec<Observation>, Option<Fault>), DemoError> {
         let plan = &self.gateway.plan;
         let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
@@ -229,7 +229,7 @@ impl Stage<'_> {
         Ok((observations.into_iter().flatten().collect(), fault))
     }
 
-    /// The first prefill host's most used path starts to jitter.
+    /// Injects jitter on the first prefill host's most used path.
     async fn turn_gray(&self) -> Result<Fault, DemoError> {
         let (host, path) = self.gray_path()?;
         let body = serde_json::json!({
@@ -246,10 +246,10 @@ impl Stage<'_> {
     }
 
     fn gray_path(&self) -> Result<(&Host, PathId), DemoError> {
-        let host = self.mesh.prefill().next().ok_or_else(|| DemoError::start("p0", "it is not there"))?;
+        let host = self.mesh.prefill().next().ok_or_else(|| DemoError::start("p0", "it does not exist"))?;
         let used = self.gateway.used.lock().unwrap_or_else(PoisonError::into_inner);
         let of_host = used.iter().filter(|(path, _)| path.source.as_str() == host.spec.name);
-        // Of equals the last; which one does not matter, but the same one each time.
+        // Ties go to the last path. The choice does not matter as long as it is deterministic.
         let most = of_host.max_by_key(|(_, times)| **times).map(|(path, _)| path.clone());
         let path = most.or_else(|| first_path(host, self.mesh.decode().next()?));
         path.map(|path| (host, path)).ok_or_else(|| DemoError::start(&host.spec.name, "it has no path"))
@@ -263,7 +263,7 @@ impl Stage<'_> {
         let off_ms = self.gateway.book.now_ms();
         fault.off_ms = Some(off_ms);
         (self.say)(&Progress::Cleared { path: fault.path.to_string(), at_ms: off_ms });
-        // If it does not come back in time, the report says so.
+        // If the path does not recover in time, the report shows that.
         let _ = timeout(RETURN_WITHIN, self.watch.reaches(&fault.path, PathState::Healthy)).await;
         Ok(())
     }

@@ -8,15 +8,15 @@ use super::SPEEDUP;
 use super::plan::Class;
 use super::report::{ClassReport, GrayReport, Report, ScaleReport, Share, StateAt};
 
-/// States of one path shown; the rest is counted.
+/// Maximum states shown for one path; the rest are counted.
 const MAX_STATES: usize = 12;
-/// Other paths shown; the rest is counted.
+/// Maximum other paths shown; the rest are counted.
 const MAX_PATHS: usize = 6;
 const WIDTH: usize = 100;
 const LEGEND: &str = "Interactive requests and those of the class release (results that go out to users) are strict: \
     they need a healthy path. Batch is tolerant: it takes a gray one, which is slow or unsteady but not down.";
 
-/// Whether to use colour, and how.
+/// Applies ANSI colours, if enabled.
 #[derive(Clone, Copy)]
 struct Paint(bool);
 
@@ -35,9 +35,8 @@ impl Paint {
 }
 
 impl Report {
-    /// The report in words and tables. `colour` only for a terminal; `kept` says whether the mesh
-    /// still runs, so that the commands that follow can be tried on it; `journals` is the folder that
-    /// the journals were kept in, as a shell takes it.
+    /// Formats the report as text. Set `colour` only for a terminal. `kept` means that the mesh is still running, so
+    /// the suggested commands can use it. `journals` is the journals' directory, quoted for the shell.
     #[must_use]
     pub fn to_text(&self, colour: bool, kept: bool, journals: Option<&str>) -> String {
         let paint = Paint(colour);
@@ -78,12 +77,12 @@ impl Report {
         writeln!(out, "{}", paint.verdict(self.over_commits == 0, &line))?;
         for error in &self.errors {
             let cut: String = error.chars().take(WIDTH - 12).collect();
-            writeln!(out, "  an error: {cut}")?;
+            writeln!(out, "  error: {cut}")?;
         }
         self.write_next(out, paint, kept, journals)
     }
 
-    /// One column a class, one row an outcome or a measure.
+    /// A table with one column per class, and one row per outcome or measure.
     fn table(&self) -> Table {
         let classes: Vec<_> =
             Class::ALL.into_iter().filter_map(|class| Some((class, self.classes.get(class.as_str())?))).collect();
@@ -118,8 +117,8 @@ impl Report {
         writeln!(out, "\n{}", paint.verdict(false, "This machine was too slow to judge paths."))?;
         let others = match self.other_paths.len() {
             0 => String::new(),
-            1 => " One path without a fault left healthy for that.".to_owned(),
-            paths => format!(" {paths} paths without a fault left healthy for that."),
+            1 => " One path without a fault was judged unhealthy as a result.".to_owned(),
+            paths => format!(" {paths} paths without a fault were judged unhealthy as a result."),
         };
         let (longest, all) = (seconds(self.machine.longest_wait_ms), seconds(self.machine.held_up_ms));
         let slower = (self.scale.speedup / 2.0).max(*SPEEDUP.start());
@@ -127,8 +126,8 @@ impl Report {
         paragraph(
             out,
             &format!(
-                "Its agents waited for a processor, up to {longest} at a time and {all} in all, which looks like a slow \
-                 path to them.{others} States and times above are not to be trusted; the counts below are. Try again \
+                "Its agents waited for a CPU, up to {longest} at a time and {all} in all, which looks like a slow \
+                 path to them.{others} States and times above are unreliable; the counts below are valid. Try again \
                  once other work has ended, or with --speedup {slower}{optimised}."
             ),
         )
@@ -136,9 +135,9 @@ impl Report {
 
     fn write_others(&self, out: &mut String) -> std::fmt::Result {
         if self.other_paths.is_empty() {
-            return writeln!(out, "No other path left healthy.");
+            return writeln!(out, "All other paths stayed healthy.");
         }
-        writeln!(out, "Other paths that left healthy:")?;
+        writeln!(out, "Other paths that did not stay healthy:")?;
         for other in self.other_paths.iter().take(MAX_PATHS) {
             wrap(out, &format!("  {}: ", other.path), &timeline(&other.timeline))?;
         }
@@ -162,7 +161,7 @@ impl Report {
         if !kept {
             return writeln!(
                 out,
-                "\nNext: seamctl demo --keep leaves the agents running, to be asked with seamctl and curl"
+                "\nNext: seamctl demo --keep leaves the agents running, to query with seamctl and curl"
             );
         }
         writeln!(out, "\n{}", paint.bold("The mesh is up until Ctrl-C"))?;
@@ -209,10 +208,8 @@ fn write_gray(out: &mut String, paint: Paint, path: &str, gray: &GrayReport, is_
     writeln!(out, "{} turned gray at {}", paint.bold(path), seconds(gray.at_ms))?;
     match gray.detected_after_ms {
         Some(ms) => writeln!(out, "  seen by its source after {}", seconds(ms))?,
-        None if is_slow => {
-            writeln!(out, "  NOT SEEN by its source: a host that is itself late discards what it measures")?
-        }
-        None => writeln!(out, "  NOT SEEN by its source before the stream ended; more --requests give it time")?,
+        None if is_slow => writeln!(out, "  NOT SEEN by its source: a host that is short of CPU discards its samples")?,
+        None => writeln!(out, "  NOT SEEN by its source before the stream ended; raise --requests to give it time")?,
     }
     match (gray.cleared_at_ms, gray.healthy_after_ms) {
         (Some(at), Some(ms)) => writeln!(out, "  cleared at {}, healthy again after {}", seconds(at), seconds(ms))?,
@@ -266,7 +263,7 @@ fn without_last_comma(mut words: Vec<String>) -> Vec<String> {
     words
 }
 
-/// Writes `head` and words, broken before [`WIDTH`] and indented under the head.
+/// Writes `head` and the words, wrapped at [`WIDTH`] and indented to the end of `head`.
 fn wrap(out: &mut String, head: &str, words: &[String]) -> std::fmt::Result {
     out.push_str(head);
     let indent = head.chars().count().min(WIDTH / 2);

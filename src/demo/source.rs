@@ -10,7 +10,7 @@ use super::plan::{BLOCK_BYTES, SLOTS};
 use crate::arena::{Arena, OutOfArena};
 use crate::model::Extent;
 
-/// One prefill host's memory, in slots of the largest request's size.
+/// One prefill host's arena, divided into slots of the largest request's size.
 pub(crate) struct Source {
     arena: Arena,
     slot_bytes: u64,
@@ -32,8 +32,7 @@ impl Source {
         Arc::new(Self { arena, slot_bytes, free, permits: Arc::new(Semaphore::new(SLOTS)) })
     }
 
-    /// Waits for a slot: a prefill engine computes no more than its memory holds. `None` once the
-    /// run has been given up.
+    /// Waits for a free slot, as a prefill engine waits for memory. Returns `None` once the run has been aborted.
     pub(crate) async fn slot(self: &Arc<Self>) -> Option<Slot> {
         let permit = self.permits.clone().acquire_owned().await.ok()?;
         let number = self.free.lock().unwrap_or_else(PoisonError::into_inner).pop_first()?;
@@ -42,9 +41,8 @@ impl Source {
 }
 
 impl Slot {
-    /// Writes `bytes` bytes that depend on `key` alone; returns the blocks that hold them, in the
-    /// order of the bytes, and their hash. The blocks lie in the slot in reverse, as little in
-    /// order as those of a paged engine.
+    /// Writes `bytes` pseudo-random bytes derived from `key`. Returns their blocks in logical order, and their hash.
+    /// The blocks are stored in reverse, to mimic the scattered blocks of a paged engine.
     pub(crate) fn fill(&self, key: &Hash, bytes: u64) -> Result<(Vec<Extent>, Hash), OutOfArena> {
         let count = bytes.div_ceil(BLOCK_BYTES);
         let slot_start = self.number as u64 * self.source.slot_bytes;
@@ -67,7 +65,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        // Runs before the permit's own drop, so whoever gets the permit finds the slot.
+        // This runs before the permit is dropped, so the next holder of the permit finds the slot.
         self.source.free.lock().unwrap_or_else(PoisonError::into_inner).insert(self.number);
     }
 }
@@ -107,7 +105,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_written_reads_back_with_its_hash_and_no_two_requests_are_equal() {
+    async fn written_bytes_match_their_hash_and_differ_between_requests() {
         let source = source();
         let (one, two) = (source.slot().await.unwrap(), source.slot().await.unwrap());
         let bytes = BLOCK_BYTES + 65_536;
@@ -123,7 +121,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn reading_stops_at_the_bytes_asked_for_and_fails_short_of_them() {
+    async fn read_back_stops_at_the_length_and_fails_if_extents_are_short() {
         let source = source();
         let slot = source.slot().await.unwrap();
         let (blocks, hash) = slot.fill(&key(1, 0), 70_000).unwrap();

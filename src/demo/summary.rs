@@ -1,4 +1,4 @@
-//! From observations to the report. Pure.
+//! Aggregates observations into the report, without I/O.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use crate::model::{Outcome, PathId, PathState, Reason};
 
 /// The key of requests that got no decision.
 const NO_ANSWER: &str = "no_answer";
-/// Errors shown in words.
+/// Maximum error messages in the report.
 const MAX_ERRORS: usize = 5;
 
-/// What was seen of one request.
+/// The observations of one request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Observation {
     pub(crate) class: Class,
@@ -20,11 +20,11 @@ pub(crate) struct Observation {
     pub(crate) error: Option<String>,
 }
 
-/// What was decided, read from the decision record.
+/// The relevant parts of a decision record.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Routed {
     pub(crate) decision: String,
-    /// When the answer came, in milliseconds from the stream's start.
+    /// The time of the response, in milliseconds from the stream's start.
     pub(crate) at_ms: f64,
     pub(crate) outcome: Outcome,
     /// The chosen path and the state in which it was chosen.
@@ -33,11 +33,11 @@ pub(crate) struct Routed {
     pub(crate) degraded_candidate: bool,
     /// The source that decided.
     pub(crate) source: String,
-    /// Where nothing was admissible: why, candidate by candidate.
+    /// If no path was admissible, the reason for each candidate.
     pub(crate) refusals: Vec<Reason>,
 }
 
-/// What became of the bytes.
+/// The outcome of a transfer.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Moved {
     pub(crate) delivered: bool,
@@ -56,7 +56,7 @@ pub(crate) struct Seen {
     pub(crate) state: PathState,
 }
 
-/// The fault that the run made.
+/// The injected fault.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Fault {
     pub(crate) path: PathId,
@@ -64,7 +64,7 @@ pub(crate) struct Fault {
     pub(crate) off_ms: Option<f64>,
 }
 
-/// Everything that the observations say; the caller adds agents, scale and over-commits.
+/// Builds the report from the observations. The caller adds agents, scale and over-commits.
 pub(crate) fn summarise(observations: &[Observation], seen: &[Seen], fault: Option<&Fault>) -> Report {
     let mut report = Report { requests: observations.len() as u64, ..Report::default() };
     for class in Class::ALL {
@@ -89,8 +89,8 @@ pub(crate) fn summarise(observations: &[Observation], seen: &[Seen], fault: Opti
     report
 }
 
-/// The observation that shows best what Seam does, and why: a strict request that kept away from a
-/// degraded path, else one that bore it, else any that was decided.
+/// Selects the most instructive decision, with the reason: a strict request that avoided a degraded path, else a
+/// tolerant one that used it, else the last decision.
 pub(crate) fn interesting<'a>(
     observations: &'a [Observation],
     fault: Option<&Fault>,
@@ -205,12 +205,12 @@ fn is_healthy(state: PathState) -> bool {
     state == PathState::Healthy
 }
 
-/// In one of the two states that still carry what tolerates them.
+/// Whether the state is one of the two degraded ones, which still carry tolerant requests.
 pub(crate) fn is_degraded(state: PathState) -> bool {
     matches!(state, PathState::DegradedUsable | PathState::DegradedRestricted)
 }
 
-/// Linear interpolation at index (n - 1) · `q` of sorted numbers.
+/// The `q` quantile of sorted numbers, by linear interpolation at index (n - 1) · `q`.
 fn percentile(sorted: &[f64], q: f64) -> Option<f64> {
     let at = (sorted.len().checked_sub(1)?) as f64 * q;
     let (low, high) = (sorted.get(at.floor() as usize)?, sorted.get(at.ceil() as usize)?);

@@ -13,10 +13,10 @@ use crate::api::PathLine;
 use crate::client::{Client, ClientError};
 use crate::model::{NodeName, PathId, PathState};
 
-/// Changes kept; a run has some dozens.
+/// Maximum changes to keep; a run has a few dozen.
 const MAX_CHANGES: usize = 10_000;
 
-/// The events that matter here; all others are passed over.
+/// The agent events that matter here; all others are ignored.
 #[derive(Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 enum Heard {
@@ -28,7 +28,7 @@ enum Heard {
     Other,
 }
 
-/// What has been seen so far.
+/// The path states observed so far.
 #[derive(Default)]
 pub(crate) struct Watch {
     seen: Mutex<States>,
@@ -42,7 +42,7 @@ struct States {
 }
 
 impl Watch {
-    /// Listens to what `source` says of its own paths until `stop`.
+    /// Follows the events of `source` about its own paths, until `stop` is cancelled.
     pub(crate) async fn follow(
         self: Arc<Self>,
         source: NodeName,
@@ -60,7 +60,7 @@ impl Watch {
         }
     }
 
-    /// What the states are at first, then every change; ends only with an error.
+    /// Reads the initial states, then follows every change. Returns only with an error.
     async fn listen(&self, source: &NodeName, client: &Client, book: &Book) -> Result<(), ClientError> {
         loop {
             let mut events = client.events("/v1/events").await?;
@@ -85,7 +85,7 @@ impl Watch {
         let mut seen = self.seen();
         let before = seen.now.insert(path.clone(), state);
         if before != Some(state) && seen.changes.len() < MAX_CHANGES {
-            // What it was when first asked, it was at the start.
+            // The first state observed is taken as the state at the start.
             let at_ms = if before.is_none() { 0.0 } else { at_ms };
             seen.changes.push(Seen { path, at_ms, state });
             self.changed.notify_waiters();
@@ -114,7 +114,7 @@ impl Watch {
     }
 
     fn seen(&self) -> MutexGuard<'_, States> {
-        // A change is complete before anything in here can fail.
+        // Nothing can panic in the middle of an update, so a poisoned lock still guards consistent data.
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_changes_are_kept_and_they_wake_who_waits() {
+    async fn only_changes_are_kept_and_they_wake_waiters() {
         let watch = Arc::new(Watch::default());
         let path: PathId = "p0>d0/r0/mock".parse().unwrap();
         let waiting = tokio::spawn({

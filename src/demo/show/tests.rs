@@ -90,7 +90,7 @@ fn the_report_reads_as_before() {
 }
 
 #[test]
-fn a_fault_that_was_not_seen_is_not_waited_for_in_words() {
+fn an_undetected_fault_has_no_recovery_message() {
     let mut unseen = report();
     unseen.gray = unseen.gray.map(|gray| GrayReport { detected_after_ms: None, healthy_after_ms: None, ..gray });
     let text = unseen.to_text(false, false, None);
@@ -99,7 +99,7 @@ fn a_fault_that_was_not_seen_is_not_waited_for_in_words() {
 }
 
 #[test]
-fn a_machine_that_was_too_slow_is_named_and_no_path_is() {
+fn a_slow_machine_is_blamed_instead_of_paths() {
     let machine = MachineReport { longest_wait_ms: 48.0, held_up_ms: 1_200.0, too_slow: true };
     let text = Report { machine, ..report() }.to_text(false, false, None).replace('\n', " ");
     for said in ["This machine was too slow to judge paths.", "up to 48 ms at a time and 1.20 s in all", "--speedup 25"]
@@ -110,7 +110,7 @@ fn a_machine_that_was_too_slow_is_named_and_no_path_is() {
 }
 
 #[test]
-fn no_line_is_wider_than_a_hundred_columns_and_colour_is_asked_for() {
+fn lines_fit_a_hundred_columns_and_colour_is_opt_in() {
     let plain = report().to_text(false, true, None);
     assert!(!plain.contains('\u{1b}'));
     for line in plain.lines() {
@@ -123,7 +123,7 @@ fn no_line_is_wider_than_a_hundred_columns_and_colour_is_asked_for() {
 }
 
 #[test]
-fn journals_that_were_kept_are_named_with_what_reads_them() {
+fn kept_journals_are_listed_with_commands_to_read_them() {
     let ended = report().to_text(false, false, Some("'last night'"));
     let closing = "\nThe journal of every host is in 'last night'\nNext: seamctl replay 'last night'\n      \
                    seamctl timeline 'last night' --out incident.svg\n";

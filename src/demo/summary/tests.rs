@@ -111,14 +111,14 @@ fn the_gray_path_is_split_at_the_moment_its_source_saw_it() {
 }
 
 #[test]
-fn a_fault_that_nobody_saw_is_not_said_to_be_seen() {
+fn an_undetected_fault_is_reported_as_undetected() {
     let seen = [seen(GRAY, 0.0, PathState::Healthy)];
     let gray = summarise(&[], &seen, Some(&fault())).gray.unwrap();
     assert_eq!((gray.detected_after_ms, gray.healthy_after_ms), (None, None));
 }
 
 #[test]
-fn other_paths_are_listed_only_if_they_left_healthy() {
+fn other_paths_are_listed_only_if_they_did_not_stay_healthy() {
     let seen = [
         seen(GRAY, 150.0, PathState::DegradedUsable),
         seen(CLEAN, 0.0, PathState::Healthy),
@@ -130,7 +130,7 @@ fn other_paths_are_listed_only_if_they_left_healthy() {
 }
 
 #[test]
-fn the_interesting_decision_is_a_strict_one_that_kept_away() {
+fn the_interesting_decision_is_a_strict_one_that_avoided_a_degraded_path() {
     let plain = observation(Class::Release, 1.0, Some((CLEAN, PathState::Healthy)), false);
     let bore = observation(Class::Batch, 2.0, Some((GRAY, PathState::DegradedUsable)), true);
     let kept = observation(Class::Interactive, 3.0, Some((CLEAN, PathState::Healthy)), true);
