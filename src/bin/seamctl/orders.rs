@@ -1,5 +1,5 @@
-//! Operator overrides ("orders"): drain, mode and take-out. They are sent through any one member, and each has an
-//! expiry and a reason that all members show.
+//! Orders: temporary operator overrides (drain, mode, take-out), sent through any one member. Each has an expiry and a
+//! reason that all members show.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ const LOOK: Duration = Duration::from_millis(500);
 /// began before the drain.
 const FIRST_LOOK: Duration = Duration::from_millis(1_500);
 
-/// The duration and reason of an override.
+/// The duration and reason of an order.
 #[derive(Args)]
 struct Terms {
     /// The duration, from 1s to 7days [default: 30m for a mode, else 1h].
@@ -47,7 +47,7 @@ impl Terms {
     }
 }
 
-/// Sends the override and prints its effect. Fails if an affected host did not confirm it.
+/// Sends the order and prints its effect. Fails if an affected host did not confirm it.
 async fn give(plain: &Plain, request: &OrderRequest) -> Result<(), Failure> {
     let ordered: Ordered = answered(plain.agent.client()?.post("/v1/orders", request)).await?;
     let Ordered { order, unconfirmed } = &ordered;
@@ -60,7 +60,7 @@ async fn give(plain: &Plain, request: &OrderRequest) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::failed(anyhow::anyhow!(
-        "the override is in effect, but {} did not confirm it: a stalled host applies it when it resumes; an older \
+        "the order is in effect, but {} did not confirm it: a stalled host applies it when it resumes; an older \
          version never does",
         names(unconfirmed)
     )))
@@ -96,7 +96,7 @@ enum Word {
     Advise,
     /// Use admissible paths only.
     Enforce,
-    /// End the override and return to the configured mode.
+    /// End the order and return to the configured mode.
     Normal,
 }
 

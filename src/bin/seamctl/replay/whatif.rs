@@ -241,7 +241,7 @@ fn explained_request(
         }
     };
     if !found.others.is_empty() {
-        text.push_str("\nWhat the others choose of the same candidates:\n");
+        text.push_str("\nWhat the baselines choose from the same candidates:\n");
     }
     for Choice { chooser, path } in &found.others {
         text.push_str(&format!("  {chooser}: {}\n", path.as_deref().unwrap_or("nothing")));
@@ -283,11 +283,11 @@ fn text(report: &Report, asked: &Asked, seen: &Seen) -> String {
     });
     if report.not_tried > 0 {
         let which = count(report.not_tried as usize, "request");
-        text.push_str(&format!("Not tried: {which} of which too little is known, as after a gap.\n"));
+        text.push_str(&format!("Not tried: {which} with incomplete data, such as after a gap.\n"));
     }
     if report.not_decided > 0 {
         let which = count(report.not_decided as usize, "request");
-        text.push_str(&format!("Not counted: {which} of which no decision is recorded.\n"));
+        text.push_str(&format!("Not counted: {which} without a recorded decision.\n"));
     }
     if report.choosers.iter().any(|row| row.chooser == Chooser::Changed) {
         text.push_str(&changes(report));
