@@ -1,11 +1,12 @@
-//! The whole mesh as an operator wants it: what is wrong, whose fault it is, and what to do.
+//! The operator's view of the whole mesh: what is wrong, which host is at fault, and what to do.
 //!
 //! ```text
-//! each host's Report ──▶ Overview: hosts, matrix, last hour ──▶ findings, and a line for each usual question
-//! an operator's word ──▶ Order ──▶ every agent's Book ──▶ its modes, its drain, the paths that it takes out
+//! each host's Report ──▶ Overview: hosts, matrix, last hour ──▶ findings, and answers to common questions
+//! operator's command ──▶ Order ──▶ every agent's Book ──▶ class modes, drains, paths taken out of service
 //! ```
 //!
-//! Pure: `agent/serve/console` asks the hosts and obeys the orders. The page and `seamctl` show the words made here.
+//! This module does no I/O and is off the request path: `agent/serve/console` queries the hosts and applies the orders.
+//! The web page and `seamctl` display the text built here.
 
 mod book;
 pub(crate) mod failures;

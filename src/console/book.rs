@@ -1,29 +1,30 @@
-//! The orders that an agent has heard of. Of several about the same the latest holds, in whatever order they came.
+//! The registry of orders that an agent has received. For each target the latest order wins, regardless of arrival
+//! order.
 
 use crate::core::{Mono, Now};
 use crate::model::{Action, Generation, Mode, NodeName, Order, PathId, WorkloadName};
 
-/// Orders that hold at a time at most.
+/// Maximum number of orders in effect at a time.
 pub const MAX_ORDERS: usize = 1_024;
 
-/// What came of hearing an order.
+/// The result of adding an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Taken {
-    /// It holds now.
+    /// The order is new and was stored.
     New,
-    /// It is known, or a later one has replaced it.
+    /// The order is a duplicate, or a later one has replaced it.
     Known,
-    /// As many hold as may.
+    /// The registry is full of unexpired orders.
     Full,
 }
 
-/// Orders, each with its end by this host's own clock. One that is over stays while there is room, so that neither it
-/// nor what it replaced comes back with an old record.
+/// The order registry, with each order's expiry on this host's clock. An expired order stays until its slot is needed,
+/// so that an old mesh record cannot bring back the order or the one it replaced.
 #[derive(Clone, Debug, Default)]
 pub struct Book(Vec<(Order, Mono)>);
 
 impl Book {
-    /// Takes an order that has so many milliseconds left.
+    /// Adds an order that expires in `left_ms` milliseconds.
     pub fn take(&mut self, now: Mono, order: &Order, left_ms: u64) -> Taken {
         if self.0.iter().any(|(known, _)| known.covers(order) && age(known) >= age(order)) {
             return Taken::Known;
@@ -37,24 +38,24 @@ impl Book {
         Taken::New
     }
 
-    /// Those that hold, each with its end.
+    /// The orders in effect, each with its expiry.
     pub fn holding(&self, now: Mono) -> impl Iterator<Item = (&Order, Mono)> + Clone {
         self.0.iter().filter(move |(_, ends)| *ends > now).map(|(order, ends)| (order, *ends))
     }
 
-    /// Those that others are to know, each with the milliseconds that it has left: see [`Order::replaces_until_ms`].
+    /// The orders to share with peers, each with its remaining milliseconds: see [`Order::replaces_until_ms`].
     pub fn current(&self, now: Now) -> impl Iterator<Item = (&Order, u64)> {
         let all = self.0.iter().map(move |(order, ends)| (order, ends.ms_since(now.mono)));
         all.filter(move |(order, left_ms)| *left_ms > 0 || order.replaces_until_ms > now.wall_ms)
     }
 
-    /// When an order that is given at `wall_ms` counts as given: after all that are known, whatever clocks say.
+    /// The timestamp for an order given at `wall_ms`: later than all known orders, despite clock skew.
     #[must_use]
     pub fn next_given_ms(&self, wall_ms: u64) -> u64 {
         self.0.iter().map(|(known, _)| known.given_ms.saturating_add(1)).fold(wall_ms, u64::max)
     }
 
-    /// The mode that a class has on a host, where that is not the configured one.
+    /// The mode that an order sets for a class on a host; `None` if the configured mode applies.
     #[must_use]
     pub fn mode(&self, now: Mono, host: &NodeName, class: &WorkloadName) -> Option<Mode> {
         let is_meant = |order: &Order| {
@@ -63,14 +64,14 @@ impl Book {
         self.latest(now, Action::Normal, is_meant)?.0.action.mode()
     }
 
-    /// Whether this life of a host is to take no new work.
+    /// Whether an order drains this incarnation of a host.
     #[must_use]
     pub fn drains(&self, now: Mono, host: &NodeName, life: Generation) -> bool {
         self.latest(now, Action::Undrain, |order| order.host.as_ref() == Some(host))
             .is_some_and(|(order, _)| order.action == Action::Drain && order.life >= Some(life))
     }
 
-    /// The order that takes a path out, and its end.
+    /// The order that takes a path out of service, and its expiry.
     #[must_use]
     pub fn takes_out(&self, now: Mono, path: &PathId) -> Option<(&Order, Mono)> {
         self.latest(now, Action::PutBack, |order| order.meets(path)).filter(|(order, _)| !order.action.is_end())
@@ -82,7 +83,7 @@ impl Book {
     }
 }
 
-/// The larger, the later.
+/// Sort key: later orders compare greater.
 fn age(order: &Order) -> (u64, &NodeName) {
     (order.given_ms, &order.by)
 }

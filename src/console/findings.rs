@@ -1,4 +1,4 @@
-//! What is wrong, each thing in one sentence with its next step; the most pressing first.
+//! Turns host reports into findings: one sentence per problem with its next step, most severe first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,28 +10,28 @@ use super::words::{counted, names, since};
 use super::{Cell, Condition, Host, OrderRequest, Overview, Report};
 use crate::model::{Action, Blame, NodeName, Role, coded};
 
-/// Findings that are told at most.
+/// Maximum number of findings in an overview.
 const MAX_FINDINGS: usize = 50;
-/// The time that is proposed for advice, and for all else.
+/// Suggested durations for an `advise` order and for all other orders.
 const ADVISE_FOR: &str = "30m";
 const OTHERS_FOR: &str = "1h";
 
 coded!(
-    /// How pressing something is.
+    /// The severity of a finding.
     Level {
         /// Requests fail.
         Critical = "critical",
-        /// Seam copes.
+        /// Seam works around the problem.
         Warning = "warning",
-        /// Somebody wanted it so, or it passes.
+        /// Intended by an operator, or temporary.
         Notice = "notice",
     }
 );
 
-/// What a finding is about. Within a level this is their order.
+/// The subject of a finding. Findings of one level are sorted in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum About {
-    /// Requests that Seam's judgement of paths keeps from hosts with room.
+    /// Path scoring keeps requests away from hosts that have capacity.
     Judgement,
     Admission,
     Paths,
@@ -41,20 +41,20 @@ pub(super) enum About {
     Other,
 }
 
-/// One thing that is wrong.
+/// One problem in the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// How pressing.
+    /// The severity.
     pub level: Level,
-    /// What, since when, and what to do.
+    /// The problem, its start time and the next step.
     pub text: String,
-    /// The order that does that, without its reason.
+    /// The order that carries out the next step; the operator adds the reason.
     pub next: Option<OrderRequest>,
-    /// The alert that tells of the same; docs/operations.md has what to do under its name.
+    /// The matching alert, whose runbook is in docs/operations.md.
     pub alert: Option<String>,
 }
 
-/// The findings of one overview while they are collected.
+/// Collects the findings of one overview.
 pub(super) struct Findings<'a> {
     mesh: &'a Overview,
     all: Vec<(About, Finding)>,
@@ -87,22 +87,21 @@ impl<'a> Findings<'a> {
         let refusing = reports.iter().filter_map(|(node, it)| Some((node, it.traffic, it.refusal.as_ref()?)));
         let most = refusing.filter(|(.., refusal)| refusal.goes_on).max_by_key(|(_, traffic, _)| traffic.refused);
         if decodes().next().is_none() {
-            let text = "no decode host is a member: start one whose mesh.seeds name a host of this mesh".to_owned();
+            let text = "the mesh has no decode host: start one with a member of this mesh in mesh.seeds".to_owned();
             self.add(Level::Critical, About::Admission, "SeamNoPool", (text, None));
         } else if !decodes().any(Host::takes_work) {
             let causes = grouped(decodes().map(|host| (&host.node, host.words.as_str())));
             let drained = decodes().find(|host| matches!(host.condition, Condition::Draining | Condition::Empty));
             let next =
                 drained.map(|host| OrderRequest { host: Some(host.node.clone()), ..OrderRequest::of(Action::Undrain) });
-            let text = format!("no decode host takes work: {causes}");
+            let text = format!("no decode host accepts requests: {causes}");
             self.add(Level::Critical, About::Admission, "SeamHeadroomNearlyGone", (text, next));
         } else if let Some((node, its, refusal)) = most {
             let (all, class, causes) = (counted(its.decisions, "request"), &refusal.class, causes(refusal, hosts));
-            let text =
-                format!("{node} found no place for {} of {all} in the last minute, {class}: {causes}", its.refused);
+            let text = format!("{node} could not place {} of {all} in the last minute, {class}: {causes}", its.refused);
             if is_seams_own(refusal, hosts) {
                 let advise = OrderRequest { ttl: Some(ADVISE_FOR.to_owned()), ..OrderRequest::of(Action::Advise) };
-                let text = format!("{text}: let Seam only advise, and it takes the least bad path");
+                let text = format!("{text}: switch to advise mode to use the least bad path");
                 self.add(Level::Critical, About::Judgement, "SeamNoPool", (text, Some(advise)));
             } else {
                 self.add(Level::Critical, About::Admission, "SeamNoPool", (text, None));
@@ -123,8 +122,8 @@ impl<'a> Findings<'a> {
         self.add(level, about, "SeamGatewayFailures", (text, None));
     }
 
-    /// A host that is blamed once for all its paths, and every other bad path by itself. One that is too late to time
-    /// its paths blames them only for what they lose.
+    /// Reports a blamed host once for all its paths, and every other bad path separately. A frozen agent cannot time
+    /// its paths, so only its lossy paths count.
     fn paths(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
         let mesh = self.mesh;
         let is_there = |node: &NodeName| {
@@ -144,16 +143,16 @@ impl<'a> Findings<'a> {
         }
         for (&(node, blame), cells) in &blamed {
             let how = match (blame, cells.iter().all(|cell| cell.lossy)) {
-                (Blame::Source, true) => "loses what it sends to anybody",
-                (Blame::Source, false) => "is slow to everybody",
-                (_, true) => "loses what anybody sends it",
+                (Blame::Source, true) => "loses traffic to all peers",
+                (Blame::Source, false) => "is slow sending to all peers",
+                (_, true) => "loses traffic from all peers",
                 (_, false) => "is slow for everybody",
             };
             let rails: BTreeSet<_> = cells.iter().map(|cell| cell.only_rail.as_ref()).collect();
             let rail = rails.first().copied().flatten().filter(|_| rails.len() == 1);
             let since = since(cells.iter().filter_map(|cell| cell.since_ms).min(), mesh.now_ms);
             let (level, said) = match rail {
-                Some(rail) => (Level::Warning, (format!("{node} {how} on {rail}{since}: look at that card"), None)),
+                Some(rail) => (Level::Warning, (format!("{node} {how} on {rail}{since}: check that NIC"), None)),
                 None => self.drain(node, format!("{node} {how}{since}")),
             };
             self.add(level, About::Paths, "SeamNodeGfsHigh", said);
@@ -169,21 +168,21 @@ impl<'a> Findings<'a> {
         let rail = cell.only_rail.as_ref().map(|rail| format!("/{rail}")).unwrap_or_default();
         let (path, since) = (format!("{source}>{}{rail}", cell.to), since(cell.since_ms, self.mesh.now_ms));
         let fault = match cell.blame {
-            Some(_) => "by the fault of the network between them",
-            None => "and too few other hosts can say by whose fault",
+            Some(_) => "caused by the network between them",
+            None => "with too few other hosts to locate the fault",
         };
         if cell.state.carries() {
             let ttl = Some(OTHERS_FOR.to_owned());
             let next = OrderRequest { path: Some(path.clone()), ttl, ..OrderRequest::of(Action::TakeOut) };
-            let text = format!("{path} is gray{since}, {fault}: strict work avoids it; take it out if all should");
+            let text = format!("{path} is gray{since}, {fault}: strict classes avoid it; take it out to stop all use");
             self.add(Level::Warning, About::Paths, "SeamPathGray", (text, Some(next)));
         } else {
-            let text = format!("{path} carries nothing{since}, {fault}: look at its links; it comes back by itself");
+            let text = format!("{path} is unusable{since}, {fault}: check its links; it is restored automatically");
             self.add(Level::Warning, About::Paths, "SeamPathQuarantined", (text, None));
         }
     }
 
-    /// That a host should be drained for `why`, unless it is already, or nobody could take its work.
+    /// Recommends draining a host for `why`, unless it is already drained or no other host could replace it.
     fn drain(&self, node: &NodeName, why: String) -> (Level, (String, Option<OrderRequest>)) {
         let Some(host) = self.mesh.host(node) else { return (Level::Warning, (why, None)) };
         if matches!(host.condition, Condition::Draining | Condition::Empty) {
@@ -193,11 +192,11 @@ impl<'a> Findings<'a> {
         if !self.mesh.hosts.iter().filter(is_like).any(Host::takes_work) {
             return (
                 Level::Warning,
-                (format!("{why}, and no other host could take its work: mend it, or add one"), None),
+                (format!("{why}, and no other host can take its traffic: repair it or add a host"), None),
             );
         }
         if !host.is(Role::Decode) && host.engine.is_none() {
-            return (Level::Warning, (format!("{why}: have its callers use another host"), None));
+            return (Level::Warning, (format!("{why}: point its clients at another host"), None));
         }
         let ttl = Some(OTHERS_FOR.to_owned());
         let next = OrderRequest { host: Some(node.clone()), ttl, ..OrderRequest::of(Action::Drain) };
@@ -215,16 +214,20 @@ impl<'a> Findings<'a> {
             }
             Condition::EngineDown => {
                 let detail = detail.map(|detail| format!(" ({detail})")).unwrap_or_default();
-                (Level::Warning, "SeamEngineDown", format!("{node}: {words}{detail}: look at the engine's log"))
+                (Level::Warning, "SeamEngineDown", format!("{node}: {words}{detail}: check the engine's log"))
             }
-            Condition::EngineSilent => (Level::Warning, "SeamEngineSilent", format!("{node}: {words}: is it alive?")),
+            Condition::EngineSilent => {
+                (Level::Warning, "SeamEngineSilent", format!("{node}: {words}: check that it is running"))
+            }
             Condition::Unanswered => {
-                let text = format!("{node} {words}: look whether its agent stands still");
+                let text = format!("{node} {words}: check whether its agent is stalled");
                 return self.add(Level::Warning, About::Agent, "SeamAgentDown", (text, None));
             }
-            Condition::Down => (Level::Notice, "SeamMembersLost", format!("{node} is {words}: others do without it")),
+            Condition::Down => {
+                (Level::Notice, "SeamMembersLost", format!("{node} is {words}: no traffic is sent to it"))
+            }
             Condition::Recovering => {
-                let text = format!("{node} is {words}: it grants nothing until its engine reports, or old leases end");
+                let text = format!("{node} is {words}: no new leases until its engine reports or old ones expire");
                 (Level::Notice, "SeamRecovering", text)
             }
             Condition::Draining | Condition::Empty => (Level::Notice, "", format!("{node} is {words}")),
@@ -236,12 +239,12 @@ impl<'a> Findings<'a> {
         let which = |is: fn(&Report) -> bool| names(reports.iter().filter(|(_, it)| is(it)).map(|(node, _)| node));
         let (frozen, dropping) = (which(|it| it.frozen), which(|it| it.traffic.dropped > 0));
         if !frozen.is_empty() {
-            let text = format!("{frozen}: too late itself to time any path: give the agent more processor time");
+            let text = format!("{frozen}: agent is scheduled too late to time its paths: give it more CPU");
             self.add(Level::Warning, About::Agent, "SeamNodeFrozen", (text, None));
         }
         if !dropping.is_empty() {
             let text =
-                format!("{dropping}: a queue turned work away in the last minute: seam_queue_dropped_total has which");
+                format!("{dropping}: a full queue dropped work in the last minute: see seam_queue_dropped_total");
             self.add(Level::Warning, About::Agent, "SeamQueueDropped", (text, None));
         }
         let mut notes: BTreeMap<&str, Vec<&NodeName>> = BTreeMap::new();
@@ -253,7 +256,7 @@ impl<'a> Findings<'a> {
         }
         if !self.mesh.older.is_empty() {
             let text =
-                format!("{}: of an earlier release, which tells no paths and takes no orders", names(&self.mesh.older));
+                format!("{}: older version, which does not report paths or accept orders", names(&self.mesh.older));
             self.add(Level::Notice, About::Other, "", (text, None));
         }
     }

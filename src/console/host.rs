@@ -1,5 +1,5 @@
-//! One member, and the one thing that is to be said of it. To its peers a host that recovers is full, and one whose
-//! engine is dead is draining: here each has its own word.
+//! The condition of one member. In gossip a recovering host looks full and a host with a dead engine looks draining;
+//! the console tells these cases apart.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,62 +8,62 @@ use super::{Heard, Report};
 use crate::api::{EngineLine, MemberLine};
 use crate::model::{NodeName, PoolName, Role, coded};
 
-/// An agent reads its engine twice a second: what began before a drain is in its report so much later, in milliseconds.
+/// Milliseconds until a report includes requests that started just before a drain. Engines are polled twice a second.
 const COUNTED_AFTER_MS: u64 = 1_500;
 
 coded!(
-    /// How a member is; of several things the first that holds.
+    /// The condition of a member. If several apply, the first listed wins.
     Condition {
-        /// It is no member any more.
+        /// No longer a member.
         Down = "down",
-        /// It is a member, and did not answer in time.
+        /// A member that did not respond in time.
         Unanswered = "unanswered",
-        /// It is drained, and nobody needs it any more.
+        /// Drained, with no work left: safe to stop.
         Empty = "empty",
-        /// It takes no new work, and has some.
+        /// Accepts no new work, but still has work in flight.
         Draining = "draining",
         /// Its engine is dead, asleep or stuck.
         EngineDown = "engine_down",
-        /// It was restarted, and grants nothing yet.
+        /// Restarted, and grants no leases yet.
         Recovering = "recovering",
         /// Its engine has stopped reporting.
         EngineSilent = "engine_silent",
-        /// Its engine's tokens take far longer than those of its pool.
+        /// Its engine's time per token is far above that of its pool.
         EngineSlow = "engine_slow",
         /// All of its sessions are in use.
         Full = "full",
-        /// It takes work.
+        /// Accepts new work.
         Ready = "ready",
     }
 );
 
-/// One member. Numbers are its own word, or what gossip has where it said none.
+/// One member. The figures come from its own report, or from gossip if it sent none.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Host {
-    /// Which.
+    /// The host's name.
     pub node: NodeName,
-    /// What it does.
+    /// The host's roles.
     pub roles: Vec<Role>,
     /// The pool that it decodes for.
     pub pool: Option<PoolName>,
-    /// How it is.
+    /// The host's condition.
     pub condition: Condition,
-    /// The same in words, with since when.
+    /// The condition as text, with its start time.
     pub words: String,
-    /// Its engine, where it reads one.
+    /// Its engine, if it polls one.
     pub engine: Option<EngineLine>,
-    /// Sessions in use and sessions that fit; none while that is not known.
+    /// Sessions in use and session capacity; `None` if unknown.
     pub sessions: Option<(u32, u32)>,
-    /// Requests that wait in its engine.
+    /// Requests queued in its engine.
     pub waiting: Option<u32>,
     /// The share of its KV memory that is in use, in [0, 1].
     pub kv_used: Option<f64>,
-    /// Its engine's time for a token, in milliseconds.
+    /// Its engine's time per token, in milliseconds.
     pub token_time_ms: Option<f64>,
 }
 
 impl Host {
-    /// `gone_ms` is when it went, if it has.
+    /// `gone_ms` is when the member went down, if it is down.
     pub(super) fn of(member: &MemberLine, heard: &Heard, gone_ms: Option<u64>, now_ms: u64) -> Self {
         let gossip = Report { sessions: member.sessions, recovering: member.recovering, ..Report::default() };
         let report = heard.report().unwrap_or(&gossip);
@@ -90,7 +90,7 @@ impl Host {
         }
     }
 
-    /// Whether new work may go there now.
+    /// Whether the host accepts new work.
     #[must_use]
     pub fn takes_work(&self) -> bool {
         matches!(self.condition, Condition::Ready | Condition::EngineSlow | Condition::EngineSilent)
@@ -115,7 +115,7 @@ fn condition(report: &Report, now_ms: u64) -> (Condition, String) {
         };
     }
     if let Some(engine) = report.engine.as_ref().filter(|engine| engine.state != "up") {
-        let state = if engine.state == "unknown" { "not heard of" } else { &engine.state };
+        let state = if engine.state == "unknown" { "not yet reached" } else { &engine.state };
         return (Condition::EngineDown, format!("engine {state}{}", since(report.engine_since_ms)));
     }
     match (report.silent_since_ms, report.slow_times, report.sessions) {

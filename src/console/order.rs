@@ -1,4 +1,4 @@
-//! An order as an operator gives it, and as all are shown it.
+//! Operator orders: validation of the request, and the form in which orders are displayed.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,9 +8,9 @@ use crate::core::Now;
 use crate::model::{Action, InvalidName, NodeName, Order, RailName, WorkloadName};
 use crate::policy::overrides::MAX_OVERRIDE_TTL_MS;
 
-/// Characters of a reason at most.
+/// Maximum length of a reason, in characters.
 pub const MAX_REASON: usize = 200;
-/// An order that ends others holds for at least so long, in milliseconds.
+/// Minimum lifetime of an order that cancels others, in milliseconds.
 const END_MS: u64 = 60_000;
 const ACTIONS: &str = "observe, advise, enforce, normal, drain, undrain, take_out or put_back";
 
@@ -18,52 +18,52 @@ const ACTIONS: &str = "observe, advise, enforce, normal, drain, undrain, take_ou
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OrderRequest {
-    /// What.
+    /// The action to take.
     pub action: Action,
-    /// The host that is to obey. A mode without one is for every host.
+    /// The target host. A mode without one applies to every host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<NodeName>,
-    /// Of a mode: only this class.
+    /// Limits a mode to this class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<WorkloadName>,
-    /// What to take out or put back: `source>destination`, or a path of theirs.
+    /// The paths to take out or put back: `source>destination`, or one full path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// For how long, such as "30m"; at most a week. What ends another order needs none.
+    /// The duration, such as "30m"; at most a week. Optional for an order that cancels another.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
-    /// Why, for all to see; what ends another order needs none.
+    /// The reason, shown to all operators. Optional for an order that cancels another.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
 }
 
-/// An order that cannot be given.
+/// An invalid order.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {detail}")]
 pub struct BadOrder {
     /// The field at fault.
     pub field: &'static str,
-    /// What was found, and what is allowed.
+    /// The value found and the values allowed.
     pub detail: String,
 }
 
 impl OrderRequest {
-    /// One about nothing in particular, without a time or a reason.
+    /// A request with only an action: no target, duration or reason.
     #[must_use]
     pub fn of(action: Action) -> Self {
         Self { action, host: None, class: None, path: None, ttl: None, reason: String::new() }
     }
 
-    /// The order that the agent `by` makes of it, whose `ttl` is so many milliseconds. Whether its names are anybody's
-    /// is not looked at.
+    /// Builds the order as issued by the agent `by`; `ttl_ms` is the parsed `ttl`. Does not check that the named hosts
+    /// and class exist.
     ///
     /// # Errors
-    /// A field is missing, out of range, or of another action.
+    /// A field is missing, out of range, or does not apply to the action.
     pub fn order(&self, by: &NodeName, now: Now, ttl_ms: Option<u64>, book: &Book) -> Result<Order, BadOrder> {
         let bad = |field, detail: String| Err(BadOrder { field, detail });
         let (end, reason) = (self.action.end(), self.reason.trim());
         let (host, to, rail) = match (end, &self.host, &self.path) {
-            (Action::Unknown, ..) => return bad("action", format!("found another, allowed {ACTIONS}")),
+            (Action::Unknown, ..) => return bad("action", format!("found an unknown action, allowed {ACTIONS}")),
             (Action::PutBack, None, Some(path)) => {
                 ends_of(path).map(|(from, to, rail)| (Some(from), Some(to), rail))?
             }
@@ -105,7 +105,7 @@ impl OrderRequest {
         order.for_ms = match ttl_ms {
             Some(ms @ 1_000..=MAX_OVERRIDE_TTL_MS) => ms,
             None if self.action.is_end() => {
-                // It is an exception to those that it does not replace, for as long as they hold.
+                // The order is an exception to wider orders, so it must last as long as they do.
                 let is_wider = |known: &Order| known.overlaps(&order) && !order.covers(known) && !known.action.is_end();
                 let wider = book.holding(now.mono).filter(|(known, _)| is_wider(known));
                 wider.map(|(_, ends)| ends.ms_since(now.mono) + 1).fold(END_MS, u64::max)
@@ -118,7 +118,7 @@ impl OrderRequest {
         Ok(order)
     }
 
-    /// The command that gives it.
+    /// The `seamctl` command that gives this order.
     #[must_use]
     pub fn command(&self) -> String {
         let host = self.host.as_ref().map_or("", NodeName::as_str);
@@ -141,7 +141,7 @@ impl OrderRequest {
     }
 }
 
-/// Of `source>destination`, perhaps with `/rail` and `/backend`: a rail has one backend.
+/// Parses `source>destination[/rail[/backend]]`. The backend is ignored because a rail has only one.
 fn ends_of(path: &str) -> Result<(NodeName, NodeName, Option<RailName>), BadOrder> {
     let ends = |(source, rest): (&str, &str)| {
         let mut parts = rest.splitn(3, '/').map(str::trim);
@@ -150,27 +150,28 @@ fn ends_of(path: &str) -> Result<(NodeName, NodeName, Option<RailName>), BadOrde
     };
     path.split_once('>').and_then(|parts| ends(parts).ok()).ok_or_else(|| {
         let found: String = path.chars().take(120).collect();
-        let allowed = "allowed source>destination, or a path as `seamctl paths` writes it; a shell needs it in quotes";
+        let allowed = "allowed source>destination, or a path as `seamctl paths` prints it; quote it in a shell";
         BadOrder { field: "path", detail: format!("found {found:?}, {allowed}") }
     })
 }
 
-/// An order that holds.
+/// An order in effect, for display.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderLine {
     /// The order.
     #[serde(flatten)]
     pub order: Order,
-    /// When it ends, in milliseconds since the Unix epoch.
+    /// The expiry, in milliseconds since the Unix epoch.
     pub until_ms: u64,
-    /// All of that in words.
+    /// The order, its expiry and its reason as text.
     pub text: String,
-    /// What ends it now; none where it only ends another.
+    /// The request that cancels this order; `None` if this order is itself a cancellation.
     pub end: Option<OrderRequest>,
 }
 
 impl OrderLine {
-    /// Those of `orders`, each with the milliseconds that it has left, that hold; an end only as an exception to one.
+    /// The orders in effect, given each order's remaining milliseconds. A cancellation is listed only while it is an
+    /// exception to another order.
     #[must_use]
     pub fn all(orders: &[(Order, u64)], now_ms: u64) -> Vec<Self> {
         let holding = || orders.iter().filter(|(_, left_ms)| *left_ms > 0);
@@ -178,7 +179,7 @@ impl OrderLine {
         holding().filter(|(order, _)| counts(order)).map(|(order, left_ms)| Self::of(order, now_ms, *left_ms)).collect()
     }
 
-    /// That of an order which has so many milliseconds left.
+    /// The line for an order that expires in `left_ms` milliseconds.
     #[must_use]
     pub fn of(order: &Order, now_ms: u64, left_ms: u64) -> Self {
         let (until_ms, path) = (now_ms.saturating_add(left_ms), order.path());
@@ -197,12 +198,12 @@ impl OrderLine {
     }
 }
 
-/// The answer of `POST /v1/orders`.
+/// The response to `POST /v1/orders`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ordered {
-    /// What holds now.
+    /// The order that took effect.
     pub order: OrderLine,
-    /// Hosts that are to obey and have not said that they do. One that stands still obeys once it goes on; one of a
-    /// release without orders never does.
+    /// Target hosts that have not confirmed the order. A stalled host applies it when it resumes; a version without
+    /// orders never does.
     pub unconfirmed: Vec<NodeName>,
 }

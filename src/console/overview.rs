@@ -1,4 +1,4 @@
-//! All reports as one: hosts, the matrix and the last hour, and what follows from them.
+//! Merges all host reports into one overview: hosts, the path matrix, the last hour's events, and findings.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +11,21 @@ use super::{Cell, Condition, Finding, HISTORY_MS, Happening, Host, Kind, Level, 
 use crate::api::MemberLine;
 use crate::model::{Action, NodeName, Role};
 
-/// Things of the last hour that are shown at most: so many changes of paths, and as many others.
+/// Maximum number of path events in the history, and separately of all other events.
 const MAX_SHOWN: usize = 1_000;
-/// Those that the line on what has changed names.
+/// Number of events listed under "What changed?".
 const NEWEST: usize = 4;
-/// How long a member that died is shown, in milliseconds.
+/// Milliseconds for which a member that went down stays listed.
 const GONE_FOR_MS: u64 = 600_000;
 
-/// What came of asking a member.
+/// The result of asking a member for its report.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Heard {
-    /// Its word.
+    /// The member's report.
     Report(Box<Report>),
-    /// It does not know the question.
+    /// The member runs a version that does not support the request.
     Older,
-    /// Nothing, in time.
+    /// No response before the timeout.
     Nothing,
 }
 
@@ -38,55 +38,57 @@ impl Heard {
     }
 }
 
-/// `GET /v1/mesh`. Times are milliseconds since the Unix epoch by the clock of the agent that was asked, and in words UTC.
+/// `GET /v1/mesh`. Timestamps are milliseconds since the Unix epoch on the serving agent's clock; times in text are
+/// UTC.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Overview {
-    /// The agent that was asked.
+    /// The agent that built the overview.
     pub by: NodeName,
-    /// When it asked the others.
+    /// The time at which it queried the members.
     pub now_ms: u64,
-    /// When a stream tells the next, in milliseconds from then.
+    /// Milliseconds until a stream sends the next overview.
     pub next_in_ms: u64,
-    /// The one sentence: the first finding, or that all is well.
+    /// A one-sentence summary: the first finding, or "all well".
     pub headline: String,
-    /// What is wrong, the most pressing first.
+    /// The problems, most severe first.
     pub findings: Vec<Finding>,
-    /// The questions of a bad night, each with a line.
+    /// Common incident questions, each with a one-line answer.
     pub answers: Vec<Answer>,
-    /// The last minute, of all hosts together.
+    /// The last minute's traffic, summed over all hosts.
     pub traffic: Traffic,
-    /// The members, in the order of their names.
+    /// The members, sorted by name.
     pub hosts: Vec<Host>,
     /// The matrix: a row for each host that sends.
     pub rows: Vec<Row>,
-    /// The orders that hold.
+    /// The orders in effect.
     pub orders: Vec<OrderLine>,
-    /// The last hour, the newest first.
+    /// The last hour's events, newest first.
     pub history: Vec<Happening>,
-    /// Members of a release without a console: gossip's word stands for theirs.
+    /// Members whose version has no console. Their figures come from gossip.
     pub older: Vec<NodeName>,
 }
 
 /// The paths from one host.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Row {
-    /// Which.
+    /// The sending host.
     pub source: NodeName,
-    /// In the order of their destinations.
+    /// One cell per destination, sorted by name.
     pub cells: Vec<Cell>,
 }
 
 /// A question and its answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// What is asked.
+    /// The question.
     pub question: String,
-    /// One line.
+    /// The answer, in one line.
     pub answer: String,
 }
 
 impl Overview {
-    /// What the agent `by` makes of its `members` and their words, the `orders` that hold, and its own `history`.
+    /// Builds the overview from the members' reports, the orders in effect and the local history. `asked` is the
+    /// serving agent and its current time.
     #[must_use]
     pub fn of(
         asked: (NodeName, u64),
@@ -112,7 +114,7 @@ impl Overview {
             **report = std::mem::take(&mut **report).by_clock(now_ms);
             history.append(&mut report.history);
             traffic = traffic.with(report.traffic, u64::saturating_add);
-            // A decode host may measure its paths to others, and sends nothing on them.
+            // A decode host may measure its paths to others, but sends no KV on them.
             if member.roles != [Role::Decode] && !report.cells.is_empty() {
                 rows.push(Row { source: member.node.clone(), cells: std::mem::take(&mut report.cells) });
             }
@@ -159,7 +161,7 @@ impl Overview {
 
     fn headline(&self) -> String {
         let Traffic { requests, retried, decisions, refused, .. } = self.traffic;
-        // Who waits for a host to empty is told so before other notices.
+        // An empty host outranks other notices, because an operator is probably waiting for it.
         let first = self.findings.iter().find(|finding| finding.level != Level::Notice);
         let empty = self.hosts.iter().find(|host| host.condition == Condition::Empty);
         match (first, empty) {
@@ -172,11 +174,11 @@ impl Overview {
         }
     }
 
-    /// What follows every all-clear: of whom it says nothing.
+    /// The suffix of every all-clear: the hosts that it does not cover.
     fn unheard(&self) -> String {
         let silent = self.hosts.iter().filter(|host| host.condition == Condition::Unanswered).map(|host| &host.node);
         let hosts = names(silent.chain(&self.older));
-        if hosts.is_empty() { hosts } else { format!("; not heard: {hosts}") }
+        if hosts.is_empty() { hosts } else { format!("; no report from: {hosts}") }
     }
 
     fn answers(&self, findings: &[(About, Finding)]) -> Vec<Answer> {
@@ -190,20 +192,20 @@ impl Overview {
         };
         let Traffic { decisions, refused, routes, route_us, .. } = self.traffic;
         let unheard = self.unheard();
-        let decided = format!("{refused} of {} in the last minute found no place", counted(decisions, "decision"));
+        let decided = format!("{refused} of {} in the last minute found no host", counted(decisions, "decision"));
         let seam = first(&|about, _| about == About::Judgement).map(|text| format!("yes: {text}"));
-        let seam = seam.or_else(|| first(&|about, _| about == About::Agent).map(|text| format!("it may be: {text}")));
+        let seam = seam.or_else(|| first(&|about, _| about == About::Agent).map(|text| format!("possibly: {text}")));
         let seam = seam.unwrap_or_else(|| {
             let took = route_us.checked_div(routes).map(|us| format!(", and a route takes {:.1} ms", us as f64 / 1e3));
             format!(
-                "no: its judgement of paths keeps no request from a host with room{}{unheard}",
+                "no: path scoring is not keeping requests from hosts with capacity{}{unheard}",
                 took.unwrap_or_default()
             )
         });
         let decodes = || self.hosts.iter().filter(|host| host.is(Role::Decode));
         let (taking, all) = (decodes().filter(|host| host.takes_work()).count(), decodes().count());
         let admitted = first(&|about, _| about <= About::Admission).unwrap_or_else(|| {
-            format!("requests are admitted: {taking} of {all} decode hosts take work, and {decided}{unheard}")
+            format!("requests are admitted: {taking} of {all} decode hosts accept requests, and {decided}{unheard}")
         });
         let drain = first(&|_, finding| finding.next.as_ref().is_some_and(|next| next.action == Action::Drain));
         [
@@ -228,7 +230,7 @@ impl Overview {
         };
         let out = some(|cell| cell.taken_out, "taken out");
         let doubted = some(|cell| !cell.taken_out && cell.doubt.is_some(), "unproven or stale");
-        let away = some(Cell::is_bad, "of hosts that do not answer or are too late to time them");
+        let away = some(Cell::is_bad, "with a host that does not answer or is frozen");
         format!("none of {} of hosts{out}{doubted}{away}", counted(cells().count() as u64, "pair"))
     }
 
@@ -244,7 +246,7 @@ impl Overview {
     }
 }
 
-/// Each thing once, the newest first.
+/// Sorts events newest first, removes duplicates, and applies the age and count limits.
 fn last_hour(mut history: Vec<Happening>, now_ms: u64) -> Vec<Happening> {
     history.sort_by(|one, other| other.cmp(one));
     history.dedup();

@@ -1,4 +1,4 @@
-//! A path with all that is behind its state, and the paths between two hosts as one cell of the matrix.
+//! The details behind a path's state, and the matrix cell that summarises the paths between two hosts.
 
 use std::collections::BTreeMap;
 use std::ops::Not;
@@ -11,15 +11,15 @@ use crate::health::state::{BAD_ABOVE, QUARANTINE_ABOVE, RESTRICTED_ABOVE};
 use crate::health::window::Point;
 use crate::model::{Blame, NodeName, PathHealth, PathId, PathState, coded};
 
-/// A path that loses this share of what is sent is lossy rather than slow.
+/// The drop rate from which a path is called lossy rather than slow.
 const LOSSY_FROM: f64 = 0.5;
 
 coded!(
-    /// Why nobody can vouch for a path.
+    /// The reason a path's state cannot be trusted.
     Doubt {
         /// It has too few samples.
         Unproven = "unproven",
-        /// Its newest is too old.
+        /// Its newest sample is too old.
         Stale = "stale",
     }
 );
@@ -27,29 +27,30 @@ coded!(
 /// One path, as its source knows it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PathDetail {
-    /// Which.
+    /// The path's id.
     pub path: PathId,
-    /// What is measured of it.
+    /// The path's measurements.
     pub health: PathHealth,
-    /// Why that says little, if so.
+    /// Set if the measurements cannot be trusted.
     pub doubt: Option<Doubt>,
-    /// Since when it is degraded, or else in its state, in milliseconds since the Unix epoch; none if it always was.
+    /// The start of its degradation, or else of its current state, in milliseconds since the Unix epoch; `None` if it
+    /// never changed state.
     pub since_ms: Option<u64>,
-    /// Whose fault its degradation is, where that can be said.
+    /// The location of the fault, if the path is degraded and it can be determined.
     pub blame: Option<Blame>,
-    /// The bandwidth of its rails, in gigabits per second; `health.bandwidth_ratio` is what it reaches of that.
+    /// The bandwidth of its rails, in Gb/s. `health.bandwidth_ratio` is the fraction achieved.
     pub gbps: f64,
-    /// An operator's word that decisions read in place of its state.
+    /// An operator's override, which decisions use instead of the measured state.
     pub overridden: Option<OverrideLine>,
-    /// Its small samples, the oldest first; only where one pair of hosts is asked for.
+    /// Its small samples, oldest first. Only set when the query names a destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<Point>,
-    /// What its state follows from, and what each class makes of it now, in words; the same.
+    /// The rules behind its state and each class's latest verdict, as text. Set together with `samples`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<String>,
 }
 
-/// What is measured of a path beside the thresholds that its state follows from, in words.
+/// Describes a path's measurements next to the thresholds that determine its state.
 #[must_use]
 pub fn reading(path: &PathDetail, thresholds: &Thresholds) -> Vec<String> {
     let PathHealth { gfs, p99_latency_ms, jitter_ms, mean_drop_rate, sample_count, .. } = path.health;
@@ -60,8 +61,8 @@ pub fn reading(path: &PathDetail, thresholds: &Thresholds) -> Vec<String> {
              {RESTRICTED_ABOVE}, quarantined above {QUARANTINE_ABOVE}"
         ),
         format!(
-            "its terms: latency {p99_latency_ms:.2} ms (full at {latency_quarantine_ms}), jitter {jitter_ms:.2} ms \
-             (full at {}), lost {:.1} % (full at {:.1})",
+            "score terms: latency {p99_latency_ms:.2} ms (max at {latency_quarantine_ms}), jitter {jitter_ms:.2} ms \
+             (max at {}), loss {:.1} % (max at {:.1})",
             2.0 * jitter_restricted_ms,
             100.0 * mean_drop_rate,
             100.0 * drop_quarantine
@@ -70,18 +71,16 @@ pub fn reading(path: &PathDetail, thresholds: &Thresholds) -> Vec<String> {
     lines.extend(path.health.bandwidth_ratio.map(|ratio| {
         let Thresholds { bandwidth_degraded, bandwidth_restricted, bandwidth_quarantine, .. } = thresholds;
         format!(
-            "it reaches {ratio:.2} of the bandwidth that is expected: degraded below {bandwidth_degraded}, \
+            "bandwidth is {ratio:.2} of expected: degraded below {bandwidth_degraded}, \
              restricted below {bandwidth_restricted}, quarantined below {bandwidth_quarantine}"
         )
     }));
     let failed = Some(path.health.failed_bytes).filter(|bytes| *bytes > 0);
     lines.extend(
-        failed.map(|bytes| format!("a transfer of {bytes} bytes failed, and none of that size has worked since")),
+        failed.map(|bytes| format!("a transfer of {bytes} bytes failed, and none of that size has succeeded since")),
     );
     lines.extend(
-        path.overridden
-            .iter()
-            .map(|word| format!("it counts as {} by an operator's word: {}", word.state, word.reason)),
+        path.overridden.iter().map(|word| format!("overridden to {} by an operator: {}", word.state, word.reason)),
     );
     lines
 }
@@ -89,46 +88,46 @@ pub fn reading(path: &PathDetail, thresholds: &Thresholds) -> Vec<String> {
 /// `GET /v1/mesh/paths`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Paths {
-    /// In the order of their names.
+    /// The paths, sorted by id.
     pub paths: Vec<PathDetail>,
-    /// Members that do not answer, or are of a release without a console.
+    /// Members that did not respond, or whose version has no console.
     pub not_asked: Vec<NodeName>,
 }
 
-/// The paths from one host to another, by the worst of them that is not taken out.
+/// The paths from one host to another, represented by the worst one that is not taken out.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Cell {
-    /// Their destination.
+    /// The destination host.
     pub to: NodeName,
-    /// Its state.
+    /// The state of the worst path.
     pub state: PathState,
     /// As in [`PathDetail`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub doubt: Option<Doubt>,
-    /// The same.
+    /// As in `PathDetail`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
-    /// The same.
+    /// As in `PathDetail`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blame: Option<Blame>,
-    /// The same.
+    /// As in `PathDetail`.
     pub gbps: f64,
-    /// What it reaches of that, where large samples have shown it.
+    /// The fraction of `gbps` achieved, if large samples have measured it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ratio: Option<f64>,
-    /// It loses half of what is sent, or more.
+    /// The drop rate is 50% or more.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub lossy: bool,
-    /// All of them are taken out.
+    /// All paths of the pair are taken out.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub taken_out: bool,
-    /// Its rail, where it is degraded and another of them is not.
+    /// The worst path's rail, if that path is degraded and another of the pair is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub only_rail: Option<String>,
 }
 
 impl Cell {
-    /// Those of one source's paths, in the order of their destinations.
+    /// Groups one source's paths into cells, sorted by destination.
     #[must_use]
     pub fn all(paths: &[PathDetail]) -> Vec<Self> {
         let mut pairs: BTreeMap<&NodeName, Vec<&PathDetail>> = BTreeMap::new();
@@ -155,7 +154,7 @@ impl Cell {
         })
     }
 
-    /// Whether it is degraded, and nobody has seen to that.
+    /// Whether the pair is degraded and has not been taken out.
     #[must_use]
     pub fn is_bad(&self) -> bool {
         self.state.is_degraded() && !self.taken_out

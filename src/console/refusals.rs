@@ -1,4 +1,4 @@
-//! Why requests find no place, in words.
+//! Explains why requests could not be placed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,13 +8,13 @@ use crate::model::{NodeName, Reason};
 use crate::policy::is_of_health;
 use crate::policy::record::DecisionRecord;
 
-/// Why each decode host was not taken, those with the same cause together.
+/// The reason each decode host was rejected, grouped by reason.
 pub(super) fn causes(refusal: &Refusal, hosts: &[Host]) -> String {
     if refusal.hosts.is_empty() {
-        return "no path leads to any decode host".to_owned();
+        return "there is no path to any decode host".to_owned();
     }
     let cause = |(node, reason): &(NodeName, Reason)| {
-        // A decision knows only that a host takes no work; the host itself says why.
+        // A decision records only that a host is unavailable; the host's own report has the cause.
         let host = hosts.binary_search_by(|host| host.node.cmp(node)).ok().and_then(|at| hosts.get(at));
         host.filter(|host| !host.takes_work() && !is_of_health(*reason)).map_or(words(*reason), |host| &host.words)
     };
@@ -40,7 +40,7 @@ pub(super) fn grouped<'a>(hosts: impl Iterator<Item = (&'a NodeName, &'a str)>) 
     named.chain((rest > 0).then(|| format!("{rest} more"))).collect::<Vec<_>>().join("; ")
 }
 
-/// Whether a host was refused for Seam's judgement of its path alone, so that advice would have taken it.
+/// Whether a host was rejected only for the health of its path, so that advise mode would have used it.
 pub(super) fn is_seams_own(refusal: &Refusal, hosts: &[Host]) -> bool {
     let has_room = |node: &NodeName| hosts.iter().any(|host| host.node == *node && host.takes_work());
     refusal.hosts.iter().any(|(node, reason)| is_of_health(*reason) && has_room(node))
@@ -48,22 +48,22 @@ pub(super) fn is_seams_own(refusal: &Refusal, hosts: &[Host]) -> bool {
 
 fn words(reason: Reason) -> &'static str {
     match reason {
-        Reason::RejectedPoolState => "its path carries nothing",
-        Reason::RejectedPrsTooHigh => "its path is degraded, and too much depends on it",
+        Reason::RejectedPoolState => "its path is unusable",
+        Reason::RejectedPrsTooHigh => "its path is degraded, and its risk score is too high",
         Reason::RejectedLatencySlaViolation => "its path is too slow for the class",
-        Reason::RejectedJitterIntolerance => "its path is too unsteady for the class",
+        Reason::RejectedJitterIntolerance => "its path has too much jitter for the class",
         Reason::RejectedCriticalityTooHighForState => "its path is too degraded for the class",
-        Reason::RejectedBandwidth => "its path has lost its bandwidth",
-        Reason::RejectedTransferBudget => "the bytes would take too long",
+        Reason::RejectedBandwidth => "its path has too little bandwidth",
+        Reason::RejectedTransferBudget => "the transfer would exceed its time budget",
         Reason::RejectedUnproven => "its path is unproven",
         Reason::RejectedStale => "its path is stale",
-        Reason::RejectedCapacity => "no room for the request",
+        Reason::RejectedCapacity => "no capacity for the request",
         Reason::RejectedDraining => "draining, or its engine is down",
         Reason::RejectedRecovering => "recovering",
-        Reason::RejectedIncompatible => "another model or compat",
+        Reason::RejectedIncompatible => "different model or compat key",
         Reason::RejectedLeaseRefused => "it refused the lease, or did not answer",
         Reason::RejectedOverride => {
-            "taken out, or left out by whoever asked, as a gateway does hosts without room or engine"
+            "taken out, or excluded by the caller; gateways exclude hosts without capacity or an engine"
         }
         Reason::AdmittedDespiteDegradation => "its path is gray",
         Reason::Admitted | Reason::AdmittedLeastBad | Reason::ReroutedToAlternate | Reason::NoAdmissiblePool => {

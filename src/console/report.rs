@@ -1,4 +1,4 @@
-//! What one host says of itself when a console asks. Later versions may add fields.
+//! The report that each host sends to a console. Later versions may add fields.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,57 +7,57 @@ use crate::api::EngineLine;
 use crate::model::{DecisionId, NodeName, Outcome, PathState, Reason, RequestId, WorkloadName};
 use crate::policy::record::DecisionRecord;
 
-/// For how long an agent remembers what has happened, in milliseconds.
+/// Milliseconds for which an agent keeps its events.
 pub const HISTORY_MS: u64 = 3_600_000;
-/// Hosts that a refusal names at most.
+/// Maximum number of hosts listed in a refusal.
 const MAX_REFUSED: usize = 256;
-/// Clocks that differ by less count as the same, in milliseconds: a report is up to a second on its way.
+/// Clock skew below this many milliseconds is ignored: a report can take up to a second to arrive.
 const SAME_CLOCK_MS: u64 = 2_000;
 
-/// One host's word. Times are milliseconds since the Unix epoch, by its own clock.
+/// One host's report. Times are milliseconds since the Unix epoch, on its own clock.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
-    /// When it said so.
+    /// The time of the report.
     pub now_ms: u64,
-    /// Its engine, where it reads one.
+    /// Its engine, if it polls one.
     pub engine: Option<EngineLine>,
-    /// Since when that is in its state.
+    /// The time at which the engine entered its current state.
     pub engine_since_ms: Option<u64>,
-    /// Since when an engine that used to report its load has not.
+    /// The time of the last load report, if the engine has stopped reporting.
     pub silent_since_ms: Option<u64>,
-    /// Sessions in use and sessions that fit, on a decode host.
+    /// Sessions in use and session capacity, on a decode host.
     pub sessions: Option<(u32, u32)>,
-    /// Requests that wait in its engine.
+    /// Requests queued in its engine.
     pub waiting: Option<u32>,
     /// The share of its KV memory that is in use, in [0, 1].
     pub kv_used: Option<f64>,
-    /// Its engine's time for a token, in milliseconds.
+    /// Its engine's time per token, in milliseconds.
     pub token_time_ms: Option<f64>,
-    /// How many times that of its pool this is, where it counts as slow.
+    /// The ratio of that time to its pool's, if the engine counts as slow.
     pub slow_times: Option<f64>,
-    /// It grants nothing until it knows what its earlier life had granted.
+    /// The host grants no leases until it knows what its previous incarnation granted.
     pub recovering: bool,
-    /// Since when it takes no new work at an operator's word, or because it ends.
+    /// The start of a drain, whether by an operator or for shutdown.
     pub draining_since_ms: Option<u64>,
-    /// It is late itself most of the time, and times no path.
+    /// The agent is usually scheduled late, so it cannot time its paths.
     pub frozen: bool,
-    /// What others still need of it, in words.
+    /// The work that a drain still waits for, as text.
     pub busy: Vec<String>,
-    /// What else is amiss, in words.
+    /// Other problems, as text.
     pub notes: Vec<String>,
-    /// Its paths, by their destinations.
+    /// Its paths, one cell per destination.
     pub cells: Vec<Cell>,
-    /// Its last minute.
+    /// Its traffic in the last minute.
     pub traffic: Traffic,
-    /// The last request of that minute that it found no place for.
+    /// The last request in that minute that it could not place.
     pub refusal: Option<Refusal>,
-    /// What has happened to it, the newest first.
+    /// Its events, newest first.
     pub history: Vec<Happening>,
 }
 
 impl Report {
-    /// The same by a clock that says `now_ms`.
+    /// Shifts all timestamps to the clock that reads `now_ms`.
     pub(super) fn by_clock(mut self, now_ms: u64) -> Self {
         let own_ms = std::mem::replace(&mut self.now_ms, now_ms);
         if own_ms.abs_diff(now_ms) > SAME_CLOCK_MS {
@@ -71,30 +71,30 @@ impl Report {
     }
 }
 
-/// What was counted in some time.
+/// Traffic counters over some interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Traffic {
-    /// Answers of gateways.
+    /// Gateway responses.
     pub requests: u64,
-    /// Tries of theirs that an engine failed.
+    /// Gateway attempts that failed at an engine.
     pub retried: u64,
-    /// Answers with a status from 500 on.
+    /// Responses with a 5xx status.
     pub failed: u64,
-    /// Decisions, dry runs among them.
+    /// Decisions, including dry runs.
     pub decisions: u64,
-    /// Those that found no place.
+    /// Decisions that found no admissible host.
     pub refused: u64,
-    /// Questions for a route that were answered.
+    /// Route requests answered.
     pub routes: u64,
-    /// Microseconds that all of those took, their leases included.
+    /// Total microseconds spent on those route requests, including their leases.
     pub route_us: u64,
-    /// What bounded queues turned away.
+    /// Items dropped by bounded queues.
     pub dropped: u64,
 }
 
 impl Traffic {
-    /// Each count with the same of `other`.
+    /// Combines each counter with the same counter of `other`, using `both`.
     #[must_use]
     pub fn with(self, other: Self, both: fn(u64, u64) -> u64) -> Self {
         Self {
@@ -110,21 +110,21 @@ impl Traffic {
     }
 }
 
-/// A decision that found no place.
+/// A decision that found no admissible host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// Which.
+    /// The decision's id.
     pub id: DecisionId,
-    /// Of which class.
+    /// The request's class.
     pub class: WorkloadName,
-    /// It is the host's last decision, or only seconds old.
+    /// The refusal is current: the host's last decision, or only seconds old.
     pub goes_on: bool,
-    /// Why each decode host was not taken, by its first path.
+    /// The reason each decode host was rejected, taken from its first path.
     pub hosts: Vec<(NodeName, Reason)>,
 }
 
 impl Refusal {
-    /// That which a record tells of.
+    /// Extracts the refusal from a decision record.
     #[must_use]
     pub fn of(record: &DecisionRecord, goes_on: bool) -> Self {
         let named = record.candidates.iter().filter_map(|one| Some((one.target.node.clone()?, one.code)));
@@ -136,7 +136,7 @@ impl Refusal {
     }
 }
 
-/// Of which kind something is that has happened.
+/// The kind of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
@@ -144,49 +144,49 @@ pub enum Kind {
     Path,
     /// An agent started.
     Start,
-    /// A member went.
+    /// A member left or went down.
     Gone,
     /// An engine changed its state.
     Engine,
-    /// A configuration was read anew.
+    /// The configuration was reloaded.
     Reload,
-    /// An operator's word began or ended.
+    /// An order, override or drain began or ended.
     Order,
-    /// One of a later version.
+    /// A kind added by a later version.
     #[serde(other)]
     Other,
 }
 
-/// Something that has happened.
+/// An event in the console's history.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Happening {
-    /// When, in milliseconds since the Unix epoch.
+    /// The time, in milliseconds since the Unix epoch.
     pub ts: u64,
-    /// To whom; of a path its source.
+    /// The host concerned; for a path, its source.
     pub node: NodeName,
-    /// Of which kind.
+    /// The kind of event.
     pub kind: Kind,
-    /// In words.
+    /// The event as text.
     pub text: String,
-    /// Of a path: which, and its states before and after.
+    /// For a path event: the path, and its old and new state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<(String, PathState, PathState)>,
 }
 
-/// A decision in a line.
+/// A one-line summary of a decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decided {
-    /// Which.
+    /// The decision's id.
     pub id: DecisionId,
-    /// When, in milliseconds since the Unix epoch.
+    /// The time, in milliseconds since the Unix epoch.
     pub ts: Option<u64>,
-    /// For which request.
+    /// The request's id.
     pub request_id: Option<RequestId>,
-    /// Of which class.
+    /// The request's class.
     pub class: WorkloadName,
-    /// How it ended.
+    /// The outcome.
     pub outcome: Outcome,
-    /// The decode host that was taken.
+    /// The chosen decode host.
     pub chosen: Option<NodeName>,
 }
 
@@ -206,8 +206,8 @@ impl From<&DecisionRecord> for Decided {
 /// `GET /v1/mesh/decisions`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decisions {
-    /// Those of all hosts, the newest first.
+    /// The decisions of all hosts, newest first.
     pub decisions: Vec<Decided>,
-    /// Members that do not answer, or are of a release without a console.
+    /// Members that did not respond, or whose version has no console.
     pub not_asked: Vec<NodeName>,
 }

@@ -18,7 +18,7 @@ fn at(seconds: u64) -> Now {
     Now { mono: Mono(seconds * 1_000_000_000), wall_ms: NOW_MS + seconds * 1_000 }
 }
 
-/// Its role is by its first letter.
+/// The first letter of the name selects the role.
 fn member(name: &str, mut report: Value) -> (MemberLine, Heard) {
     let role = if name.starts_with('p') { "prefill" } else { "decode" };
     let line =
@@ -52,14 +52,14 @@ fn refusing(hosts: &Value) -> Value {
 }
 
 #[test]
-fn a_sound_mesh_says_how_much_it_does() {
+fn a_healthy_mesh_reports_its_request_rate() {
     let mesh = mesh([("p0", json!({"traffic": {"requests": 400}})), ("d0", json!({"traffic": {"requests": 12}}))]);
     assert_eq!((mesh.headline.as_str(), &mesh.findings[..]), ("all well: 412 requests a minute, 0 retried", &[][..]));
     assert!(answer(&mesh, "Is Seam").starts_with("no: ") && answer(&mesh, "Which host").starts_with("none"));
 }
 
 #[test]
-fn a_host_that_is_slow_for_everybody_is_named_once_and_drained_only_where_another_takes_its_work() {
+fn a_slow_host_is_reported_once_and_drained_only_if_another_can_replace_it() {
     let senders = [("p0", gray("d1", "destination")), ("p1", gray("d1", "destination"))];
     let with = |more: &[(&'static str, Value)]| mesh(senders.iter().chain(more).cloned());
     let two = with(&[("d0", json!({})), ("d1", json!({}))]);
@@ -68,7 +68,11 @@ fn a_host_that_is_slow_for_everybody_is_named_once_and_drained_only_where_anothe
     assert_eq!([answer(&two, "Which path"), answer(&two, "Which host")], [&two.headline; 2]);
 
     let last = with(&[("d0", json!({"recovering": true})), ("d1", json!({}))]);
-    assert!(last.headline.ends_with("no other host could take its work: mend it, or add one"), "{}", last.headline);
+    assert!(
+        last.headline.ends_with("no other host can take its traffic: repair it or add a host"),
+        "{}",
+        last.headline
+    );
     assert!(answer(&last, "Which host").starts_with("none"));
 
     let drained = with(&[("d0", json!({})), ("d1", json!({"draining_since_ms": A_MINUTE_AGO}))]);
@@ -76,7 +80,7 @@ fn a_host_that_is_slow_for_everybody_is_named_once_and_drained_only_where_anothe
 }
 
 #[test]
-fn a_single_failed_request_is_a_finding_whichever_release_its_gateway_runs() {
+fn a_single_failed_request_is_a_finding_with_any_gateway_version() {
     use super::failures::{Failures, LastFailure};
 
     let older = mesh([("p0", json!({"traffic": {"requests": 400, "failed": 1}})), ("d0", json!({}))]);
@@ -98,13 +102,13 @@ fn a_single_failed_request_is_a_finding_whichever_release_its_gateway_runs() {
 #[test]
 fn one_bad_path_blames_no_host() {
     let mesh = mesh([("p0", gray("d1", "between")), ("d0", json!({})), ("d1", json!({}))]);
-    assert!(mesh.headline.starts_with("p0>d1 is gray since 18:09, by the fault of the network"), "{}", mesh.headline);
+    assert!(mesh.headline.starts_with("p0>d1 is gray since 18:09, caused by the network"), "{}", mesh.headline);
     assert_eq!(mesh.findings[0].next.as_ref().unwrap().command(), "seamctl take-out 'p0>d1' --for 1h");
     assert!(answer(&mesh, "Which host").starts_with("none"));
 }
 
 #[test]
-fn no_host_is_called_full_that_takes_nothing_for_another_reason() {
+fn a_host_unavailable_for_another_reason_is_not_called_full() {
     let engine = json!({"state": "dead", "url": "", "detail": "", "models": [], "requests": 0});
     let full = |name| json!([name, "rejected_capacity"]);
     let mesh = mesh([
@@ -120,43 +124,44 @@ fn no_host_is_called_full_that_takes_nothing_for_another_reason() {
     let draining = "draining since 18:09 (leases granted: 8)";
     assert_eq!(words, ["recovering", "engine dead since 18:09", "full", draining, "does not answer", "ready", "ready"]);
     let causes = "d4 (does not answer); d1 (engine dead since 18:09); d2 (full); d0 (recovering)";
-    assert_eq!(
-        mesh.headline,
-        format!("p0 found no place for 9 of 9 requests in the last minute, interactive: {causes}")
-    );
+    assert_eq!(mesh.headline, format!("p0 could not place 9 of 9 requests in the last minute, interactive: {causes}"));
 }
 
 #[test]
-fn where_no_host_takes_work_that_comes_first_with_a_way_out() {
+fn no_available_decode_host_is_the_headline_and_suggests_undrain() {
     let p0 = refusing(&json!([["d0", "rejected_draining"]]));
     let mesh = mesh([("p0", p0), ("d0", json!({"draining_since_ms": NOW_MS}))]);
-    assert_eq!(mesh.headline, "no decode host takes work: d0 (draining since 18:10)");
+    assert_eq!(mesh.headline, "no decode host accepts requests: d0 (draining since 18:10)");
     assert_eq!(mesh.findings[0].next.as_ref().unwrap().command(), "seamctl undrain d0");
 }
 
 #[test]
-fn a_host_that_is_too_late_to_time_its_paths_blames_them_only_for_losses() {
+fn a_frozen_host_reports_only_lossy_paths() {
     let mut late = gray("d0", "source");
     late["frozen"] = true.into();
     let with = |late| mesh([("p0", late), ("p1", json!({})), ("d0", json!({}))]);
     let slow = with(late.clone());
-    assert!(slow.headline.starts_with("p0: too late itself") && slow.findings.len() == 1, "{:?}", slow.findings);
+    assert!(
+        slow.headline.starts_with("p0: agent is scheduled too late") && slow.findings.len() == 1,
+        "{:?}",
+        slow.findings
+    );
     late["cells"][0]["lossy"] = true.into();
     let lossy = with(late);
-    assert!(answer(&lossy, "Which path").starts_with("p0 loses what it sends"), "{:?}", lossy.answers);
+    assert!(answer(&lossy, "Which path").starts_with("p0 loses traffic to all"), "{:?}", lossy.answers);
 }
 
 #[test]
-fn seam_owns_up_where_its_judgement_keeps_requests_from_a_host_with_room() {
+fn seam_is_blamed_when_path_scoring_rejects_a_host_with_capacity() {
     let with = |d0| mesh([("p0", refusing(&json!([["d0", "rejected_jitter_intolerance"]]))), ("d0", d0)]);
     let room = with(json!({"sessions": [1, 8]}));
-    assert!(answer(&room, "Is Seam").starts_with("yes: p0 found no place"));
+    assert!(answer(&room, "Is Seam").starts_with("yes: p0 could not place"));
     assert_eq!(room.findings[0].next.as_ref().unwrap().command(), "seamctl mode advise --all --for 30m");
     assert!(answer(&with(json!({"sessions": [8, 8]})), "Is Seam").starts_with("no: "));
 }
 
 #[test]
-fn times_of_a_host_whose_clock_is_wrong_are_set_right() {
+fn timestamps_are_corrected_for_clock_skew() {
     let ahead = NOW_MS + 3_600_000;
     let history = json!([{"ts": ahead - 120_000, "node": "d0", "kind": "start", "text": "d0 started"},
         {"ts": ahead - 3_700_000, "node": "d0", "kind": "of_tomorrow", "text": "too long ago"}]);
@@ -175,7 +180,7 @@ fn give(book: &mut Book, seconds: u64, request: Value, ttl_s: Option<u64>) -> Re
 }
 
 #[test]
-fn the_latest_order_holds_until_its_end_and_what_it_ended_does_not_come_back() {
+fn the_latest_order_wins_and_a_replaced_one_does_not_return() {
     let mut book = Book::default();
     let mode = |book: &Book, seconds, host| book.mode(at(seconds).mono, &node(host), &"batch".parse().unwrap());
     let all = give(&mut book, 0, json!({"action": "advise", "reason": "r"}), Some(1_800)).unwrap();
@@ -191,7 +196,7 @@ fn the_latest_order_holds_until_its_end_and_what_it_ended_does_not_come_back() {
 }
 
 #[test]
-fn a_host_that_was_cut_off_hears_that_an_order_was_replaced_by_one_that_is_over() {
+fn a_partitioned_host_learns_that_an_expired_order_replaced_its_own() {
     let (mut mesh, mut cut_off) = (Book::default(), Book::default());
     let week = give(&mut mesh, 0, json!({"action": "advise", "reason": "r"}), Some(604_800)).unwrap();
     cut_off.take(at(0).mono, &week, week.for_ms);
@@ -203,7 +208,7 @@ fn a_host_that_was_cut_off_hears_that_an_order_was_replaced_by_one_that_is_over(
 }
 
 #[test]
-fn an_end_is_passed_on_no_longer_for_an_order_about_another_host() {
+fn an_order_for_another_host_does_not_prolong_a_cancellation() {
     let mut book = Book::default();
     give(&mut book, 0, json!({"action": "drain", "host": "d9", "reason": "r"}), Some(604_800)).unwrap();
     give(&mut book, 0, json!({"action": "undrain", "host": "d1"}), None).unwrap();
@@ -211,14 +216,16 @@ fn an_end_is_passed_on_no_longer_for_an_order_about_another_host() {
 }
 
 #[test]
-fn no_all_clear_is_given_for_hosts_that_said_nothing() {
+fn an_all_clear_lists_the_hosts_that_did_not_report() {
     let mesh = mesh([("p0", Value::Null), ("d0", json!({}))]);
-    assert!(answer(&mesh, "Is Seam").starts_with("it may be: p0 does not answer"));
-    assert!(["Which path", "Why is", "Which host"].iter().all(|it| answer(&mesh, it).ends_with("; not heard: p0")));
+    assert!(answer(&mesh, "Is Seam").starts_with("possibly: p0 does not answer"));
+    assert!(
+        ["Which path", "Why is", "Which host"].iter().all(|it| answer(&mesh, it).ends_with("; no report from: p0"))
+    );
 }
 
 #[test]
-fn a_drain_is_for_one_life_and_a_path_is_put_back_by_rail() {
+fn a_drain_is_for_one_incarnation_and_a_path_is_put_back_by_rail() {
     let mut book = Book::default();
     let drain =
         give(&mut Book::default(), 0, json!({"action": "drain", "host": "d0", "reason": "r"}), Some(60)).unwrap();
@@ -251,7 +258,7 @@ fn a_bad_order_names_its_field() {
 }
 
 #[test]
-fn a_full_book_takes_an_order_once_another_is_over() {
+fn a_full_registry_accepts_an_order_once_another_expires() {
     let mut book = Book::default();
     let drain = |host: usize| json!({"action": "drain", "host": format!("d{host}"), "reason": "r"});
     (0..MAX_ORDERS).for_each(|host| _ = give(&mut book, 0, drain(host), Some(60)).unwrap());
@@ -288,7 +295,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(21), ..ProptestConfig::default() })]
 
     #[test]
-    fn hosts_obey_alike_in_whatever_order_they_hear((given, heard) in orders().prop_flat_map(|all| (Just(all.clone()), Just(all).prop_shuffle()))) {
+    fn arrival_order_does_not_change_the_modes((given, heard) in orders().prop_flat_map(|all| (Just(all.clone()), Just(all).prop_shuffle()))) {
         let modes = |orders: &[Order]| {
             let mut book = Book::default();
             orders.iter().chain(orders).for_each(|order| _ = book.take(at(0).mono, order, order.for_ms));

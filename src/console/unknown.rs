@@ -1,4 +1,4 @@
-//! Placeholders that agents use for figures that they do not know, and that must not be shown as facts.
+//! Recognises the placeholders that agents use for unknown figures, so that they are not shown as facts.
 
 use std::collections::BTreeMap;
 

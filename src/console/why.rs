@@ -1,4 +1,4 @@
-//! Why a request went where it did.
+//! Explains how a request was routed.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,21 +10,21 @@ use crate::{policy, routing};
 /// `GET /v1/mesh/why`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Why {
-    /// In one line.
+    /// A one-line summary.
     pub line: String,
-    /// Each try and each candidate, as `seamctl explain` says them.
+    /// Every attempt and candidate, as `seamctl explain` prints them.
     pub text: String,
 }
 
 impl Why {
-    /// Of what was found under `id`.
+    /// Explains the requests and decisions found for `id`.
     ///
     /// # Errors
-    /// Nothing was, in words.
+    /// A message for the operator, if nothing was found.
     pub fn of(id: &str, found: &Found) -> Result<Self, String> {
         let not_asked = match &found.not_asked[..] {
             [] => String::new(),
-            hosts => format!("; not asked, since they do not answer or are older: {}", names(hosts)),
+            hosts => format!("; not searched (no response, or an older version): {}", names(hosts)),
         };
         let request = found.requests.first().map(routing::summarize);
         let decision = found.decisions.last().map(|record| {
@@ -35,8 +35,8 @@ impl Why {
         let said: Vec<String> = request.into_iter().chain(decision).collect();
         if said.is_empty() {
             return Err(format!(
-                "no agent knows a decision or a request {id}: each remembers its newest 10,000{not_asked}. A \
-                 request goes by the header x-request-id of its answer"
+                "no agent knows a decision or a request {id}: each keeps its newest 10,000{not_asked}. A \
+                 request's id is in the x-request-id header of its response"
             ));
         }
         let requests = found.requests.iter().map(routing::explain);

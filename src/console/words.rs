@@ -1,16 +1,16 @@
-//! Times and lists, as all sentences have them.
+//! Formats times and lists for console text.
 
-/// Things of a list that are named at most.
+/// Maximum number of items named in a list.
 const NAMED: usize = 3;
 const DAY_MS: u64 = 86_400_000;
 
-/// The time of day in UTC, as logs have it, of milliseconds since the Unix epoch: `18:09`.
+/// Formats milliseconds since the Unix epoch as the time of day in UTC, like the logs: `18:09`.
 #[must_use]
 pub fn clock(ms: u64) -> String {
     format!("{:02}:{:02}", ms % DAY_MS / 3_600_000, ms % 3_600_000 / 60_000)
 }
 
-/// That time as seen from `now_ms`, with the days between where there are any.
+/// The time of day, plus the number of days from `now_ms` if that is at least one.
 pub(super) fn when(ms: u64, now_ms: u64) -> String {
     match ms.abs_diff(now_ms) / DAY_MS {
         0 => clock(ms),
@@ -19,12 +19,12 @@ pub(super) fn when(ms: u64, now_ms: u64) -> String {
     }
 }
 
-/// ` since 18:09`, or nothing where that is not known.
+/// ` since 18:09`, or an empty string if the time is unknown.
 pub(super) fn since(ms: Option<u64>, now_ms: u64) -> String {
     ms.map(|ms| format!(" since {}", when(ms, now_ms))).unwrap_or_default()
 }
 
-/// The first few, and how many more there are.
+/// Lists the first few items and counts the rest.
 pub fn names<T: ToString>(all: impl IntoIterator<Item = T>) -> String {
     let mut all = all.into_iter();
     let first: Vec<String> = all.by_ref().take(NAMED).map(|one| one.to_string()).collect();

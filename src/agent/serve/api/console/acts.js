@@ -1,4 +1,4 @@
-// What an operator does: orders, and questions about requests.
+// Operator actions: giving orders and looking up requests.
 
 /** The members that an order may name. */
 let members = [];
@@ -6,7 +6,7 @@ let members = [];
 function title({ action, host, path }) {
   const titles = {
     advise: "Advise only",
-    normal: "End it now",
+    normal: "Cancel order",
     drain: `Drain ${host}`,
     undrain: `Undrain ${host}`,
     take_out: `Take out ${path}`,
@@ -15,7 +15,7 @@ function title({ action, host, path }) {
   return titles[action] ?? action;
 }
 
-/** An order with a time is asked about first; one that ends another is given at once. */
+/** An order with a duration opens a dialog first; a cancellation is sent at once. */
 function orderButton(order, className, text = title(order)) {
   const press = () => (order.ttl ? propose(order) : give(order).catch((error) => ($("outcome").textContent = error.message)));
   return button(order.ttl ? `${text}…` : text, title(order), press, className);
@@ -30,7 +30,7 @@ async function give(body) {
 
 function propose(order) {
   const isMode = order.action === "advise";
-  $("act-title").textContent = title(order) + (isMode ? ": where no path is admissible, take the least bad" : "");
+  $("act-title").textContent = title(order) + (isMode ? ": if no path is admissible, use the least bad" : "");
   $("act-whom").hidden = !isMode;
   $("act-host").replaceChildren(make("option", { value: "" }, "every host"), ...members.map((node) => make("option", null, node)));
   $("act-ttl").value = order.ttl;
@@ -48,7 +48,7 @@ function propose(order) {
 
 async function find(id) {
   $("id").value = id;
-  $("why").textContent = "asking every host…";
+  $("why").textContent = "searching all hosts…";
   const { line, text } = await ask(`mesh/why?${new URLSearchParams({ id })}`).catch((error) => ({ line: error.message }));
   if ($("id").value !== id) return;
   $("why").textContent = line;

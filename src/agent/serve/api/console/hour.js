@@ -1,4 +1,4 @@
-// The last hour: a lane for each host and each path to which something has happened, and the same in lines.
+// The last hour: a timeline lane for each host and path with events, and the same events as a list.
 
 const HOUR_MS = 3_600_000;
 const MAX_LANES = 14;
@@ -7,16 +7,16 @@ const MAX_LINES = 200;
 function showHour({ history, now_ms }) {
   show($("history"), history.slice(0, MAX_LINES), (newest) => {
     const line = (one) => make("li", null, make("time", null, clock(one.ts, true)), " ", one.text);
-    return newest.length ? newest.map(line) : make("li", null, "Nothing has happened.");
+    return newest.length ? newest.map(line) : make("li", null, "No events.");
   });
-  // It begins shortly before the first thing, so that the events of a young mesh do not lie on one another.
+  // The axis starts just before the first event, so that the events of a new mesh do not overlap.
   const end = Math.ceil(now_ms / 10_000) * 10_000;
   const start = Math.max(end - HOUR_MS, Math.floor((history.at(-1)?.ts ?? end) / 60_000 - 0.1) * 60_000);
   show($("lanes"), [history.length, history[0], end], () => {
     const at = (ts) => (100 * (Math.max(ts, start) - start)) / (end - start);
     const lanes = Map.groupBy(history, (one) => one.path?.[0] ?? one.node);
     const span = (from, to, className, title) => make("i", { className, title, style: { left: `${at(from)}%`, width: `${at(to) - at(from)}%` } });
-    // What was measured of a path says nothing once its destination has gone or begun anew.
+    // A path's measurements are void once its destination goes down or restarts.
     const lives = history.filter((one) => one.kind === "gone" || one.kind === "start");
     const forgotten = ({ ts, path }) => lives.findLast((one) => one.ts > ts && path[0].includes(`>${one.node}/`))?.ts ?? end;
     const marks = (events) => events.map((one, newer) => {

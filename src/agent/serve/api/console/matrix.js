@@ -1,4 +1,4 @@
-// Prefill hosts by decode hosts: cells with words while they fit, and else a picture with a square for each.
+// The matrix of prefill by decode hosts: a table while it fits, otherwise a canvas with one square per pair.
 
 const MAX_WORDED = { columns: 8, rows: 16 };
 const STATES = {
@@ -6,15 +6,15 @@ const STATES = {
   restored: "restored",
   degraded_usable: "gray",
   degraded_restricted: "gray, restricted",
-  quarantine_candidate: "carries nothing",
-  quarantined: "carries nothing",
+  quarantine_candidate: "unusable",
+  quarantined: "unusable",
 };
 
 const isBad = (cell) => cell.taken_out || !["healthy", "restored"].includes(cell.state);
 const isDoubted = (cell) => cell.doubt && !isBad(cell);
 const look = (cell) => (cell.taken_out ? "out" : isDoubted(cell) ? "doubted" : cell.state);
 
-/** A cell's state, and what else there is to say of it. */
+/** A cell's state and details, as text. */
 function words(source, cell) {
   const state = cell.taken_out ? "taken out" : isDoubted(cell) ? cell.doubt : (STATES[cell.state] ?? cell.state);
   const fault = { source: `${source}'s fault`, destination: `${cell.to}'s fault`, between: "the network's fault" };
@@ -58,10 +58,10 @@ function worded(grid, heads) {
   return make("table", null, table(["from", ...heads], grid.map(({ source, cells }) => [source, ...cells.map((cell) => cell && one(source, cell))])));
 }
 
-/** Where the pointer or the arrow keys stand in the picture. */
+/** The canvas square selected by the pointer or the arrow keys. */
 let pointed = null;
 
-/** One element whatever the size. A host that is at fault shows as a line; a bad square is larger than a sound one. */
+/** One canvas for any mesh size. A faulty host shows as a line; a bad square is larger than a healthy one. */
 function picture(grid, heads) {
   const side = Math.max(4, Math.min(24, Math.floor(($("matrix").clientWidth - 20) / heads.length)));
   const [width, height, scale] = [side * heads.length, side * grid.length, devicePixelRatio];
@@ -121,7 +121,7 @@ function openPath(from, to) {
       return [
         make("p", null, make("b", null, path), " ", make("span", { className: `tag ${health.state}` }, health.state), " ", orderButton(order)),
         make("div", { className: "samples", ariaHidden: "true" }, samples.map(bar)),
-        make("p", null, make("small", null, `Samples in ms, the oldest first: ${samples.map(said).join(", ") || "none"}`)),
+        make("p", null, make("small", null, `Samples in ms, oldest first: ${samples.map(said).join(", ") || "none"}`)),
         make("ul", null, rules.map((rule) => make("li", null, rule))),
       ];
     });

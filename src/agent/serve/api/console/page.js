@@ -1,10 +1,10 @@
-// Follows the mesh, and says how old what it shows is.
+// Streams overviews of the mesh, draws them, and shows their age.
 
-/** So much later than it was announced an overview may come, in milliseconds. */
+/** Milliseconds by which an overview may be late before the page counts as stale. */
 const GRACE_MS = 3_000;
 const AGAIN_MS = 1_000;
 
-/** The newest overview, when it came by this browser's clock, and why no newer one does. */
+/** The newest overview, its arrival time on the browser's clock, and the current stream error. */
 let newest = null;
 let came = 0;
 let trouble = "";
@@ -28,8 +28,8 @@ function draw(mesh) {
     make("li", null, make("span", { className: `tag ${finding.level}` }, finding.level), " ", finding.text, " ", steps(finding))));
   show($("answers"), mesh.answers, (answers) => answers.map(({ question, answer }) => [make("dt", null, question), make("dd", null, answer)]));
   show($("orders"), mesh.orders.map(({ text, by, end }) => ({ text, by, end })), (orders) => {
-    const line = ({ text, by, end }) => make("li", null, text, make("small", null, ` (given at ${by}) `), end && orderButton(end, "link", "End it now"));
-    return orders.length ? orders.map(line) : make("li", null, "None holds.");
+    const line = ({ text, by, end }) => make("li", null, text, make("small", null, ` (given at ${by}) `), end && orderButton(end, "link", "Cancel order"));
+    return orders.length ? orders.map(line) : make("li", null, "No active orders.");
   });
   showHosts(mesh.hosts);
   showMatrix(mesh);
@@ -70,12 +70,12 @@ function showAge() {
   document.body.classList.toggle("stale", isOld);
   $("age").textContent = newest ? `as ${newest.by} saw the mesh at ${clock(newest.now_ms, true)} UTC, ${isOld ? `${seconds} s ago` : "live"}` : "";
   $("stale").hidden = !isOld && !trouble;
-  const old = newest && `Not live: this is of ${clock(newest.now_ms, true)} UTC, and ${trouble || "the agent has sent nothing since"}. Every agent has this page.`;
+  const old = newest && `Not live: showing data from ${clock(newest.now_ms, true)} UTC, and ${trouble || "the agent has sent nothing since"}. Every agent serves this page.`;
   show($("stale"), old ?? trouble, (text) => text);
   if (isOld) document.title = "Seam: not live";
 }
 
-/** Reads the stream until it breaks, stands still, or nobody looks. `EventSource` could not send the token. */
+/** Reads the stream until it breaks, stalls, or the tab is hidden. `EventSource` cannot send the token. */
 async function read() {
   const stop = new AbortController();
   let heard = performance.now();
@@ -100,13 +100,13 @@ async function read() {
 }
 
 function askForToken() {
-  $("headline").textContent = sessionStorage.getItem("token") ? "That is not this agent's token." : "This agent wants its token (api.token_file).";
+  $("headline").textContent = sessionStorage.getItem("token") ? "That is not this agent's token." : "This agent requires its token (api.token_file).";
   $("headline").shown = null;
   $("next").hidden = $("mesh").hidden = true;
   $("entry").hidden = false;
   $("token").focus();
   return new Promise((entered) => onSubmit("entry", () => {
-    // A header takes nothing else, and no token has anything else.
+    // A header value allows only these characters, and a valid token has no others.
     sessionStorage.setItem("token", $("token").value.trim().replace(/[^!-~]/g, "?"));
     $("token").value = "";
     $("entry").hidden = true;
@@ -123,7 +123,7 @@ async function follow() {
       [newest, trouble] = [null, ""];
       await askForToken();
     } else if (!document.hidden) {
-      trouble = error?.status ? `the agent refuses: ${error.message}` : "the agent does not answer";
+      trouble = error?.status ? `the request failed: ${error.message}` : "the agent does not answer";
       showAge();
       await new Promise((over) => setTimeout(over, AGAIN_MS));
     }

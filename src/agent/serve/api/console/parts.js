@@ -1,4 +1,4 @@
-// What all parts of the page use. Whatever comes from the mesh enters the page as text, through `make`.
+// Helpers shared by the page. All data from the mesh enters the page as text, through `make`.
 
 const $ = (id) => document.getElementById(id);
 
@@ -11,7 +11,7 @@ function make(tag, properties, ...children) {
   return element;
 }
 
-/** `key` finds it again once its part is drawn anew, and tells it from its like to who cannot see its row. */
+/** `key` identifies the button after a redraw, and labels it for screen readers. */
 function button(text, key, onclick, className = "link") {
   const element = make("button", { type: "button", className, onclick }, text);
   element.dataset.key = key;
@@ -19,7 +19,7 @@ function button(text, key, onclick, className = "link") {
   return element;
 }
 
-/** Draws a part anew only where `data` has changed, and leaves the keyboard where it was. */
+/** Redraws an element only if `data` has changed, and preserves the keyboard focus. */
 function show(element, data, draw) {
   const json = JSON.stringify(data);
   if (element.shown === json) return;
@@ -29,14 +29,14 @@ function show(element, data, draw) {
   if (key) focusOn(element, key);
 }
 
-/** The keyboard goes to what has this key within `element`, or else to `element`. */
+/** Focuses the descendant of `element` with this key, or else `element` itself. */
 function focusOn(element, key) {
   const found = [...element.querySelectorAll("[data-key]")].find((one) => one.dataset.key === key);
   if (!found) element.tabIndex = -1;
   (found ?? element).focus({ preventScroll: true });
 }
 
-/** Opens a dialog. What had the keyboard gets it back, though it may have been drawn anew meanwhile. */
+/** Opens a dialog. On close the focus returns to the previous element, even if that was redrawn. */
 function openDialog(dialog) {
   const [key, part] = [document.activeElement.dataset.key, document.activeElement.closest("section, header")];
   dialog.onclose = () => key && part && focusOn(part, key);
@@ -50,11 +50,11 @@ function table(heads, rows) {
   return [make("thead", null, head), make("tbody", null, rows.map(row))];
 }
 
-/** In UTC, as the agent's sentences and logs have it. */
+/** In UTC, like the agent's messages and logs. */
 const clock = (ms, seconds = false) => new Date(ms).toISOString().slice(11, seconds ? 19 : 16);
 const percent = (share) => `${Math.round(share * 100)} %`;
 
-/** A call of the API that was not refused; its path is relative, so that the page works behind a proxy's prefix. */
+/** Calls the API and throws on an error status. The path is relative, so that the page works behind a proxy's prefix. */
 async function call(path, { body, signal } = {}) {
   const token = sessionStorage.getItem("token");
   const headers = { ...(token && { authorization: `Bearer ${token}` }), ...(body && { "content-type": "application/json" }) };
@@ -69,10 +69,10 @@ async function call(path, { body, signal } = {}) {
 const ask = async (path, options) => (await call(path, options)).json();
 const query = (pairs) => new URLSearchParams(Object.entries(pairs).filter(([, value]) => value));
 
-/** Opens the dialog at once, and fills it with what `load` gives. */
+/** Opens the dialog at once, and fills it with the result of `load`. */
 async function detail(title, load) {
   $("detail-title").textContent = title;
-  $("detail-body").replaceChildren("asking…");
+  $("detail-body").replaceChildren("loading…");
   openDialog($("detail"));
   const parts = await load().catch((error) => error.message);
   if ($("detail-title").textContent === title) $("detail-body").replaceChildren(make("div", null, parts));
