@@ -1,5 +1,5 @@
-//! The bodies of the HTTP API: one set of types for the server, `seamctl` and the demo. Times are
-//! milliseconds, sizes are bytes, names are validated as they are read.
+//! The request and response bodies of the HTTP API, shared by the server, `seamctl` and the demo. Times are in
+//! milliseconds and sizes in bytes; names are validated during deserialisation.
 
 mod status;
 
@@ -13,35 +13,36 @@ use crate::routing::RequestRecord;
 
 pub use status::{EngineLine, LeaseLine, MemberLine, PathLine, Status};
 
-/// `POST /v1/route`. It goes onto a tape as it is, where a field of a later version is skipped; of a caller
-/// [`RouteBody`] takes none that it does not know.
+/// `POST /v1/route`. This type is also journaled, so it skips unknown fields from later versions. API callers go
+/// through [`RouteBody`], which rejects them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RouteRequest {
     /// The class.
     pub workload: WorkloadName,
-    /// How many KV bytes will move; at least 1.
+    /// The number of KV bytes to transfer; at least 1.
     pub kv_bytes: u64,
-    /// The caller's name of the request; the same again gets the same lease while that is held. Made up if absent.
+    /// The caller's request id. Repeating it returns the same lease while that is held. Generated if absent.
     #[serde(default)]
     pub request_id: Option<RequestId>,
-    /// Only hosts of this model.
+    /// Restricts the choice to hosts that serve this model.
     #[serde(default)]
     pub model: Option<ModelName>,
-    /// Decide for another source, from what this node knows; only as a dry run.
+    /// The prefill host to decide for. A node with the `router` role forwards the request to it; on other nodes this is
+    /// allowed only in a dry run.
     #[serde(default)]
     pub source: Option<NodeName>,
-    /// Decode hosts not to be used.
+    /// Decode hosts to exclude.
     #[serde(default)]
     pub exclude: Vec<NodeName>,
-    /// How long the transfer may take, all attempts together.
+    /// The time budget for the transfer, over all attempts.
     #[serde(default)]
     pub transfer_budget_ms: Option<u64>,
-    /// Decide only; ask for no lease.
+    /// Decide without taking a lease.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// A [`RouteRequest`] as callers write it.
+/// A [`RouteRequest`] from an API caller: unknown fields are rejected.
 #[derive(Deserialize)]
 #[serde(transparent)]
 pub struct RouteBody(#[serde(with = "Strict")] pub RouteRequest);
@@ -67,7 +68,7 @@ struct Strict {
 }
 
 impl RouteRequest {
-    /// The plainest question: a class and its bytes, all else as by default.
+    /// A request for a class and a size, with all other fields at their defaults.
     #[must_use]
     pub fn new(workload: WorkloadName, kv_bytes: u64) -> Self {
         Self {
@@ -92,55 +93,54 @@ pub struct TransferRequest {
     /// Blocks of this node's arena, in the order in which they are concatenated into the lease's
     /// extents. They must not overlap; their sum must not exceed the lease.
     pub blocks: Vec<Extent>,
-    /// Which part of the bytes they are, where those are still being computed; all of them if absent.
+    /// Set to send the blocks in chunks while they are still being computed. Absent for a single complete transfer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chunk: Option<Chunk>,
 }
 
-/// A part of a transfer's blocks. What is given moves at once; the time until the next chunk comes is
-/// no transfer time, and may be as long as `transfer.lease_ttl`. All chunks together must hold exactly
-/// the bytes that the lease is for. One that is the first and the final at once is a whole transfer, and
-/// may hold fewer.
+/// One chunk of a transfer. Each chunk is sent immediately. The wait for the next chunk does not count as transfer
+/// time, and may last up to `transfer.lease_ttl`. The chunks must add up to exactly the lease's size, except that a
+/// chunk that is both first and final is an ordinary transfer and may be smaller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Chunk {
-    /// Counted from 0; each once, in order. The newest may be sent again, as it was.
+    /// The chunk's index, consecutive from 0. The latest chunk may be retried unchanged.
     pub index: u32,
-    /// None comes after it. It may be without blocks.
+    /// Marks the last chunk, which may have no blocks.
     #[serde(rename = "final")]
     pub is_final: bool,
 }
 
-/// The answer to a chunk that is not the final one.
+/// The response to a chunk that is not the final one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkTaken {
     /// The lease that the transfer was started with.
     pub lease: LeaseId,
-    /// The chunk.
+    /// The chunk's index.
     pub index: u32,
     /// Bytes of all chunks so far.
     pub bytes: u64,
-    /// How many they must come to.
+    /// The total that the chunks must reach, in bytes.
     pub kv_bytes: u64,
 }
 
-/// The answer of `POST /v1/transfers`.
+/// The response to `POST /v1/transfers`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum TransferAnswer {
-    /// It has ended; also in answer to a chunk that came too late for it.
+    /// The transfer has ended. Also returned for a chunk that arrives after the end.
     Ended(TransferReport),
-    /// A chunk is on its way; the next may come.
+    /// The chunk is in flight, and the caller may send the next.
     Taken(ChunkTaken),
 }
 
-/// How a transfer, or one attempt of it, ended.
+/// The result of a transfer, or of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TransferResult {
-    /// Every byte landed and the hashes agree.
+    /// Every byte arrived and the hashes match.
     Delivered,
-    /// It did not.
+    /// The bytes did not all arrive intact.
     Failed,
     /// The caller cancelled it.
     Cancelled,
@@ -155,27 +155,27 @@ pub struct TransferAttempt {
     pub path: PathId,
     /// The lease that it used.
     pub lease: LeaseId,
-    /// How it ended.
+    /// The attempt's result.
     pub result: TransferResult,
-    /// What went wrong, where something did.
+    /// The error, if the attempt failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// How long it took, with what chunks were waited for.
+    /// The duration, including waits for chunks.
     pub elapsed_ms: f64,
 }
 
-/// A transfer that has ended: the answer of `POST /v1/transfers` and `GET /v1/transfers/{id}`.
+/// A finished transfer: the response to `POST /v1/transfers` and `GET /v1/transfers/{id}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TransferReport {
-    /// The transfer's name: the lease that it was started with.
+    /// The transfer's id: the lease that it was started with.
     pub id: LeaseId,
     /// The request that it belongs to.
     pub request_id: RequestId,
-    /// How it ended.
+    /// The overall result.
     pub result: TransferResult,
     /// Every attempt, in order.
     pub attempts: Vec<TransferAttempt>,
-    /// The lease that the bytes landed in.
+    /// The lease into which the bytes were delivered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<Lease>,
     /// Bytes moved.
@@ -183,49 +183,49 @@ pub struct TransferReport {
     /// BLAKE3 of the bytes in request order, hexadecimal, as both ends computed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
-    /// From the first attempt's start to the last one's end, with what chunks were waited for.
+    /// The time from the first attempt's start to the last one's end, including waits for chunks.
     pub elapsed_ms: f64,
 }
 
-/// One event of `GET /v1/arrivals`: bytes have landed on this decode host.
+/// One event of `GET /v1/arrivals`: a transfer has completed on this decode host.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Arrival {
-    /// The lease that they came with.
+    /// The transfer's lease.
     pub lease: LeaseId,
-    /// The request that they belong to.
+    /// The transfer's request.
     pub request_id: RequestId,
-    /// The prefill host that sent them.
+    /// The sending prefill host.
     pub source: NodeName,
-    /// How many.
+    /// The size, in bytes.
     pub bytes: u64,
-    /// Where in this host's arena, in order.
+    /// The location in this host's arena, in order.
     pub extents: Vec<Extent>,
     /// BLAKE3 of the bytes, hexadecimal.
     pub hash: String,
 }
 
-/// One item of `POST /v1/samples`: what an engine measured as it moved bytes itself.
+/// One item of `POST /v1/samples`: an engine's measurement of a transfer that it made itself.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SampleReport {
-    /// Where the bytes came from; this node if absent.
+    /// The sending host; this node if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<NodeName>,
-    /// Where they went.
+    /// The receiving host.
     pub destination: NodeName,
-    /// On which rail; the first that connects the two if absent.
+    /// The rail; if absent, the first that connects the two hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rail: Option<RailName>,
-    /// How long it took.
+    /// The transfer's duration.
     pub duration_ms: f64,
-    /// How many bytes; of a transfer that failed, how many it was to move.
+    /// The bytes transferred or, for a failed transfer, attempted.
     pub bytes: u64,
-    /// Bytes of the same source that shared the rail meanwhile.
+    /// Other bytes from the same source that were in flight on the rail at the time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inflight_bytes: Option<u64>,
-    /// How it ended.
+    /// The transfer's outcome.
     pub outcome: ReportedOutcome,
-    /// How long ago it ended; just now if absent.
+    /// The time since the transfer ended; 0 if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
     /// The request that it belongs to.
@@ -233,37 +233,37 @@ pub struct SampleReport {
     pub request_id: Option<RequestId>,
 }
 
-/// How a reported transfer ended.
+/// The outcome of a reported transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReportedOutcome {
-    /// It worked.
+    /// The transfer succeeded.
     Ok,
-    /// It timed out.
+    /// The transfer timed out.
     Timeout,
     /// The transport failed.
     Error,
-    /// The request itself was at fault or was cancelled; never moves a score.
+    /// The request itself was at fault or was cancelled. Never affects a score.
     Cancelled,
 }
 
-/// One item of the answer of `POST /v1/samples`, in the order of the question.
+/// One item of the response to `POST /v1/samples`, in request order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SampleVerdict {
-    /// Whether health has used it.
+    /// Whether the sample was used for path health.
     pub accepted: bool,
-    /// Why not.
+    /// The reason it was rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// `PUT /v1/capacity`: a decode engine's own word.
+/// `PUT /v1/capacity`: a decode engine's report of its load.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CapacityReport {
     /// Sessions that the engine itself counts as running.
     pub active_sessions: u32,
-    /// Sessions that fit; the configured number if absent.
+    /// The session capacity; the configured number if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_sessions: Option<u32>,
     /// KV bytes free in the engine.
@@ -279,23 +279,23 @@ pub struct CapacityReport {
     /// before then count as contained in `active_sessions`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_of: Option<u64>,
-    /// When this life of the engine began, in milliseconds since the Unix epoch: another number than before
-    /// ends the leases that had landed for its earlier life.
+    /// The engine's start time, in milliseconds since the Unix epoch. A changed value means a restart, and ends the
+    /// leases delivered to the previous incarnation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<u64>,
 }
 
-/// `PUT /v1/overrides`: an operator's word on a path or a host.
+/// `PUT /v1/overrides`: an operator's override of the state of a path or host.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OverrideRequest {
     /// A path, `source>destination/rail/backend`, or a node's name for every path to it.
     pub target: String,
-    /// What it counts as, whatever is measured.
+    /// The state to use, regardless of measurements.
     pub state: PathState,
-    /// How long, such as "10m"; at most a week.
+    /// The duration, such as "10m"; at most a week.
     pub ttl: String,
-    /// Why, for whoever finds it.
+    /// The reason, shown to other operators.
     pub reason: String,
 }
 
@@ -304,37 +304,37 @@ pub struct OverrideRequest {
 pub struct OverrideLine {
     /// A path, or a node's name.
     pub target: String,
-    /// What it counts as.
+    /// The forced state.
     pub state: PathState,
-    /// Why.
+    /// The operator's reason.
     pub reason: String,
-    /// Until it is measured again, in milliseconds.
+    /// The time until the override expires, in milliseconds.
     pub expires_in_ms: u64,
 }
 
-/// The answer to a release, a renewal, a cancellation or a drain.
+/// The response to a release, a renewal, a cancellation or a drain.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Done {
     /// Whether anything changed; the call is idempotent and succeeds either way.
     pub changed: bool,
-    /// What is true now, in words.
+    /// The resulting state, as text.
     pub detail: String,
 }
 
-/// `GET /v1/requests/{id}`: what is known of a request by one of its names, wherever that was found.
+/// `GET /v1/requests/{id}`: everything that the mesh knows about a request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Found {
-    /// What gateways did with requests of this name, the newest first.
+    /// The gateways' records of requests with this id, newest first.
     pub requests: Vec<RequestRecord>,
     /// The decisions that were made for them, in order.
     pub decisions: Vec<Arc<DecisionRecord>>,
-    /// Members that could not be asked: they do not answer, or are of the first release.
+    /// Members that did not respond, or run version 0.1.
     pub not_asked: Vec<NodeName>,
 }
 
 impl Found {
-    /// Adds what another member knows, each thing once.
+    /// Merges another member's results, skipping duplicates.
     pub fn merge(&mut self, other: Self) {
         for request in other.requests {
             let known = |one: &RequestRecord| {
@@ -360,13 +360,13 @@ pub struct Problem {
     /// A stable name of the kind of problem, as a relative reference.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The kind in words.
+    /// A short summary of the kind of problem.
     pub title: String,
     /// The HTTP status.
     pub status: u16,
-    /// This occurrence in words: the field, what was found, what is allowed.
+    /// The details of this occurrence: the field, the value found and the values allowed.
     pub detail: String,
-    /// The field at fault, where one is.
+    /// The field at fault, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
 }

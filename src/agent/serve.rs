@@ -1,5 +1,5 @@
-//! What answers others: the API and the gateway, the use cases under both, other agents' questions, and what they
-//! show.
+//! The agent's servers: the HTTP API, the gateway, the service layer under both, RPCs from other agents, and the state
+//! that they expose.
 
 pub mod api;
 pub(crate) mod arrivals;

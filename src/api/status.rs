@@ -1,4 +1,4 @@
-//! What a node knows, as the API shows it.
+//! The response bodies of the API's status, member, path and lease queries.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,56 +11,56 @@ pub struct Status {
     pub node: NodeName,
     /// Its cluster.
     pub cluster: String,
-    /// This life.
+    /// This incarnation of the agent.
     pub generation: Generation,
-    /// What it does.
+    /// This node's roles.
     pub roles: Vec<Role>,
     /// The pool it decodes for.
     pub pool: Option<PoolName>,
     /// The version of this program.
     pub version: String,
-    /// The profile that decides.
+    /// The policy profile in use.
     pub profile: String,
-    /// `seam` or `engine`.
+    /// The component that transfers KV bytes: `seam` or `engine`.
     pub mover: String,
     /// The configuration's fingerprint.
     pub config_hash: String,
-    /// How often the configuration was read anew and taken in this life.
+    /// The number of successful config reloads in this incarnation.
     #[serde(default)]
     pub config_reloads: u64,
-    /// Since when it runs, in milliseconds.
+    /// The uptime, in milliseconds.
     pub uptime_ms: u64,
-    /// Whether it takes no new work.
+    /// Whether it is drained and accepts no new work.
     pub draining: bool,
-    /// Whether it grants no leases because it does not know yet what its earlier life granted.
+    /// Whether it grants no leases until it knows what its previous incarnation granted.
     #[serde(default)]
     pub recovering: bool,
-    /// Whether it has joined a mesh, or is the only one it was told of.
+    /// Whether it has reached a peer, or has no seeds to reach.
     pub ready: bool,
-    /// Where the mesh listens.
+    /// The mesh's listen address.
     pub mesh_addr: String,
-    /// The arena, where there is one: its file and its size in bytes.
+    /// The arena's file and size in bytes, if there is one.
     pub arena: Option<(String, u64)>,
     /// Members alive, this node included.
     pub members_alive: u32,
     /// Paths by state.
     pub paths: Vec<(String, u32)>,
-    /// Decisions made in this life.
+    /// The number of decisions in this incarnation.
     pub decisions: u64,
-    /// Leases that this host has granted and not taken back.
+    /// Active leases that this host has granted.
     pub leases_granted: u32,
     /// Leases that this host holds on others.
     pub leases_held: u32,
-    /// What others still need of this host, in words; nothing once a drained one may be stopped.
+    /// The work that a drain still waits for, as text. Empty once a drained host can be stopped.
     #[serde(default)]
     pub busy: Vec<String>,
-    /// What is amiss, in words: with its engine, or with hosts that no probe reaches.
+    /// Warnings, such as engine problems or hosts that no probe reaches.
     #[serde(default)]
     pub notes: Vec<String>,
 }
 
 impl Status {
-    /// How each note of pod discovery begins.
+    /// The prefix of every note about pod discovery.
     pub(crate) const DISCOVERY_NOTE: &str = "discovery: ";
 
     /// The notes on why Kubernetes pods are not engines of this agent's gateway.
@@ -74,33 +74,32 @@ impl Status {
 pub struct MemberLine {
     /// The member.
     pub node: NodeName,
-    /// Its life.
+    /// Its incarnation.
     pub generation: Generation,
     /// `alive`, `suspect` or `down`.
     pub state: String,
-    /// Where its mesh endpoint listens.
+    /// The address of its mesh endpoint.
     pub mesh_addr: String,
-    /// What it does, once its record is known.
+    /// Its roles, once its record is known.
     pub roles: Vec<Role>,
     /// Its pool.
     pub pool: Option<PoolName>,
-    /// Sessions in use and sessions that fit, where known.
+    /// Sessions in use and session capacity, if known.
     pub sessions: Option<(u32, u32)>,
-    /// KV bytes free, where known.
+    /// Free KV bytes, if known.
     pub kv_bytes_free: Option<u64>,
-    /// Whether it takes no new work.
+    /// Whether it accepts no new work.
     pub draining: bool,
-    /// The program that runs there, by its version and commit; none for one of the first release, and while it
-    /// is not known.
+    /// Its version and commit; `None` if it runs version 0.1, or until that is known.
     #[serde(default)]
     pub version: Option<String>,
-    /// Whether it was restarted, and grants nothing until it knows what its earlier life had granted.
+    /// Whether it has restarted and grants no leases until it knows what its previous incarnation granted.
     #[serde(default)]
     pub recovering: bool,
-    /// Where its inference engine is reached, if it has one and that is known.
+    /// The URL of its inference engine, if known.
     #[serde(default)]
     pub engine_url: Option<String>,
-    /// How that engine is, where this agent follows it: its own, and on gateways all of them.
+    /// The status of that engine, if this agent tracks it. An agent tracks its own engine; a gateway tracks all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine: Option<EngineLine>,
 }
@@ -110,13 +109,13 @@ pub struct MemberLine {
 pub struct EngineLine {
     /// `up`, `dead`, `asleep`, `stuck` or `unknown`.
     pub state: String,
-    /// Where gateways reach it.
+    /// The URL at which gateways reach it.
     pub url: String,
-    /// What is wrong, in words; empty where nothing is.
+    /// The current problem, as text; empty if there is none.
     pub detail: String,
-    /// What it serves.
+    /// The models that it serves.
     pub models: Vec<String>,
-    /// Requests that it runs, and that wait in it.
+    /// Its running and queued requests.
     pub requests: u32,
 }
 
@@ -127,11 +126,11 @@ pub struct PathLine {
     pub path: PathId,
     /// The destination's pool.
     pub pool: Option<PoolName>,
-    /// What is known of it.
+    /// The path's measurements.
     pub health: PathHealth,
-    /// Whose samples they are.
+    /// The origin of the samples.
     pub evidence: Evidence,
-    /// How old the newest is, in milliseconds.
+    /// The age of the newest sample, in milliseconds.
     pub age_ms: Option<u64>,
 }
 
@@ -142,14 +141,14 @@ pub struct LeaseLine {
     pub id: LeaseId,
     /// `granted`, `delivered` or `fenced` on the host that granted it; `held` on the holder.
     pub state: String,
-    /// Who holds it.
+    /// The host that holds the lease.
     pub holder: NodeName,
-    /// For which request.
+    /// The request that the lease is for.
     pub request_id: RequestId,
-    /// How many bytes.
+    /// The size, in bytes.
     pub kv_bytes: u64,
-    /// Where in the arena.
+    /// The location in the arena.
     pub extents: Vec<Extent>,
-    /// Until it expires, in milliseconds; absent when it no longer can.
+    /// The time until it expires, in milliseconds; absent once it cannot expire.
     pub expires_in_ms: Option<u64>,
 }

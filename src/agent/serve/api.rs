@@ -1,5 +1,5 @@
-//! The HTTP API: one server over the use cases of [`Service`]. Everything foreign is bounded:
-//! connections, requests at once, bodies, lists, streams, and how long a client may take.
+//! The admin HTTP API: a server in front of [`Service`]. The gateway and the metrics endpoint reuse its listener.
+//! Everything that a client controls is bounded: connections, concurrent requests, bodies, lists, streams and time.
 
 mod access;
 mod body;
@@ -38,33 +38,33 @@ pub(in crate::agent) use listen::Protocols;
 pub use routes::route_list;
 pub(in crate::agent) use token::bearer;
 
-/// What one server bears at most.
+/// The resource limits of one server.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Connections.
+    /// Maximum open connections.
     pub connections: usize,
-    /// Requests at once; further ones are answered 503.
+    /// Maximum concurrent requests; further ones get 503.
     pub requests: usize,
-    /// Event streams at once, all kinds together.
+    /// Maximum concurrent event streams of all kinds.
     pub streams: usize,
-    /// Large bodies (samples, transfers) that are read at once.
+    /// Maximum number of large bodies (samples, transfers) read concurrently.
     pub large_bodies: usize,
-    /// Bytes of a body.
+    /// Maximum size of a body, in bytes.
     pub body_bytes: usize,
-    /// Bytes of a large body.
+    /// Maximum size of a large body, in bytes.
     pub large_body_bytes: usize,
-    /// Samples in one report.
+    /// Maximum samples in one report.
     pub samples: usize,
-    /// Blocks of one transfer.
+    /// Maximum blocks in one transfer.
     pub blocks: usize,
-    /// Entries of any other list.
+    /// Maximum entries in any other list.
     pub entries: usize,
-    /// How long a client may stay idle before a request, and may take for its head: longer than gateways and load
-    /// balancers keep connections, since one that is closed as they use it again costs them a request.
+    /// The timeout for an idle connection and for reading a request's headers. It must exceed the idle timeout of
+    /// gateways and load balancers: closing a connection just as they reuse it fails their request.
     pub head_timeout: Duration,
-    /// How long a client may take for a request's body, or for a TLS handshake.
+    /// The timeout for reading a request's body, and for a TLS handshake.
     pub body_timeout: Duration,
-    /// How long requests under way may take once the server shuts down.
+    /// The time that requests in flight get to finish at shutdown.
     pub grace: Duration,
 }
 
@@ -87,7 +87,7 @@ impl Default for Limits {
     }
 }
 
-/// What every request shares.
+/// The state shared by all requests.
 pub(crate) struct Shared {
     service: Service,
     metrics: Arc<Metrics>,
@@ -113,7 +113,7 @@ impl Shared {
         }
     }
 
-    /// How clients are let in now.
+    /// The current token and certificate.
     fn access(&self) -> Arc<Access> {
         Arc::clone(&self.access.read().unwrap_or_else(PoisonError::into_inner))
     }
@@ -127,7 +127,7 @@ pub struct ApiServer {
     listeners: JoinSet<()>,
 }
 
-/// Starts to listen and to answer.
+/// Binds the API's listeners and starts serving.
 ///
 /// # Errors
 /// An address, a socket, the token file or the certificate cannot be used.
@@ -159,11 +159,10 @@ pub async fn serve(
     Ok(ApiServer { address, socket: config.socket.clone(), shared, listeners })
 }
 
-/// Starts to answer other routes than the API's at an address of their own, with the same care for
-/// connections and without a token.
+/// Serves other routes than the API's on a separate address, with the same connection handling and no API token.
 ///
 /// # Errors
-/// The address cannot be had; `key` names it.
+/// The address cannot be bound; the error names it by `key`.
 pub(in crate::agent) async fn serve_apart(
     (key, queue): (&'static str, &'static str),
     (bind, protocols): (SocketAddr, Protocols),
@@ -180,10 +179,10 @@ pub(in crate::agent) async fn serve_apart(
     Ok(ApiServer { address, socket: None, shared, listeners })
 }
 
-/// Serves the metrics alone, to whoever reaches the address.
+/// Serves only the metrics, without authentication.
 ///
 /// # Errors
-/// [`ApiError::Bind`]: the address cannot be had.
+/// [`ApiError::Bind`]: the address cannot be bound.
 pub(crate) async fn serve_metrics(bind: SocketAddr, metrics: Arc<Metrics>) -> Result<ApiServer, ApiError> {
     let shown = Arc::clone(&metrics);
     let router =
@@ -194,24 +193,24 @@ pub(crate) async fn serve_metrics(bind: SocketAddr, metrics: Arc<Metrics>) -> Re
 }
 
 impl ApiServer {
-    /// Where it listens.
+    /// The bound TCP address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Lets clients in this way from now on; connections that are open keep their certificate.
+    /// Replaces the token and the certificate. Open connections keep their certificate.
     pub fn set_access(&self, access: Access) {
         *self.shared.access.write().unwrap_or_else(PoisonError::into_inner) = access.into();
     }
 
-    /// Takes no new connection, ends the event streams, lets requests under way finish within
-    /// [`Limits::grace`], and closes what is left.
+    /// Stops accepting connections, ends the event streams, gives requests in flight [`Limits::grace`] to finish, and
+    /// closes the rest.
     pub async fn shutdown(mut self) {
         self.shared.closing.cancel();
         while self.listeners.join_next().await.is_some() {}
         if let Some(path) = &self.socket {
-            // A leftover is replaced at the next start.
+            // A leftover socket file is replaced at the next start.
             let _ = tokio::fs::remove_file(path).await;
         }
     }

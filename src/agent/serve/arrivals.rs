@@ -1,4 +1,4 @@
-//! What lands on a decode host, told to whoever listens.
+//! Broadcasts completed KV transfers on a decode host to the readers of `GET /v1/arrivals`.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,13 +8,13 @@ use tokio::sync::broadcast;
 use crate::api::Arrival;
 use crate::model::LeaseId;
 
-/// Arrivals that a slow reader may fall behind before it loses some, and is told so.
+/// The number of arrivals a reader may lag before it loses some and is notified.
 const MAX_BEHIND: usize = 4_096;
 
-/// The readers, and what none of them was there to hear.
+/// The subscribers, and the arrivals that occurred while there were none.
 pub(crate) struct Arrivals {
     readers: broadcast::Sender<Arc<Arrival>>,
-    /// No lease is longer in here than it is held.
+    /// Bounded: an entry is removed when its lease ends.
     unheard: Mutex<BTreeSet<LeaseId>>,
 }
 
@@ -25,27 +25,27 @@ impl Default for Arrivals {
 }
 
 impl Arrivals {
-    /// Tells whoever listens.
+    /// Broadcasts an arrival, or keeps it if there is no subscriber.
     pub(crate) fn tell(&self, arrival: Arrival) {
         let lease = arrival.lease.clone();
-        // Held meanwhile, so that whoever begins to listen hears of it in one way or the other.
+        // Hold the lock while sending, so that a new subscriber gets the arrival from either the channel or the set.
         let mut unheard = self.unheard();
         if self.readers.send(Arc::new(arrival)).is_err() {
             unheard.insert(lease);
         }
     }
 
-    /// All that is told from now on.
+    /// Subscribes to later arrivals.
     pub(crate) fn listen(&self) -> broadcast::Receiver<Arc<Arrival>> {
         self.readers.subscribe()
     }
 
-    /// The leases whose arrival nobody has heard of, which somebody is about to.
+    /// Takes the leases whose arrival no subscriber has received.
     pub(crate) fn take_unheard(&self) -> BTreeSet<LeaseId> {
         std::mem::take(&mut *self.unheard())
     }
 
-    /// Nobody needs to hear of this lease any more.
+    /// Forgets a lease that has ended.
     pub(crate) fn ended(&self, lease: &LeaseId) {
         self.unheard().remove(lease);
     }
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_hears_waits_for_as_long_as_its_lease() {
+    fn an_arrival_without_subscribers_is_kept_until_its_lease_ends() {
         let arrival = |number: u64| Arrival {
             lease: LeaseId { node: "d0".parse().unwrap(), generation: 1, number },
             request_id: "r".parse().unwrap(),
@@ -77,6 +77,6 @@ mod tests {
         assert_eq!(reader.try_recv().unwrap().lease, arrival(4).lease);
         let unheard: Vec<u64> = arrivals.take_unheard().iter().map(|lease| lease.number).collect();
         assert_eq!(unheard, [1, 3]);
-        assert!(arrivals.take_unheard().is_empty(), "each is told once");
+        assert!(arrivals.take_unheard().is_empty(), "each is returned once");
     }
 }

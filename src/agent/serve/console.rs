@@ -1,5 +1,5 @@
-//! What an agent keeps and does for [consoles](crate::console): it remembers its last hour, obeys orders, and asks
-//! all members for whoever looks.
+//! The agent's side of the [console](crate::console): it keeps the last hour's events, applies orders, and queries all
+//! members for an overview. None of this is on the request path.
 
 pub(crate) mod drain;
 mod gather;
@@ -18,27 +18,27 @@ pub(crate) use memory::Memory;
 pub(crate) use obey::keep;
 pub(crate) use orders::Orders;
 
-/// The consoles' part of an agent.
+/// An agent's console state.
 #[derive(Default)]
 pub(crate) struct Console {
     pub(crate) memory: Memory,
     pub(crate) orders: Orders,
     pub(crate) drain_timers: drain::DrainTimers,
-    /// The newest overview: all who look share it.
+    /// The newest overview, shared by all viewers.
     pub(crate) seen: Mutex<Option<Seen>>,
-    /// When an order was last given here: who looks is shown the mesh anew then.
+    /// The time of the last order given here. A change makes streams refresh at once.
     pub(crate) given: watch::Sender<Option<Instant>>,
 }
 
-/// An [`Overview`](crate::console::Overview) that was made.
+/// A cached [`Overview`](crate::console::Overview).
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// It, as JSON.
+    /// The overview as JSON.
     pub json: Arc<str>,
-    /// When it was begun.
+    /// The time at which collection started.
     pub begun: Instant,
-    /// When it was done.
+    /// The time at which collection finished.
     pub at: Instant,
-    /// How long after that the next is worth its cost, which grows with the mesh.
+    /// The interval until the next refresh. It grows with the mesh, as the cost does.
     pub pace: Duration,
 }

@@ -1,4 +1,4 @@
-//! What changes without an event: read off once a second and set as gauges.
+//! Samples the agent's state once a second and publishes it as gauges, off the request path.
 
 mod engines;
 mod mesh;
@@ -13,9 +13,9 @@ use crate::console::unknown::known_kv_bytes;
 use crate::ledger::Stage;
 use crate::model::{NodeName, PathId, PathState};
 
-/// How often gauges are set.
+/// The sampling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often histograms are compacted, in intervals.
+/// The number of intervals between histogram compactions.
 const UPKEEP_INTERVALS: u32 = 5;
 
 /// Sets the gauges until it is dropped.
@@ -45,7 +45,7 @@ pub(crate) async fn keep(links: Arc<Links>, node: NodeName) {
     }
 }
 
-/// How much of others' counters the metrics have been told already.
+/// The last exported totals of counters that other components own.
 struct Counted<K>(BTreeMap<K, u64>);
 
 impl<K> Default for Counted<K> {
@@ -55,7 +55,7 @@ impl<K> Default for Counted<K> {
 }
 
 impl<K: Ord> Counted<K> {
-    /// What came on top since the last time, if anything did.
+    /// The increase since the last call, if any.
     fn news(&mut self, key: K, total: u64) -> Option<u64> {
         let told = self.0.entry(key).or_default();
         let news = total.saturating_sub(std::mem::replace(told, total));
@@ -69,7 +69,7 @@ struct Line {
     pool: String,
     state: PathState,
     gfs: f64,
-    /// Left to its canaries, however much of its pool is excluded.
+    /// A failed transfer keeps the path excluded until a canary succeeds, regardless of the pool's exclusion limit.
     on_trial: bool,
 }
 
@@ -119,8 +119,7 @@ async fn paths_and_pools(links: &Links, node: &NodeName, refused_paths: &mut u64
     headroom(links, &loads);
 }
 
-/// A source's GFS: over its paths, each weighted by the sessions that this node has on it, or all
-/// alike while it has none.
+/// A source's GFS: the mean over its paths, weighted by this node's sessions on each, or unweighted if it has none.
 fn weighted_mean(lines: &[Line], held: &BTreeMap<NodeName, u32>) -> Option<f64> {
     let sessions = |line: &Line| f64::from(held.get(&line.path.destination).copied().unwrap_or(0));
     let total: f64 = lines.iter().map(sessions).sum();
@@ -143,8 +142,7 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
     }
 }
 
-/// How much of each pool is excluded; a pool beyond the `share` that may be is told of once, when it
-/// comes to be, and once when that has ended.
+/// Exports each pool's excluded fraction. Logs once when a pool exceeds the limit `share`, and once when it recovers.
 fn excluded(links: &Links, lines: &[Line], share: f64, beyond: &mut BTreeSet<String>) {
     let mut pools: BTreeMap<&str, (u32, u32, u32)> = BTreeMap::new();
     for line in lines {
@@ -158,7 +156,7 @@ fn excluded(links: &Links, lines: &[Line], share: f64, beyond: &mut BTreeSet<Str
         let stays =
             pools.get(pool.as_str()).is_some_and(|(excluded, tried, all)| is_beyond(excluded - tried, *all, share));
         if !stays {
-            tracing::info!(pool, "no more of the pool is excluded than may be");
+            tracing::info!(pool, "pool exclusion is back within max_excluded_fraction");
         }
         stays
     });
@@ -170,7 +168,7 @@ fn excluded(links: &Links, lines: &[Line], share: f64, beyond: &mut BTreeSet<Str
                 excluded,
                 all,
                 share,
-                "more of the pool is bad than may be excluded: ranked, not refused"
+                "bad paths exceed max_excluded_fraction; ranking them instead of rejecting them"
             );
         }
     }
@@ -242,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_is_as_gray_as_the_paths_its_sessions_are_on() {
+    fn a_source_score_is_weighted_by_sessions() {
         let lines = [line("d0", 0.4), line("d1", 0.0)];
         assert_eq!(weighted_mean(&[], &BTreeMap::new()), None);
         assert_eq!(weighted_mean(&lines, &BTreeMap::new()), Some(0.2));

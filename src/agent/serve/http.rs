@@ -1,4 +1,4 @@
-//! Requests to inference engines: connections that are kept for less than the engines keep them.
+//! The HTTP client for all requests to engines: proxied requests and status polls. It pools connections per CA.
 
 mod pool;
 
@@ -24,21 +24,21 @@ use pool::Pool;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection on which nothing comes for so long is looked after.
+/// The idle time after which TCP keepalive probes start.
 const SILENCE: Duration = Duration::from_secs(15);
 
-/// Authorities for which connections are kept at most.
+/// Maximum number of CA sets with a connection pool.
 const MAX_AUTHORITIES: usize = 256;
 
-/// A client of engines. An engine is known by the authorities that its own agent names, and by no others: each has
-/// connections of its own.
+/// The HTTP client for engines. An engine is verified only against the CAs that its own agent names, so each set of CAs
+/// has its own pool.
 pub(crate) struct Engines {
     connect_timeout: Duration,
     open: Pool,
     known: Mutex<BTreeMap<Option<Secret>, Result<Pool, String>>>,
 }
 
-/// A request that has no answer.
+/// A request that got no response.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{how}")]
 pub(crate) struct Unanswered {
@@ -51,12 +51,12 @@ pub(crate) struct Unanswered {
 pub(crate) enum Reach {
     /// There was no connection, so the engine has not seen it.
     Unreached,
-    /// It went on a kept connection that the engine had probably closed already.
+    /// It was sent on a reused connection that the engine had probably closed already.
     Stale,
     Sent,
 }
 
-/// An extension of a request that must not go on a kept connection.
+/// A request extension that forces a new connection.
 #[derive(Clone, Copy)]
 pub(crate) struct NewConnection;
 
@@ -72,8 +72,7 @@ impl Engines {
         Self { connect_timeout, open, known: Mutex::default() }
     }
 
-    /// Sends a request to an engine that has its certificate, if its address begins with `https`, from `ca`: from
-    /// one that the system trusts where that is not said.
+    /// Sends a request to an engine. For `https`, its certificate is verified against `ca`, or else the system's CAs.
     pub(crate) async fn send(
         &self,
         request: Request<Full<Pieces>>,
@@ -88,7 +87,7 @@ impl Engines {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let ca = ca.cloned();
         if known.len() >= MAX_AUTHORITIES && !known.contains_key(&ca) {
-            // Whatever is under way goes on; the next request of each opens a connection anew.
+            // Requests in flight continue; later ones open new connections.
             known.clear();
         }
         let of = |ca: &Option<Secret>| match ca {
@@ -96,16 +95,16 @@ impl Engines {
             None => {
                 let builder = builder().with_native_roots();
                 let builder =
-                    builder.map_err(|error| format!("the system trusts no authority ({error}): set engine.ca"));
+                    builder.map_err(|error| format!("failed to load the system's CAs ({error}); set engine.ca"));
                 Ok(builder?.with_no_client_auth())
             }
         };
-        // What cannot be used is remembered too: the system's files are not read for every request.
+        // Errors are cached too, so that the system's CA files are not read for every request.
         known.entry(ca).or_insert_with_key(|ca| of(ca).map(|tls| connections(tls, self.connect_timeout))).clone()
     }
 }
 
-/// Certificates in PEM form as what an engine's own may be from.
+/// Parses PEM certificates into a trust store.
 pub(crate) fn authorities(pem: &str) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
@@ -117,7 +116,7 @@ pub(crate) fn authorities(pem: &str) -> Result<RootCertStore, String> {
 
 fn builder() -> rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    // It has every version that this program is built with.
+    // Cannot fail: the provider supports every TLS version in this build.
     ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap_or_else(|_| unreachable!())
@@ -132,7 +131,7 @@ fn connections(tls: ClientConfig, connect_timeout: Duration) -> Pool {
     connector.enforce_http(false);
     connector.set_nodelay(true);
     connector.set_connect_timeout(Some(connect_timeout));
-    // A host that loses its power or its network says nothing.
+    // A host that loses power or its network sends no reset, so detect it with keepalives.
     connector.set_keepalive(Some(SILENCE));
     connector.set_keepalive_interval(Some(SILENCE / 3));
     connector.set_keepalive_retries(Some(3));
@@ -142,22 +141,22 @@ fn connections(tls: ClientConfig, connect_timeout: Duration) -> Pool {
     Pool::new(connector)
 }
 
-/// What is wrong where a gateway stands in place of an engine.
-pub(crate) const NAMES_GATEWAY: &str = "a gateway of Seam's answers there: engine.url has to name vLLM itself";
+/// The error for an engine URL that points at a Seam gateway.
+pub(crate) const NAMES_GATEWAY: &str = "that address is a Seam gateway: point engine.url at the engine itself";
 
-/// Whether an answer is what a gateway says of a route that only engines have.
+/// Whether a response body is a Seam gateway's error for a route that only engines have.
 pub(crate) fn is_gateway(answer: &[u8]) -> bool {
     memchr::memmem::find(answer, b"unknown_url").is_some() && memchr::memmem::find(answer, b"api.bind").is_some()
 }
 
-/// Why there was no answer.
+/// The reason a request got no complete response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum NoAnswer {
-    /// Nobody is there, or it broke off.
+    /// The connection failed or was cut off.
     #[error("{0}")]
     Broken(String),
-    /// None in time.
-    #[error("no answer within {} ms", .0.as_millis())]
+    /// The request timed out.
+    #[error("timeout: no response within {} ms", .0.as_millis())]
     Late(Duration),
 }
 
@@ -166,7 +165,7 @@ pub(crate) fn origin(host: &str, port: u16) -> String {
     if host.contains(':') { format!("http://[{host}]:{port}") } else { format!("http://{host}:{port}") }
 }
 
-/// A request with the key that an engine asks for, if it does.
+/// Starts a request, with the engine's API key if it has one.
 pub(crate) fn request(method: Method, url: &str, key: Option<&Secret>) -> Builder {
     let request = Request::builder().method(method).uri(url);
     match key {
@@ -175,7 +174,8 @@ pub(crate) fn request(method: Method, url: &str, key: Option<&Secret>) -> Builde
     }
 }
 
-/// What a request is answered, with at most `limit` bytes within `time`.
+/// Sends a request and reads the whole response, up to `limit` bytes within `time`. A GET is retried once if its
+/// connection was stale.
 pub(crate) async fn ask(
     (engines, ca): (&Engines, Option<&Secret>),
     request: Result<Request<Full<Pieces>>, hyper::http::Error>,

@@ -1,6 +1,5 @@
-//! What agents have come to ask of each other since the first release, in JSON: fields that a later version
-//! adds are skipped, those that an earlier one lacks take defaults, and a question that is not known has no
-//! answer.
+//! Agent-to-agent RPCs added after version 0.1, encoded as JSON. For version skew, unknown fields are skipped, missing
+//! fields take defaults, and an unknown RPC gets no response.
 
 mod answer;
 
@@ -17,49 +16,50 @@ use crate::policy::Costs;
 use crate::policy::record::DecisionRecord;
 pub(crate) use answer::{HEARTBEAT, say};
 
-/// A question.
+/// An RPC request. Each variant names its response type.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]
 pub(crate) enum Question {
     /// The status of the agent's engines: an [`EngineReport`](super::engine::EngineReport), at once and at each change.
     Engine,
-    /// Where a request of this prefill host may decode: [`Routed`].
+    /// Chooses a decode host for a request of this prefill host: [`Routed`].
     Route(RouteQuestion),
-    /// Leases that this prefill host holds are needed for longer: [`Heard`].
+    /// Renews leases that this prefill host holds: [`Heard`].
     Renew { leases: Vec<LeaseId>, ttl_ms: u64 },
-    /// Leases that this host holds, or has granted, are not needed: [`Heard`].
+    /// Releases leases that this host holds or has granted: [`Heard`].
     Release { leases: Vec<LeaseId> },
-    /// A request that this prefill host decided is over: [`Heard`].
+    /// Cancels a request that this prefill host decided: [`Heard`].
     Cancel { request_id: RequestId },
-    /// The requests of these leases are with this decode host's engine: [`Heard`].
+    /// The requests of these leases have reached this decode host's engine: [`Heard`].
     Begun { leases: Vec<LeaseId> },
-    /// What this prefill host's KV took to decode hosts: [`Heard`].
+    /// Timings of KV transfers from this prefill host to decode hosts: [`Heard`].
     Handovers { to: Vec<(NodeName, Handover)> },
-    /// What an engine whose steps take `step_ms` says of its fetches from this prefill host: a
+    /// Samples of fetches from this prefill host, by an engine whose steps take `step_ms`: a
     /// [`SampleVerdict`](crate::api::SampleVerdict) for each.
     Pulls { reports: Vec<SampleReport>, step_ms: f64 },
-    /// What this gateway sends where: a [`PeerUpdate`](crate::routing::PeerUpdate), again and again; null where there is none.
+    /// This gateway's placements: a stream of [`PeerUpdate`](crate::routing::PeerUpdate), or null if the agent has no
+    /// gateway.
     News,
     /// This gateway's prefix index of the engine named `node`, which has one rank: each block with its tokens.
     Cached { node: NodeName },
     /// The same for one of several ranks. Gateways of 0.2 have no such index, and do not know this question.
     CachedOnRank { node: NodeName, rank: u16 },
-    /// What is known of requests, by any of their names: [`Found`](crate::api::Found).
+    /// Looks up requests by request id or attempt name: [`Found`](crate::api::Found).
     Requests { names: Vec<String> },
-    /// How this host is: a [`Report`](crate::console::Report).
+    /// This host's condition: a [`Report`](crate::console::Report).
     Report,
     /// This host's paths, or those to one host: a [`PathDetail`](crate::console::PathDetail) for each.
     Paths { to: Option<NodeName> },
     /// Its newest decisions: a [`Decided`](crate::console::Decided) for each.
     Decisions(DecisionFilter),
-    /// The asking agent was given an order: [`Heard`], once it is obeyed.
+    /// An order that the calling agent has issued: [`Heard`], once it is applied.
     Order { order: Order, left_ms: u64 },
-    /// The orders that others are to know, each with the milliseconds that it has left.
+    /// The orders to share with peers, each with its remaining milliseconds.
     Orders,
 }
 
 impl Question {
-    /// Whether its one answer is short, so that it holds up no other on a stream that they share.
+    /// Whether the RPC has a single short response, and so causes no head-of-line blocking on a shared stream.
     pub(crate) fn is_brief(&self) -> bool {
         match self {
             Self::Route(question) => !question.with_record,
@@ -99,10 +99,10 @@ pub(crate) struct RouteQuestion {
     pub(crate) dry_run: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) traceparent: Option<Arc<str>>,
-    /// Where nothing is admissible the least bad path is taken, whatever the class says.
+    /// If no path is admissible, use the least bad, regardless of the class's mode.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) in_any_case: bool,
-    /// The answer is to have the whole record.
+    /// Include the full decision record in the response.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) with_record: bool,
     /// The gateway's cost of the request on each decode host. Agents of 0.2 ignore it.
@@ -110,7 +110,7 @@ pub(crate) struct RouteQuestion {
     pub(crate) costs: Costs,
 }
 
-/// The answer to [`Question::Route`].
+/// The response to [`Question::Route`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Routed {
@@ -125,21 +125,21 @@ pub(crate) struct Routed {
     pub(crate) error: Option<Refused>,
 }
 
-/// Why a question was not carried out.
+/// The error of a failed route RPC.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Refused {
     pub(crate) field: Option<String>,
     pub(crate) detail: String,
-    /// Nothing is wrong with the question: another host may answer it.
+    /// The request itself is valid, so the caller may retry on another host.
     pub(crate) ask_another: bool,
 }
 
-/// It was heard.
+/// An acknowledgement.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Heard {
-    /// Of how many leases it was true.
+    /// The number of leases, requests or orders affected.
     pub(crate) changed: usize,
 }
 

@@ -1,4 +1,5 @@
-//! What an agent can be asked to do: the use cases behind the HTTP API, one method each.
+//! The service layer behind the HTTP API, with one method per operation. The gateway's route and lease calls also end
+//! here, on their way to the policy and ledger cores.
 
 mod elsewhere;
 pub(crate) mod engines;
@@ -40,39 +41,39 @@ pub use error::ServiceError;
 pub use crate::agent::serve::console::Seen;
 pub use crate::agent::serve::store::{DecisionFilter, EventJson};
 
-/// How long another agent may take to renew a lease.
+/// The timeout of a lease renewal RPC.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The use cases of one agent.
+/// A handle to the operations of one agent.
 #[derive(Clone)]
 pub struct Service(Option<Arc<Agency>>);
 
-/// What the use cases work with.
+/// The state shared by the service's operations.
 pub(crate) struct Agency {
     pub(crate) links: Arc<Links>,
-    /// What is configured now.
+    /// The current configuration.
     pub(crate) config: watch::Receiver<Arc<AgentConfig>>,
-    /// How often that was read anew in this life.
+    /// The number of config reloads in this incarnation.
     pub(crate) reloads: Arc<AtomicU64>,
     pub(crate) node: NodeName,
-    /// What it said that it is at its start.
+    /// The node record published at startup.
     pub(crate) record: NodeRecord,
     pub(crate) generation: Generation,
     pub(crate) arena_bytes: Option<u64>,
     pub(crate) started: Instant,
-    /// No new routes: the agent is on its way out.
+    /// Set during shutdown, to reject new routes.
     pub(crate) closing: AtomicBool,
     pub(crate) made_up_ids: AtomicU64,
     pub(crate) holders: Holders,
 }
 
 impl Service {
-    /// The use cases of an agent that runs.
+    /// The service of a running agent.
     pub(crate) fn of(agency: Arc<Agency>) -> Self {
         Self(Some(agency))
     }
 
-    /// A service whose agent is no more: it answers everything with [`ServiceError::ShuttingDown`].
+    /// The service of a stopped agent: every call fails with [`ServiceError::ShuttingDown`].
     #[must_use]
     pub fn closed() -> Self {
         Self(None)
@@ -82,17 +83,17 @@ impl Service {
         self.0.as_deref().ok_or(ServiceError::ShuttingDown)
     }
 
-    /// Decides, and leases unless it is a dry run; the decision record as JSON.
+    /// Chooses a decode host and, unless this is a dry run, takes a lease. Returns the decision record as JSON.
     ///
     /// # Errors
-    /// Bad input, a request id used for another request, or too much waiting. That nothing is
-    /// admissible is an outcome, not an error.
+    /// Bad input, a request id reused for a different request, or a full queue. Finding no admissible host is an
+    /// outcome, not an error.
     pub async fn route(&self, request: RouteRequest, traceparent: Option<Arc<str>>) -> Result<String, ServiceError> {
         let record = self.decide(request, traceparent).await?;
         json(&record)
     }
 
-    /// As [`route`](Self::route), the record as it is.
+    /// Like [`route`](Self::route), but returns the record unserialised.
     ///
     /// # Errors
     /// As [`route`](Self::route).
@@ -109,8 +110,8 @@ impl Service {
         self.decide_here(request, traceparent, false, Costs::default()).await
     }
 
-    /// Decides for this host's own paths. `in_any_case`: where nothing is admissible the least bad is taken,
-    /// whatever the class says.
+    /// Decides among this host's own paths. With `in_any_case`, the least bad path is used when none is admissible,
+    /// regardless of the class's mode.
     pub(crate) async fn decide_here(
         &self,
         request: RouteRequest,
@@ -143,11 +144,11 @@ impl Service {
         }
     }
 
-    /// Ends a lease: one that this host granted, as its engine's or operator's word; one that it
-    /// holds, or had a prefill host ask for, as its holder's.
+    /// Releases a lease: on behalf of the engine or operator if this host granted it, or on behalf of the holder if
+    /// this host holds it or requested it through a prefill host.
     ///
     /// # Errors
-    /// The agent is full or shutting down. A lease that is not there is no error.
+    /// The agent is overloaded or shutting down. An unknown lease is not an error.
     pub async fn release_lease(&self, lease: LeaseId) -> Result<Done, ServiceError> {
         let question = Question::Release { leases: vec![lease.clone()] };
         match self.agency()?.tell_holder(&lease, question).await {
@@ -156,7 +157,7 @@ impl Service {
         }
     }
 
-    /// As [`release_lease`](Self::release_lease), of a lease that this host granted or holds.
+    /// Like [`release_lease`](Self::release_lease), for a lease that this host granted or holds.
     pub(crate) async fn release_here(&self, lease: LeaseId) -> Result<Done, ServiceError> {
         let agency = self.agency()?;
         let id = lease.clone();
@@ -168,11 +169,11 @@ impl Service {
         Ok(released(changed, &lease))
     }
 
-    /// Asks the decode host of a lease to let it live longer. Its own host has the holder ask, whose word on the
-    /// lease's time counts.
+    /// Asks the lease's decode host to extend it. On that decode host the call goes through the holder, because the
+    /// holder's expiry is the one that counts.
     ///
     /// # Errors
-    /// Bad input; the lease is no longer waiting for its bytes; its host does not answer.
+    /// Bad input, the lease is no longer waiting for its transfer, or its host does not respond.
     pub async fn renew_lease(&self, lease: LeaseId, ttl_ms: Option<u64>) -> Result<Done, ServiceError> {
         let agency = self.agency()?;
         let ttl_ms = ttl_ms.unwrap_or(millis(agency.config.borrow().transfer.lease_ttl));
@@ -192,7 +193,7 @@ impl Service {
         }
     }
 
-    /// As [`renew_lease`](Self::renew_lease), of a lease that this host holds.
+    /// Like [`renew_lease`](Self::renew_lease), for a lease that this host holds.
     pub(crate) async fn renew_here(&self, lease: LeaseId, ttl_ms: u64) -> Result<Done, ServiceError> {
         let agency = self.agency()?;
         let mesh = agency.links.mesh.get().ok_or(ServiceError::ShuttingDown)?;
@@ -203,16 +204,16 @@ impl Service {
                 Ok(renewed(&lease, ttl_ms))
             }
             Some(_) => Err(ServiceError::Conflict(format!(
-                "lease {lease} cannot be renewed: it is not held by this node, or no longer waits for its bytes"
+                "lease {lease} cannot be renewed: it is not held by this node, or is no longer waiting for its transfer"
             ))),
-            None => Err(ServiceError::Conflict(format!("{} does not answer, or is no member", lease.node))),
+            None => Err(ServiceError::Conflict(format!("{} does not answer, or is not a member", lease.node))),
         }
     }
 
-    /// Ends a request: its lease is freed, its transfer stopped.
+    /// Cancels a request: releases its lease and stops its transfer.
     ///
     /// # Errors
-    /// The agent is full or shutting down. A request that is not there is no error.
+    /// The agent is overloaded or shutting down. An unknown request is not an error.
     pub async fn cancel_request(&self, request_id: RequestId) -> Result<Done, ServiceError> {
         match self.agency()?.cancel_elsewhere(&request_id).await {
             Some(changed) => Ok(cancelled(changed?, &request_id)),
@@ -220,19 +221,19 @@ impl Service {
         }
     }
 
-    /// As [`cancel_request`](Self::cancel_request), of a request that was decided here.
+    /// Like [`cancel_request`](Self::cancel_request), for a request that was decided here.
     pub(crate) async fn cancel_here(&self, request_id: RequestId) -> Result<Done, ServiceError> {
         let id = request_id.clone();
         let changed = self.agency()?.ask_policy_done(move |key| policy::Input::Cancel { key, request_id: id }).await?;
         Ok(cancelled(changed, &request_id))
     }
 
-    /// Moves blocks of this host's arena into a lease; answers when that has ended, or when a chunk of
-    /// them that is not the final one is on its way.
+    /// Transfers blocks from this host's arena into a lease. Returns when the transfer ends or, for a chunk that is not
+    /// the final one, once the chunk is in flight.
     ///
     /// # Errors
-    /// Bad input, a lease that cannot be used, or too many transfers under way. A transfer that
-    /// was tried and failed is reported, not an error.
+    /// Bad input, an unusable lease, or too many transfers in flight. A transfer that starts and then fails is
+    /// described in the report; it is not an error.
     pub async fn transfer(&self, request: TransferRequest) -> Result<TransferAnswer, ServiceError> {
         let agency = self.agency()?;
         let Some(arena_bytes) = agency.arena_bytes else {
@@ -246,28 +247,28 @@ impl Service {
         agency.links.transfers.get().ok_or(ServiceError::ShuttingDown)?.start(request, silence_max).await
     }
 
-    /// The report of a transfer that has ended.
+    /// The report of a finished transfer.
     ///
     /// # Errors
-    /// None is known.
+    /// No such transfer is known.
     pub async fn transfer_report(&self, id: LeaseId) -> Result<TransferReport, ServiceError> {
         let transfers = self.agency()?.links.transfers.get().ok_or(ServiceError::ShuttingDown)?;
         let found = transfers.find(id.clone()).await;
-        found.ok_or_else(|| ServiceError::NotFound(format!("no ended transfer {id} is known here")))
+        found.ok_or_else(|| ServiceError::NotFound(format!("no finished transfer {id} is known here")))
     }
 
-    /// What lands on this decode host from now on.
+    /// Subscribes to transfers that arrive on this decode host.
     #[must_use]
     pub fn arrivals(&self) -> broadcast::Receiver<Arc<Arrival>> {
         self.agency().map_or_else(|_| broadcast::channel(1).1, |agency| agency.links.arrivals.listen())
     }
 
-    /// What has landed on this decode host and waits for its engine to take it up, the earliest first, and what
-    /// lands from now on. The latter may begin with some of the former. An engine that does not tell its lives
-    /// hears of each once.
+    /// Returns the transfers that have arrived and await adoption by the engine, oldest first, and a subscription to
+    /// later ones. The subscription may repeat some of the former. An engine that does not report its incarnation gets
+    /// each arrival only once.
     ///
     /// # Errors
-    /// The agent is full or shutting down.
+    /// The agent is overloaded or shutting down.
     pub async fn landed_and_arrivals(
         &self,
     ) -> Result<(Vec<Arc<Arrival>>, broadcast::Receiver<Arc<Arrival>>), ServiceError> {
@@ -280,13 +281,13 @@ impl Service {
         });
         let read = read.await.map_err(|full| overloaded("ledger", full))?;
         let (mut landed, again) = read.ok_or(ServiceError::ShuttingDown)?;
-        // Taken last: whoever is refused before has heard of nothing.
+        // Taken last, so that a call that fails earlier consumes no arrivals.
         let unheard = links.arrivals.take_unheard();
         landed.retain(|arrival| again || unheard.contains(&arrival.lease));
         Ok((landed, landing))
     }
 
-    /// What happens on this node from now on.
+    /// Subscribes to this node's events.
     #[must_use]
     pub fn events(&self) -> broadcast::Receiver<EventJson> {
         match self.agency() {
@@ -295,14 +296,14 @@ impl Service {
         }
     }
 
-    /// Takes a decode engine's own word.
+    /// Accepts a decode engine's capacity report.
     ///
     /// # Errors
-    /// Bad input, or this node is no decode host.
+    /// Bad input, or this node is not a decode host.
     pub async fn capacity(&self, report: CapacityReport) -> Result<Done, ServiceError> {
         let agency = self.agency()?;
         if agency.links.hosted.get().is_some() {
-            let why = "[engine] is configured: this agent reads the engine itself, no reading is taken";
+            let why = "[engine] is configured: this agent polls the engine itself and accepts no capacity reports";
             return Err(ServiceError::Conflict(why.to_owned()));
         }
         if let Some(found) = report.token_time_ms.filter(|ms| !(ms.is_finite() && *ms >= 0.0)) {
@@ -327,7 +328,7 @@ impl Service {
             return Err(ServiceError::BadInput { field: "as_of", detail });
         }
         if agency.config.borrow().decode.as_ref().is_some_and(|decode| decode.engine.kind == EngineKind::Static) {
-            let why = "decode.engine.kind is \"static\": the leases are the sessions, no reading is taken";
+            let why = "decode.engine.kind is \"static\": leases count as sessions, and no reports are accepted";
             return Err(ServiceError::Conflict(why.to_owned()));
         }
         let word = EngineWord {
@@ -340,13 +341,13 @@ impl Service {
             started_ms: report.started,
         };
         let changed = agency.ask_ledger(move |key| ledger::Input::Engine { key, word }).await?;
-        Ok(done(changed, "taken".to_owned(), "not taken: a later reading was taken already".to_owned()))
+        Ok(done(changed, "accepted".to_owned(), "ignored: a later report was already accepted".to_owned()))
     }
 
-    /// Stops or resumes taking new work: on a decode host, beside an engine, and on a gateway.
+    /// Starts or ends a drain of a decode host, a host with an engine, or a gateway.
     ///
     /// # Errors
-    /// This node is none of them.
+    /// This node is none of these.
     pub async fn drain(&self, on: bool) -> Result<Done, ServiceError> {
         let Agency { links, node, generation, .. } = self.agency()?;
         let is_decode = links.ledger.get().is_some();
@@ -366,9 +367,9 @@ impl Service {
             (true, true) => "no new leases are granted",
             (true, false) => "leases are granted again",
             (false, true) => {
-                "gateways send it no new requests; a gateway's own /health says 503, so that balancers go elsewhere"
+                "gateways send it no new requests; a gateway's own /health returns 503, so load balancers avoid it"
             }
-            (false, false) => "requests are taken again",
+            (false, false) => "requests are accepted again",
         };
         let engines = self.agency()?.engine_views();
         let drained = engines.iter().find(|it| !on && it.draining && it.agent.is_none());
@@ -379,15 +380,15 @@ impl Service {
         Ok(Done { changed, detail })
     }
 
-    /// Takes no new routes from now on.
+    /// Rejects new routes from here on.
     pub(crate) fn close(&self) {
         if let Ok(agency) = self.agency() {
             agency.closing.store(true, Ordering::Release);
         }
     }
 
-    /// Switches the faults of a rail that allows them: `rail`, and the keys of the configuration's
-    /// `faults` table; without `mode` the rail is faultless again.
+    /// Sets fault injection on a rail that allows it. `body` has `rail` and the keys of the configuration's `faults`
+    /// table; with no other keys, the faults are cleared.
     ///
     /// # Errors
     /// Bad input, or the rail does not allow faults.
@@ -395,7 +396,8 @@ impl Service {
         let agency = self.agency()?;
         let rails = agency.links.rails.get().ok_or(ServiceError::ShuttingDown)?;
         let bad = |field, detail: String| ServiceError::BadInput { field, detail };
-        let fields = body.as_object_mut().ok_or_else(|| bad("body", "found no object".to_owned()))?;
+        let fields =
+            body.as_object_mut().ok_or_else(|| bad("body", "found a non-object, allowed a JSON object".to_owned()))?;
         let rail: RailName = match fields.remove("rail").as_ref().and_then(serde_json::Value::as_str) {
             Some(name) => name.parse().map_err(|invalid| bad("rail", format!("{invalid}")))?,
             None => return Err(bad("rail", "found none, allowed the name of a rail of this host".to_owned())),
@@ -416,13 +418,13 @@ impl Service {
         Ok(Done { changed: true, detail })
     }
 
-    /// The Prometheus text of this agent.
+    /// This agent's metrics in the Prometheus text format.
     #[must_use]
     pub fn metrics_text(&self) -> String {
         self.agency().map(|agency| agency.links.metrics.render()).unwrap_or_default()
     }
 
-    /// Whether it has joined and may be sent work.
+    /// Whether the agent has joined the mesh and can accept work.
     #[must_use]
     pub fn ready(&self) -> bool {
         self.agency()
@@ -497,7 +499,7 @@ fn json(record: &DecisionRecord) -> Result<String, ServiceError> {
 }
 
 impl Agency {
-    /// The only chunk of a transfer must hold all that its lease is for, as all of several must.
+    /// Checks that a single-chunk transfer covers the lease's whole size, as multi-chunk transfers must.
     async fn holds_all(&self, lease: &LeaseId, bytes: u64) -> Result<(), ServiceError> {
         let (policy, id) = (self.links.policy.get().ok_or(ServiceError::ShuttingDown)?, lease.clone());
         let kv_bytes = policy.read(move |core, _| {
@@ -508,7 +510,7 @@ impl Agency {
                 field: "chunk.final",
                 detail: format!("found {bytes} bytes in all chunks, allowed are exactly the lease's {kv_bytes}"),
             }),
-            // A lease that is not held has an error of its own.
+            // A lease that is not held fails later, with its own error.
             Some(_) | None => Ok(()),
         }
     }
@@ -519,7 +521,7 @@ fn overloaded(what: &'static str, full: Full) -> ServiceError {
 }
 
 fn not_decode() -> ServiceError {
-    ServiceError::Conflict("this node is no decode host".to_owned())
+    ServiceError::Conflict("this node is not a decode host".to_owned())
 }
 
 fn released(changed: bool, lease: &LeaseId) -> Done {
@@ -527,11 +529,11 @@ fn released(changed: bool, lease: &LeaseId) -> Done {
 }
 
 fn renewed(lease: &LeaseId, ttl_ms: u64) -> Done {
-    Done { changed: true, detail: format!("lease {lease} lives {ttl_ms} ms more") }
+    Done { changed: true, detail: format!("lease {lease} is renewed for {ttl_ms} ms") }
 }
 
 fn cancelled(changed: bool, request: &RequestId) -> Done {
-    done(changed, format!("request {request} is cancelled"), format!("request {request} held nothing to cancel"))
+    done(changed, format!("request {request} is cancelled"), format!("request {request} had nothing to cancel"))
 }
 
 fn done(changed: bool, yes: String, no: String) -> Done {

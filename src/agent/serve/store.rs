@@ -1,5 +1,4 @@
-//! What an agent has decided and seen, as far as memory is granted for it: the newest decision
-//! records, and a live stream of events.
+//! A bounded in-memory store of the newest decision records, and the live event stream. Both feed the API.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,14 +11,14 @@ use crate::model::{DecisionId, Generation, LeaseId, NodeName, Outcome, PathId, P
 use crate::policy::overrides::OverrideTarget;
 use crate::policy::record::DecisionRecord;
 
-/// Decision records kept in memory.
+/// Maximum number of decision records.
 const MAX_RECORDS: usize = 10_000;
-/// Candidates in them: what their memory grows with.
+/// Maximum total candidates in those records, which determine their memory use.
 const MAX_CANDIDATES: usize = 65_536;
-/// Events that a slow reader may fall behind before it loses some, and is told so.
+/// The number of events a reader may lag before it loses some and is notified.
 const MAX_BEHIND: usize = 4_096;
 
-/// Which decisions to list.
+/// A filter for listing decisions.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DecisionFilter {
@@ -54,9 +53,9 @@ pub(crate) enum Event<'a> {
         ts: u64,
         /// The path, as text.
         path: String,
-        /// Before.
+        /// The old state.
         from: PathState,
-        /// After.
+        /// The new state.
         to: PathState,
     },
     /// A lease that this host granted changed its stage.
@@ -65,18 +64,18 @@ pub(crate) enum Event<'a> {
         ts: u64,
         /// The lease.
         lease: &'a LeaseId,
-        /// Before; none for a new one.
+        /// The old stage; `None` for a new lease.
         from: Option<&'static str>,
-        /// After; none for a freed one.
+        /// The new stage; `None` for a freed lease.
         to: Option<&'static str>,
     },
-    /// A member came or went.
+    /// A member joined or left.
     Member {
         /// When, in milliseconds since the Unix epoch.
         ts: u64,
-        /// Which.
+        /// The member.
         node: &'a NodeName,
-        /// Which life of it.
+        /// Its incarnation.
         generation: Generation,
         /// `alive`, or `down` for any end of its membership.
         state: &'static str,
@@ -84,22 +83,22 @@ pub(crate) enum Event<'a> {
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         left: bool,
     },
-    /// An operator's word on a path or a host, or the end of one.
+    /// An override of a path or host was set or ended.
     Override {
         /// When, in milliseconds since the Unix epoch.
         ts: u64,
-        /// What it is about.
+        /// The path or host.
         target: &'a OverrideTarget,
-        /// What it counts as; none once it is measured again.
+        /// The forced state; `None` when the override ends.
         state: Option<PathState>,
-        /// Why.
+        /// The operator's reason.
         reason: Option<&'a str>,
     },
     /// A transfer ended.
     Transfer {
         /// When, in milliseconds since the Unix epoch.
         ts: u64,
-        /// What became of it.
+        /// The transfer's result.
         #[serde(flatten)]
         report: &'a TransferReport,
     },
@@ -122,7 +121,7 @@ struct Records {
     newest_last: VecDeque<Arc<DecisionRecord>>,
     candidates: usize,
     total: u64,
-    /// The newest that found no place, and how many there were with it.
+    /// The newest decision without an admissible host, and the value of `total` at that point.
     refusal: Option<(Arc<DecisionRecord>, u64)>,
 }
 
@@ -133,7 +132,7 @@ impl Default for Store {
 }
 
 impl Store {
-    /// Keeps a record, in place of the oldest if there is no more room.
+    /// Stores a record, evicting the oldest when full.
     pub(crate) fn keep(&self, record: Arc<DecisionRecord>) {
         self.tell(&Event::Decision { record: &record });
         let mut records = self.records();
@@ -149,18 +148,18 @@ impl Store {
             records.candidates -= oldest.candidates.len();
             forgotten.push(oldest);
         }
-        // Readers need not wait while these are freed.
+        // Free the evicted records outside the lock.
         drop(records);
         drop(forgotten);
     }
 
-    /// Tells every reader of the stream.
+    /// Broadcasts an event to all subscribers.
     pub(crate) fn tell(&self, event: &Event<'_>) {
         if self.events.receiver_count() == 0 {
             return;
         }
         if let Ok(json) = serde_json::to_string(event) {
-            // Nobody may be listening any more.
+            // The last subscriber may have just left.
             let _ = self.events.send(json.into());
         }
     }
@@ -183,7 +182,7 @@ impl Store {
         self.records().newest_last.iter().rev().find(|record| record.id == *id).cloned()
     }
 
-    /// The decisions of these names, and those on requests of them, in order; the newest hundred.
+    /// The newest hundred decisions whose id or request id is in `names`, oldest first.
     pub(crate) fn named(&self, names: &[String]) -> Vec<Arc<DecisionRecord>> {
         let records = self.records();
         let ids: Vec<DecisionId> = names.iter().filter_map(|name| name.parse().ok()).collect();
@@ -196,13 +195,13 @@ impl Store {
         found
     }
 
-    /// The newest decision that found no place, and whether it is the newest of all.
+    /// The newest decision without an admissible host, and whether it is the newest of all.
     pub(crate) fn last_refusal(&self) -> Option<(Arc<DecisionRecord>, bool)> {
         let records = self.records();
         records.refusal.as_ref().map(|(record, total)| (record.clone(), *total == records.total))
     }
 
-    /// Decisions made in this life, forgotten ones included.
+    /// The number of decisions in this incarnation, including evicted ones.
     pub(crate) fn total(&self) -> u64 {
         self.records().total
     }

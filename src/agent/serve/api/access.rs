@@ -1,4 +1,4 @@
-//! How clients are let in: the token they need, the certificate they are shown.
+//! Loads the API's bearer token, and the TLS certificates of the API and the gateway.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::ApiError;
 use super::token::Token;
 use crate::config::{ApiConfig, ApiTls};
 
-/// The token and the certificate, as their files were when they were read.
+/// The API's token and certificate, as last read from their files.
 #[derive(Default)]
 pub struct Access {
     pub(super) token: Option<Token>,
@@ -22,7 +22,7 @@ impl Access {
     /// Reads the files that the configuration names.
     ///
     /// # Errors
-    /// [`ApiError::File`]: one cannot be used.
+    /// [`ApiError::File`]: a file is unreadable or invalid.
     pub fn load(config: &ApiConfig) -> Result<Self, ApiError> {
         let token = config.token_file.as_deref().map(Token::load).transpose()?;
         let tls = config.tls.as_ref().map(|files| acceptor(files, ["api.tls.cert", "api.tls.key"], &["http/1.1"]));

@@ -1,4 +1,4 @@
-//! Bodies, queries and segments of paths, read with bounds and refused with the field at fault.
+//! Parses API request bodies, queries and path segments within size limits. Errors name the field at fault.
 
 use std::sync::Arc;
 
@@ -26,14 +26,14 @@ pub(super) async fn optional_json<T: DeserializeOwned + Default>(
     request: Request,
 ) -> Result<T, Refusal> {
     if !request.headers().contains_key(CONTENT_TYPE) {
-        // Without a type only an empty body makes sense; one byte more is refused.
+        // Without a content type, only an empty body is accepted.
         collect(shared, request.into_body(), 0).await.map_err(|_| Refusal::wrong_type(""))?;
         return Ok(T::default());
     }
     json(shared, request).await
 }
 
-/// A large JSON body; few are in memory at once.
+/// A large JSON body. A semaphore limits how many are in memory.
 pub(super) async fn large_json<T: DeserializeOwned>(shared: &Arc<Shared>, request: Request) -> Result<T, Refusal> {
     let Ok(_place) = shared.large_bodies.try_acquire() else {
         shared.metrics.dropped("api_large_bodies");
@@ -43,7 +43,7 @@ pub(super) async fn large_json<T: DeserializeOwned>(shared: &Arc<Shared>, reques
     parse(&bytes)
 }
 
-/// The query, every key known.
+/// Parses the query string, rejecting unknown keys.
 pub(super) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Refusal> {
     match axum::extract::Query::<T>::try_from_uri(uri) {
         Ok(query) => Ok(query.0),
@@ -94,12 +94,13 @@ async fn collect(shared: &Shared, body: Body, limit: usize) -> Result<Bytes, Ref
     match tokio::time::timeout(timeout, Limited::new(body, limit).collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Refusal::too_large(None, limit)),
-        Ok(Err(error)) => Err(Refusal::bad_input(None, format!("the body broke off: {error}"))),
+        Ok(Err(error)) => Err(Refusal::bad_input(None, format!("failed to read the request body: {error}"))),
         Err(_) => Err(Refusal::too_slow(timeout.as_secs())),
     }
 }
 
-/// Parses fast; once more where whole numbers may have a point, and again for the place of an error.
+/// Parses in one pass if possible. On failure, retries with numbers like `1.0` rewritten as integers, and then once
+/// more to locate the error.
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
     if let Ok(value) = serde_json::from_slice(bytes) {
         return Ok(value);
@@ -128,14 +129,14 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
     })
 }
 
-/// The words for a number with a fraction where serde wants a whole one.
+/// Rewords serde's error for a fraction where an integer is expected.
 fn fraction(message: &str) -> Option<String> {
     let (found, expected) = message.strip_prefix("invalid type: floating point `")?.split_once("`, expected ")?;
     let is_whole = matches!(expected, "u8" | "u16" | "u32" | "u64" | "usize");
     is_whole.then(|| format!("found {found}, allowed a whole number"))
 }
 
-/// The name and the words for a field that serde does not know.
+/// Extracts the field name from serde's unknown-field error, and rewords the error.
 fn unknown(message: &str) -> Option<(String, String)> {
     let rest = message.split_once("unknown field ")?.1;
     let mut quoted = rest.split('`').skip(1).step_by(2);

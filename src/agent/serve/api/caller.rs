@@ -1,8 +1,8 @@
-//! A client's connection, on which it is noticed that the client has hung up.
+//! A socket wrapper that detects a client's disconnect promptly.
 //!
-//! tokio takes a read that leaves room in its buffer for the last that there is, and waits for the next event.
-//! The end of a stream that came together with a request has none: its handler would run to its end, and take
-//! a lease, for nobody. So it is read until nothing is left.
+//! After a short read, tokio assumes that the socket is drained and waits for the next readiness event. An EOF that
+//! arrived together with the request raises no such event, so the handler would run to completion and take a lease for
+//! a client that is gone. This wrapper reads until `WouldBlock`.
 
 use std::io;
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use tokio::net::{TcpStream, UnixStream};
 
 pub(super) struct Caller<S>(pub(super) S);
 
-/// What both kinds of streams can do, by the same names.
+/// The operations common to TCP and Unix streams.
 pub(super) trait Socket: AsyncWrite + Unpin {
     fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
     fn read_now(&self, buf: &mut ReadBuf<'_>) -> io::Result<usize>;
@@ -40,7 +40,7 @@ impl<S: Socket> AsyncRead for Caller<S> {
         loop {
             ready!(self.0.poll_readable(cx))?;
             match self.0.read_now(buf) {
-                // Which is how tokio learns that it has to wait.
+                // `WouldBlock` clears tokio's readiness, so the next poll waits.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 read => return Poll::Ready(read.map(|_| ())),
             }

@@ -1,4 +1,4 @@
-//! The console's page, and the calls behind it.
+//! Serves the console's web page and the API calls that it makes.
 
 use std::sync::Arc;
 
@@ -30,11 +30,12 @@ const SCRIPT: &str = concat!(
 );
 const MANUAL: &str = include_str!("../../../../docs/operations.md");
 
-/// It holds nothing of the mesh, so that it needs no token. It runs no script but its own, reaches nobody but this
-/// agent, and stands in no other page's frame.
+/// The page contains no mesh data, so it needs no token. Its content security policy allows only its own script,
+/// connections only to this agent, and no framing.
 pub(super) async fn page() -> Result<Response, Refusal> {
     let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).map_err(|error| ServiceError::Conflict(format!("random numbers: {error}")))?;
+    getrandom::fill(&mut bytes)
+        .map_err(|error| ServiceError::Conflict(format!("failed to generate a nonce: {error}")))?;
     let nonce = format!("{:032x}", u128::from_le_bytes(bytes));
     let policy = format!(
         "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; connect-src 'self'; \
@@ -86,10 +87,10 @@ pub(super) async fn order(State(api): Api, request: Request) -> Result<Json<Orde
 }
 
 pub(super) async fn runbook(Path(alert): Path<String>) -> Result<&'static str, Refusal> {
-    what_to_do(&alert).ok_or_else(|| Refusal::not_found("no alert has this name: they are written as SeamPathGray is"))
+    what_to_do(&alert).ok_or_else(|| Refusal::not_found("no alert has this name; alert names look like SeamPathGray"))
 }
 
-/// What the manual says under an alert's name.
+/// An alert's runbook: the text under its heading in docs/operations.md.
 fn what_to_do(alert: &str) -> Option<&'static str> {
     let (_, from) = MANUAL.split_once(&format!("\n### {alert}\n"))?;
     from.split("\n#").next().map(str::trim)
@@ -100,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_alert_that_a_finding_or_a_rule_names_has_what_to_do() {
+    fn every_alert_that_a_finding_or_a_rule_names_has_a_runbook() {
         let named =
             [include_str!("../../../console/findings.rs"), include_str!("../../../../testbed/prometheus/alerts.yml")];
         let words = named.iter().flat_map(|text| text.split(|letter: char| !letter.is_ascii_alphanumeric()));

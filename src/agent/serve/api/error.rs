@@ -1,27 +1,27 @@
 use std::io;
 use std::path::PathBuf;
 
-/// A server that cannot start, and why.
+/// The reason a server failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// An address or a socket cannot be listened on.
+    /// An address or a socket cannot be bound.
     #[error("{key}: cannot listen on {place}: {source}")]
     Bind {
-        /// The key of the configuration.
+        /// The configuration key.
         key: &'static str,
         /// The address or the path.
         place: String,
-        /// The system's reason.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A file cannot be used.
+    /// A file is unreadable or invalid.
     #[error("{key}: {}: {detail}", path.display())]
     File {
-        /// The key of the configuration.
+        /// The configuration key.
         key: &'static str,
         /// The file.
         path: PathBuf,
-        /// What was found and what is allowed.
+        /// The problem with the file.
         detail: String,
     },
 }

@@ -1,4 +1,4 @@
-//! What a request must pass before its handler: a token, room, and not coming from a foreign web page.
+//! The checks that run before an API handler: cross-origin protection, the bearer token, and the concurrency limit.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(super) async fn guard(
     Ok(next.run(request).await)
 }
 
-/// A request's place among those under way.
+/// Runs the checks, and returns the request's concurrency permit.
 pub(super) fn let_in<'a>(shared: &'a Shared, headers: &HeaderMap) -> Result<SemaphorePermit<'a>, Refusal> {
     let access = shared.access();
     refuse_foreign_pages(headers, access.token.is_some()).map_err(Refusal::forbidden)?;
@@ -36,13 +36,13 @@ pub(super) fn let_in<'a>(shared: &'a Shared, headers: &HeaderMap) -> Result<Sema
     })
 }
 
-/// Of browsers only the console's own page is let in: one that somebody happens to have open must neither read the mesh
-/// nor drain a host.
+/// Protects against CSRF and DNS rebinding. Browsers are admitted only from the console's own page, so that another
+/// open page can neither read the mesh nor drain a host.
 pub(in crate::agent) fn refuse_foreign_pages(headers: &HeaderMap, has_token: bool) -> Result<(), &'static str> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let (origin, site) = (text(ORIGIN.as_str()), text("sec-fetch-site"));
-    // To a name over plain HTTP browsers say no more than their language. Node says one too, and a mode, which they
-    // leave out there and no page can add.
+    // On plain HTTP to a host name, Accept-Language is the only sign of a browser. Node's fetch sends it too, but with
+    // Sec-Fetch-Mode, which browsers omit there and a page cannot add.
     let is_browser = headers.contains_key(ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode");
     if origin.or(site).is_none() && !is_browser {
         return Ok(());
@@ -55,8 +55,8 @@ pub(in crate::agent) fn refuse_foreign_pages(headers: &HeaderMap, has_token: boo
         }
     };
     match is_own {
-        false => Err("requests of foreign web pages are refused"),
-        // Whoever owns a name can make it mean this machine for a moment.
+        false => Err("cross-origin browser requests are refused"),
+        // DNS rebinding: the owner of any name can point it at this machine.
         true if !has_token && !is_loopback(host) => {
             Err("without api.token_file a browser must call this agent by localhost, 127.0.0.1 or [::1]")
         }
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_and_the_own_page_are_let_in_and_no_foreign_page() {
+    fn programs_and_the_console_are_admitted_and_other_origins_are_not() {
         for (headers, without_token, with_token) in [
             ("host p0.example:7980", true, true),
             ("host p0.example:7980, accept-language *, sec-fetch-mode cors", true, true),

@@ -1,4 +1,4 @@
-//! One handler a call: read, ask the service, answer.
+//! The API's handlers. Each parses the request, calls the service, and writes the response.
 
 use std::sync::Arc;
 
@@ -20,10 +20,10 @@ use crate::model::{DecisionId, Outcome, WorkloadName};
 type Api = State<Arc<Shared>>;
 type Answer<T> = Result<Json<T>, Refusal>;
 
-/// Decisions in one answer, unless the caller says.
+/// The default number of decisions in a response.
 const DECISIONS: usize = 100;
 
-/// Decisions in one answer at most.
+/// The maximum number of decisions in a response.
 const MAX_DECISIONS: usize = 1000;
 
 const OPENAPI: &str = include_str!("../../../../docs/openapi.json");
@@ -57,7 +57,7 @@ pub(super) async fn route(State(api): Api, request: Request) -> Result<Response,
     Ok(raw_json(if with_candidates { record.to_json() } else { record.without_candidates().to_json() }))
 }
 
-/// Whether the caller of a route wants to read why each candidate was taken or not. Other keys of the query pass unread.
+/// Whether the route response should include the candidates. Other query keys are ignored.
 fn with_candidates(uri: &Uri) -> Result<bool, Refusal> {
     let mut pairs = uri.query().unwrap_or_default().split('&');
     match pairs.find_map(|pair| pair.strip_prefix("candidates=")) {
@@ -72,7 +72,7 @@ fn with_candidates(uri: &Uri) -> Result<bool, Refusal> {
     }
 }
 
-/// The caller's W3C trace context. One that is malformed is left out, as that specification asks.
+/// The caller's W3C trace context. A malformed one is ignored, as the specification requires.
 fn traceparent(headers: &HeaderMap) -> Option<Arc<str>> {
     let text = headers.get("traceparent")?.to_str().ok()?;
     let parts: Vec<&str> = text.split('-').collect();
@@ -85,11 +85,11 @@ pub(super) async fn release_lease(State(api): Api, Path(id): Path<String>) -> An
     Ok(Json(api.service.release_lease(segment("lease", &id)?).await?))
 }
 
-/// The body of `POST /v1/leases/{id}/renew`; may be left out.
+/// The optional body of `POST /v1/leases/{id}/renew`.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Renewal {
-    /// How much longer, counted from now; the configured time if absent.
+    /// The new time to live, from this call; defaults to `transfer.lease_ttl`.
     ttl_ms: Option<u64>,
 }
 
@@ -240,7 +240,7 @@ pub(super) async fn decision(State(api): Api, Path(id): Path<String>) -> Result<
     Ok(raw_json(api.service.decision(id.to_string()).await?))
 }
 
-/// Text that is JSON already, not copied.
+/// A response from already serialised JSON, without copying it.
 fn raw_json(text: impl Into<Body>) -> Response {
     ([(CONTENT_TYPE, "application/json")], text.into()).into_response()
 }

@@ -1,4 +1,4 @@
-//! Sockets to connections, connections to requests.
+//! Accepts TCP and Unix connections and serves HTTP on them. This is the first step of every API and gateway request.
 
 use std::convert::Infallible;
 use std::io;
@@ -26,20 +26,20 @@ use super::caller::Caller;
 use super::{Shared, http2};
 use crate::metrics::Metrics;
 
-/// Bytes of a request's head at most, and of hyper's read buffer.
+/// Maximum size of a request's headers, and of hyper's read buffer, in bytes.
 pub(super) const HEAD_BYTES: usize = 64 * 1024;
 
 /// The first byte of a TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// How an HTTP/2 connection starts, and no HTTP/1.1 request.
+/// The start of the HTTP/2 preface, with which no HTTP/1.1 request begins.
 const HTTP2_PREFACE: [u8; 3] = *b"PRI";
 const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\
     content-length: 37\r\n\r\nthis port uses TLS: call it by https\n";
 
-/// Bytes that were sent and not acknowledged for so long mean that nobody is there.
+/// A peer is considered dead when sent bytes stay unacknowledged this long (`TCP_USER_TIMEOUT`).
 pub(super) const DEAD_PEER: Duration = Duration::from_secs(60);
 
-/// What answers the requests of connections.
+/// The HTTP service that handles a connection's requests.
 pub(crate) trait Answers:
     Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>
     + Clone
@@ -58,12 +58,12 @@ impl<S> Answers for S where
 {
 }
 
-/// What a TCP listener speaks besides plain HTTP/1.1.
+/// The protocols that a TCP listener supports besides plain HTTP/1.1.
 #[derive(Clone)]
 pub(crate) struct Protocols {
-    /// Asked for each connection, so that new ones get a renewed certificate.
+    /// Called for each connection, so that new ones get a renewed certificate.
     pub(crate) tls: Arc<dyn Fn() -> Option<TlsAcceptor> + Send + Sync>,
-    /// Enables HTTP/2. Once this is cancelled, its clients are told to connect elsewhere.
+    /// Enables HTTP/2. Once this is cancelled, its clients get GOAWAY.
     pub(crate) http2_until: Option<CancellationToken>,
 }
 
@@ -78,7 +78,7 @@ impl Default for Protocols {
 pub(super) struct Admission {
     permits: Arc<Semaphore>,
     metrics: Arc<Metrics>,
-    /// The label under which those beyond the limit are counted.
+    /// The `queue` label under which rejected connections are counted.
     queue: &'static str,
 }
 
@@ -92,7 +92,7 @@ impl Admission {
     }
 }
 
-/// How a connection is served, and how many there may be.
+/// The service, protocols and connection limit of one server.
 #[derive(Clone)]
 pub(super) struct Connections<S> {
     service: S,
@@ -182,12 +182,12 @@ pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections<i
         let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(DEAD_PEER));
         tasks.spawn(connections.clone().serve_tcp(stream, permit));
     }
-    // Whoever comes now is refused, and not left waiting for connections that end.
+    // Close the listener first, so that new clients are refused instead of waiting in the backlog.
     drop(listener);
     while tasks.join_next().await.is_some() {}
 }
 
-/// As [`accept_tcp`].
+/// Like [`accept_tcp`], for a Unix socket.
 pub(super) async fn accept_unix(listener: UnixListener, connections: Connections<impl Answers>) {
     let mut tasks = JoinSet::new();
     while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
@@ -195,12 +195,12 @@ pub(super) async fn accept_unix(listener: UnixListener, connections: Connections
         let Some(permit) = connections.admission.admit() else { continue };
         tasks.spawn(connections.clone().serve_http1(Caller(stream), permit));
     }
-    // Whoever comes now is refused, and not left waiting for connections that end.
+    // Close the listener first, so that new clients are refused instead of waiting in the backlog.
     drop(listener);
     while tasks.join_next().await.is_some() {}
 }
 
-/// The next accepted stream; `None` once the server shuts down. Reaps what has ended meanwhile.
+/// The next accepted stream; `None` once the server shuts down. Reaps finished connection tasks while it waits.
 async fn next<S, A, F>(
     connections: &Connections<impl Answers>,
     tasks: &mut JoinSet<()>,
@@ -216,7 +216,7 @@ where
             accepted = accept() => match accepted {
                 Ok((stream, _)) => return Some(stream),
                 Err(error) => {
-                    // Most often there are no descriptors left: wait for some to be closed.
+                    // Usually the process is out of file descriptors, so wait for some to close.
                     connections.shared.metrics.dropped(connections.admission.queue);
                     tracing::warn!(%error, "failed to accept a connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -226,8 +226,8 @@ where
     }
 }
 
-/// Listens on a Unix socket that its owner and group may use. A leftover of an agent that is no
-/// more is replaced; the socket of one that still answers is not.
+/// Binds a Unix socket for its owner and group. Replaces a stale socket file, but not one that still accepts
+/// connections.
 pub(super) async fn bind_unix(path: &Path) -> io::Result<UnixListener> {
     let left_over = || {
         std::fs::symlink_metadata(path).is_ok_and(|found| {
@@ -237,7 +237,7 @@ pub(super) async fn bind_unix(path: &Path) -> io::Result<UnixListener> {
     };
     if left_over() {
         if UnixStream::connect(path).await.is_ok() {
-            return Err(io::Error::new(io::ErrorKind::AddrInUse, "another process answers there"));
+            return Err(io::Error::new(io::ErrorKind::AddrInUse, "another process is listening on it"));
         }
         std::fs::remove_file(path)?;
     }

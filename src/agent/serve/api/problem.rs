@@ -1,4 +1,4 @@
-//! Refusals as RFC 9457 problem details.
+//! The API's error responses, as RFC 9457 problem details.
 
 use axum::http::header::{CONNECTION, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use crate::agent::serve::service::ServiceError;
 use crate::api::Problem;
 
-/// A request that was not carried out.
+/// An error response.
 #[derive(Debug)]
 pub(super) struct Refusal {
     problem: Box<Problem>,
@@ -31,7 +31,7 @@ impl Refusal {
     }
 
     pub(super) fn bad_input(field: Option<String>, detail: impl Into<String>) -> Self {
-        let mut refusal = Self::new(StatusCode::BAD_REQUEST, "/problems/bad-input", "The input is wrong", detail);
+        let mut refusal = Self::new(StatusCode::BAD_REQUEST, "/problems/bad-input", "Invalid input", detail);
         refusal.problem.field = field;
         refusal
     }
@@ -40,7 +40,7 @@ impl Refusal {
         Self::new(
             StatusCode::UNAUTHORIZED,
             "/problems/unauthorized",
-            "A token is needed",
+            "Authentication required",
             "found no valid bearer token; send `Authorization: Bearer TOKEN` with the token of api.token_file",
         )
         .with(WWW_AUTHENTICATE, "Bearer")
@@ -51,24 +51,24 @@ impl Refusal {
     }
 
     pub(super) fn not_found(detail: impl Into<String>) -> Self {
-        Self::new(StatusCode::NOT_FOUND, "/problems/not-found", "There is no such thing", detail)
+        Self::new(StatusCode::NOT_FOUND, "/problems/not-found", "Not found", detail)
     }
 
     pub(super) fn wrong_method(detail: impl Into<String>) -> Self {
-        Self::new(StatusCode::METHOD_NOT_ALLOWED, "/problems/wrong-method", "The method is not allowed here", detail)
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, "/problems/wrong-method", "Method not allowed", detail)
     }
 
     pub(super) fn too_slow(limit_s: u64) -> Self {
         Self::new(
             StatusCode::REQUEST_TIMEOUT,
             "/problems/too-slow",
-            "The body came too slowly",
-            format!("it was not complete within {limit_s} s"),
+            "Request body timeout",
+            format!("the body was not received within {limit_s} s"),
         )
         .with(CONNECTION, "close")
     }
 
-    /// The connection closes: what is left of the body is not read.
+    /// Closes the connection, because the rest of the body is not read.
     pub(super) fn too_large(found: Option<u64>, limit: usize) -> Self {
         let found = found.map(|bytes| format!("found {bytes} bytes, ")).unwrap_or_default();
         Self::new(
@@ -85,13 +85,13 @@ impl Refusal {
         Self::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "/problems/wrong-type",
-            "The body's type is not understood",
+            "Unsupported content type",
             format!("content-type: found {found:?}, allowed application/json"),
         )
     }
 
     pub(super) fn overloaded(what: &str, limit: usize) -> Self {
-        Self::unavailable("/problems/overloaded", "Too much is waiting already", format!("{what}: {limit} at once"))
+        Self::unavailable("/problems/overloaded", "Overloaded", format!("{what}: limit of {limit} reached"))
     }
 
     pub(super) fn not_ready() -> Self {
@@ -108,9 +108,7 @@ impl From<ServiceError> for Refusal {
         match error {
             ServiceError::BadInput { field, .. } => Self::bad_input(Some(field.to_owned()), error.to_string()),
             ServiceError::NotFound(detail) => Self::not_found(detail),
-            ServiceError::Conflict(detail) => {
-                Self::new(StatusCode::CONFLICT, "/problems/conflict", "Not in a state for this", detail)
-            }
+            ServiceError::Conflict(detail) => Self::new(StatusCode::CONFLICT, "/problems/conflict", "Conflict", detail),
             ServiceError::Overloaded { what, limit } => Self::overloaded(what, limit),
             ServiceError::ShuttingDown => {
                 Self::unavailable("/problems/shutting-down", "Shutting down", ServiceError::ShuttingDown.to_string())
@@ -131,13 +129,13 @@ impl IntoResponse for Refusal {
     }
 }
 
-/// The answer to a path that does not exist.
+/// The response for an unknown path.
 pub(super) async fn no_such_path(uri: axum::http::Uri) -> Refusal {
     let path: String = uri.path().chars().take(200).collect();
     Refusal::not_found(format!("found {path}; GET /v1/openapi.json lists the paths"))
 }
 
-/// The answer to a method that a path does not have; axum adds which it has.
+/// The response for an unsupported method; axum adds the Allow header.
 pub(super) async fn no_such_method(method: axum::http::Method, uri: axum::http::Uri) -> Refusal {
     let path: String = uri.path().chars().take(200).collect();
     Refusal::wrong_method(format!("found {method} {path}; the Allow header lists what is allowed"))

@@ -1,4 +1,4 @@
-//! Every path and method of the API, in one place.
+//! The API's route table.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,16 +20,16 @@ use super::listen::Answers;
 use super::problem::{no_such_method, no_such_path};
 use super::{Shared, console, handlers, stream};
 
-/// Methods and paths, as they stand in the OpenAPI document.
+/// All methods and paths, as written in the OpenAPI document.
 #[must_use]
 pub fn route_list() -> Vec<(&'static str, &'static str)> {
-    // One place may have two methods; the router takes a path once.
+    // This path has two methods in one entry of the route table.
     let more = [("get", "/v1/requests/{request_id}")];
     open().into_iter().chain(guarded()).map(|(method, path, _)| (method, path)).chain(more).collect()
 }
 
-/// Answers every request. The two calls that come with each request of a client go past the router, which would be a
-/// tenth of their cost.
+/// The API's HTTP service. The two per-request calls (route and lease release) bypass axum's router, which would add a
+/// tenth to their cost.
 pub(super) fn service(shared: Arc<Shared>) -> impl Answers {
     let router = router(Arc::clone(&shared));
     service_fn(move |request: Request<Incoming>| -> BoxFuture<'static, Result<Response, Infallible>> {
@@ -74,7 +74,7 @@ fn router(shared: Arc<Shared>) -> Router {
 
 type Route = (&'static str, &'static str, MethodRouter<Arc<Shared>>);
 
-/// What needs no token.
+/// The routes that need no token.
 fn open() -> Vec<Route> {
     vec![
         ("get", "/", get(console::page)),

@@ -1,5 +1,5 @@
-//! Server-sent events. A reader that falls behind is told how much it missed; streams are few, and
-//! end when the server does.
+//! The API's server-sent event streams. A slow reader gets a `lagged` event with the number of events that it missed.
+//! The number of streams is limited, and all end at shutdown.
 
 use std::collections::HashSet;
 use std::convert::Infallible;
@@ -19,7 +19,7 @@ use super::Shared;
 use super::problem::Refusal;
 use crate::model::LeaseId;
 
-/// A comment is sent after so long without an event, so that a dead reader is noticed.
+/// The idle time after which a comment is sent, so that a dead reader is detected.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 pub(super) async fn events(State(api): State<Arc<Shared>>) -> Result<Response, Refusal> {
@@ -32,7 +32,7 @@ pub(super) async fn overviews(State(api): State<Arc<Shared>>) -> Result<Response
     Ok(stream(&api, place, api.service.overviews().map(Ok), |seen| seen.json.to_string()))
 }
 
-/// Begins with what has landed and waits for the engine, so that nothing is lost on a reader that was not there.
+/// Starts with the arrivals that still await the engine, so that a reader that connects late misses none.
 pub(super) async fn arrivals(State(api): State<Arc<Shared>>) -> Result<Response, Refusal> {
     let place = place(&api)?;
     let (landed, receiver) = api.service.landed_and_arrivals().await?;
@@ -43,7 +43,7 @@ pub(super) async fn arrivals(State(api): State<Arc<Shared>>) -> Result<Response,
     Ok(stream(&api, place, events, |arrival| serde_json::to_string(arrival.as_ref()).unwrap_or_default()))
 }
 
-/// A place for one more stream.
+/// Acquires a permit for one stream.
 fn place(api: &Shared) -> Result<OwnedSemaphorePermit, Refusal> {
     Arc::clone(&api.streams).try_acquire_owned().map_err(|_| {
         api.metrics.dropped("api_streams");
@@ -60,7 +60,7 @@ fn stream<T: Send + 'static>(
     let metrics = Arc::clone(&api.metrics);
     let events = events
         .map(move |received| {
-            // The place is free again when the stream is dropped.
+            // The permit is released when the stream is dropped.
             let _held = &place;
             Ok::<_, Infallible>(match received {
                 Ok(event) => Event::default().data(text(&event)),

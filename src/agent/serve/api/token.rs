@@ -1,4 +1,4 @@
-//! The token that clients of the API show.
+//! Verifies the API's bearer token.
 
 use std::path::Path;
 
@@ -9,14 +9,13 @@ use ring::rand::SystemRandom;
 
 use super::error::ApiError;
 
-/// A token has at least so many bytes.
+/// Minimum length of a token, in bytes.
 const MIN_TOKEN_BYTES: usize = 16;
 
-/// A token file has at most so many bytes.
+/// Maximum size of a token file, in bytes.
 const MAX_TOKEN_BYTES: u64 = 4096;
 
-/// The bearer token, kept as a tag under a random key: comparing tags takes the same time whatever
-/// is presented.
+/// The bearer token, stored as an HMAC tag under a random key so that comparison takes constant time.
 pub(super) struct Token {
     key: hmac::Key,
     tag: hmac::Tag,
@@ -41,7 +40,7 @@ impl Token {
             ));
         }
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())
-            .map_err(|_| "the system gives no random numbers".to_owned())?;
+            .map_err(|_| "failed to get random numbers from the system".to_owned())?;
         let tag = hmac::sign(&key, token.as_bytes());
         Ok(Self { key, tag })
     }
@@ -51,7 +50,7 @@ impl Token {
     }
 }
 
-/// The bearer token that a request shows.
+/// The bearer token in a request's Authorization header.
 pub(in crate::agent) fn bearer(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
@@ -62,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_whole_token_opens() {
+    fn only_the_exact_token_is_accepted() {
         let token = Token::new("0123456789abcdef").unwrap();
         let with = |value: &str| HeaderMap::from_iter([(AUTHORIZATION, value.parse().unwrap())]);
         assert!(token.is_in(&with("Bearer 0123456789abcdef")));

@@ -1,4 +1,4 @@
-//! One question to every member at once. One that stands still holds up nobody for long.
+//! Sends one RPC to many members concurrently, with a shared deadline so that a stalled member delays nobody for long.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,19 +12,19 @@ use crate::agent::serve::gateway::ask;
 use crate::agent::serve::questions::Question;
 use crate::model::NodeName;
 
-/// How long members have to answer: with all else, whoever asks waits for less than a second.
+/// The members' deadline, chosen so that the caller waits less than a second in total.
 const PATIENCE: Duration = Duration::from_millis(850);
 
-/// What came of asking a member.
+/// The result of an RPC to one member.
 pub(crate) enum Said<T> {
     Answer(T),
-    /// It took the question and had no answer, as a release does that does not know it.
+    /// The member closed the stream without a valid response, as a version that lacks the RPC does.
     Declined,
-    /// It was not reached, or not in time.
+    /// The member was unreachable, or timed out.
     Nothing,
 }
 
-/// Asks `hosts`, among which the asking agent `own` may be.
+/// Sends `question` to `hosts`, which may include the local agent `own`.
 pub(crate) async fn ask_all<T: DeserializeOwned>(
     links: &Arc<Links>,
     own: &NodeName,

@@ -1,4 +1,4 @@
-//! An agent's last hour, and its last minute of work.
+//! An agent's events of the last hour, and its traffic counters of the last minute.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,9 +7,9 @@ use crate::agent::clock::wall_ms;
 use crate::console::{HISTORY_MS, Happening, Kind, Traffic};
 use crate::model::{NodeName, PathId, PathState};
 
-/// Things of one sort that are remembered at most: the oldest make room.
+/// Maximum number of events per list; the oldest are evicted.
 const MAX_KEPT: usize = 256;
-/// Seconds of work that are looked back on.
+/// The length of the traffic window, in seconds.
 const SECONDS: usize = 60;
 
 #[derive(Default)]
@@ -17,13 +17,13 @@ pub(crate) struct Memory(Mutex<Kept>);
 
 #[derive(Default)]
 struct Kept {
-    /// Of this host's paths; apart, so that one that flaps pushes out no restart.
+    /// This host's path events, kept separately so that a flapping path cannot evict a restart.
     paths: VecDeque<Happening>,
-    /// All else that has happened to this host.
+    /// This host's other events.
     own: VecDeque<Happening>,
-    /// What all members see alike, so that none is asked for it.
+    /// Events that every member observes itself, which reports therefore omit.
     shared: VecDeque<Happening>,
-    /// As many as the health core has paths.
+    /// Bounded by the number of paths in the health core.
     since_ms: BTreeMap<PathId, u64>,
     engine_since_ms: Option<u64>,
     /// The totals at each of the last seconds.
@@ -31,7 +31,7 @@ struct Kept {
 }
 
 impl Memory {
-    /// Something has happened to this host, which is `node`.
+    /// Records an event of this host, `node`.
     pub(crate) fn note(&self, node: &NodeName, kind: Kind, text: String) {
         let mut kept = self.lock();
         let ts = wall_ms();
@@ -41,7 +41,7 @@ impl Memory {
         push(&mut kept.own, Happening { ts, node: node.clone(), kind, text, path: None });
     }
 
-    /// Something has happened that every member sees for itself.
+    /// Records an event that every member observes itself.
     pub(crate) fn saw(&self, node: &NodeName, kind: Kind, text: String) {
         push(&mut self.lock().shared, Happening { ts: wall_ms(), node: node.clone(), kind, text, path: None });
     }
@@ -59,7 +59,7 @@ impl Memory {
         self.lock().since_ms.remove(path);
     }
 
-    /// Since when a path is degraded, or else in its state.
+    /// The start of a path's degradation, or else of its current state.
     pub(crate) fn since_ms(&self, path: &PathId) -> Option<u64> {
         self.lock().since_ms.get(path).copied()
     }
@@ -68,7 +68,7 @@ impl Memory {
         self.lock().engine_since_ms
     }
 
-    /// What has happened to this host within the hour.
+    /// This host's events of the last hour.
     pub(crate) fn own(&self, now_ms: u64) -> Vec<Happening> {
         let kept = self.lock();
         let all = kept.own.iter().rev().chain(kept.paths.iter().rev());
@@ -79,7 +79,7 @@ impl Memory {
         self.lock().shared.iter().cloned().collect()
     }
 
-    /// A second has passed, and these are the totals.
+    /// Records the totals. Called once a second.
     pub(super) fn second(&self, totals: Traffic) {
         let mut kept = self.lock();
         if kept.totals.len() >= SECONDS {
@@ -88,7 +88,7 @@ impl Memory {
         kept.totals.push_back(totals);
     }
 
-    /// What of these totals was counted within the last minute.
+    /// The part of `totals` counted in the last minute.
     pub(crate) fn last_minute(&self, totals: Traffic) -> Traffic {
         totals.with(self.lock().totals.front().copied().unwrap_or_default(), u64::saturating_sub)
     }
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_bad_since_it_first_was_and_its_flaps_push_out_nothing_else() {
+    fn a_flapping_path_keeps_its_start_time_and_evicts_no_other_events() {
         let (memory, path) = (Memory::default(), "p0>d0/r0/mock".parse::<PathId>().unwrap());
         memory.note(&path.source, Kind::Start, "p0 started".to_owned());
         let now = wall_ms();
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_counted_more_than_a_minute_ago_counts_no_more() {
+    fn traffic_older_than_a_minute_is_not_counted() {
         let (memory, totals) = (Memory::default(), |requests| Traffic { requests, ..Traffic::default() });
         (0..=100).for_each(|second| memory.second(totals(second * 7)));
         assert_eq!(memory.last_minute(totals(707)).requests, 60 * 7);

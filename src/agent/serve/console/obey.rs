@@ -1,4 +1,4 @@
-//! Makes this host what the orders say, and what it was once they end.
+//! Reconciles this host with the orders in effect, and reverts their changes when they expire.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,21 +16,21 @@ use crate::model::{Action, Order, PathId, PathState};
 use crate::policy::overrides::{Override, OverrideTarget};
 use crate::policy::{CostedPolicy, Input};
 
-/// Whoever gave an order may be gone, or be this very host. So one member after the other is asked for those that it
-/// knows: one a second until so many have been, and then one in so many seconds.
+/// Anti-entropy: an order's issuer may be gone, or be this host before a restart, so members are asked in turn for
+/// their orders. One is asked per second for the first `.0` requests, then one every `.1` seconds.
 const ASKING: (usize, u64) = (5, 30);
 
-/// What orders have made of this host.
+/// The changes that orders have made on this host.
 #[derive(Default)]
 pub(super) struct Done {
     holding: Vec<(Order, Mono)>,
-    /// Each with the operator's override that it has displaced, and the end of that.
+    /// The paths taken out, each with the override that the order displaced and that override's expiry.
     taken_out: BTreeMap<PathId, Option<(Override, Mono)>>,
-    /// Something of an order is left, also where an attempt to undo it was refused or given up half way.
+    /// Some change is still applied, possibly because reverting it failed or was cancelled midway.
     is_left: bool,
 }
 
-/// Counts the seconds and follows the orders for as long as it is polled.
+/// Samples the traffic counters once a second and applies orders, until dropped.
 pub(crate) async fn keep(agency: Arc<Agency>) {
     let links = &agency.links;
     let mut seconds = tokio::time::interval(Duration::from_secs(1));
@@ -55,7 +55,7 @@ async fn catch_up(agency: &Agency) {
     loop {
         let pause_s = if asked < ASKING.0 { 1 } else { ASKING.1 };
         tokio::time::sleep(Duration::from_secs(pause_s)).await;
-        // Each agent begins elsewhere.
+        // Each agent starts with a different peer.
         let turn = usize::try_from(agency.generation).unwrap_or_default().wrapping_add(asked);
         let host = links.known(|known| known.peers().keys().nth(turn.checked_rem(known.peers().len())?).cloned());
         for (_, said) in ask_all::<Vec<(Order, u64)>>(links, &agency.node, host, &Question::Orders).await {
@@ -68,19 +68,19 @@ async fn catch_up(agency: &Agency) {
 }
 
 impl Agency {
-    /// Takes an order that has just been given. Whether it holds here, and is obeyed.
+    /// Accepts an order that was just given. Returns whether it is in effect and applied here.
     pub(crate) async fn take_order(&self, order: &Order, left_ms: u64) -> bool {
         let links = &self.links;
         links.hear_order(order, left_ms);
         let holds = links.console.orders.book().holding(links.clock.now().mono).any(|(known, _)| known == order);
-        // Only here: one that is heard of late may be older than the host's own word.
+        // Only for a fresh order: one that arrives late may predate a local drain.
         if holds && order.action == Action::Undrain && order.host.as_ref() == Some(&self.node) {
             links.doors.operator(false, |word| links.tell_own_ledger(word));
         }
         self.obey().await && holds
     }
 
-    /// Whether what is decided here follows the orders now. If not, it is tried again within a second.
+    /// Applies the orders, and returns whether that succeeded. A failure is retried within a second.
     async fn obey(&self) -> bool {
         let links = &self.links;
         let mut done = links.console.orders.done.lock().await;
@@ -103,14 +103,14 @@ impl Agency {
             links.console.memory.saw(order.host.as_ref().unwrap_or(&order.by), Kind::Order, format!("over: {order}"));
         }
         links.doors.ordered(drains, |word| links.tell_own_ledger(word));
-        // Boxed, as it is seldom needed and large.
+        // Boxed because the future is large and rarely needed.
         let is_steered = Box::pin(self.steer_policy(&mut done)).await.is_some();
         done.is_left = !is_steered || !done.holding.is_empty();
         is_steered
     }
 
-    /// By what the policy has, and not by what it was told: a new path may have come, or an override have been
-    /// withdrawn by hand. `None` where the policy has not taken all.
+    /// Compares against the policy's actual state, not against earlier inputs: a path may have appeared, or an override
+    /// been withdrawn by hand. Returns `None` if the policy did not accept every change.
     async fn steer_policy(&self, Done { taken_out, .. }: &mut Done) -> Option<()> {
         let (links, config) = (self.links.clone(), self.config.borrow().clone());
         let policy = self.links.policy.get()?;

@@ -1,5 +1,5 @@
-//! The orders that this agent knows, and the ways in which it hears of them: from the agent that gives one, in that
-//! agent's signed record, and from members that it asks.
+//! The orders that this agent knows. They arrive in three ways: by RPC from the issuing agent, in that agent's signed
+//! record, and from members that this agent polls.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -16,14 +16,14 @@ use crate::policy;
 #[derive(Default)]
 pub(crate) struct Orders {
     book: Mutex<Book>,
-    /// One is new.
+    /// Notified when a new order arrives.
     pub(super) heard: Notify,
-    /// Held by whoever carries them out, with what has been done.
+    /// The changes applied so far. Locked while orders are being applied.
     pub(super) done: tokio::sync::Mutex<Done>,
 }
 
 impl Orders {
-    /// No order is carried out while this is held.
+    /// Suspends applying orders until the returned guard is dropped.
     pub(crate) async fn paused(&self) -> impl Send + use<'_> {
         self.done.lock().await
     }
@@ -34,7 +34,7 @@ impl Orders {
 }
 
 impl Links {
-    /// Takes an order that has so many milliseconds left; false if there is no room for it.
+    /// Stores an order that expires in `left_ms` milliseconds. Returns false if the registry is full.
     pub(crate) fn hear_order(&self, order: &Order, left_ms: u64) -> bool {
         let now = self.clock.now();
         let taken = self.console.orders.book().take(now.mono, order, left_ms);
@@ -52,7 +52,7 @@ impl Links {
         taken != Taken::Full
     }
 
-    /// Takes the orders in a member's record. Only here does an order's end depend on clocks being alike.
+    /// Stores the orders in a member's record. This is the only place where expiry depends on synchronised clocks.
     pub(crate) fn read_orders(&self, origin: &NodeName, orders: &[Order]) {
         let now_ms = self.clock.now().wall_ms;
         for order in orders.iter().filter(|order| order.by == *origin) {
@@ -63,8 +63,7 @@ impl Links {
         }
     }
 
-    /// The orders that others are to know, each with the milliseconds that it has left. The drain of a life that is over
-    /// is none.
+    /// The orders to share with peers, each with its remaining milliseconds. Omits drains of past incarnations.
     pub(crate) fn orders(&self) -> Vec<(Order, u64)> {
         let now = self.clock.now();
         let mut all: Vec<_> = self.console.orders.book().current(now).map(|(order, ms)| (order.clone(), ms)).collect();
@@ -75,7 +74,7 @@ impl Links {
         all
     }
 
-    /// The policy's settings: what is configured, with the modes that are ordered.
+    /// The policy's settings: the configuration, with ordered modes applied.
     pub(crate) fn policy_settings(&self, config: &AgentConfig) -> policy::Settings {
         let (mut settings, now) = (settings::policy(config), self.clock.now().mono);
         let book = self.console.orders.book();

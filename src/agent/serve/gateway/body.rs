@@ -31,7 +31,7 @@ const UNPACK_STEP: u64 = 256 << 10;
 #[derive(Debug, PartialEq, Eq)]
 enum BodyError {
     TooLarge,
-    /// All bodies together are.
+    /// The memory limit for all bodies together is reached.
     NoMemory,
     Broken(String),
 }

@@ -25,7 +25,7 @@ const CORS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of a request without a body that is passed to any engine.
 const PASS_THROUGH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a path names.
+/// The resource that a URL path names.
 #[derive(Clone, Copy)]
 enum Resource<'a> {
     Forwarded(Route),

@@ -14,9 +14,9 @@ use crate::config::AgentConfig;
 use crate::core::{Core as _, Mono};
 use crate::routing::{Fleet, Input, Output, Phase, Router};
 
-/// Who may use the gateway.
+/// The credentials that admit clients to the gateway.
 pub(crate) struct ClientAccess {
-    /// Without keys, anyone who reaches it may.
+    /// Without keys, clients are not authenticated.
     pub(super) keys: Option<Keys>,
     /// The API's token also lets an operator change workers.
     pub(super) api: Access,

@@ -12,11 +12,11 @@ use crate::config::GatewayConfig;
 
 /// Anthropic's clients send their key in this header.
 pub(super) const API_KEY: &str = "x-api-key";
-/// A key has at least so many characters.
+/// Minimum length of a key, in characters.
 const MIN_KEY: usize = 16;
-/// A name has at most so many bytes.
+/// Maximum length of a name, in bytes.
 const MAX_NAME: usize = 100;
-/// Bytes of a file at most.
+/// Maximum size of the file, in bytes.
 const MAX_FILE: u64 = 16 << 20;
 
 /// Keys and their owners. They are stored as HMAC tags under a random key, so that lookup times reveal nothing.
@@ -26,7 +26,7 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// Reads a file; none is configured without one.
+    /// Reads the key file. Returns `None` if none is configured.
     ///
     /// # Errors
     /// [`ApiError::File`] says which line cannot be used, and never shows a key.
@@ -44,7 +44,7 @@ impl Keys {
 
     fn read(text: &str) -> Result<Self, String> {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())
-            .map_err(|_| "the system gives no random numbers".to_owned())?;
+            .map_err(|_| "failed to get random numbers from the system".to_owned())?;
         let mut keys = Self { key, names: BTreeMap::new() };
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate();
         let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#') && !line.starts_with("sep="));
@@ -56,7 +56,7 @@ impl Keys {
                 return refuse("found one word");
             };
             if place == 0 && ["key", "token"].contains(&secret.to_lowercase().as_str()) {
-                // The titles of a table.
+                // A header row.
                 continue;
             }
             if name.contains(['{', '}', '[', ']']) || secret.ends_with('}') {
@@ -75,7 +75,7 @@ impl Keys {
             if let Some(other) = keys.names.insert(keys.tag(secret), name.to_owned())
                 && other != name
             {
-                return Err(format!("line {}: the key of {other} stands here again, for {name}", number + 1));
+                return Err(format!("line {}: the key of {other} is repeated for {name}", number + 1));
             }
         }
         if keys.names.is_empty() {
@@ -84,7 +84,7 @@ impl Keys {
         Ok(keys)
     }
 
-    /// The keys of a gateway. A rule for a name without one is no error: taking a key away must always work.
+    /// Loads a gateway's keys. A class rule for an unknown name only warns, because revoking a key must always work.
     ///
     /// # Errors
     /// As [`load`](Self::load).
@@ -110,15 +110,15 @@ impl Keys {
     }
 }
 
-/// The name and the key of a line: a comma, a semicolon or a tab stands between them, or else the last space, or
-/// else a colon or an equals sign.
+/// Splits a line into name and key at a comma, semicolon or tab, or else at the last space, or else at a colon or
+/// equals sign.
 fn parts(line: &str) -> Option<(&str, &str)> {
     const COLUMNS: [char; 3] = [',', ';', '\t'];
     let line = line.trim_end_matches(COLUMNS);
     let between = line.find(COLUMNS).or_else(|| line.rfind(char::is_whitespace)).or_else(|| line.find([':', '=']))?;
     let (name, key) = line.split_at(between);
     let is_around = |letter: char| letter.is_whitespace() || matches!(letter, ',' | ';' | ':' | '=' | '"');
-    // What ends a key may be its own: many end with an equals sign.
+    // A trailing separator may be part of the key: many keys end with an equals sign.
     Some((name.trim_matches(is_around), key.trim_start_matches(is_around).trim_end_matches('"')))
 }
 
@@ -165,7 +165,7 @@ mod tests {
             (r#"{"ann": "0123456789secret"}"#, "line 1: found JSON"),
             ("ann secret", "line 1: found a key of 6 bytes"),
             ("ann,secret of several words", "at least 16 printable ASCII characters without space"),
-            ("ann 0123456789secret\nbob 0123456789secret", "line 2: the key of ann stands here again, for bob"),
+            ("ann 0123456789secret\nbob 0123456789secret", "line 2: the key of ann is repeated for bob"),
         ] {
             let error = Keys::read(text).err().unwrap();
             assert!(error.contains(words) && !error.contains("secret"), "{error}");

@@ -1,4 +1,4 @@
-//! Sends a span of each request to a collector, where one is configured. No request waits for that.
+//! Exports a span for each request to an OTLP collector, if one is configured. Requests never wait for the export.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use super::Gateway;
 use crate::agent::serve::http;
 use crate::routing::{RequestRecord, Span};
 
-/// Spans that wait to be sent.
+/// Maximum number of queued spans.
 pub(super) const MAX_UNSENT: usize = 16_384;
-/// Spans in one message at most.
+/// Maximum number of spans in one export.
 const MAX_BATCH: usize = 512;
-/// The pause after a message with fewer.
+/// The pause after an export that was not full.
 const BATCH_WINDOW: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of the collector's response at most.
+/// Maximum size of the collector's response, in bytes.
 const MAX_RESPONSE: usize = 1 << 20;
 const TRACEPARENT: &str = "traceparent";
 
@@ -36,7 +36,7 @@ pub(super) fn begin(gateway: &Gateway, headers: &mut HeaderMap) -> Option<Span> 
     Some(span)
 }
 
-/// Its request is over.
+/// Finishes a request's span and queues it for export.
 pub(super) fn end(gateway: &Gateway, span: Span, request: &RequestRecord) {
     if gateway.spans.try_send((span, request.clone())).is_err() {
         gateway.links.metrics.dropped("gateway_spans");

@@ -1,4 +1,4 @@
-//! The mesh's own counters, carried over into the metrics, and what it holds.
+//! Exports the mesh's counters, members and records as metrics.
 
 use super::Counted;
 use crate::agent::cores::mesh::{Drops, TrafficKind};

@@ -1,10 +1,10 @@
-//! What the rails turned away, and what their devices counted of errors, carried over into the metrics.
+//! Exports the rails' refusal and device error counters as metrics.
 
 use super::Counted;
 use crate::agent::links::Links;
 use crate::model::RailName;
 
-/// What the metrics have been told already.
+/// The totals already exported.
 #[derive(Default)]
 pub(super) struct Told {
     refused: Counted<(RailName, &'static str)>,
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_refusal_and_each_error_is_told_once_and_only_what_happened() {
+    async fn refusals_and_errors_are_counted_once_and_zeroes_are_omitted() {
         let metrics = Arc::new(Metrics::new("reference", 1));
         let links = Links::new(Arc::clone(&metrics));
         let refused = Arc::new(AtomicU64::new(0));

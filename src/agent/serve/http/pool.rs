@@ -1,6 +1,6 @@
-//! Connections to engines, each kept from the end of one answer until the next request.
+//! A keep-alive pool of HTTP/1.1 connections to engines.
 //!
-//! hyper-util's client does the same, for as many instructions again as HTTP itself takes.
+//! hyper-util's client does the same, but costs as many instructions as the HTTP exchange itself.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error as _;
@@ -25,17 +25,17 @@ use super::{NewConnection, Reach, Unanswered};
 use crate::causes::with_causes;
 use crate::routing::Pieces;
 
-/// vLLM and SGLang close an idle connection after 5 s: a request on one that is about to go would fail.
+/// The idle timeout. vLLM and SGLang close an idle connection after 5 s, and a request that races with that would fail.
 const KEPT_IDLE: Duration = Duration::from_secs(3);
 
-/// A kept connection that ends this soon after a request was probably closed before the request arrived.
+/// A reused connection that ends this soon after a request was probably closed before the request arrived.
 const STALE_WITHIN: Duration = Duration::from_secs(1);
 
 type Sender = SendRequest<Full<Pieces>>;
 type Origins = Mutex<BTreeMap<Box<str>, Arc<Origin>>>;
 
-/// The connections of one scheme that trust the same authorities. Clones share them. There are never more than there
-/// were requests under way within [`KEPT_IDLE`].
+/// The connections of one scheme that trust the same CAs. Clones share them. Their number never exceeds the peak of
+/// requests in flight within [`KEPT_IDLE`].
 #[derive(Clone)]
 pub(super) struct Pool {
     connector: Arc<HttpsConnector<HttpConnector>>,
@@ -44,9 +44,9 @@ pub(super) struct Pool {
 
 /// One host and port.
 struct Origin {
-    /// What requests call it.
+    /// The value of the Host header.
     host: HeaderValue,
-    /// The connections that no answer is read from, and since when; the newest last.
+    /// The idle connections, each with the time since which it is idle; newest last.
     idle: Mutex<VecDeque<(Instant, Sender)>>,
 }
 
@@ -55,7 +55,8 @@ impl Pool {
         Self { connector: Arc::new(connector), origins: Arc::default() }
     }
 
-    /// Sends a request whose URI says where to. One that a kept connection turns out not to take goes on another.
+    /// Sends a request to the host in its URI. If a reused connection fails before the request is written, tries
+    /// another.
     pub(super) async fn send(&self, mut request: Request<Full<Pieces>>) -> Result<Response<Answer>, Unanswered> {
         let path = request.uri().path_and_query().cloned().map_or_else(Uri::default, Uri::from);
         let uri = std::mem::replace(request.uri_mut(), path);
@@ -65,7 +66,7 @@ impl Pool {
         loop {
             let (mut sender, was_kept) = match may_reuse.then(|| origin.take()).flatten() {
                 Some(sender) => (sender, true),
-                // Boxed, as few requests come here and all would be as large.
+                // Boxed so that this rare branch does not enlarge every request's future.
                 None => (Box::pin(self.connect(uri.clone())).await?, false),
             };
             let sent = Instant::now();
@@ -114,14 +115,14 @@ impl Pool {
         let stream = HttpsConnector::clone(&self.connector).oneshot(uri).await;
         let stream = stream.map_err(|error| unreached(with_causes(&*error)))?;
         let (sender, connection) = handshake(stream).await.map_err(|error| unreached(with_causes(&error)))?;
-        // How it ends is heard by whoever waits for an answer on it.
+        // A connection error reaches the caller through the response.
         tokio::spawn(connection);
         Ok(sender)
     }
 }
 
 impl Origin {
-    /// The newest connection that can take a request now. Another may still be writing one that was answered early.
+    /// The newest idle connection that is ready. Others may still be writing a request that got an early response.
     fn take(&self) -> Option<Sender> {
         let mut idle = lock(&self.idle);
         while idle.back().is_some_and(|(_, sender)| sender.is_closed()) {
@@ -132,7 +133,7 @@ impl Origin {
     }
 }
 
-/// Closes what has been idle for too long, until nothing is left.
+/// Closes expired idle connections, and exits when the pool is empty.
 async fn sweep(origins: Weak<Origins>) {
     loop {
         sleep(KEPT_IDLE / 3).await;
@@ -149,11 +150,12 @@ async fn sweep(origins: Weak<Origins>) {
     }
 }
 
-/// An engine's body. Dropped at its end it frees its connection; before that it closes it, which ends the request.
+/// An engine's response body. Dropping it after its end returns the connection to the pool; dropping it earlier closes
+/// the connection, which aborts the request.
 pub(crate) struct Answer {
     body: Incoming,
-    /// When more of it was last waited for: the engine has counted its connection as idle no longer than since then,
-    /// however slowly it was read.
+    /// The last time that the reader had to wait for data. The engine's idle timer cannot have started earlier, however
+    /// slowly the body was read.
     awaited: Instant,
     lent: Option<(Sender, Arc<Origin>)>,
 }
@@ -181,7 +183,7 @@ impl Body for Answer {
 
 impl Drop for Answer {
     fn drop(&mut self) {
-        // hyper knows whether the body was over: a connection that it closes is never ready again.
+        // If the body was incomplete, hyper closes the connection and it never becomes ready again.
         if let Some((sender, origin)) = self.lent.take() {
             lock(&origin.idle).push_back((self.awaited, sender));
         }

@@ -1,4 +1,4 @@
-//! Answers what other agents ask.
+//! Serves RPCs from other agents.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,9 +19,9 @@ use crate::ledger;
 use crate::model::{LeaseId, NodeName};
 use crate::policy::record::DecisionRecord;
 
-/// Whoever hears nothing for five seconds takes the stream for broken.
+/// The heartbeat interval. A receiver treats five seconds of silence as a broken stream.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
-/// Changes of an engine are told at most so often.
+/// The minimum interval between engine status updates.
 const SPACING: Duration = Duration::from_millis(250);
 
 impl Answering for Agency {
@@ -30,7 +30,7 @@ impl Answering for Agency {
     }
 }
 
-/// Answers a question, if it is understood. Whoever asked may be gone by then.
+/// Serves one RPC, ignoring unknown ones. The caller may have disconnected by the time of the response.
 async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<u8>>) {
     let Ok(question) = serde_json::from_slice::<Question>(question) else { return };
     let has_gateway = agency.config.borrow().gateway.is_some();
@@ -76,7 +76,7 @@ async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<
         Question::Cached { node } => _ = say(&answers, &prefixes(&node, 0)).await,
         Question::CachedOnRank { node, rank } => _ = say(&answers, &prefixes(&node, rank)).await,
         Question::Requests { names } => _ = say(&answers, &links.find_requests(&names)).await,
-        // Boxed, as few questions come here and all would be as large.
+        // Boxed so that these rare RPCs do not enlarge the future of every RPC.
         Question::Report => {
             if let Ok(report) = Box::pin(service.report()).await {
                 let _ = say(&answers, &report).await;
@@ -99,23 +99,23 @@ async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<
     }
 }
 
-/// Gives one answer; false where nobody listens any more.
+/// Sends one response. Returns false if the caller has disconnected.
 pub(crate) async fn say(answers: &mpsc::Sender<Vec<u8>>, answer: &impl Serialize) -> bool {
-    // All of them have string keys; whoever asked may be gone.
+    // Serialisation cannot fail, since all maps have string keys.
     match serde_json::to_vec(answer) {
         Ok(bytes) => answers.send(bytes).await.is_ok(),
         Err(_) => false,
     }
 }
 
-/// The requests of these leases are with this host's engine.
+/// Records that the requests of these leases have reached this host's engine.
 fn begun(links: &Links, leases: Vec<LeaseId>) {
     let Some(hosted) = links.hosted.get() else { return };
     links.tell_ledger(ledger::Input::Begun(leases.clone()));
     hosted.add_unpolled(links, leases);
 }
 
-/// Engines choose their rail themselves: what they took counts for every path to that host.
+/// Engines choose their own rail, so a handover counts for every path to that host.
 fn handed_over(links: &Links, decode: &NodeName, handover: Handover) {
     links.known(|directory| {
         for path in directory.paths().filter(|path| path.id.destination == *decode) {

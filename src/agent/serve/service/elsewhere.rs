@@ -1,5 +1,5 @@
-//! Questions that another host decides: a router has no KV caches of its own, so the prefill host that has
-//! them is asked, over its own paths.
+//! Forwards route requests to a prefill host. A node with only the `router` role has no KV cache to send, so the
+//! prefill host that has it decides, using its own paths.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,14 +13,14 @@ use crate::model::{LeaseId, NodeName, RequestId, Role};
 use crate::policy::Costs;
 use crate::policy::record::DecisionRecord;
 
-/// Leases, and requests, whose holders are remembered.
+/// Maximum number of leases, and of requests, whose holder is remembered.
 const MAX_HOLDERS: usize = 65_536;
-/// Prefill hosts that are asked for one request at most, while each does not answer.
+/// Maximum number of prefill hosts tried for one request.
 const MAX_ASKED: usize = 3;
-/// Prefill hosts that are named to who asks in the wrong place.
+/// Maximum number of prefill hosts listed in the error for a route request sent to a decode host.
 const MAX_NAMED: usize = 8;
 
-/// Which prefill host holds what was asked for here.
+/// Maps each forwarded lease and request to the prefill host that holds it.
 #[derive(Default)]
 pub(crate) struct Holders {
     leases: Recent<LeaseId>,
@@ -59,8 +59,8 @@ impl<K: Ord + Clone> Recent<K> {
 }
 
 impl Agency {
-    /// Whether another host decides: the caller names it, or this one only routes, has no KV cache of its own
-    /// to send, and there is a prefill host.
+    /// Whether to forward the request: the caller names another source, or this node only routes, has no KV cache to
+    /// send, and knows a prefill host.
     pub(super) fn passed_on(&self, request: &RouteRequest) -> bool {
         let roles = &self.config.borrow().node.roles;
         if !roles.contains(&Role::Router) {
@@ -72,7 +72,7 @@ impl Agency {
         }
     }
 
-    /// A route begins where KV caches are sent from, and not at a host that only decodes.
+    /// Rejects a route request on a decode-only host: a route starts where the KV cache is sent from.
     pub(super) fn sends_kv(&self, request: &RouteRequest) -> Result<(), ServiceError> {
         if request.source.is_some() || self.config.borrow().node.roles != [Role::Decode] {
             return Ok(());
@@ -90,8 +90,8 @@ impl Agency {
         !self.links.hosts(|record| record.has_role(Role::Prefill)).is_empty()
     }
 
-    /// Those with an engine that is well first. Each request has its own turn of them, so that the same one
-    /// comes to the same host again.
+    /// The prefill hosts, those with a healthy engine first. The list is rotated by a hash of the request id, so that a
+    /// retry reaches the same host.
     fn prefill_hosts(&self, request: &RequestId) -> Vec<NodeName> {
         let mut hosts: Vec<NodeName> = self.links.hosts(|record| record.has_role(Role::Prefill)).into_keys().collect();
         if !hosts.is_empty() {
@@ -105,19 +105,19 @@ impl Agency {
         hosts
     }
 
-    /// Tells whoever holds a lease that was asked for here, and says of how many it was true; `None` if that is this
-    /// host.
+    /// Sends `question` to the holder of a forwarded lease, and returns whether it changed anything. `None` if the
+    /// lease was not forwarded.
     pub(super) async fn tell_holder(&self, lease: &LeaseId, question: Question) -> Option<Result<bool, ServiceError>> {
         Some(self.tell(self.holders.leases.of(lease)?, question).await)
     }
 
-    /// Has the holder of a lease that this host granted renew it.
+    /// Asks the holder to renew a lease that this host granted.
     pub(super) async fn renew_by_holder(&self, lease: &LeaseId, question: Question) -> Result<(), ServiceError> {
         let cannot = |why: &str| Err(ServiceError::Conflict(format!("lease {lease} cannot be renewed: {why}")));
         let (ledger, id) = (self.links.ledger.get().ok_or_else(not_decode)?, lease.clone());
         let holder = ledger.read(move |ledger, _| ledger.holder_of(&id).cloned()).await;
         let Some(holder) = holder.map_err(|full| overloaded("ledger", full))?.flatten() else {
-            return cannot("it is not known here, or no longer waits for its bytes");
+            return cannot("it is not known here, or is no longer waiting for its transfer");
         };
         match self.tell(holder.clone(), question).await? {
             true => Ok(()),
@@ -125,7 +125,7 @@ impl Agency {
         }
     }
 
-    /// Ends a request where it was decided; `None` if that was here.
+    /// Cancels a request on the host that decided it; `None` if it was not forwarded.
     pub(super) async fn cancel_elsewhere(&self, request_id: &RequestId) -> Option<Result<bool, ServiceError>> {
         let question = Question::Cancel { request_id: request_id.clone() };
         Some(self.tell(self.holders.requests.of(request_id)?, question).await)
@@ -133,14 +133,15 @@ impl Agency {
 
     pub(super) async fn tell(&self, holder: NodeName, question: Question) -> Result<bool, ServiceError> {
         let heard: Option<Heard> = ask(&self.links, &self.node, &holder, &question).await;
-        let silent = || ServiceError::Conflict(format!("{holder}, which decided it, does not answer, or is no member"));
+        let silent =
+            || ServiceError::Conflict(format!("{holder}, which decided it, does not answer, or is not a member"));
         heard.map(|heard| heard.changed > 0).ok_or_else(silent)
     }
 }
 
 impl Service {
-    /// Has a prefill host decide: the one that the caller names, or one that answers. Where none does, this
-    /// host decides for its own paths, as a router of the first release did.
+    /// Forwards the decision to the prefill host that the caller names, or else to the first that responds. If the
+    /// caller names none and none responds, decides among this host's own paths, as version 0.1 does.
     pub(super) async fn decide_elsewhere(
         &self,
         mut request: RouteRequest,
@@ -162,7 +163,7 @@ impl Service {
             }
             if let Some(refused) = routed.error {
                 return Err(match refused.field.as_deref().and_then(known_field) {
-                    // The field is said by the error itself.
+                    // The error prints the field itself, so strip it from the detail.
                     Some(field) => {
                         let detail = refused.detail.strip_prefix(&format!("{field}: ")).unwrap_or(&refused.detail);
                         ServiceError::BadInput { field, detail: detail.to_owned() }
@@ -180,8 +181,7 @@ impl Service {
         }
         match named {
             Some(source) => {
-                let detail =
-                    format!("found {source}: its agent does not answer, is no member, or is of the first release");
+                let detail = format!("found {source}: its agent does not answer, is not a member, or runs version 0.1");
                 Err(ServiceError::BadInput { field: "source", detail })
             }
             None => {
@@ -208,7 +208,7 @@ fn question(request: &RouteRequest, request_id: RequestId, traceparent: Option<A
     }
 }
 
-/// The fields that a decision may find fault with.
+/// The fields that a decision can reject, as static strings.
 fn known_field(name: &str) -> Option<&'static str> {
     ["workload", "kv_bytes", "transfer_budget_ms", "source", "request_id"].into_iter().find(|known| *known == name)
 }

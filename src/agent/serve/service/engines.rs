@@ -15,7 +15,7 @@ use crate::engines::State;
 use crate::model::{Action, NodeName, Role};
 use crate::routing::{EngineRole, EngineView};
 
-/// Longer than the pause between two polls, and a poll that times out.
+/// Longer than the poll interval plus one poll timeout.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The body of `POST /v1/engines`.
@@ -26,7 +26,7 @@ pub struct NewEngine {
     pub url: String,
     /// The legs that it serves.
     pub role: EngineRole,
-    /// The port of its bootstrap server, if that is not the one that it reports or the default.
+    /// The port of its bootstrap server, if it differs from the reported or default port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap_port: Option<u16>,
     /// Its API key. It never gets that of another engine.
@@ -114,7 +114,7 @@ impl Service {
 }
 
 fn no_gateway() -> ServiceError {
-    ServiceError::Conflict("this agent has no gateway; ask one that has, or see `seamctl members`".to_owned())
+    ServiceError::Conflict("this agent has no gateway; use one that has; see `seamctl members`".to_owned())
 }
 
 impl From<&EngineView> for EngineLine {

@@ -1,26 +1,26 @@
-/// Why a use case was not carried out. Nothing changed.
+/// The reason a service call failed. The call changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ServiceError {
-    /// The input is wrong.
+    /// The input is invalid.
     #[error("{field}: {detail}")]
     BadInput {
         /// The field at fault.
         field: &'static str,
-        /// What was found and what is allowed.
+        /// The value found and the values allowed.
         detail: String,
     },
-    /// The thing named does not exist here.
+    /// The named resource does not exist here.
     #[error("{0}")]
     NotFound(String),
-    /// The thing named exists, and is not in a state for this.
+    /// The named resource exists, but its state does not allow the operation.
     #[error("{0}")]
     Conflict(String),
-    /// Too much is waiting already.
+    /// A queue or table is full.
     #[error("{what} is full: {limit} waiting")]
     Overloaded {
-        /// Which queue.
+        /// The name of the queue or table.
         what: &'static str,
-        /// How many it holds.
+        /// Its capacity.
         limit: usize,
     },
     /// The agent is shutting down.

@@ -1,4 +1,4 @@
-//! What an agent knows, as it tells it.
+//! Read-only queries: status, members, paths, leases, mesh records and decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -11,14 +11,14 @@ use crate::console::unknown::known_kv_bytes;
 use crate::engines::State;
 use crate::model::{DecisionId, NodeName, PathState};
 
-/// So many probes that were all lost say that a path is closed.
+/// A path with at least this many samples, all lost, is reported as unreachable.
 const LOST_SAMPLES: u32 = 3;
 
 impl Service {
-    /// This node at a glance.
+    /// A summary of this node.
     ///
     /// # Errors
-    /// The agent is full or shutting down.
+    /// The agent is overloaded or shutting down.
     pub async fn status(&self) -> Result<Status, ServiceError> {
         let agency = self.agency()?;
         let mesh = agency.links.mesh.get().ok_or(ServiceError::ShuttingDown)?;
@@ -59,10 +59,10 @@ impl Service {
         })
     }
 
-    /// The members of the mesh, with their headroom where it is known.
+    /// The members of the mesh, with their headroom if known.
     ///
     /// # Errors
-    /// The agent is full or shutting down.
+    /// The agent is overloaded or shutting down.
     pub async fn members(&self) -> Result<Vec<MemberLine>, ServiceError> {
         let agency = self.agency()?;
         let mesh = agency.links.mesh.get().ok_or(ServiceError::ShuttingDown)?;
@@ -81,7 +81,7 @@ impl Service {
     /// The paths from this node.
     ///
     /// # Errors
-    /// The agent is full or shutting down.
+    /// The agent is overloaded or shutting down.
     pub async fn paths(&self) -> Result<Vec<PathLine>, ServiceError> {
         let policy = self.agency()?.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
         let line = |path: crate::policy::view::ViewedPath| PathLine {
@@ -98,7 +98,7 @@ impl Service {
     /// The leases that this host has granted, then those that it holds on others.
     ///
     /// # Errors
-    /// The agent is full or shutting down.
+    /// The agent is overloaded or shutting down.
     pub async fn leases(&self) -> Result<Vec<LeaseLine>, ServiceError> {
         let agency = self.agency()?;
         let mut lines = Vec::new();
@@ -155,7 +155,7 @@ impl Service {
     /// One decision record as JSON.
     ///
     /// # Errors
-    /// The id is none, or is not known any more.
+    /// The id is invalid, or the decision is not in the store.
     pub async fn decision(&self, id: String) -> Result<String, ServiceError> {
         let agency = self.agency()?;
         let id: DecisionId = id.parse().map_err(|invalid: crate::model::InvalidName| ServiceError::BadInput {
@@ -163,7 +163,8 @@ impl Service {
             detail: invalid.to_string(),
         })?;
         let found = agency.links.store.get(&id);
-        let record = found.ok_or_else(|| ServiceError::NotFound(format!("no decision {id} is remembered here")))?;
+        let record =
+            found.ok_or_else(|| ServiceError::NotFound(format!("no decision {id} is stored on this agent")))?;
         json(&record)
     }
 }
@@ -173,7 +174,8 @@ fn count(number: usize) -> u32 {
 }
 
 impl Agency {
-    /// The engine of each member, as far as this agent knows. Of several it is one that is up, with all their requests.
+    /// Each member's engine, as far as known. For a member with several, one that is up, with the sum of their
+    /// requests.
     fn engines(&self) -> BTreeMap<NodeName, EngineLine> {
         let mut views = self.engine_views();
         views.sort_by_key(|engine| engine.state != State::Up);
@@ -186,7 +188,7 @@ impl Agency {
         engines
     }
 
-    /// Hosts whose agents name one engine: it would count twice.
+    /// Warnings about engines that several agents report, which would be counted twice.
     fn named_twice(&self) -> Vec<String> {
         let mut at: BTreeMap<String, BTreeSet<NodeName>> = BTreeMap::new();
         // The engine of a host that has left may have another agent now.
@@ -202,27 +204,27 @@ impl Agency {
         let note = |(url, nodes): (String, BTreeSet<NodeName>)| {
             let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
             format!(
-                "{} name one engine, {url}: each engine has one agent (`engine.url` and `engine.advertise` there)",
+                "{} name one engine, {url}: give each engine one agent (check `engine.url` and `engine.advertise`)",
                 names.join(" and ")
             )
         };
         twice.map(note).collect()
     }
 
-    /// What is amiss with how hosts are set up, in words.
+    /// Warnings about the hosts' configuration.
     pub(super) fn setup_notes(&self) -> Vec<String> {
         let mut notes = self.named_twice();
         notes.extend(self.routing_notes());
         notes.extend(self.links.closed_ports.lately().into_iter().map(|(node, at)| {
             format!(
-                "no probe reaches {node} at {at}, though the mesh does: that port seems closed, and its paths are \
-                 measured by the mesh's connection alone. Let UDP through (`rails.bind` there)"
+                "no probe reaches {node} at {at}, though the mesh does: the port seems blocked, so its paths are \
+                 measured only over the mesh connection. Allow UDP to that host's `rails.bind`"
             )
         }));
         notes
     }
 
-    /// What is amiss with this host's engine and its paths, in words.
+    /// Warnings about this host's engine and paths.
     async fn notes(&self) -> Result<Vec<String>, ServiceError> {
         let failures = FailureSummary::of([(&self.node, &self.links.gateway_log.failures())]);
         let mut notes = Vec::from_iter(failures.map(|failures| failures.text));
@@ -236,8 +238,8 @@ impl Agency {
         {
             let how = if self.links.hosted.get().is_some() { "its GET /metrics" } else { "PUT /v1/capacity" };
             notes.push(format!(
-                "the engine has not reported for {} s, though it used to: requests go to other hosts while those have \
-                 room. Is it alive? ({how})",
+                "the engine has not reported for {} s: requests go to other hosts while those have \
+                 capacity. Check that it is running ({how})",
                 silent_ms / 1_000
             ));
         }
@@ -257,14 +259,14 @@ impl Agency {
         });
         for (node, at) in unreached.await.map_err(|full| super::overloaded("policy", full))?.unwrap_or_default() {
             notes.push(format!(
-                "no probe reaches {node} at {at}, though it is a member: let UDP through to that port (`rails.bind` there), \
-                 or say there at which address it is reached (`rails.advertise`)"
+                "no probe reaches {node} at {at}, though it is a member: allow UDP to that host's `rails.bind`, \
+                 or set its `rails.advertise` to a reachable address"
             ));
         }
         Ok(notes)
     }
 
-    /// What others still need of this host, in words.
+    /// The work that a drain of this host still waits for, as text.
     pub(super) fn busy(&self, leases: &[LeaseLine]) -> Vec<String> {
         let mut busy = Vec::new();
         let mut note = |count: u64, what: &str| {
@@ -273,7 +275,7 @@ impl Agency {
             }
         };
         note(leases.iter().filter(|lease| lease.id.node == self.node).count() as u64, "leases granted");
-        note(self.links.transfers.get().map_or(0, |transfers| transfers.running() as u64), "transfers under way");
+        note(self.links.transfers.get().map_or(0, |transfers| transfers.running() as u64), "transfers in flight");
         if let Some(hosted) = self.links.hosted.get() {
             let (report, now) = (hosted.report(), self.links.clock.now().mono);
             let specs = self.config.borrow().hosted_engines();

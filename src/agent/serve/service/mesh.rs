@@ -1,4 +1,4 @@
-//! The whole mesh, from any one member: it asks the others.
+//! Mesh-wide queries. Any member can serve them, by querying the others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use crate::console::unknown::AssumedGbps;
 use crate::console::{Decided, Decisions, Heard, OrderLine, Overview, PathDetail, Paths};
 use crate::model::{NodeName, NodeRecord};
 
-/// An overview is as good as a new one for so long.
+/// The time for which a cached overview is reused.
 const FRESH: Duration = Duration::from_millis(200);
-/// The time between two overviews of a stream: so much for each member and each cell, which is some hundred times
-/// what they cost, and at least a second.
+/// The interval between a stream's overviews: per member, per cell, and the minimum. The first two are a few hundred
+/// times the cost of collection.
 const PACE: (Duration, Duration, Duration) =
     (Duration::from_millis(15), Duration::from_micros(200), Duration::from_secs(1));
 
@@ -33,7 +33,7 @@ struct MeshBody {
 }
 
 impl Service {
-    /// The mesh now. No member delays it by more than a second.
+    /// A current overview. An unresponsive member delays it by at most a second.
     ///
     /// # Errors
     /// The agent is shutting down.
@@ -41,7 +41,7 @@ impl Service {
         self.seen(|_| FRESH).await
     }
 
-    /// The mesh at once, and again and again until the agent ends.
+    /// Streams overviews, the first immediately, until the agent shuts down.
     pub fn overviews(&self) -> impl Stream<Item = Seen> + Send + use<> {
         futures_util::stream::unfold((self.clone(), None), async |(service, last): (Self, Option<Seen>)| {
             if let Some(last) = last {
@@ -97,7 +97,7 @@ impl Service {
         Ok(newest.insert(Seen { json: json.into(), begun, at: Instant::now(), pace }).clone())
     }
 
-    /// The paths of every host that sends, or only those `from` one or `to` one; the latter with samples and rules.
+    /// The paths of every sending host, optionally filtered by `from` and `to`. With `to`, includes samples and rules.
     ///
     /// # Errors
     /// The agent is shutting down.
@@ -123,7 +123,8 @@ impl Service {
 }
 
 impl Agency {
-    /// The lists of the members that are like this, this one among them, as one; and who gave none.
+    /// Queries every member that matches `like`, including this one. Returns the joined lists and the members that sent
+    /// none.
     async fn collect<T: DeserializeOwned>(
         &self,
         like: impl Fn(&NodeRecord) -> bool,

@@ -1,4 +1,4 @@
-//! An operator's order to the mesh.
+//! Validates an operator's order and sends it to the mesh.
 
 use std::collections::BTreeMap;
 
@@ -12,16 +12,16 @@ use crate::config::parse_duration;
 use crate::console::{MAX_ORDERS, OrderLine, OrderRequest, Ordered, names};
 use crate::model::{Action, NodeName, Order, Role, WorkloadName};
 
-/// Bytes of JSON that the orders of one agent may have together: they stand in one record of the mesh.
+/// Maximum total size of one agent's orders, in bytes of JSON: they must fit in one mesh record.
 const MAX_GIVEN_BYTES: usize = 12 * 1024;
-/// Orders that end others may have this many more, so that what was given can be taken back.
+/// Extra bytes reserved for cancellations, so that an order can always be cancelled.
 const ENDS_BYTES: usize = 1_024;
 
 impl Service {
-    /// Gives an order, and waits for less than a second to hear that it is obeyed.
+    /// Gives an order, and waits briefly for its target hosts to confirm it.
     ///
     /// # Errors
-    /// Bad input, a name that is nobody's, or as many orders as may hold at a time.
+    /// Bad input, an unknown host or class, or too many orders in effect.
     pub async fn order(&self, request: OrderRequest) -> Result<Ordered, ServiceError> {
         let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
         let ttl = request.ttl.as_deref().map(parse_duration).transpose();
@@ -44,7 +44,7 @@ impl Service {
         if bytes > MAX_GIVEN_BYTES + if order.action.is_end() { ENDS_BYTES } else { 0 } {
             links.metrics.dropped("orders");
             let why = format!(
-                "{} has given {} orders, as many as it can: give this one to another agent",
+                "{} has given {} orders, which is its limit: send this one to another agent",
                 agency.node,
                 given.len()
             );
@@ -73,11 +73,11 @@ impl Service {
 }
 
 impl Agency {
-    /// An order about nobody would look as if it held. A drain gets the life that it is for.
+    /// Rejects unknown names, since such an order would appear to be in effect. Pins a drain to the host's incarnation.
     fn check_names(&self, order: &mut Order, members: &[MemberLine]) -> Result<(), ServiceError> {
         let alive = || members.iter().filter(|member| member.state != "down");
         let find = |field, node: &NodeName, what: &str, is: &dyn Fn(&MemberLine) -> bool| {
-            // One that is down may come back, and nobody knows any more what it is.
+            // A member that is down may return, and its roles are unknown, so it always matches.
             members.iter().find(|member| member.node == *node && (is(member) || member.state == "down")).ok_or_else(
                 || {
                     let allowed = names(alive().filter(|member| is(member)).map(|member| &member.node));

@@ -1,4 +1,4 @@
-//! An operator's word on a path or a host.
+//! Operator overrides of the state of a path or host.
 
 use super::{Service, ServiceError, done, overloaded};
 use crate::agent::clock::wall_ms;
@@ -9,14 +9,14 @@ use crate::console::Kind;
 use crate::policy::overrides::{MAX_OVERRIDE_TTL_MS, MAX_OVERRIDES, Override, OverrideTarget};
 use crate::policy::{self};
 
-/// Characters of a reason at most.
+/// Maximum length of a reason, in characters.
 const MAX_REASON: usize = 500;
 
 impl Service {
-    /// Takes an operator's word; a later one on the same target replaces it.
+    /// Sets an override, replacing any earlier one on the same target.
     ///
     /// # Errors
-    /// Bad input, a path that an order has taken out, or as many overrides as may hold at a time.
+    /// Bad input, a path that an order has taken out, or too many overrides.
     pub async fn set_override(&self, request: OverrideRequest) -> Result<Done, ServiceError> {
         let agency = self.agency()?;
         let target = target_of(&request.target)?;
@@ -38,7 +38,7 @@ impl Service {
             && let Some((order, _)) = agency.links.console.orders.book().takes_out(agency.links.clock.now().mono, path)
         {
             return Err(ServiceError::Conflict(format!(
-                "{order} by an order: end that first, with `seamctl put-back`"
+                "{order} by an order: cancel it first with `seamctl put-back`"
             )));
         }
         let said = Override { target: target.clone(), state: request.state, reason: reason.clone() };
@@ -60,14 +60,14 @@ impl Service {
             OverrideTarget::Path(path) => self.paths().await?.iter().any(|line| line.path == *path),
             OverrideTarget::Node(node) => self.paths().await?.iter().any(|line| line.path.destination == *node),
         };
-        let unmet = if meets { "" } else { "; no path of this node is known that it would meet now" };
+        let unmet = if meets { "" } else { "; it matches no known path of this node" };
         Ok(Done { changed: true, detail: format!("{target} counts as {} for {ttl_ms} ms{unmet}", request.state) })
     }
 
-    /// Takes an operator's word back.
+    /// Withdraws an override.
     ///
     /// # Errors
-    /// Bad input. That there was none is no error.
+    /// Bad input. A missing override is not an error.
     pub async fn withdraw_override(&self, target: &str) -> Result<Done, ServiceError> {
         let agency = self.agency()?;
         let target = target_of(target)?;
@@ -83,10 +83,10 @@ impl Service {
         Ok(done(changed, format!("{target} is measured again"), format!("{target} was not overridden")))
     }
 
-    /// The overrides that hold.
+    /// The overrides in effect.
     ///
     /// # Errors
-    /// The agent is full or shutting down.
+    /// The agent is overloaded or shutting down.
     pub async fn overrides(&self) -> Result<Vec<OverrideLine>, ServiceError> {
         let policy = self.agency()?.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
         let read =
@@ -95,7 +95,7 @@ impl Service {
     }
 }
 
-/// Of an override that has so many milliseconds left.
+/// Converts an override and its remaining milliseconds.
 impl From<(Override, u64)> for OverrideLine {
     fn from((said, expires_in_ms): (Override, u64)) -> Self {
         Self { target: said.target.to_string(), state: said.state, reason: said.reason, expires_in_ms }
@@ -103,7 +103,7 @@ impl From<(Override, u64)> for OverrideLine {
 }
 
 fn target_of(text: &str) -> Result<OverrideTarget, ServiceError> {
-    let allowed = "allowed a path as `seamctl paths` writes it (source>destination/rail/backend), or a node's name";
+    let allowed = "allowed a path as `seamctl paths` prints it (source>destination/rail/backend), or a node's name";
     let shown: String = text.chars().take(120).collect();
     text.parse().map_err(|_| ServiceError::BadInput { field: "target", detail: format!("found {shown:?}, {allowed}") })
 }

@@ -1,4 +1,4 @@
-//! What this host says of itself when a console asks.
+//! Builds this host's report for consoles.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::engines::State;
 use crate::model::{NodeName, RailName, Reason};
 use crate::policy::explain::explain_candidate;
 
-/// A refusal is news for so long, in milliseconds; the newest decision for as long as the minute that is counted.
+/// Milliseconds for which a refusal counts as current. If it is the newest decision, it counts for the whole minute.
 const REFUSED_FOR_MS: u64 = 10_000;
 const MINUTE_MS: u64 = 60_000;
 
@@ -24,7 +24,7 @@ pub(crate) struct HostReport {
     /// Set on gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) failures: Option<Failures>,
-    /// The rails without a configured bandwidth, and the default that stands in for it.
+    /// The rails without a configured bandwidth, and the default assumed for each.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) assumed_gbps: BTreeMap<RailName, f64>,
 }
@@ -83,7 +83,7 @@ impl Service {
         })
     }
 
-    /// This host's paths; those to one host with their samples and rules.
+    /// This host's paths. With `to`, only those to that host, with their samples and rules.
     pub(crate) async fn path_details(&self, to: Option<NodeName>) -> Result<Vec<PathDetail>, ServiceError> {
         let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
         let mut paths = agency.path_details(to.clone()).await?;

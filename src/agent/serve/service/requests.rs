@@ -1,4 +1,4 @@
-//! What became of a request: its gateway knows every try, and each try's prefill host why it decided so.
+//! Looks up a request across the mesh: its gateway has the attempts, and each attempt's prefill host has the decision.
 
 use super::{Service, ServiceError};
 use crate::agent::serve::console::{Said, ask_all};
@@ -6,8 +6,8 @@ use crate::agent::serve::questions::Question;
 use crate::api::Found;
 
 impl Service {
-    /// What is known of a request, by its client's name of it or by that of one of its tries: every member is
-    /// asked, and one that does not answer is waited for once.
+    /// Finds a request by its request id or by the name of one of its attempts. Queries every member; an unresponsive
+    /// member is waited for only once.
     ///
     /// # Errors
     /// The agent is shutting down.
@@ -16,7 +16,7 @@ impl Service {
         let mut found = Found::default();
         let mut known: Vec<String> = Vec::new();
         let mut asked = vec![name.to_owned()];
-        // Gateways know the names of tries, and prefill hosts know decisions by those.
+        // Gateways return the attempt names, under which prefill hosts store the decisions.
         while !asked.is_empty() {
             found.merge(links.find_requests(&asked));
             let hosts = links.hosts(|record| !found.not_asked.contains(&record.node)).into_keys();

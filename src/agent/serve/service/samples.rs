@@ -1,4 +1,4 @@
-//! Samples that engines report of transfers that they made themselves.
+//! Feeds the health core with samples that engines report for their own KV transfers.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use crate::core::Mono;
 use crate::health::{Discard, Handover, Input, Output, Sample, SampleKind, SampleOutcome};
 use crate::model::{NodeName, PathSpec};
 
-/// Fetches in one message to another agent at most, well within the bytes of a question.
+/// Maximum number of fetches per RPC, well within the RPC size limit.
 const AT_ONCE: usize = 200;
 
 impl Service {
-    /// Takes each sample that counts, the oldest first; says of each whether health has used it. Those of what
-    /// this host's engine fetched go to the hosts whose paths they took.
+    /// Submits the valid samples, oldest first, and returns whether the health core accepted each. Samples of fetches
+    /// by this host's engine are forwarded to the source hosts, which own those paths.
     ///
     /// # Errors
     /// The agent is shutting down.
@@ -29,7 +29,7 @@ impl Service {
             verdicts.push(sample.as_ref().map(|_| ()).map_err(Clone::clone));
             found.extend(sample.ok().map(|(path, sample)| (at, path, sample)));
         }
-        // Those that ended just now come last.
+        // Samples without an age have just ended, so they sort last.
         found.sort_by_key(|(_, _, sample)| sample.taken.unwrap_or(Mono(u64::MAX)));
         for (at, path, sample) in found {
             if let Some(verdict) = verdicts.get_mut(at) {
@@ -41,8 +41,8 @@ impl Service {
         Ok(verdicts)
     }
 
-    /// Takes what another host's engine fetched from this one's. Engines never come near the wire, so that what worked
-    /// counts as a handover, less the steps in which that engine looks whether it is done.
+    /// Accepts samples of another engine's fetches from this host. Engines never approach line rate, so a successful
+    /// fetch counts as a handover, allowing for the engine steps (`step_ms`) in which it polls for completion.
     pub(crate) async fn pulls(
         &self,
         reports: &[SampleReport],
@@ -72,7 +72,7 @@ fn verdict(taken: Result<(), String>) -> SampleVerdict {
 }
 
 impl Agency {
-    /// Tells prefill hosts what this host's engine fetched from them, and puts their word in `verdicts`.
+    /// Forwards samples of this engine's fetches to their prefill hosts, and stores the results in `verdicts`.
     async fn pass_on(&self, reports: &[SampleReport], verdicts: &mut [SampleVerdict]) {
         let Some(hosted) = self.links.hosted.get() else { return };
         let step_ms = hosted.summary().load.token_time_ms.unwrap_or(0.0);
@@ -94,11 +94,11 @@ impl Agency {
         }
     }
 
-    /// What a report says, and of which path.
+    /// Converts a report to a sample, and finds its path.
     fn sample(&self, now: Mono, report: &SampleReport) -> Result<(PathSpec, Sample), String> {
         if let Some(source) = report.source.as_ref().filter(|source| **source != self.node) {
             return Err(format!(
-                "source: found {source}, allowed {}: a node takes samples of its own paths",
+                "source: found {source}, allowed {}: a node accepts samples only for its own paths",
                 self.node
             ));
         }
@@ -124,19 +124,19 @@ impl Agency {
             kind: SampleKind::Reported,
             outcome,
             elapsed_ms: report.duration_ms,
-            // What never arrived explains no time on the wire.
+            // Bytes that never arrived cannot account for wire time.
             bytes: if outcome == SampleOutcome::Ok { report.bytes } else { 0 },
             attempted_bytes: report.bytes,
             inflight_bytes: report.inflight_bytes.unwrap_or(0),
-            // Not known; health asks only its own samples whether this host is late.
+            // Unknown; the health core judges this host's lateness only from its own samples.
             late_ms: 0.0,
-            // What ended just now is as new as the turn that takes it, and no probe comes between.
+            // Without an age, the sample gets the time of the step that processes it, so no probe can be newer.
             taken: report.age_ms.filter(|age_ms| *age_ms > 0).map(|age_ms| Mono(now.0.saturating_sub(age_ns(age_ms)))),
         };
         Ok((path, sample))
     }
 
-    /// Health's word on one sample.
+    /// Submits one sample to the health core; the error is the reason it was discarded.
     async fn take(&self, path: &PathSpec, sample: Sample) -> Result<(), String> {
         let (duration_ms, bytes) = (sample.elapsed_ms, sample.attempted_bytes);
         self.offer(path, Input::Sample(sample), duration_ms, bytes).await
@@ -157,7 +157,7 @@ impl Agency {
         };
         let heard = health.hear(input, discard).await.map_err(|full| {
             self.links.metrics.dropped("health");
-            format!("{} samples are waiting already", full.limit)
+            format!("the sample queue is full: {} waiting", full.limit)
         })?;
         match heard.ok_or("the agent is shutting down")? {
             None => {
@@ -169,20 +169,20 @@ impl Agency {
     }
 }
 
-/// Which field of a report health did not take, and why.
+/// Describes why the health core discarded a sample, naming the field at fault.
 fn why(discard: Discard, duration_ms: f64, bytes: u64, gbps: f64) -> String {
     match discard {
         Discard::Invalid => format!("duration_ms: found {duration_ms}, allowed a finite number of at least 0"),
         Discard::Implausible => format!(
             "duration_ms: {discard}: found {duration_ms} for {bytes} bytes on a rail of {gbps} Gb/s, allowed at \
-             least half of what the wire takes and at most a day"
+             least half the wire time and at most a day"
         ),
         Discard::Reordered => {
-            format!("age_ms: {discard}: older than what is known of its path already, or than a minute")
+            format!("age_ms: {discard}: older than the path's newest sample, or older than a minute")
         }
-        Discard::EarlierLife => format!("age_ms: {discard}: it began before its path was there"),
+        Discard::EarlierLife => format!("age_ms: {discard}: it started before its path existed"),
         Discard::Late | Discard::Frozen => {
-            format!("{discard}: this host itself is late most of the time, send it again later")
+            format!("{discard}: this agent is being scheduled late; retry later")
         }
         Discard::UnknownPath | Discard::TooManyPaths => format!("destination: {discard}"),
     }

@@ -81,7 +81,7 @@ impl Identity {
         }
     }
 
-    /// Whether the API server's word would settle the doubt now.
+    /// Whether a confirmation by the API server would settle the doubt at this time.
     pub(super) fn may_confirm(&self, now: Mono) -> bool {
         self.doubt != Some(Doubt::Replaced) || now.ms_since(self.seen_at) >= NODE_GRACE_MS
     }

@@ -22,7 +22,7 @@ impl Engine {
         self.engines.send(Request::get(url).body(Full::default()).unwrap(), None).await
     }
 
-    /// A request that comes on a new connection, and is answered so.
+    /// Sends a request that must arrive on a new connection, and responds with the given text.
     async fn first(&self, answer: &str) -> (Answer, TcpStream) {
         let serve = async {
             let (mut stream, _) = self.listener.accept().await.unwrap();
@@ -50,7 +50,7 @@ async fn is_closed(stream: &mut TcpStream) -> bool {
 }
 
 #[tokio::test]
-async fn a_connection_is_used_again_after_its_answer_and_closed_when_it_stays_idle() {
+async fn a_connection_is_reused_and_closed_after_the_idle_timeout() {
     let engine = Engine::start().await;
     let (body, mut stream) = engine.first(WHOLE).await;
     assert_eq!(body.collect().await.unwrap().to_bytes(), "ok");
@@ -62,7 +62,7 @@ async fn a_connection_is_used_again_after_its_answer_and_closed_when_it_stays_id
 }
 
 #[tokio::test]
-async fn an_answer_that_is_dropped_half_way_closes_its_connection_and_the_next_request_has_another() {
+async fn dropping_a_partial_response_closes_its_connection() {
     let engine = Engine::start().await;
     let (mut body, mut stream) = engine.first("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf").await;
     body.frame().await.unwrap().unwrap();
@@ -98,7 +98,7 @@ async fn only_a_request_that_got_no_connection_counts_as_unseen() {
 }
 
 #[tokio::test]
-async fn a_kept_connection_that_is_closed_unread_is_stale_and_takes_the_others_with_it() {
+async fn a_reset_of_a_reused_connection_is_stale_and_clears_the_pool() {
     let engine = Engine::start().await;
     let ((first, mut older), (second, newer)) = (engine.first(WHOLE).await, engine.first(WHOLE).await);
     for body in [first, second] {
