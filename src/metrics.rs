@@ -1,10 +1,9 @@
-//! The agent's metrics, Prometheus text. One [`Metrics`] an agent, with a recorder of its own: many
-//! agents live in one process of the demo.
+//! The agent's Prometheus metrics. Each agent has its own [`Metrics`] and recorder, because the demo runs many agents
+//! in one process.
 //!
-//! Every metric is declared once, in [`DEFINITIONS`]. Handles of the hot ones are kept by enum, so
-//! that recording neither looks a name up nor allocates. Series that come and go (paths, pools) are
-//! kept as values and written out as gauges when somebody asks, so that a path that is gone leaves
-//! nothing behind.
+//! Every metric is declared once, in [`DEFINITIONS`]. Handles on the request path are cached by enum, so that recording
+//! needs no name lookup or allocation. Transient series (paths, pools) are stored as values and rendered at scrape
+//! time, so that a removed path leaves no stale series.
 
 mod definitions;
 mod family;
@@ -31,13 +30,13 @@ pub use definitions::{DEFINITIONS, Definition, Kind};
 pub use family::{Direction, MoveResult, ProbeResult};
 pub use gauges::PathSeries;
 
-/// Classes with series of their own at most; decisions of further ones count as `other`.
+/// Maximum number of classes with their own series; further ones count as `other`.
 const MAX_WORKLOADS: usize = 300;
 
-/// Words (queues, kinds of gossip) with series of their own at most.
+/// Maximum number of series of a counter labelled by strings, such as queues or gossip kinds.
 const MAX_WORDS: usize = 64;
 
-/// What the whole process is called in `seam_build_info`.
+/// The `version` label of `seam_build_info`.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The metrics of one agent.
@@ -85,19 +84,19 @@ impl WorkloadMetrics {
         })
     }
 
-    /// A request of this class was decided.
+    /// Counts a decision for this class.
     pub fn decided(&self, outcome: Outcome) {
         self.decisions.of(outcome).increment(1);
     }
 
-    /// A candidate was refused for a request of this class.
+    /// Counts a rejected candidate for this class.
     pub fn rejected(&self, code: Reason) {
         self.rejections.of(code).increment(1);
     }
 }
 
 impl Metrics {
-    /// Metrics that give at most `max_paths` paths series of their own.
+    /// Creates the metrics, with per-path series for at most `max_paths` paths.
     #[must_use]
     pub fn new(profile: &str, max_paths: usize) -> Self {
         let registry = Arc::new(Registry::new());
@@ -131,7 +130,7 @@ impl Metrics {
         }
     }
 
-    /// The counters of one class; keep them where requests of one class repeat.
+    /// The counters of one class. Cache the result on hot paths.
     #[must_use]
     pub fn workload(&self, name: &WorkloadName) -> Arc<WorkloadMetrics> {
         if let Some(found) = self.workloads.read().unwrap_or_else(PoisonError::into_inner).get(name) {
@@ -144,39 +143,39 @@ impl Metrics {
         Arc::clone(workloads.entry(name.clone()).or_insert_with(|| WorkloadMetrics::new(&self.registry, name.as_str())))
     }
 
-    /// A path changed its state.
+    /// Counts a path state transition.
     pub fn transition(&self, from: PathState, to: PathState) {
         self.transitions.of(from, to).increment(1);
     }
 
-    /// The policy took this long for one decision.
+    /// Records the policy's time for one decision.
     pub fn decision_took(&self, elapsed: Duration) {
         self.decision_seconds.record(elapsed.as_secs_f64());
     }
 
-    /// A route took this long, its lease included.
+    /// Records the duration of a route request, including its lease.
     pub fn route_took(&self, elapsed: Duration) {
         self.totals.routed(elapsed);
         self.route_seconds.record(elapsed.as_secs_f64());
     }
 
-    /// A lease was asked for, with this result.
+    /// Counts a lease request; `None` means that it was granted.
     pub fn lease_requested(&self, refusal: Option<LeaseRefusal>) {
         self.lease_requests.of(refusal).increment(1);
     }
 
-    /// An attempt to move bytes ended.
+    /// Records the result and duration of a transfer attempt.
     pub fn transfer_ended(&self, backend: BackendKind, result: MoveResult, elapsed: Duration) {
         self.transfers.of(backend, result).increment(1);
         self.transfer_seconds.record(backend, elapsed);
     }
 
-    /// Bytes of transfers were sent or received.
+    /// Counts transfer bytes sent or received.
     pub fn moved(&self, backend: BackendKind, direction: Direction, bytes: u64) {
         self.transfer_bytes.of(backend, direction).increment(bytes);
     }
 
-    /// A probe ended; `elapsed` where an answer came.
+    /// Records a probe; `elapsed` is set if it got a response.
     pub fn probed(&self, backend: BackendKind, result: ProbeResult, elapsed: Option<Duration>) {
         self.probes.of(backend, result).increment(1);
         if let Some(elapsed) = elapsed {
@@ -184,87 +183,87 @@ impl Metrics {
         }
     }
 
-    /// A bulk probe of this many bytes ended.
+    /// Counts the bytes of a bulk probe.
     pub fn bulk_probed(&self, backend: BackendKind, bytes: u64) {
         self.bulk_probe_bytes.of(backend).increment(bytes);
     }
 
-    /// A sample was not used.
+    /// Counts a discarded sample.
     pub fn discarded(&self, reason: Discard) {
         self.discarded.of(reason).increment(1);
     }
 
-    /// Bytes of gossip; `kind` is one of a few words of the mesh.
+    /// Counts gossip bytes; `kind` is the mesh's traffic kind.
     pub fn gossip(&self, direction: Direction, kind: &'static str, bytes: u64) {
         let labels = || vec![Label::new("direction", direction.as_str()), Label::new("kind", kind)];
         self.worded(&self.gossip_bytes, (direction, kind), "seam_gossip_bytes_total", labels).increment(bytes);
     }
 
-    /// A bounded queue or buffer refused something.
+    /// Counts one item dropped by a bounded queue or buffer.
     pub fn dropped(&self, queue: &'static str) {
         self.dropped_many(queue, 1);
     }
 
-    /// A bounded queue or buffer refused `count` things.
+    /// Counts `count` items dropped by a bounded queue or buffer.
     pub fn dropped_many(&self, queue: &'static str, count: u64) {
         self.totals.dropped(count);
         let labels = || vec![Label::new("queue", queue)];
         self.worded(&self.dropped, queue, "seam_queue_dropped_total", labels).increment(count);
     }
 
-    /// The configuration was read anew, with this result.
+    /// Counts a config reload by its result.
     pub fn reloaded(&self, result: &'static str) {
         let labels = || vec![Label::new("result", result)];
         self.worded(&self.reloads, result, "seam_config_reloads_total", labels).increment(1);
     }
 
-    /// So many bytes of the journal were written, and so many gaps in them.
+    /// Counts bytes and gaps written to the journal.
     pub fn journal_written(&self, bytes: u64, gaps: u64) {
         self.journal_bytes.increment(bytes);
         self.journal_gaps.increment(gaps);
     }
 
-    /// What is configured from now on.
+    /// Publishes the current profile and configuration hash.
     pub fn configured(&self, profile: &str, config_hash: &str) {
         self.gauges.configured(profile);
         self.clear("seam_config_info");
         self.set("seam_config_info", &[config_hash], 1.0);
     }
 
-    /// The mesh did not believe `count` things, for one reason.
+    /// Counts `count` messages or connections that the mesh rejected for `reason`.
     pub fn disbelieved(&self, reason: &'static str, count: u64) {
         let labels = || vec![Label::new("reason", reason)];
         self.worded(&self.disbelieved, reason, "seam_mesh_refused_total", labels).increment(count);
     }
 
-    /// A rail turned away or gave up `count` things, for one reason. There are as many series as the
-    /// configuration has rails, times the words of their backends.
+    /// Counts `count` requests or connections that a rail rejected or aborted for `reason`. Cardinality is bounded by
+    /// the configured rails times their backends' reasons.
     pub fn rail_refused(&self, rail: &RailName, reason: &'static str, count: u64) {
         let labels = vec![Label::new("rail", rail.as_str().to_owned()), Label::new("reason", reason)];
         self.registry.counter("seam_rail_refused_total", labels).increment(count);
     }
 
-    /// Errors that a rail's device has counted.
+    /// Counts errors reported by a rail's device.
     pub fn rail_device_errors(&self, rail: &RailName, counter: &'static str, count: u64) {
         let labels = vec![Label::new("rail", rail.as_str().to_owned()), Label::new("counter", counter)];
         self.registry.counter("seam_rail_device_errors_total", labels).increment(count);
     }
 
-    /// The newest values of one path. Beyond `max_paths` paths it is counted instead.
+    /// Updates the series of one path. Beyond `max_paths` paths, counts the update as omitted instead.
     pub fn path(&self, path: &PathId, pool: Option<&PoolName>, series: PathSeries) {
         if !self.gauges.path(path, pool, series) {
             self.omitted.increment(1);
         }
     }
 
-    /// A path is gone, and its series with it.
+    /// Removes the series of a path.
     pub fn path_gone(&self, path: &PathId) {
         self.gauges.path_gone(path);
     }
 
-    /// A gauge by its name and the values of its labels, in the order of its definition. The series
-    /// stays until it is set again, or [`Metrics::clear`]ed. A name that is no gauge, or another
-    /// number of labels, is refused and counted as `seam_queue_dropped_total{queue="metrics"}`.
+    /// Sets a gauge; `labels` are the label values in the order of its definition. The series keeps its value until it
+    /// is set again or [`Metrics::clear`]ed. An unknown gauge or a wrong number of labels is ignored and counted as
+    /// `seam_queue_dropped_total{queue="metrics"}`.
     pub fn set(&self, name: &'static str, labels: &[&str], value: f64) {
         if !self.gauges.set(name, labels, value) {
             self.dropped("metrics");
@@ -284,13 +283,13 @@ impl Metrics {
         self.gauges.clear(name);
     }
 
-    /// Moves recorded durations into their buckets; to be called every few seconds, so that they do
-    /// not pile up while nobody scrapes.
+    /// Moves recorded durations into their buckets. Call it every few seconds, so that they do not accumulate between
+    /// scrapes.
     pub fn run_upkeep(&self) {
         self.registry.handle.run_upkeep();
     }
 
-    /// The Prometheus text.
+    /// Renders all metrics in the Prometheus text format.
     #[must_use]
     pub fn render(&self) -> String {
         let mut text = self.registry.handle.render();
@@ -327,7 +326,7 @@ impl Registry {
     fn new() -> Self {
         let mut builder = PrometheusBuilder::new();
         for definition in DEFINITIONS.iter().filter(|definition| definition.kind == Kind::Histogram) {
-            // Refused are only empty buckets, and none of the table's are.
+            // This fails only for an empty bucket list, which the table does not have.
             builder = builder
                 .set_buckets_for_metric(Matcher::Full(definition.name.to_owned()), definition.buckets)
                 .unwrap_or_else(|_| PrometheusBuilder::new());

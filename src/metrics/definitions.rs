@@ -2,12 +2,12 @@
 
 use metrics::Unit;
 
-/// What a metric is.
+/// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It only grows.
+    /// A value that only increases.
     Counter,
-    /// It is what it is now.
+    /// A current value.
     Gauge,
     /// Observations in buckets.
     Histogram,
@@ -18,28 +18,28 @@ pub enum Kind {
 pub struct Definition {
     /// Its name.
     pub name: &'static str,
-    /// What it is.
+    /// Its type.
     pub kind: Kind,
-    /// Its unit, where it has one.
+    /// Its unit, if any.
     pub unit: Option<Unit>,
     /// The names of its labels.
     pub labels: &'static [&'static str],
     /// Upper bounds of its buckets; none unless it is a histogram.
     pub buckets: &'static [f64],
-    /// What it says.
+    /// Its help text, which docs/metrics.md repeats verbatim.
     pub help: &'static str,
 }
 
-/// Work of a processor: microseconds to tens of milliseconds.
+/// Buckets for CPU work: microseconds to tens of milliseconds.
 const COMPUTING: &[f64] = &[5e-6, 1e-5, 2.5e-5, 5e-5, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 1e-2, 5e-2];
 
-/// Words over a network: tens of microseconds to seconds.
+/// Buckets for network round trips: tens of microseconds to seconds.
 const TALKING: &[f64] = &[5e-5, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 1e-2, 2.5e-2, 5e-2, 0.1, 0.25, 0.5, 1.0, 2.5];
 
-/// Bytes over a network: a millisecond to a minute.
+/// Buckets for transfers: a millisecond to a minute.
 const MOVING: &[f64] = &[1e-3, 2.5e-3, 5e-3, 1e-2, 2.5e-2, 5e-2, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0];
 
-/// Answers of engines: milliseconds to minutes.
+/// Buckets for engine responses: milliseconds to minutes.
 pub(super) const ANSWERING: &[f64] =
     &[0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 60.0, 120.0, 300.0];
 
@@ -47,13 +47,13 @@ const PATH: &[&str] = &["peer", "pool", "rail", "backend"];
 
 /// Every metric of an agent.
 pub const DEFINITIONS: &[Definition] = &[
-    gauge("seam_build_info", None, &["version", "profile"], "Always 1; the labels say what runs."),
-    gauge("seam_config_info", None, &["config_hash"], "Always 1; the label says what is configured."),
+    gauge("seam_build_info", None, &["version", "profile"], "Always 1; the labels give the version and profile."),
+    gauge("seam_config_info", None, &["config_hash"], "Always 1; the label is the hash of the configuration."),
     counter(
         "seam_config_reloads_total",
         None,
         &["result"],
-        "How often the configuration was read anew: ok (taken) or refused (the old one holds).",
+        "Config reloads, by result: ok (applied) or refused (the previous config stays in effect).",
     ),
     gauge(
         "seam_node_gfs",
@@ -65,13 +65,13 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_node_late_ratio",
         None,
         &[],
-        "Share of recent samples that were taken while this host itself was late.",
+        "Share of recent samples taken while this agent was being scheduled late.",
     ),
     gauge(
         "seam_node_frozen",
         None,
         &[],
-        "1 while most samples were taken while this host itself was late, so that it times no path; 0 once they are not.",
+        "1 while this agent is scheduled late for most samples and so cannot time its paths, else 0.",
     ),
     gauge("seam_path_gfs", None, PATH, "Gray Failure Score of a path, 0 to 1."),
     gauge("seam_path_severity", None, PATH, "Severity of a path's state, 0 (healthy) to 1 (quarantined)."),
@@ -79,13 +79,13 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_path_latency_p99_seconds",
         Some(Unit::Seconds),
         PATH,
-        "99th percentile of a path's size-free latency over its window.",
+        "99th percentile of a path's latency, excluding wire time, over its window.",
     ),
     gauge(
         "seam_path_jitter_seconds",
         Some(Unit::Seconds),
         PATH,
-        "Standard deviation of a path's size-free latency over its window.",
+        "Standard deviation of a path's latency, excluding wire time, over its window.",
     ),
     gauge("seam_path_drop_ratio", None, PATH, "Mean share of lost or failed attempts over a path's window, 0 to 1."),
     gauge(
@@ -101,12 +101,12 @@ pub const DEFINITIONS: &[Definition] = &[
         &[],
         "Updates of paths beyond metrics.max_paths, which have no series of their own.",
     ),
-    counter("seam_state_transitions_total", None, &["from", "to"], "Changes of path states."),
+    counter("seam_state_transitions_total", None, &["from", "to"], "Path state transitions."),
     counter("seam_decisions_total", None, &["workload", "outcome"], "Routing decisions."),
-    counter("seam_candidate_rejections_total", None, &["workload", "code"], "Candidates that a decision refused."),
-    histogram("seam_decision_seconds", &[], COMPUTING, "Time of the policy for one decision."),
-    histogram("seam_route_seconds", &[], TALKING, "Time of one route request, its lease included."),
-    counter("seam_lease_requests_total", None, &["result"], "Leases asked of decode hosts, by result."),
+    counter("seam_candidate_rejections_total", None, &["workload", "code"], "Candidates rejected by decisions."),
+    histogram("seam_decision_seconds", &[], COMPUTING, "Time the policy takes for one decision."),
+    histogram("seam_route_seconds", &[], TALKING, "Duration of a route request, including its lease."),
+    counter("seam_lease_requests_total", None, &["result"], "Lease requests sent to decode hosts, by result."),
     gauge(
         "seam_leases",
         None,
@@ -117,28 +117,28 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_recovering",
         None,
         &[],
-        "1 while a decode host grants nothing because it does not know what its earlier life granted, else 0.",
+        "1 while a decode host grants no leases because it does not know what its previous incarnation granted, else 0.",
     ),
     gauge(
         "seam_engine_silent_seconds",
         Some(Unit::Seconds),
         &[],
-        "How long the engine of a decode host has not reported, if it used to report by the clock and has fallen silent, else 0.",
+        "Time since a decode host's engine last reported, if its periodic reports have stopped, else 0.",
     ),
     gauge("seam_headroom_sessions", None, &["pool"], "Sessions free in a pool, as this node knows it."),
     gauge("seam_headroom_kv_bytes", Some(Unit::Bytes), &["pool"], "KV bytes free in a pool, as this node knows it."),
     gauge("seam_excluded_fraction", None, &["pool"], "Share of a pool's paths that are excluded, 0 to 1."),
-    counter("seam_transfers_total", None, &["backend", "result"], "Attempts to move bytes, by result."),
-    counter("seam_transfer_bytes_total", Some(Unit::Bytes), &["backend", "direction"], "Bytes of transfers."),
-    histogram("seam_transfer_seconds", &["backend"], MOVING, "Time of one attempt to move bytes."),
+    counter("seam_transfers_total", None, &["backend", "result"], "Transfer attempts, by result."),
+    counter("seam_transfer_bytes_total", Some(Unit::Bytes), &["backend", "direction"], "Bytes transferred."),
+    histogram("seam_transfer_seconds", &["backend"], MOVING, "Duration of a transfer attempt."),
     counter("seam_probes_total", None, &["backend", "result"], "Probes, by result."),
-    histogram("seam_probe_seconds", &["backend"], TALKING, "Time of one small probe."),
+    histogram("seam_probe_seconds", &["backend"], TALKING, "Duration of a small probe."),
     counter("seam_bulk_probe_bytes_total", Some(Unit::Bytes), &["backend"], "Bytes of bulk probes and canaries."),
     counter(
         "seam_rail_refused_total",
         None,
         &["rail", "reason"],
-        "What a rail turned away or gave up: requests refused, broken or malformed, connections refused or failed.",
+        "Requests that a rail refused or found broken or malformed, and connections that it refused or that failed.",
     ),
     counter(
         "seam_rail_device_errors_total",
@@ -146,14 +146,14 @@ pub const DEFINITIONS: &[Definition] = &[
         &["rail", "counter"],
         "Errors that a rail's RDMA device has reported or its port has counted since the agent started, by the kernel's name of the counter.",
     ),
-    counter("seam_samples_discarded_total", None, &["reason"], "Samples that were not used."),
+    counter("seam_samples_discarded_total", None, &["reason"], "Samples discarded, by reason."),
     gauge("seam_members", None, &["state"], "Members of the mesh by state."),
-    counter("seam_gossip_bytes_total", Some(Unit::Bytes), &["direction", "kind"], "Bytes of the mesh."),
+    counter("seam_gossip_bytes_total", Some(Unit::Bytes), &["direction", "kind"], "Bytes of mesh traffic."),
     counter(
         "seam_mesh_refused_total",
         None,
         &["reason"],
-        "What other members said and this node did not believe, and connections that it turned away, by reason.",
+        "Mesh messages and records that this node rejected, and connections refused or failed, by reason.",
     ),
     gauge("seam_records", None, &["kind"], "Mesh records held."),
     gauge("seam_record_age_seconds", Some(Unit::Seconds), &["kind"], "Age of the oldest mesh record held."),
@@ -162,9 +162,9 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_journal_gaps_total",
         None,
         &[],
-        "Places in the journal where turns of a core are missing; seam_queue_dropped_total counts the turns, as queue journal.",
+        "Gaps in the journal where steps of a core are missing; seam_queue_dropped_total counts the steps under queue journal.",
     ),
-    counter("seam_queue_dropped_total", None, &["queue"], "What bounded queues and buffers refused."),
+    counter("seam_queue_dropped_total", None, &["queue"], "Items dropped by bounded queues and buffers."),
     gauge(
         "seam_engine_up",
         None,
@@ -205,43 +205,43 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_gateway_requests_total",
         None,
         &["workload", "code", "way", "why"],
-        "Requests that the gateway answered: the status, whether prefill and decode were split (split, local, whole), and why not.",
+        "Gateway responses, by class, status, serving mode (way: split, local or whole) and the reason for not splitting (why).",
     ),
     gauge(
         "seam_gateway_requests",
         None,
         &["state"],
-        "Requests of the gateway that are under way: prefill, answering, or waiting for room.",
+        "Gateway requests in flight, by state: prefill, answering, or waiting (queued for capacity).",
     ),
     histogram(
         "seam_gateway_first_token_seconds",
         &["workload"],
         ANSWERING,
-        "From a request's first byte to the first byte of its answer, where that was a success.",
+        "Time from a request's first byte to the first byte of a successful response.",
     ),
     histogram(
         "seam_gateway_seconds",
         &["workload"],
         ANSWERING,
-        "From a request's first byte to the last byte of its answer.",
+        "Time from a request's first byte to the last byte of its response.",
     ),
     counter(
         "seam_gateway_retries_total",
         None,
         &["reason"],
-        "Tries of requests that failed before an answer began, by what the engine did: broken (the connection), unable (it said that it cannot), busy (it has too much to do), absent (it has no such route), lost (it took the request and will not answer), no_kv (it computed the prompt and handed nothing over), hidden (it offers the KV where no other host can fetch it).",
+        "Attempts that failed before a response began, by cause: broken (connection failed), unable (engine error), busy (engine overloaded), absent (no such route), lost (request accepted but never answered), no_kv (prefill returned no KV), hidden (KV offered at an address that other hosts cannot reach).",
     ),
     counter(
         "seam_gateway_unfinished_total",
         None,
         &["workload", "reason"],
-        "Requests without a whole answer and without an error: left (the client, before an answer began) or broken (the engine broke off, fell silent or gave up in the middle).",
+        "Requests that ended without a complete response or an error status: left (the client disconnected before the response began) or broken (the engine disconnected, stalled or aborted mid-response).",
     ),
     counter(
         "seam_gateway_model_requests_total",
         None,
         &["model", "code"],
-        "Requests for each known model, by status. A name that no engine has and nobody configured gets no series.",
+        "Requests for each known model, by status. A model that is neither served nor configured gets no series.",
     ),
     histogram(
         "seam_gateway_model_first_token_seconds",

@@ -1,4 +1,4 @@
-//! Counters by one or two enums. A series appears when it is first counted.
+//! Counters labelled by one or two enums. A series is created on its first increment.
 
 use std::marker::PhantomData;
 use std::sync::{Arc, OnceLock};
@@ -12,27 +12,27 @@ use crate::health::Discard;
 use crate::model::{BackendKind, LeaseRefusal, Outcome, PathState, Reason, coded};
 
 coded!(
-    /// Which way bytes went.
+    /// The direction of traffic.
     Direction {
         /// Out of this host.
         Sent = "sent",
-        /// Into it.
+        /// Into this host.
         Received = "received",
     }
 );
 
 coded!(
-    /// How an attempt to move bytes ended.
+    /// The result of a transfer attempt.
     MoveResult {
-        /// Every byte landed and the hashes agree.
+        /// Every byte arrived and the hashes match.
         Delivered = "delivered",
-        /// Nothing came back in time.
+        /// No response before the timeout.
         TimedOut = "timed_out",
-        /// The far end went away.
+        /// The peer disconnected.
         PeerGone = "peer_gone",
-        /// The far end refused.
+        /// The peer refused the transfer.
         Refused = "refused",
-        /// What landed is not what was sent.
+        /// The bytes received differ from those sent.
         Corrupt = "corrupt",
         /// This host was at fault.
         Local = "local",
@@ -42,13 +42,13 @@ coded!(
 );
 
 coded!(
-    /// How a probe ended.
+    /// The result of a probe.
     ProbeResult {
-        /// An answer came.
+        /// The peer responded.
         Ok = "ok",
-        /// None came in time.
+        /// No response before the timeout.
         Lost = "lost",
-        /// The far end refused or broke.
+        /// The peer refused the probe, or the connection failed.
         Failed = "failed",
         /// It was not sent: the budget was spent, or this host was at fault.
         Skipped = "skipped",
@@ -57,9 +57,9 @@ coded!(
 
 /// An enum that labels series.
 pub(super) trait Choice: Copy + 'static {
-    /// How many values it has.
+    /// The number of values.
     const COUNT: usize;
-    /// Which of them this is.
+    /// This value's index, below `COUNT`.
     fn index(self) -> usize;
     /// The label's value.
     fn word(self) -> &'static str;
@@ -80,7 +80,7 @@ macro_rules! choice {
 }
 choice!(BackendKind, Direction, Discard, LeaseRefusal, MoveResult, Outcome, PathState, ProbeResult, Reason);
 
-/// How asking for a lease ended: granted, or why not.
+/// The result of a lease request: granted, or the reason for refusal.
 impl Choice for Option<LeaseRefusal> {
     const COUNT: usize = 1 + LeaseRefusal::COUNT;
     fn index(self) -> usize {

@@ -1,4 +1,4 @@
-//! What a gateway counts of each request.
+//! The gateway's per-request metrics.
 
 use std::collections::BTreeMap;
 use std::sync::{OnceLock, PoisonError, RwLock};
@@ -10,10 +10,10 @@ use super::Metrics;
 use crate::model::WorkloadName;
 use crate::routing::{NotSplit, ServingMode};
 
-/// A status, and how the request was answered.
+/// A response's status, serving mode, and reason for not being split.
 type Answered = (u16, Option<ServingMode>, Option<NotSplit>);
 
-/// The series of one class, each from its first use on.
+/// The series of one class, each created on first use.
 pub(super) struct Requests {
     class: Label,
     answered: RwLock<BTreeMap<Answered, Counter>>,
@@ -28,12 +28,12 @@ impl Requests {
 }
 
 impl Metrics {
-    /// A request to the Kubernetes API server failed.
+    /// Counts a failed request to the Kubernetes API server.
     pub(crate) fn discovery_failed(&self, reason: &'static str) {
         self.registry.counter("seam_discovery_errors_total", vec![Label::new("reason", reason)]).increment(1);
     }
 
-    /// The gateway began to answer a request.
+    /// Counts a response, when its status is known.
     pub fn gateway_answered(
         &self,
         workload: &WorkloadName,
@@ -57,27 +57,27 @@ impl Metrics {
         answered.write().unwrap_or_else(PoisonError::into_inner).insert((code, way, why), counter);
     }
 
-    /// The first byte of an answer went to a client this long after its request came.
+    /// Records the time from a request's arrival to the first byte of its response.
     pub fn gateway_first_token(&self, workload: &WorkloadName, elapsed: Duration) {
         let Requests { class, first_token, .. } = &self.workload(workload).requests;
         let make = || self.registry.histogram("seam_gateway_first_token_seconds", vec![class.clone()]);
         first_token.get_or_init(make).record(elapsed.as_secs_f64());
     }
 
-    /// A request was over this long after it came.
+    /// Records the total duration of a request.
     pub fn gateway_took(&self, workload: &WorkloadName, elapsed: Duration) {
         let Requests { class, took, .. } = &self.workload(workload).requests;
         let make = || self.registry.histogram("seam_gateway_seconds", vec![class.clone()]);
         took.get_or_init(make).record(elapsed.as_secs_f64());
     }
 
-    /// An engine failed a request, and another way was looked for.
+    /// Counts an attempt that failed at an engine.
     pub fn gateway_retried(&self, reason: &'static str) {
         self.totals.retried();
         self.registry.counter("seam_gateway_retries_total", vec![Label::new("reason", reason)]).increment(1);
     }
 
-    /// A request was over without a whole answer.
+    /// Counts a request that ended without a complete response.
     pub fn gateway_unfinished(&self, workload: &WorkloadName, reason: &'static str) {
         let labels = vec![self.workload(workload).requests.class.clone(), Label::new("reason", reason)];
         self.registry.counter("seam_gateway_unfinished_total", labels).increment(1);

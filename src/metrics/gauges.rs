@@ -1,4 +1,4 @@
-//! Gauges whose series come and go: values here, text when somebody asks.
+//! Gauges with transient series: stored as values, and rendered at scrape time.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,13 +8,13 @@ use metrics::Label;
 use super::{DEFINITIONS, Kind, Registry, VERSION};
 use crate::model::{PathHealth, PathId, PoolName};
 
-/// Series of gauges that are no paths' at most.
+/// Maximum number of gauge series, excluding those of paths.
 const MAX_SERIES: usize = 8192;
 
 /// The values of one path.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct PathSeries {
-    /// What is known of it.
+    /// The path's measurements.
     pub health: PathHealth,
 }
 
@@ -40,7 +40,7 @@ impl Gauges {
         profile.clone_into(&mut self.profile.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Whether there was room.
+    /// Updates a path's series. Returns false if the path limit is reached.
     pub(super) fn path(&self, path: &PathId, pool: Option<&PoolName>, series: PathSeries) -> bool {
         let mut values = self.values();
         if let Some(known) = values.paths.get_mut(path) {
@@ -61,7 +61,7 @@ impl Gauges {
         self.values().paths.remove(path);
     }
 
-    /// Whether the name is a gauge with that many labels, and there was room.
+    /// Returns false if `name` is not a gauge with that many labels, or the series limit is reached.
     pub(super) fn set(&self, name: &'static str, labels: &[&str], value: f64) -> bool {
         let known = DEFINITIONS.iter().any(|definition| {
             definition.name == name && definition.kind == Kind::Gauge && definition.labels.len() == labels.len()
@@ -83,7 +83,7 @@ impl Gauges {
         true
     }
 
-    /// Returns the number of series for which there was no room.
+    /// Returns the number of series omitted because of the limit.
     pub(super) fn replace(&self, name: &'static str, mut family: BTreeMap<Vec<String>, f64>) -> usize {
         let mut values = self.values();
         let others = values.series - values.others.get(name).map_or(0, BTreeMap::len);
@@ -100,7 +100,7 @@ impl Gauges {
         values.series -= removed;
     }
 
-    /// The exporter forgets no series, so each text is made by an exporter of its own.
+    /// The exporter never drops a series, so each scrape uses a fresh one.
     pub(super) fn render(&self) -> String {
         let registry = Registry::new();
         let profile = self.profile.lock().unwrap_or_else(PoisonError::into_inner).clone();

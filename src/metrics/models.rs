@@ -1,5 +1,5 @@
-//! The counters and the histogram of each model. The exporter never drops a series, so these are kept and written here,
-//! and end with their model.
+//! Per-model counters and histograms. The exporter never drops a series, so these are stored and rendered here, and
+//! expire with their model.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,9 +11,9 @@ use super::{DEFINITIONS, Metrics};
 
 const REQUESTS: &str = "seam_gateway_model_requests_total";
 const FIRST_TOKEN: &str = "seam_gateway_model_first_token_seconds";
-/// The most models with series of their own.
+/// Maximum number of models with their own series.
 const MAX_MODELS: usize = 1_000;
-/// How long the series of a model that is gone outlast its last request, so that this is scraped.
+/// The time for which a removed model's series outlive its last request, so that they are still scraped.
 const RETENTION: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ struct Series {
     /// Not cumulative; the last is for all that exceed the largest bound.
     first_tokens: [u64; ANSWERING.len() + 1],
     first_token_seconds: f64,
-    /// How long it has had neither an engine nor a request.
+    /// The time for which the model has had neither an engine nor a request.
     unused: Duration,
 }
 
@@ -43,7 +43,7 @@ impl Series {
 }
 
 impl Metrics {
-    /// The gateway began to answer a request for a known model; `first_token` after its arrival, if with a success.
+    /// Counts a response for a known model. `first_token` is the time to its first byte, if it is a success.
     pub(crate) fn gateway_model_answered(&self, model: &str, status: u16, first_token: Option<Duration>) {
         let mut models = self.models.lock();
         if let Some(series) = models.get_mut(model) {

@@ -10,7 +10,7 @@ fn series(gfs: f64) -> PathSeries {
 }
 
 #[test]
-fn what_was_counted_is_in_the_text_with_its_help() {
+fn recorded_metrics_are_rendered_with_their_help() {
     let metrics = Metrics::new("reference", 8);
     let batch = metrics.workload(&WorkloadName::new("batch").unwrap());
     batch.decided(Outcome::Admitted);
@@ -42,7 +42,7 @@ fn what_was_counted_is_in_the_text_with_its_help() {
 }
 
 #[test]
-fn paths_are_bounded_counted_beyond_and_leave_nothing_behind() {
+fn path_series_are_limited_and_removed_with_their_path() {
     let metrics = Metrics::new("reference", 2);
     for destination in ["d0", "d1", "d2"] {
         metrics.path(&path(&format!("p0>{destination}/r0/quic")), None, series(0.5));

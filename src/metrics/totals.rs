@@ -1,4 +1,4 @@
-//! The few sums that a console shows, which the recorder could give only as text.
+//! Running totals for the console, kept separately because the recorder exposes its values only as text.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::Metrics;
 use crate::console::Traffic;
 use crate::model::Outcome;
 
-/// As in [`Traffic`], since the start.
+/// The counters of [`Traffic`], since startup.
 #[derive(Default)]
 pub(super) struct Totals {
     requests: AtomicU64,
@@ -41,13 +41,13 @@ impl Totals {
 }
 
 impl Metrics {
-    /// A decision of any class ended so.
+    /// Counts a decision of any class.
     pub(crate) fn decided(&self, outcome: Outcome) {
         add(&self.totals.decisions, 1);
         add(&self.totals.refused, u64::from(outcome == Outcome::NoAdmissiblePool));
     }
 
-    /// What was counted since the start.
+    /// The totals since startup.
     pub(crate) fn traffic(&self) -> Traffic {
         let Totals { requests, retried, failed, decisions, refused, routes, route_us, dropped } = &self.totals;
         let [requests, retried, failed, decisions, refused, routes, route_us, dropped] =
