@@ -1,5 +1,5 @@
-//! A small client of an agent's HTTP API, for `seamctl` and the demo: JSON over HTTP/1.1 on TCP, TLS
-//! or a Unix socket, connections reused, answers bounded, errors that say where and why.
+//! A small client for an agent's HTTP API, used by `seamctl` and the demo. It sends JSON over HTTP/1.1 on TCP, TLS or a
+//! Unix socket, pools connections, limits response sizes, and names the URL in its errors.
 
 mod connections;
 mod events;
@@ -24,62 +24,62 @@ use connections::{Connections, unanswered};
 pub use events::{Event, Events};
 pub use life::Undelivered;
 
-/// An answer is no larger than this many bytes.
+/// Maximum size of a response, in bytes.
 pub const MAX_ANSWER_BYTES: usize = 64 * 1024 * 1024;
 
-/// A call takes no longer.
+/// The timeout of a call.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A call that did not do what was asked.
+/// A failed API call.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The URL is not one of an agent.
+    /// The URL is not a valid agent URL.
     #[error("{url:?} is not the URL of an agent: {detail}")]
     BadUrl {
-        /// What was given.
+        /// The URL given.
         url: String,
-        /// What is wrong, and what is allowed.
+        /// The problem, and the forms allowed.
         detail: String,
     },
-    /// There is no authority that the certificate of an agent at `https://` may be from.
-    #[error("nobody to trust for https://: {0}")]
+    /// No CA certificate could be loaded to verify an agent at `https://`.
+    #[error("failed to load CA certificates for https://: {0}")]
     NoAuthority(String),
     /// The agent's certificate is not accepted.
     #[error("{url}: {detail}")]
     Untrusted {
-        /// What was to be asked.
+        /// The request's method and URL.
         url: String,
-        /// What is wrong with it.
+        /// The verification error.
         detail: String,
     },
-    /// The agent could not be asked, or its answer broke off. The call may have taken effect.
+    /// The request failed or timed out, or the response was cut off. The call may have taken effect.
     #[error("{url}: {detail}")]
     Unreachable {
-        /// What was asked.
+        /// The request's method and URL.
         url: String,
-        /// What went wrong.
+        /// The cause.
         detail: String,
     },
-    /// The agent refused.
+    /// The agent returned an error response.
     #[error("{url}: {} ({}): {}", problem.title, problem.status, problem.detail)]
     Refused {
-        /// What was asked.
+        /// The request's method and URL.
         url: String,
-        /// Its reason.
+        /// The error body.
         problem: Box<Problem>,
     },
-    /// The agent answered something else than its API says.
-    #[error("{url}: not the answer of an agent: {detail}")]
+    /// The response does not match the API.
+    #[error("{url}: unexpected response: {detail}")]
     Unexpected {
-        /// What was asked.
+        /// The request's method and URL.
         url: String,
-        /// What was found.
+        /// The mismatch.
         detail: String,
     },
 }
 
 impl ClientError {
-    /// The status of a refusal.
+    /// The HTTP status, if the agent returned an error response.
     #[must_use]
     pub fn status(&self) -> Option<u16> {
         match self {
@@ -102,7 +102,7 @@ struct Inner {
 
 impl Client {
     /// A client of the agent at `url`: `http://host:port`, `https://host:port` or `unix:///path/of/socket`. `token` is
-    /// the bearer token, where the agent asks for one. Calls take at most 60 seconds.
+    /// the bearer token, if the agent requires one. Calls time out after 60 seconds.
     ///
     /// # Errors
     /// The URL or the token cannot be used.
@@ -110,8 +110,8 @@ impl Client {
         Self::with_ca(url, token, None)
     }
 
-    /// As [`Client::new`]. An agent at `https://` may have its certificate from the authorities in the PEM file `ca`:
-    /// from those that the system trusts where there is none.
+    /// Like [`Client::new`], but verifies an agent at `https://` against the CAs in the PEM file `ca`, or against the
+    /// system's CAs if that is `None`.
     ///
     /// # Errors
     /// The URL, the token or the file cannot be used.
@@ -120,7 +120,7 @@ impl Client {
         let authorization = token
             .map(|token| {
                 let value = HeaderValue::from_str(&format!("Bearer {}", token.trim()));
-                let detail = "the token has characters that no header may have".to_owned();
+                let detail = "the token contains characters that are invalid in a header".to_owned();
                 let mut value = value.map_err(|_| ClientError::BadUrl { url: url.to_owned(), detail })?;
                 value.set_sensitive(true);
                 Ok(value)
@@ -129,7 +129,7 @@ impl Client {
         Ok(Self { inner: Arc::new(Inner { agent, authorization }) })
     }
 
-    /// `GET`; the answer as JSON.
+    /// Sends `GET` and parses the JSON response.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -137,7 +137,7 @@ impl Client {
         self.json(Method::GET, path, None::<&()>).await
     }
 
-    /// `GET`; the answer as text.
+    /// Sends `GET` and returns the response as text.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -145,10 +145,10 @@ impl Client {
         let url = self.named(&Method::GET, path);
         let answer = self.whole(&url, Method::GET, path, None).await?;
         String::from_utf8(answer.into())
-            .map_err(|_| ClientError::Unexpected { url, detail: "it is not UTF-8".to_owned() })
+            .map_err(|_| ClientError::Unexpected { url, detail: "the body is not UTF-8".to_owned() })
     }
 
-    /// `POST` with a JSON body; the answer as JSON.
+    /// Sends `POST` with a JSON body and parses the JSON response.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -156,7 +156,7 @@ impl Client {
         self.json(Method::POST, path, Some(body)).await
     }
 
-    /// `POST` without a body; the answer as JSON.
+    /// Sends `POST` without a body and parses the JSON response.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -164,7 +164,7 @@ impl Client {
         self.json(Method::POST, path, None::<&()>).await
     }
 
-    /// `PUT` with a JSON body; the answer as JSON.
+    /// Sends `PUT` with a JSON body and parses the JSON response.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -172,7 +172,7 @@ impl Client {
         self.json(Method::PUT, path, Some(body)).await
     }
 
-    /// `DELETE`; the answer as JSON.
+    /// Sends `DELETE` and parses the JSON response.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -199,7 +199,7 @@ impl Client {
         let url = self.named(&method, path);
         let unexpected = |detail: String| ClientError::Unexpected { url: url.clone(), detail };
         let body = body.map(serde_json::to_vec).transpose();
-        let body = body.map_err(|error| unexpected(format!("the request cannot be written: {error}")))?;
+        let body = body.map_err(|error| unexpected(format!("failed to serialise the request: {error}")))?;
         let answer = self.whole(&url, method, path, body).await?;
         serde_json::from_slice(&answer).map_err(|error| unexpected(error.to_string()))
     }
@@ -208,7 +208,7 @@ impl Client {
         in_time(url, async { collect(url, self.ask(url, method, path, body).await?).await }).await
     }
 
-    /// An answer that is a success, as soon as it begins.
+    /// Sends a request, and returns a successful response as soon as its headers arrive.
     async fn ask(
         &self,
         url: &str,
@@ -250,7 +250,7 @@ impl Client {
 
 async fn in_time<T>(url: &str, answer: impl Future<Output = Result<T, ClientError>>) -> Result<T, ClientError> {
     timeout(PATIENCE, answer).await.unwrap_or_else(|_| {
-        let detail = format!("no answer within {} s", PATIENCE.as_secs());
+        let detail = format!("timeout: no response within {} s", PATIENCE.as_secs());
         Err(ClientError::Unreachable { url: url.to_owned(), detail })
     })
 }
@@ -258,13 +258,14 @@ async fn in_time<T>(url: &str, answer: impl Future<Output = Result<T, ClientErro
 async fn collect(url: &str, response: Response<Incoming>) -> Result<Bytes, ClientError> {
     match Limited::new(response.into_body(), MAX_ANSWER_BYTES).collect().await {
         Ok(body) => Ok(body.to_bytes()),
-        Err(error) => {
-            Err(ClientError::Unreachable { url: url.to_owned(), detail: format!("the answer broke off: {error}") })
-        }
+        Err(error) => Err(ClientError::Unreachable {
+            url: url.to_owned(),
+            detail: format!("failed to read the response: {error}"),
+        }),
     }
 }
 
-/// One segment of a path, escaped.
+/// Percent-encodes one path segment.
 #[must_use]
 pub fn segment(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());

@@ -1,4 +1,4 @@
-//! How an agent is reached: over TCP, TLS or a Unix socket.
+//! The client's connection pool, over TCP, TLS or a Unix socket.
 
 use std::error::Error;
 use std::io;
@@ -21,23 +21,22 @@ use super::ClientError;
 use crate::agent::http::authorities;
 use crate::causes::with_causes;
 
-/// Idle connections kept at most.
+/// Maximum number of idle connections.
 const MAX_IDLE: usize = 32;
 
 type Sender = Box<dyn Fn(Request<Full<Bytes>>) -> ResponseFuture + Send + Sync>;
 
 /// The connections to one agent.
 pub(super) struct Connections {
-    /// Where the agent is, as errors name it.
+    /// The agent's address as shown in errors.
     pub(super) name: String,
-    /// What the URIs of requests begin with.
+    /// The prefix of request URIs.
     pub(super) base: String,
     pub(super) send: Sender,
 }
 
 impl Connections {
-    /// To the agent at `url`. Over TLS its certificate is from an authority in the file `ca`, or from one that the
-    /// system trusts.
+    /// A pool for the agent at `url`. TLS is verified against the CAs in the file `ca`, or else the system's.
     pub(super) fn new(url: &str, ca: Option<&Path>) -> Result<Self, ClientError> {
         let refused = || ClientError::BadUrl {
             url: url.to_owned(),
@@ -56,14 +55,14 @@ impl Connections {
             return Ok(Self { name: format!("{url}:"), base: "http://localhost".to_owned(), send });
         }
         let authority: Authority = place.trim_end_matches('/').parse().map_err(|_| refused())?;
-        // What is before the host is a user's name, and no agent asks for one.
+        // Reject user info before the host; agents do not use it.
         let port = authority.as_str().strip_prefix(authority.host()).ok_or_else(refused)?;
         let is_port = port.strip_prefix(':').map_or(port.is_empty(), |port| port.parse::<NonZeroU16>().is_ok());
         if !is_port {
             return Err(refused());
         }
         let mut connector = HttpConnector::new();
-        // A request is one small write; waiting for more would only delay it.
+        // A request is one small write, which Nagle's algorithm would only delay.
         connector.set_nodelay(true);
         connector.enforce_http(false);
         let send = match scheme {
@@ -86,7 +85,7 @@ fn tls(ca: Option<&Path>) -> Result<ClientConfig, String> {
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
     let builder = match ca {
-        None => builder.with_native_roots().map_err(|error| format!("the system: {error}"))?,
+        None => builder.with_native_roots().map_err(|error| format!("system trust store: {error}"))?,
         Some(path) => {
             let at = |detail: String| format!("{}: {detail}", path.display());
             let pem = std::fs::read_to_string(path).map_err(|error| at(error.to_string()))?;
@@ -101,12 +100,12 @@ fn tls(ca: Option<&Path>) -> Result<ClientConfig, String> {
     Ok(builder.with_no_client_auth())
 }
 
-/// Why a request has no answer.
+/// Classifies the error of a request that got no response.
 pub(super) fn unanswered(url: String, error: &legacy::Error) -> ClientError {
-    // Its own words say only at which step it was.
+    // hyper's own message names only the stage that failed, so use its causes.
     let mut cause = error.source();
     let detail = cause.map_or_else(|| error.to_string(), with_causes);
-    // What an I/O error holds is not its source.
+    // An I/O error does not return its inner error from `source`.
     while let Some(outer) = cause.and_then(|cause| cause.downcast_ref::<io::Error>()) {
         cause = outer.get_ref().map(|inner| inner as _);
     }
@@ -114,8 +113,8 @@ pub(super) fn unanswered(url: String, error: &legacy::Error) -> ClientError {
     let unexpected = |detail: &str| ClientError::Unexpected { url: url.clone(), detail: detail.to_owned() };
     match cause.and_then(|cause| cause.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(_)) => ClientError::Untrusted { url, detail },
-        Some(rustls::Error::InvalidMessage(_)) => unexpected("it speaks no TLS; is it at http://?"),
-        None if is_no_http => unexpected("it speaks no HTTP; is it at https://?"),
+        Some(rustls::Error::InvalidMessage(_)) => unexpected("the server does not speak TLS; try http://"),
+        None if is_no_http => unexpected("the server does not speak plain HTTP; try https://"),
         _ if error.is_connect() => ClientError::Unreachable { url, detail: format!("cannot connect: {detail}") },
         _ => ClientError::Unreachable { url, detail },
     }
@@ -144,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused_with_what_is_allowed() {
+    fn an_invalid_url_is_rejected_with_the_allowed_forms() {
         for url in [
             "",
             "127.0.0.1:7980",

@@ -1,4 +1,4 @@
-//! Server-sent events.
+//! Parses the API's server-sent event streams.
 
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -6,13 +6,13 @@ use serde::de::DeserializeOwned;
 
 use super::ClientError;
 
-/// An event is no larger than this many bytes.
+/// Maximum size of an event, in bytes.
 const MAX_EVENT_BYTES: usize = 4 * 1024 * 1024;
 
 /// One event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Event {
-    /// Its kind; empty where the server does not say.
+    /// The event's type; empty if the server sent none.
     pub kind: String,
     /// Its data.
     pub data: String,
@@ -22,7 +22,7 @@ impl Event {
     /// The data as JSON.
     ///
     /// # Errors
-    /// It is not JSON of this type.
+    /// The data is not valid JSON for this type.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
         serde_json::from_str(&self.data)
     }
@@ -43,7 +43,7 @@ impl Events {
     /// The next event; `None` when the server has ended the stream.
     ///
     /// # Errors
-    /// The stream broke off, or an event is too large.
+    /// Reading the stream failed, or an event is too large.
     pub async fn next(&mut self) -> Result<Option<Event>, ClientError> {
         loop {
             if let Some(event) = self.reader.next() {
@@ -51,15 +51,15 @@ impl Events {
             }
             let broken = |detail: String| ClientError::Unreachable { url: self.url.clone(), detail };
             let Some(frame) = self.body.frame().await else { return Ok(None) };
-            let frame = frame.map_err(|error| broken(format!("the stream broke off: {error}")))?;
+            let frame = frame.map_err(|error| broken(format!("failed to read the event stream: {error}")))?;
             if let Some(data) = frame.data_ref() {
-                self.reader.push(data).map_err(|()| broken(format!("an event is past {MAX_EVENT_BYTES} bytes")))?;
+                self.reader.push(data).map_err(|()| broken(format!("an event exceeds {MAX_EVENT_BYTES} bytes")))?;
             }
         }
     }
 }
 
-/// Bytes to events.
+/// An incremental parser of server-sent events.
 #[derive(Default)]
 struct Reader {
     bytes: Vec<u8>,
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_put_together_however_the_bytes_are_cut() {
+    fn events_are_parsed_across_any_chunk_boundary() {
         let text = b": hello\n\nevent: decision\r\ndata: {\"a\":\ndata:1}\n\ndata: x\nid: 7\n\ndata: unfinished\n";
         let expected = [
             Event { kind: "decision".to_owned(), data: "{\"a\":\n1}".to_owned() },

@@ -1,4 +1,4 @@
-//! What follows the route of a request, as gateways and engines ask for it: a transfer, and the end of its session.
+//! The calls that follow a route, as gateways and engines make them: the transfer, and the release of the lease.
 
 use std::time::Duration;
 
@@ -8,21 +8,21 @@ use super::{Client, ClientError, segment};
 use crate::api::{Done, TransferAttempt, TransferReport, TransferRequest, TransferResult};
 use crate::model::{Extent, LeaseId, RequestId};
 
-/// Bytes that did not arrive.
+/// A failed transfer.
 #[derive(Debug)]
 pub struct Undelivered {
-    /// What was tried, where the agent said so.
+    /// The attempts, if the agent reported them.
     pub attempts: Vec<TransferAttempt>,
-    /// Why the last attempt failed, and what went wrong with giving up.
+    /// The last attempt's error, followed by any error from cancelling the request.
     pub why: String,
 }
 
 impl Client {
-    /// Has a prefill host move a request's bytes. Where they do not arrive the request is given up, as a gateway does:
-    /// whatever is left of it on either side is freed.
+    /// Asks a prefill host to transfer a request's bytes. On failure, cancels the request as a gateway does, which
+    /// frees its resources on both hosts.
     ///
     /// # Errors
-    /// The bytes did not arrive, or nobody knows.
+    /// The transfer failed, or its result is unknown.
     pub async fn deliver(
         &self,
         request: Option<&RequestId>,
@@ -49,10 +49,10 @@ impl Client {
         Err(Undelivered { attempts, why })
     }
 
-    /// Tells a decode host that a session is over, as its engine would: three times if it does not answer.
+    /// Releases a lease on its decode host, as its engine would at the end of a session. Makes up to three attempts.
     ///
     /// # Errors
-    /// It did not hear of it.
+    /// All attempts failed.
     pub async fn release(&self, lease: &LeaseId) -> Result<(), ClientError> {
         let path = format!("/v1/leases/{}", segment(&lease.to_string()));
         for _ in 0..2 {
