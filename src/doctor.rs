@@ -1,5 +1,5 @@
-//! What this host can do, and what a configuration asks of it that it cannot: one finding a line, each
-//! with its remedy. Nothing is changed, and nothing stays open.
+//! The preflight checks of `seamctl doctor`: whether this host and its engine can run a configuration. Each finding is
+//! one line, with a remedy for problems. The checks change no settings and leave nothing open.
 
 pub(crate) mod configured;
 pub(crate) mod engine;
@@ -12,20 +12,20 @@ use serde::Serialize;
 use crate::config::Config;
 pub use engine::examine as examine_engine;
 
-/// How well it stands.
+/// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// Well, or not needed.
+    /// The check passed, or does not apply.
     Ok,
-    /// It works, but not as it could, or not for long.
+    /// The agent works, but is degraded or will fail later.
     Warn,
-    /// An agent with this configuration does not start, or goes on without a part of it.
+    /// An agent with this configuration fails to start, or runs without one of its parts.
     Fail,
 }
 
 impl Verdict {
-    /// Its name.
+    /// The verdict as it is printed.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -36,16 +36,16 @@ impl Verdict {
     }
 }
 
-/// One thing that was looked at.
+/// The result of one check, with its details.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// What.
+    /// The subject of the check.
     pub what: String,
-    /// How it stands.
+    /// The verdict.
     pub verdict: Verdict,
-    /// What was found.
+    /// The state that the check found.
     pub found: String,
-    /// What to do about it, unless it is well.
+    /// The remedy, unless the verdict is `Ok`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
 }
@@ -64,21 +64,21 @@ impl Finding {
     }
 }
 
-/// The files in which the kernel says how it is; another folder in tests.
+/// Access to `/proc` and `/sys`, under a root that tests replace.
 #[derive(Clone, Debug)]
 struct Kernel {
     root: PathBuf,
 }
 
 impl Kernel {
-    /// What a file holds, without the space around it; none if it cannot be read.
+    /// A file's trimmed contents; `None` if it cannot be read.
     fn text(&self, path: impl AsRef<Path>) -> Option<String> {
         let text = std::fs::read_to_string(self.root.join(path)).ok()?;
         Some(text.trim().to_owned())
     }
 }
 
-/// Looks at this host, and at what a configuration asks of it.
+/// Checks this host and, if given, the resources that a configuration needs.
 #[must_use]
 pub fn examine(config: Option<&Config>) -> Vec<Finding> {
     let kernel = Kernel { root: PathBuf::from("/") };

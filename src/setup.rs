@@ -1,5 +1,5 @@
-//! A first configuration for a host, from the installed programs alone: what the host has ([`found`]), the files
-//! that follow from it ([`Setup`]), and those that come with the programs ([`Bundle`]). Nothing here writes a file.
+//! Generates a host's first configuration using only the installed binaries: host detection ([`found`]), the generated
+//! files ([`Setup`]), and the embedded files ([`Bundle`]). This module writes no files itself.
 
 mod bundle;
 pub mod found;
@@ -17,37 +17,37 @@ use crate::config::{EngineUrl, LocalEngineKind};
 use crate::model::{NodeName, Role};
 use crate::net::Advertised;
 
-/// The configuration's name in its folder.
+/// The file name of the configuration.
 pub const CONFIG_FILE: &str = "agent.toml";
-/// The systemd unit's.
+/// The file name of the systemd unit.
 pub const UNIT_FILE: &str = "seam-agent.service";
 
-/// All that the files of one agent are made of. Paths are absolute.
+/// The inputs from which one agent's files are generated. Paths are absolute.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Setup {
-    /// The folder of the configuration.
+    /// The directory of the configuration.
     pub dir: PathBuf,
-    /// Where the agent keeps its state.
+    /// The agent's state directory.
     pub data_dir: PathBuf,
     /// The agent's name.
     pub name: NodeName,
-    /// `Router` stands for a gateway.
+    /// The agent's roles; `Router` means a gateway.
     pub roles: Vec<Role>,
-    /// Where other hosts reach this one.
+    /// The address at which other hosts reach this one.
     pub address: Advertised,
-    /// The mesh's port; the API takes the one below it, a gateway the fourth above, and probes the one 1,000 above.
+    /// The mesh port. The API uses this port minus 1, a gateway plus 4, and probes plus 1,000.
     pub port: u16,
     /// Members to join through, `host` or `host:port`.
     pub seeds: Vec<String>,
     /// Its cluster's name.
     pub cluster: String,
-    /// The folder of a throw-away authority that the agents of one machine share. Without one, the agent's three
-    /// files lie beside the configuration.
+    /// The directory of a development CA shared by the agents of one machine. Without it, the CA certificate and the
+    /// agent's certificate and key are next to the configuration.
     pub throw_away: Option<PathBuf>,
-    /// The engine beside the agent.
+    /// The agent's local engine.
     pub engine: Option<(EngineUrl, LocalEngineKind)>,
-    /// RDMA ports whose networks are measured beside the mesh's.
+    /// RDMA ports whose networks are measured in addition to the mesh network.
     pub rdma: Vec<found::RdmaPort>,
-    /// Keys that are set last, over all of the above.
+    /// Keys that are applied last, overriding all of the above.
     pub settings: Vec<Setting>,
 }

@@ -1,4 +1,4 @@
-//! What a configuration asks of the host: folders, memory, addresses, certificates.
+//! Checks the resources that a configuration needs: directories, memory, addresses and certificates.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -15,7 +15,7 @@ use crate::agent::gateway::Keys;
 use crate::config::{AgentConfig, ApiConfig, Config, Credentials, GatewayConfig};
 use crate::net::{Advertised, NodeIdentity, TlsError};
 
-/// Certificates that are over within this time are said beforehand.
+/// Certificates that expire within this time get a warning.
 const SOON: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(super) fn examine(config: &Config) -> Vec<Finding> {
@@ -50,21 +50,21 @@ pub(super) fn examine(config: &Config) -> Vec<Finding> {
     findings
 }
 
-/// A folder that an agent makes and writes to.
+/// Checks a directory that the agent creates and writes to.
 fn folder(what: &str, key: &str, path: &Path) -> Finding {
-    // It is made with its parents; the first that is there must be one that can be written to.
+    // It is created with its parents, so the nearest existing ancestor must be writable.
     let there = path.ancestors().find(|ancestor| ancestor.exists() && !ancestor.as_os_str().is_empty());
     let there = there.unwrap_or(Path::new("."));
     if !there.is_dir() {
-        return Finding::fail(what, format!("{} is no folder", there.display()), format!("choose another {key}"));
+        return Finding::fail(what, format!("{} is not a directory", there.display()), format!("choose another {key}"));
     }
     match tempfile_in(there) {
-        Ok(()) if there == path => Finding::ok(what, format!("{} can be written to", path.display())),
-        Ok(()) => Finding::ok(what, format!("{} will be made in {}", path.display(), there.display())),
+        Ok(()) if there == path => Finding::ok(what, format!("{} is writable", path.display())),
+        Ok(()) => Finding::ok(what, format!("{} will be created in {}", path.display(), there.display())),
         Err(error) => Finding::fail(
             what,
             format!("{}: {error}", there.display()),
-            format!("let the agent's user write to it, or choose another {key}"),
+            format!("make it writable for the agent's user, or choose another {key}"),
         ),
     }
 }
@@ -75,20 +75,20 @@ fn tempfile_in(folder: &Path) -> std::io::Result<()> {
 
 fn memory(path: &Path, size: u64, node: &str) -> Finding {
     const WHAT: &str = "arena";
-    // The node's own agent may run.
+    // This node's own agent may be running.
     let others = |holder: &String| holder.split(',').next() != Some(node);
     if let Some(holder) = HeldFile::holder(path).filter(others) {
         return Finding::fail(WHAT, format!("{} is in use by {holder}", path.display()), "choose another arena.path");
     }
-    // One without bytes is what a reservation leaves that failed, and is taken again.
+    // An empty file is left by a failed reservation, and is reused.
     if let Ok(found) = fs::metadata(path)
         && found.len() > 0
     {
         return match found.len() == size {
-            true => Finding::ok(WHAT, format!("{} is there, {size} bytes", path.display())),
+            true => Finding::ok(WHAT, format!("{} exists, {size} bytes", path.display())),
             false => Finding::fail(
                 WHAT,
-                format!("{} has {} bytes, configured are {size}", path.display(), found.len()),
+                format!("{} has {} bytes, but arena.size is {size}", path.display(), found.len()),
                 "remove the file, or set arena.size to its size",
             ),
         };
@@ -102,7 +102,7 @@ fn memory(path: &Path, size: u64, node: &str) -> Finding {
                 false => Finding::fail(
                     WHAT,
                     format!("{free} bytes free in {}, {size} needed", folder.display()),
-                    "make arena.size smaller, or that file system larger",
+                    "reduce arena.size, or enlarge that file system",
                 ),
             }
         }
@@ -139,8 +139,8 @@ fn certificate(config: &Config) -> Finding {
         Credentials::Dev { dir } => {
             return Finding::warn(
                 WHAT,
-                format!("a throw-away CA in {}", dir.display()),
-                "seamctl certs init and issue, then tls.ca, tls.cert and tls.key: fit for more than one machine",
+                format!("a development CA in {}", dir.display()),
+                "for several machines, run seamctl certs init and issue, then set tls.ca, tls.cert and tls.key",
             );
         }
         Credentials::Files { ca, cert, key } => (ca, cert, key),
@@ -152,43 +152,39 @@ fn certificate(config: &Config) -> Finding {
             Some(detail) => Finding::warn(
                 WHAT,
                 format!("{}: in a week it is {detail}", cert.display()),
-                "seamctl certs issue, and put the new files in place; the agent reloads them",
+                "run seamctl certs issue and install the new files; the agent reloads them",
             ),
         },
         Err(error @ TlsError::OutOfDate { .. }) => {
-            Finding::fail(WHAT, error.to_string(), "set the clock right, or issue a new one: seamctl certs issue")
+            Finding::fail(WHAT, error.to_string(), "correct the clock, or issue a new certificate: seamctl certs issue")
         }
         Err(error) => Finding::fail(
             WHAT,
             error.to_string(),
-            "make tls.ca, tls.cert and tls.key readable for the agent's user, or issue them anew: seamctl certs issue",
+            "make tls.ca, tls.cert and tls.key readable for the agent's user, or reissue them: seamctl certs issue",
         ),
     }
 }
 
-/// The files that clients of the API are let in by, where there are any.
+/// Checks the API's token and certificate files, if configured.
 fn access(config: &ApiConfig) -> Option<Finding> {
     const WHAT: &str = "api access";
     if config.token_file.is_none() && config.tls.is_none() {
         return None;
     }
     Some(match Access::load(config) {
-        Ok(_) => Finding::ok(WHAT, "the files that the configuration names can be used"),
-        Err(error) => {
-            Finding::fail(WHAT, error.to_string(), "mend that file, or make it readable for the agent's user")
-        }
+        Ok(_) => Finding::ok(WHAT, "the configured files are valid"),
+        Err(error) => Finding::fail(WHAT, error.to_string(), "fix that file, or make it readable for the agent's user"),
     })
 }
 
-/// The keys of the gateway's clients, where they have any.
+/// Checks the gateway's client key file, if configured.
 fn clients(config: &GatewayConfig) -> Option<Finding> {
     const WHAT: &str = "clients' keys";
     Some(match Keys::load(config.token_file.as_deref()) {
         Ok(None) => return None,
-        Ok(Some(_)) => Finding::ok(WHAT, "the file that the configuration names can be used"),
-        Err(error) => {
-            Finding::fail(WHAT, error.to_string(), "mend that file, or make it readable for the agent's user")
-        }
+        Ok(Some(_)) => Finding::ok(WHAT, "the configured file is valid"),
+        Err(error) => Finding::fail(WHAT, error.to_string(), "fix that file, or make it readable for the agent's user"),
     })
 }
 
@@ -202,23 +198,23 @@ fn tcp(address: SocketAddr) -> std::io::Result<()> {
 
 fn port(what: &str, key: &str, address: SocketAddr, bind: fn(SocketAddr) -> std::io::Result<()>) -> Finding {
     match bind(address) {
-        Ok(()) if address.port() == 0 => Finding::ok(what, format!("{address}: any free one")),
+        Ok(()) if address.port() == 0 => Finding::ok(what, format!("{address}: any free port")),
         Ok(()) => Finding::ok(what, format!("{address} is free")),
         Err(error) if error.kind() == ErrorKind::AddrInUse => Finding::warn(
             what,
             format!("{address} is in use"),
-            format!("that is fine if this node's agent runs already; else choose another {key}"),
+            format!("expected if this node's agent is running; otherwise choose another {key}"),
         ),
         Err(error) if error.kind() == ErrorKind::AddrNotAvailable => Finding::fail(
             what,
-            format!("{address} is no address of this host"),
+            format!("{address} is not an address of this host"),
             format!("set {key} to an address that ip addr shows"),
         ),
         Err(error) => Finding::fail(what, format!("{address}: {error}"), format!("choose another {key}")),
     }
 }
 
-/// A name of which others are told the address; nothing where an address is configured.
+/// Checks that an advertised host name resolves. `None` unless a name is configured.
 fn name(what: &str, key: &str, told: Option<&Advertised>, bind: SocketAddr) -> Option<Finding> {
     let host = told.filter(|told| told.ip().is_none())?.host.as_str();
     let found = (host, 0).to_socket_addrs();
@@ -226,14 +222,14 @@ fn name(what: &str, key: &str, told: Option<&Advertised>, bind: SocketAddr) -> O
     Some(match found.map(|found| choose(&found, bind.ip(), None)) {
         Ok(Some(ip)) if ip.is_loopback() && !bind.ip().is_loopback() => Finding::warn(
             what,
-            format!("{host} is {ip} on this host, where no other finds it"),
-            format!("take that line out of /etc/hosts, or set {key} to an address"),
+            format!("{host} resolves to {ip}, which other hosts cannot reach"),
+            format!("remove that line from /etc/hosts, or set {key} to an address"),
         ),
-        Ok(Some(ip)) => Finding::ok(what, format!("{host} is {ip}, which others are told")),
+        Ok(Some(ip)) => Finding::ok(what, format!("{host} resolves to {ip}, which is advertised")),
         none => Finding::fail(
             what,
             format!("{host} has no address{}", none.err().map(|error| format!(": {error}")).unwrap_or_default()),
-            format!("set {key} to a name that the name servers know, or to an address"),
+            format!("set {key} to a name that DNS resolves, or to an address"),
         ),
     })
 }
@@ -244,11 +240,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_that_can_be_made_are_well_and_files_are_none() {
+    fn a_creatable_directory_passes_and_a_file_in_its_path_fails() {
         let dir = tempfile::tempdir().unwrap();
         let made = folder("data_dir", "node.data_dir", &dir.path().join("a/b"));
         assert_eq!(made.verdict, Verdict::Ok);
-        assert!(made.found.ends_with(&format!("will be made in {}", dir.path().display())), "{}", made.found);
+        assert!(made.found.ends_with(&format!("will be created in {}", dir.path().display())), "{}", made.found);
         assert_eq!(folder("data_dir", "node.data_dir", dir.path()).verdict, Verdict::Ok);
         let file = dir.path().join("file");
         fs::write(&file, "").unwrap();
@@ -272,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_is_not_there_or_too_short_fails_and_no_token_is_not_asked_for() {
+    fn a_missing_or_short_token_fails_only_if_one_is_configured() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("token");
         let with = ApiConfig { token_file: Some(path.clone()), ..ApiConfig::default() };
@@ -306,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_keys_are_looked_at_where_there_are_any() {
+    fn client_keys_are_checked_if_configured() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("clients");
         let with = GatewayConfig { token_file: Some(path.clone()), ..GatewayConfig::default() };
@@ -317,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_leads_others_to_themselves_is_said() {
+    fn an_advertised_name_that_resolves_to_loopback_gets_a_warning() {
         let verdict = |told: &str, bind: &str| {
             let told = Advertised::try_from(told.to_owned()).unwrap();
             name("mesh address", "mesh.advertise", Some(&told), bind.parse().unwrap()).map(|finding| finding.verdict)
@@ -335,7 +331,7 @@ mod tests {
         assert_eq!(port("mesh port", "mesh.bind", taken.local_addr().unwrap(), udp).verdict, Verdict::Warn);
         let listening = TcpListener::bind(any).unwrap();
         assert_eq!(port("api port", "api.bind", listening.local_addr().unwrap(), tcp).verdict, Verdict::Warn);
-        // Kept for documents: no host has it.
+        // A documentation address, which no host has.
         let foreign = port("mesh port", "mesh.bind", "192.0.2.1:7981".parse().unwrap(), udp);
         assert_eq!(foreign.verdict, Verdict::Fail);
         assert!(foreign.remedy.unwrap().starts_with("set mesh.bind to"));

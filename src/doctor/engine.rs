@@ -1,4 +1,4 @@
-//! The engine that a configuration names: whether it answers, here and where others are to reach it.
+//! Checks the configured engines: whether each responds locally and at its advertised address, and can hand over KV.
 
 use std::time::Duration;
 
@@ -19,22 +19,22 @@ use crate::engines::{Credentials, EngineStatus, Health, Secret, State};
 use crate::model::Role;
 use crate::routing::{Additions, Cause, EngineRole, Leg, Request, Route};
 
-/// How long it may take to answer.
+/// The timeout of a status request.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long one token may take.
+/// The timeout for generating one token.
 const FIRST_TOKEN: Duration = Duration::from_secs(30);
-/// Bytes of an answer at most.
+/// Maximum size of a response, in bytes.
 const MAX_ANSWER: usize = 16 << 20;
 
-const CERTIFICATE: &str = "set engine.ca to the authority that the engine's certificate is from, and engine.url and \
-    engine.advertise to hosts that it names; it must not be an authority's own (CA:FALSE)";
+const CERTIFICATE: &str = "set engine.ca to the CA that issued the engine's certificate, and engine.url and \
+    engine.advertise to hosts that it names; it must not be a CA certificate (CA:FALSE)";
 
-/// Looks at the engine beside an agent; nothing where none is configured.
+/// Checks the agent's local engine. Returns no findings if none is configured.
 pub async fn examine(config: &Config) -> Vec<Finding> {
     examine_all(&config.clone().into()).await
 }
 
-/// Looks at every engine that a configuration names.
+/// Checks every engine in a configuration.
 pub async fn examine_all(config: &AgentConfig) -> Vec<Finding> {
     let specs = [config.hosted_engines(), config.direct_engines()].concat();
     join_all(specs.iter().map(examine_one)).await.into_iter().flatten().collect()
@@ -44,7 +44,7 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
     let (url, address) = (&spec.entry.url, &spec.address);
     let credentials = match credentials::load(&spec.entry) {
         Ok(credentials) => credentials,
-        Err(error) => return vec![Finding::warn("engine", error.to_string(), "mend that file, or name another")],
+        Err(error) => return vec![Finding::warn("engine", error.to_string(), "fix that file, or configure another")],
     };
     let look = Look { engines: Engines::default(), credentials };
     let mut findings = vec![look.health(url).await];
@@ -56,7 +56,7 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
     if let Some((found, configured)) = detected.zip(spec.entry.kind).filter(|(found, configured)| found != configured) {
         let (found, configured) = (found.as_str(), configured.as_str());
         let (problem, remedy) = (
-            format!("it is {found}, and is configured as {configured}"),
+            format!("the engine is {found}, but is configured as {configured}"),
             format!("set kind = \"{found}\" in [engine]"),
         );
         findings.push(Finding::warn("engine kind", problem, remedy));
@@ -92,11 +92,11 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
     findings
 }
 
-/// What is wrong with an engine that passes its health check, such as a version that is too old.
+/// The problem of an engine that passes its health check, such as a version that is too old.
 fn problem(status: &EngineStatus) -> Option<Finding> {
     let found = format!("it is {}: {}", status.state.as_str(), status.detail);
     let remedy = match status.state {
-        State::Up => "it gets requests all the same; docs/engines.md has the supported versions and flags",
+        State::Up => "it still gets requests; docs/engines.md has the supported versions and flags",
         _ => "it gets no requests until it is up: see its log",
     };
     (!status.detail.is_empty()).then(|| Finding::warn("engine status", found, remedy))
@@ -121,15 +121,15 @@ fn metrics(status: &EngineStatus, expects_nixl: bool) -> Finding {
     const WHAT: &str = "engine metrics";
     if !status.load.is_read {
         let remedy =
-            "start vLLM without --disable-log-stats, and let this agent reach /metrics: its host never counts as full";
-        return Finding::warn(WHAT, "they say nothing of requests", remedy);
+            "start vLLM without --disable-log-stats and let this agent read /metrics, or its host never looks full";
+        return Finding::warn(WHAT, "no request counts are reported", remedy);
     }
     if expects_nixl && status.aggregated_only {
         let remedy = "start vLLM with --kv-transfer-config: without it no request is split over this engine";
-        return Finding::warn(WHAT, "they know no NixlConnector", remedy);
+        return Finding::warn(WHAT, "no NixlConnector is reported", remedy);
     }
     match (status.load.kv_tokens, status.ranks.len()) {
-        (0, _) => Finding::ok(WHAT, "they do not say how large its KV cache is"),
+        (0, _) => Finding::ok(WHAT, "the KV cache size is not reported"),
         (tokens, 1) => Finding::ok(WHAT, format!("its KV cache holds {tokens} tokens")),
         (tokens, ranks) => Finding::ok(WHAT, format!("its KV cache holds {tokens} tokens in {ranks} ranks")),
     }
@@ -138,7 +138,7 @@ fn metrics(status: &EngineStatus, expects_nixl: bool) -> Finding {
 fn pairing(status: &EngineStatus) -> Finding {
     const WHAT: &str = "engine pairing";
     if status.aggregated_only {
-        return Finding::ok(WHAT, "none: it serves requests alone");
+        return Finding::ok(WHAT, "none: it serves aggregated requests only");
     }
     let facts: String = status.pairing.facts.iter().map(|(name, value)| format!(", {name} {value:?}")).collect();
     // Its serialized name is the one in the configuration.
@@ -152,7 +152,7 @@ struct Look {
 }
 
 impl Look {
-    /// Has one token computed for another engine, and looks at where that one would fetch the KV.
+    /// Runs a one-token prefill, and checks the address from which a decode engine would fetch the KV.
     async fn hands_over(&self, url: &EngineUrl, address: &EngineUrl) -> Finding {
         const WHAT: &str = "engine KV";
         let answer = async {
@@ -170,7 +170,7 @@ impl Look {
             }
         };
         match answer.await {
-            // Any other host will do: this one asks for the eyes of all.
+            // The placeholder stands for any other host.
             Ok(Ok(offer)) => match offer.unreachable_address(&address.to_string(), "http://another-host") {
                 Some(at) if !address.is_loopback() => Finding::warn(
                     WHAT,
@@ -180,7 +180,7 @@ impl Look {
                 _ => Finding::ok(WHAT, "decode engines can be told where to fetch it"),
             },
             Ok(Err(failure)) if failure.cause == Cause::NoKv => {
-                Finding::warn(WHAT, failure.to_string(), "without it no request is split: see docs/engines.md")
+                Finding::warn(WHAT, failure.to_string(), "without KV handover no request is split: see docs/engines.md")
             }
             Ok(Err(failure)) => Finding::ok(WHAT, format!("not known: {failure}")),
             Err(found) => Finding::warn(WHAT, found, "see vLLM's own log"),
@@ -211,7 +211,7 @@ impl Look {
             Err(found) => Finding::warn(
                 "engine",
                 found,
-                "start the engine, or set engine.url to where it listens; until it answers its host takes no requests",
+                "start the engine, or set engine.url to where it listens; until it responds, its host gets no requests",
             ),
         }
     }
@@ -223,7 +223,7 @@ impl Look {
                 let names: Vec<&str> = models.iter().map(|model| model.id.as_str()).take(5).collect();
                 Finding::ok(WHAT, names.join(", "))
             }
-            Ok(_) => Finding::warn(WHAT, "it serves none", "see the engine's log"),
+            Ok(_) => Finding::warn(WHAT, "the engine lists no models", "see the engine's log"),
             Err(found) => Finding::warn(
                 WHAT,
                 found,
@@ -240,7 +240,7 @@ impl Look {
             Err(found) => Finding::warn(
                 WHAT,
                 found,
-                "gateways are told this address: let vLLM listen there (--host 0.0.0.0), or set engine.advertise",
+                "gateways use this address: make vLLM listen on it (--host 0.0.0.0), or set engine.advertise",
             ),
         }
     }

@@ -1,4 +1,4 @@
-//! The host: clock, buffers, locked memory, RDMA devices, libraries.
+//! Checks the host: clock, socket buffers, locked memory, RDMA devices and libraries.
 
 use rustix::process::{Resource, getrlimit};
 
@@ -9,7 +9,7 @@ use crate::transport::fabric::SCRATCH_BYTES;
 use crate::transport::nixl;
 use crate::transport::verbs::sysfs::{self, Port};
 
-/// What a rail's endpoint asks of the system for its buffers, in bytes.
+/// The socket buffer size that a rail requests, in bytes.
 const SOCKET_BUFFER: u64 = 4 * 1024 * 1024;
 
 pub(super) fn examine(kernel: &Kernel, config: Option<&Config>) -> Vec<Finding> {
@@ -26,22 +26,22 @@ pub(super) fn examine(kernel: &Kernel, config: Option<&Config>) -> Vec<Finding> 
     findings
 }
 
-/// Journals of several hosts share one axis of time, and certificates have dates.
+/// Merging the journals of several hosts and validating certificates both need a correct clock.
 fn clock() -> Finding {
     const WHAT: &str = "clock";
-    // SAFETY: all zero is a valid value of this plain structure, and `modes` zero only asks.
+    // SAFETY: all zeroes is a valid value of this plain structure, and with `modes` zero the call only reads.
     let mut asked: libc::timex = unsafe { std::mem::zeroed() };
     // SAFETY: a plain system call that fills the structure.
     match unsafe { libc::adjtimex(&raw mut asked) } {
         -1 => Finding::warn(
             WHAT,
-            "the kernel does not say whether it is synchronised",
+            "the kernel does not report whether it is synchronised",
             "run chrony or another NTP client",
         ),
         libc::TIME_ERROR => Finding::warn(
             WHAT,
             "not synchronised",
-            "run chrony or another NTP client: journals of several hosts and certificates go by it",
+            "run chrony or another NTP client: merged journals and certificate checks depend on the clock",
         ),
         _ => Finding::ok(WHAT, "synchronised"),
     }
@@ -71,7 +71,7 @@ fn memlock(limit: Option<u64>, config: Option<&Config>) -> Finding {
     let rails = config.into_iter().flat_map(|config| &config.rails);
     let registers = |rail: &&RailConfig| !matches!(rail.backend, BackendKind::Quic | BackendKind::Mock);
     let rails = rails.filter(registers).count() as u64;
-    // Each registers all of it anew, and each time counts.
+    // Each rail registers the memory separately, and every registration counts against the limit.
     let needed = arena_bytes.saturating_add(SCRATCH_BYTES).saturating_mul(rails);
     if limit >= needed {
         return Finding::ok(WHAT, format!("at most {limit} bytes; rails register no more than {needed}"));
@@ -79,7 +79,7 @@ fn memlock(limit: Option<u64>, config: Option<&Config>) -> Finding {
     Finding::warn(
         WHAT,
         format!("at most {limit} bytes, and {rails} rails register the arena and memory for probes, {needed} in all"),
-        "LimitMEMLOCK=infinity in the agent's unit, or ulimit -l unlimited: RDMA devices refuse to register more",
+        "set LimitMEMLOCK=infinity in the agent's unit, or ulimit -l unlimited; otherwise RDMA registration fails",
     )
 }
 
@@ -112,7 +112,7 @@ fn device_port(port: &Port) -> Finding {
     Finding::ok(&what, format!("{state}, {layer}, {}", port.kinds()))
 }
 
-/// What the verbs rails need of libibverbs, rail by rail.
+/// Checks that libibverbs loads for each verbs rail.
 #[cfg(feature = "verbs")]
 fn verbs_libraries(config: Option<&Config>) -> Vec<Finding> {
     let rails = config.into_iter().flat_map(|config| &config.rails);
@@ -121,13 +121,13 @@ fn verbs_libraries(config: Option<&Config>) -> Vec<Finding> {
         let what = format!("libibverbs for rail {}", rail.name);
         match crate::transport::verbs::try_load(&rail.verbs.clone().unwrap_or_default()) {
             Ok(()) => Finding::ok(&what, "it can be loaded"),
-            Err(error) => Finding::fail(&what, error.to_string(), "without it the rail is left out"),
+            Err(error) => Finding::fail(&what, error.to_string(), "without it the rail is disabled"),
         }
     };
     verbs.map(finding).collect()
 }
 
-/// What the verbs rails need of the devices, rail by rail.
+/// Checks that each verbs rail has a usable device port.
 fn verbs_rails(kernel: &Kernel, config: Option<&Config>) -> Vec<Finding> {
     let rails = config.into_iter().flat_map(|config| &config.rails);
     let verbs = rails.filter(|rail| rail.backend == BackendKind::Verbs);
@@ -136,27 +136,27 @@ fn verbs_rails(kernel: &Kernel, config: Option<&Config>) -> Vec<Finding> {
         match sysfs::choose(&kernel.root, &rail.verbs.clone().unwrap_or_default()) {
             Ok(chosen) => {
                 let Port { device, number, .. } = &chosen.port;
-                Finding::ok(&what, format!("port {number} of {device}, its address at {}", chosen.gid_index))
+                Finding::ok(&what, format!("port {number} of {device}, GID index {}", chosen.gid_index))
             }
-            Err(error) => Finding::fail(&what, error.to_string(), "without it the rail is left out"),
+            Err(error) => Finding::fail(&what, error.to_string(), "without it the rail is disabled"),
         }
     };
     verbs.map(finding).collect()
 }
 
-/// What the nixl rails need, rail by rail; without any, what is there.
+/// Checks the library of each nixl rail. Without such rails, reports what is installed.
 fn nixl_libraries(config: Option<&Config>) -> Vec<Finding> {
     let rails = config.into_iter().flat_map(|config| &config.rails);
     let needed = rails.filter(|rail| rail.backend == BackendKind::Nixl).map(|rail| {
         let configured = rail.nixl.as_ref().and_then(|nixl| nixl.library.as_deref());
         let what = format!("NIXL for rail {}", rail.name);
         let found = nixl::find(configured);
-        // Where this build can: a file may be there and lack what it needs itself.
+        // Load it if this build can: the file may exist but lack a dependency.
         #[cfg(feature = "nixl")]
         let found = found.and_then(|found| nixl::try_load(&found).map(|()| found));
         match found {
             Ok(found) => Finding::ok(&what, said(&found)),
-            Err(error) => Finding::fail(&what, error.to_string(), "without it the rail is left out"),
+            Err(error) => Finding::fail(&what, error.to_string(), "without it the rail is disabled"),
         }
     });
     let needed: Vec<Finding> = needed.collect();
@@ -174,8 +174,8 @@ fn said(found: &nixl::Found) -> String {
     format!("{}, {}", found.version.as_deref().unwrap_or("of unknown version"), found.path.display())
 }
 
-/// What the ucx rails need, rail by rail; without any, what is there. The library is loaded: only it
-/// knows its version.
+/// Checks the library of each ucx rail. Without such rails, reports what is installed. Loads the library, because that
+/// is the only way to get its version.
 #[cfg(feature = "ucx")]
 fn ucx_libraries(config: Option<&Config>) -> Vec<Finding> {
     use crate::transport::ucx;
@@ -188,7 +188,7 @@ fn ucx_libraries(config: Option<&Config>) -> Vec<Finding> {
         match ucx::find(configured) {
             Ok(found) => Finding::ok(&what, said(&found)),
             Err(error) => {
-                Finding::fail(&what, error.to_string(), "apt-get install libucx0; without it the rail is left out")
+                Finding::fail(&what, error.to_string(), "apt-get install libucx0; without it the rail is disabled")
             }
         }
     });
@@ -203,10 +203,10 @@ fn ucx_libraries(config: Option<&Config>) -> Vec<Finding> {
     }]
 }
 
-/// In a build that cannot load it, whether it is there.
+/// In a build without UCX support, only checks whether the library exists.
 #[cfg(not(feature = "ucx"))]
 fn ucx(kernel: &Kernel) -> Finding {
-    /// Where libraries usually are.
+    /// The usual library directories.
     const LIBRARIES: [&str; 4] =
         ["usr/lib/x86_64-linux-gnu", "usr/lib/aarch64-linux-gnu", "usr/lib64", "usr/local/lib"];
     const WHAT: &str = "UCX";
@@ -224,7 +224,7 @@ mod tests {
     use super::super::Verdict;
     use super::*;
 
-    /// A kernel that says what these files hold.
+    /// A mock `/proc` and `/sys` with these files.
     fn kernel(files: &[(&str, &str)]) -> (tempfile::TempDir, Kernel) {
         let dir = tempfile::tempdir().unwrap();
         for (path, text) in files {
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_can_carry_is_well_and_any_other_says_what_it_lacks() {
+    fn a_usable_port_passes_and_others_report_what_is_missing() {
         let well = port("4: ACTIVE\n", "Ethernet\n", &["IB/RoCE v1\n", "RoCE v2\n"]);
         let found = "4: ACTIVE, Ethernet, IB/RoCE v1 at 0, RoCE v2 at 1";
         assert_eq!(well, Finding::ok("RDMA mlx5_0 port 1", found));
@@ -313,13 +313,13 @@ mod tests {
     }
 
     #[test]
-    fn a_host_without_devices_is_well() {
+    fn a_host_without_devices_passes() {
         let (_dir, kernel) = kernel(&[]);
         assert_eq!(devices(&kernel), [Finding::ok("RDMA devices", "none: rails over quic need none")]);
     }
 
     #[test]
-    fn buffers_that_are_too_small_are_named_with_what_sets_them() {
+    fn small_buffers_get_a_warning_with_the_sysctl_to_set() {
         let (_dir, small) =
             kernel(&[("proc/sys/net/core/rmem_max", "212992\n"), ("proc/sys/net/core/wmem_max", "4194304")]);
         let finding = buffers(&small);

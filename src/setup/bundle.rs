@@ -1,11 +1,11 @@
-//! The files that come with the programs.
+//! The files embedded in the binaries, which `seamctl files` prints.
 
 use super::UNIT_FILE;
 
 pub(super) const UNIT: &str = include_str!("../../configs/seam-agent.service");
 const KUSTOMIZATION: &str = "kustomization.yaml";
 
-/// Files that belong together.
+/// A set of related embedded files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Bundle {
     /// Recording rules and alerts for Prometheus.
@@ -14,7 +14,7 @@ pub enum Bundle {
     Dashboard,
     /// The systemd unit, for /usr/bin/seam-agent and /etc/seam/agent.toml.
     Unit,
-    /// Kubernetes manifests: vLLM with an agent beside it, and gateways. With --out a kustomize base.
+    /// Kubernetes manifests: vLLM with an agent sidecar, and gateways. With --out, a kustomize base.
     #[value(alias = "kubernetes", alias = "manifests")]
     K8s,
     /// Every key of the configuration, with its default and its meaning.
@@ -43,13 +43,13 @@ impl Bundle {
         }
     }
 
-    /// All of it as one file, which Prometheus, Grafana, systemd or `kubectl apply` takes as it is.
+    /// The bundle as one file, ready for Prometheus, Grafana, systemd or `kubectl apply`.
     #[must_use]
     pub fn text(self) -> String {
         let mut texts = self.files().iter().filter(|(name, _)| *name != KUSTOMIZATION).map(|(_, text)| *text);
         let first = texts.next().unwrap_or_default().to_owned();
         texts.fold(first, |all, text| match self {
-            // A file of rules has one list of groups.
+            // A rules file has a single `groups` list.
             Self::Alerts => all + &text.replacen("groups:\n", "", 1),
             _ => all + "---\n" + text,
         })
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn the_base_is_whole_and_its_stream_is_for_kubectl() {
+    fn the_k8s_bundle_has_every_file_and_its_text_suits_kubectl() {
         let mut there: Vec<_> =
             std::fs::read_dir("configs/k8s").unwrap().map(|file| file.unwrap().file_name()).collect();
         let mut bundled: Vec<_> = Bundle::K8s.files().iter().map(|(name, _)| *name).collect();

@@ -1,5 +1,5 @@
-//! What a host has: its name, its address, RDMA ports, an engine. Nothing is changed, and no packet leaves the host
-//! but for names that are looked up and an engine that was named.
+//! Detects a host's name, address, RDMA ports and engine. It changes nothing, and sends no packets off the host except
+//! DNS lookups and requests to an engine that the operator named.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::Path;
@@ -15,19 +15,19 @@ use crate::model::Role;
 use crate::net::{Advertised, DEFAULT_MESH_PORT};
 use crate::transport::verbs::sysfs::{self, Port};
 
-/// How long an engine may take to say what it is.
+/// The timeout for detecting an engine.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Addresses of no network in use (RFC 5737, RFC 3849), to which the default route leads.
+/// Documentation addresses (RFC 5737, RFC 3849), used to select the default route.
 const ELSEWHERE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
-/// The host's name as its kernel has it.
+/// The kernel's host name.
 #[must_use]
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// This host's address on the way to the first of `seeds` that is another host, or else on its default route.
+/// This host's source address towards the first of `seeds` that is not loopback, or else on its default route.
 #[must_use]
 pub fn address(seeds: &[Advertised]) -> Option<IpAddr> {
     let looked_up = seeds.iter().filter_map(|seed| (seed.host.as_str(), 0).to_socket_addrs().ok()).flatten();
@@ -43,19 +43,19 @@ fn own_address_towards(to: IpAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// A port of an RDMA device whose network probes can take.
+/// An RDMA port whose network can be probed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RdmaPort {
-    /// The device's name, and the port's number from the second on.
+    /// The device's name, followed by the port number unless that is 1.
     pub name: String,
     /// Its address.
     pub ip: IpAddr,
-    /// Its speed in gigabits per second, where the kernel says it.
+    /// Its speed in Gb/s, if the kernel reports it.
     pub gbps: Option<f64>,
 }
 
-/// The RDMA ports below `root` (`/`) that probes can take, one for each address, and the names of the others:
-/// those that are down, have no IP address, or are InfiniBand's.
+/// Lists the RDMA ports under `root` (normally `/`). Returns those that can be probed, one per address, and the names
+/// of those that are down, have no IP address, or are InfiniBand.
 #[must_use]
 pub fn rdma_ports(root: &Path) -> (Vec<RdmaPort>, Vec<String>) {
     let (mut usable, mut others) = (Vec::<RdmaPort>::new(), Vec::new());
@@ -70,33 +70,33 @@ pub fn rdma_ports(root: &Path) -> (Vec<RdmaPort>, Vec<String>) {
     (usable, others)
 }
 
-/// On Ethernet an address of RDMA is one of IP.
+/// On Ethernet (RoCE), the GID is an IP address.
 fn ip_of(port: &Port) -> Option<IpAddr> {
     let gid = Ipv6Addr::from(port.address_now(None).ok()?.gid);
     (port.is_active() && port.is_ethernet() && !gid.is_unicast_link_local()).then(|| gid.to_canonical())
 }
 
-/// An engine that answered.
+/// A detected engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Engine {
-    /// Where.
+    /// The engine's base URL.
     pub url: EngineUrl,
-    /// Which program it is.
+    /// vLLM or SGLang.
     pub kind: LocalEngineKind,
-    /// What it was started as; only SGLang says.
+    /// The role that it was started with; only SGLang reports this.
     pub role: Option<Role>,
 }
 
 impl Engine {
-    /// Whether it may be the engine of an agent of these roles; any may where none is said.
+    /// Whether the engine can serve an agent with these roles. True if either side has no role.
     #[must_use]
     pub fn suits(&self, roles: &[Role]) -> bool {
         roles.is_empty() || self.role.is_none_or(|role| roles.contains(&role))
     }
 }
 
-/// Where engines of these roles listen on their own host, the likeliest first: the port of vLLM's examples for that
-/// role, its default, and those of SGLang.
+/// The usual local URLs of engines with these roles, most likely first: the port in vLLM's examples for the role,
+/// vLLM's default, then SGLang's.
 #[must_use]
 pub fn usual_urls(roles: &[Role]) -> Vec<EngineUrl> {
     let ports: &[u16] = match (roles.contains(&Role::Prefill), roles.contains(&Role::Decode)) {
@@ -107,12 +107,12 @@ pub fn usual_urls(roles: &[Role]) -> Vec<EngineUrl> {
     ports.iter().filter_map(|port| format!("http://127.0.0.1:{port}").parse().ok()).collect()
 }
 
-/// The first of `urls` at which vLLM or SGLang answers. Other servers like those ports too.
+/// The first of `urls` at which vLLM or SGLang responds. Other servers on those ports are skipped.
 pub async fn engine(urls: &[EngineUrl]) -> Option<Engine> {
     engine_for(&[], urls).await
 }
 
-/// The first of them that [suits](Engine::suits) an agent of these roles.
+/// The first engine at `urls` that [suits](Engine::suits) an agent with these roles.
 pub async fn engine_for(roles: &[Role], urls: &[EngineUrl]) -> Option<Engine> {
     let engines = Engines::default();
     let found = join_all(urls.iter().map(|url| engine_at(&engines, url))).await;
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_engine_is_told_from_other_servers_and_by_its_kind() {
+    async fn detection_skips_other_servers_and_identifies_the_engine_kind() {
         let says = |path: &str, text: &'static str| serve(Router::new().route(path, get(move || async move { text })));
         let other = serve(Router::new().fallback(|| async { "<html>" })).await;
         let vllm = says("/version", r#"{"version": "0.32.0"}"#).await;

@@ -1,10 +1,10 @@
-//! One key of the configuration, as a command line sets it.
+//! Parses and applies a `KEY=VALUE` configuration setting from the command line.
 
 use std::str::FromStr;
 
 use toml::{Table, Value};
 
-/// `section.key=value`. The value is TOML, or else the text as it stands.
+/// `section.key=value`. The value is parsed as TOML, or else taken as a string.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Setting {
     tables: Vec<String>,
@@ -16,7 +16,7 @@ impl FromStr for Setting {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let refuse = || "allowed KEY=VALUE, such as decode.max_sessions=256; `seamctl files config` has all".to_owned();
+        let refuse = || "allowed KEY=VALUE, such as decode.max_sessions=256; see `seamctl files config`".to_owned();
         let (dotted, value) = text.split_once('=').ok_or_else(refuse)?;
         let mut tables: Vec<String> = dotted.split('.').map(|part| part.trim().to_owned()).collect();
         let is_word = |part: &String| !part.is_empty() && part.chars().all(|c| c.is_alphanumeric() || "_-".contains(c));
@@ -24,20 +24,20 @@ impl FromStr for Setting {
             return Err(refuse());
         }
         let key = tables.pop().ok_or_else(refuse)?;
-        // No key takes a date, so what looks like one is a tag.
+        // No key takes a date, so treat a value that looks like one as a string.
         let typed = value.trim().parse().ok().filter(|typed: &Value| !typed.is_datetime());
         Ok(Self { tables, key, value: typed.unwrap_or_else(|| value.trim().into()) })
     }
 }
 
 impl Setting {
-    /// Its key, with dots.
+    /// The dotted key.
     #[must_use]
     pub fn key(&self) -> String {
         self.tables.iter().flat_map(|table| [table, "."]).chain([self.key.as_str()]).collect()
     }
 
-    /// Sets it. The error is the key on the way to it that is no table.
+    /// Sets the key in `table`. The error is the first parent key that is not a table.
     pub(super) fn apply(&self, mut table: &mut Table) -> Result<(), &str> {
         for name in &self.tables {
             table = table.entry(name).or_insert_with(|| Table::new().into()).as_table_mut().ok_or(name.as_str())?;

@@ -1,4 +1,4 @@
-//! The configuration as an operator would have written it: what differs from the defaults, each section with its why.
+//! Generates the configuration file: only the keys that a host needs, with a comment above each section.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
@@ -10,33 +10,33 @@ use crate::config::{AgentConfig, Config, ConfigError, LocalEngineKind, Problem, 
 use crate::model::Role;
 use crate::net::certs::{CA_CERT, file_names};
 
-const HEAD: &str = "# Written by `seamctl init`. `seamctl files config` has every other key, with its default.\n";
+const HEAD: &str = "# Written by `seamctl init`. `seamctl files config` lists all other keys and their defaults.\n";
 
-/// From the mesh's usual port to the gateway's.
+/// The gateway port's offset from the mesh port.
 const GATEWAY_STEP: u16 = 4;
 
-/// Sections in their order, with what is said above them. Those that only a setting names follow.
+/// The sections in output order, with their comments. Sections that only a setting adds come last.
 const SECTIONS: [(&str, &str); 7] = [
-    ("node", "Who this agent is. Its certificate has the same name."),
-    ("mesh", "How agents find each other (UDP). Seeds are two or three hosts that are seldom down at once."),
-    ("tls", "How agents know each other."),
-    ("api", "For seamctl and the console. Beyond loopback it needs token_file."),
-    ("engine", "The engine beside this agent. One with --api-key needs token_file, a file with that key."),
-    ("gateway", "OpenAI's API for all engines of the mesh. Without token_file whoever reaches it may use it."),
-    ("rails", "The networks whose paths are measured (UDP). Rails pair with those of their group on other hosts."),
+    ("node", "This agent's identity. Its certificate must have the same name."),
+    ("mesh", "Membership and gossip (UDP). As seeds, list two or three hosts that are rarely down together."),
+    ("tls", "Mutual TLS between agents."),
+    ("api", "The API for seamctl and the console. A non-loopback address requires token_file."),
+    ("engine", "The local engine. If it runs with --api-key, set token_file to a file that holds the key."),
+    ("gateway", "The OpenAI-compatible API for all engines. Without token_file, clients are not authenticated."),
+    ("rails", "The networks to probe (UDP). A rail pairs with the rails of the same group on other hosts."),
 ];
 
 impl Setup {
-    /// The text of the configuration, and what an agent reads from it.
+    /// Returns the configuration as text, and parsed as an agent would parse it.
     ///
     /// # Errors
-    /// Every key that an agent would refuse.
+    /// Lists every key that an agent would reject.
     pub fn config(&self) -> Result<(String, Config), ConfigError> {
         let origin = self.dir.join(CONFIG_FILE).display().to_string();
         let mut table = self.table();
         for setting in &self.settings {
             setting.apply(&mut table).map_err(|key| {
-                let detail = "has no keys of its own that could be set; set all of it at once".to_owned();
+                let detail = "is not a table, so its keys cannot be set one by one; set the whole value".to_owned();
                 ConfigError {
                     origin: origin.clone(),
                     problems: vec![Problem { line: None, key: key.to_owned(), detail }],
@@ -47,7 +47,7 @@ impl Setup {
         match AgentConfig::from_toml(&text, &origin) {
             Ok(config) => Ok((text, config.base)),
             Err(mut error) => {
-                // They would be lines of a file that nobody gets to see.
+                // Line numbers would refer to a file that is never written.
                 error.problems.iter_mut().for_each(|problem| problem.line = None);
                 Err(error)
             }
@@ -108,13 +108,13 @@ impl Setup {
         table
     }
 
-    /// A name may lead to any address of the host.
+    /// A host name may resolve to any of the host's addresses, so bind to all.
     fn bind_ip(&self) -> IpAddr {
         let by_name = if self.address.is_loopback() { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
         self.address.ip().unwrap_or(by_name.into())
     }
 
-    /// Clients come by any network of the host.
+    /// Clients may arrive on any of the host's networks.
     fn gateway_ip(&self) -> IpAddr {
         match self.bind_ip() {
             ip if ip.is_loopback() => ip,
@@ -123,13 +123,13 @@ impl Setup {
         }
     }
 
-    /// The mesh's network, which any two hosts share, and that of each RDMA port. Fabrics often join only the ports
-    /// of one name, so each has a group of its own.
+    /// One rail for the mesh network, which all hosts share, and one per RDMA port. Fabrics often connect only ports of
+    /// the same name, so each port gets its own group.
     fn rails(&self) -> Vec<Table> {
         let first = probe_port(self.port);
         let bind = SocketAddr::new(self.bind_ip(), first).to_string();
         let mut rails = vec![toml! { name = "mesh" bind = bind }];
-        // Where the mesh's rail listens everywhere, its port is taken on every address.
+        // A mesh rail on the wildcard address occupies its port on every address.
         let port = if self.bind_ip().is_unspecified() { probe_port(first) } else { first };
         for rdma in self.rdma.iter().filter(|rdma| rdma.ip != self.bind_ip()) {
             let (name, bind) = (rdma.name.as_str(), SocketAddr::new(rdma.ip, port).to_string());
@@ -143,7 +143,7 @@ impl Setup {
 
 fn written(mut table: Table) -> String {
     let mut text = HEAD.to_owned();
-    // A key outside of every section has to come first, for the reader to refuse it by its own name.
+    // Top-level keys must come first, so that the parser rejects them under their own names.
     let loose = table.iter().filter(|(name, value)| !value.is_table() && *name != "rails");
     let loose: Table = loose.map(|(name, value)| (name.clone(), value.clone())).collect();
     table.retain(|name, _| !loose.contains_key(name));
@@ -187,7 +187,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn every_kind_of_address_gives_places_to_listen_that_do_not_clash() {
+    fn bind_addresses_do_not_clash_for_any_kind_of_host_address() {
         for (address, mesh, gateway, rails) in [
             ("2001:db8::1", "[2001:db8::1]:7981", "[::]:7985", &["[2001:db8::1]:8981", "198.51.100.1:8981"][..]),
             ("gpu-1.example", "0.0.0.0:7981", "0.0.0.0:7985", &["0.0.0.0:8981", "198.51.100.1:9981"]),
@@ -208,7 +208,7 @@ pub(super) mod tests {
             ("decode.max_session=3", "/etc/seam/agent.toml: decode.max_session: unknown key"),
             ("decode.max_sessions=0", "/etc/seam/agent.toml: decode.max_sessions: found 0"),
             ("sessions=3", "/etc/seam/agent.toml: sessions: unknown key"),
-            ("rails.name=x", "/etc/seam/agent.toml: rails: has no keys of its own"),
+            ("rails.name=x", "/etc/seam/agent.toml: rails: is not a table"),
         ] {
             let setup = Setup { settings: vec![setting.parse().unwrap()], ..decode_host() };
             let error = setup.config().unwrap_err().to_string();

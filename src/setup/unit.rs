@@ -1,11 +1,11 @@
-//! The systemd unit that comes with the programs, for other places than the package's.
+//! Adapts the embedded systemd unit to paths other than the package's.
 
 use std::path::Path;
 
 use super::bundle::UNIT;
 use super::{CONFIG_FILE, Setup};
 
-/// The places that the unit names.
+/// The paths in the packaged unit.
 const PROGRAM: &str = "/usr/bin/seam-agent";
 const CONFIG: &str = "/etc/seam/agent.toml";
 const STATE: &str = "/var/lib/seam";
@@ -16,8 +16,8 @@ impl Setup {
     pub fn unit(&self, program: &Path, data_dir: &Path) -> String {
         let (program, config) = (word(program), word(&self.dir.join(CONFIG_FILE)).replace('$', "$$"));
         let place = match is_hidden(&self.dir) {
-            true => "It hides this folder from the agent: for a service, repeat that with --out /etc/seam.",
-            false => "It is for the configuration beside it.",
+            true => "This unit hides this directory from the agent; for a service, rerun with --out /etc/seam.",
+            false => "This unit uses the configuration in the same directory.",
         };
         let line = |line: &str| match line.split_once('=') {
             Some(("ExecStart", command)) => {
@@ -33,13 +33,13 @@ impl Setup {
     }
 }
 
-/// Whether the unit keeps an agent from seeing `path`.
+/// Whether the unit's sandbox hides `path` from the agent.
 #[must_use]
 pub fn is_hidden(path: &Path) -> bool {
     ["/home", "/root", "/tmp", "/var/tmp"].iter().any(|hidden| path.starts_with(hidden))
 }
 
-/// A path as one word of a unit's line.
+/// Quotes and escapes a path for a unit file.
 fn word(path: &Path) -> String {
     let text = path.display().to_string().replace('%', "%%");
     if text.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter)) {
@@ -58,12 +58,12 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_places_give_the_unit_of_the_package() {
+    fn the_default_paths_give_the_packaged_unit() {
         assert!(changed(&decode_host().unit(Path::new(PROGRAM), Path::new(STATE))).is_empty());
     }
 
     #[test]
-    fn any_path_stays_one_word_of_its_line() {
+    fn special_characters_in_paths_are_escaped() {
         let setup = Setup { dir: "/srv/a \"b\"\n100% $x".into(), ..decode_host() };
         let unit = setup.unit(Path::new("/opt/bin/seam-agent"), Path::new("/srv/my data"));
         let run = r#"/opt/bin/seam-agent --config "/srv/a \"b\"\n100%% $$x/agent.toml""#;
