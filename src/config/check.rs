@@ -170,8 +170,8 @@ fn tls(checks: &mut Checks, config: &Config, has_secret: bool) {
                 .to_owned()
         });
     } else if given == 0 {
-        let detail = "found neither dev = true nor the files ca, cert and key, nor a secret; create one with `seamctl secret`, \
-                      and pass it in secret_file or SEAM_SECRET";
+        let detail = "found neither dev = true nor the files ca, cert and key, nor a secret; \
+                      create one with `seamctl secret`, and pass it in secret_file or SEAM_SECRET";
         checks.refuse("tls", detail);
     } else {
         for (key, _) in files.iter().filter(|(_, path)| path.is_none()) {

@@ -138,10 +138,14 @@ fn own_name(dir: &Path, said: Option<&NodeName>, usual: &[String; 2]) -> Result<
         let wanted = said.map_or(usual[0].as_str(), NodeName::as_str);
         let mut names: Vec<&str> = there.iter().map(NodeName::as_str).take(NAMED).collect();
         names.extend((there.len() > NAMED).then_some("…"));
-        let has = if there.is_empty() { String::new() } else { format!("choose one with --name ({}), or ", names.join(", ")) };
+        let has = if there.is_empty() {
+            String::new()
+        } else {
+            format!("choose one with --name ({}), or ", names.join(", "))
+        };
         Failure::usage(anyhow!(
-            "--certs {}: found no {wanted}.pem with {wanted}-key.pem; {has}create them with `seamctl init --hosts {wanted}` \
-             on the host that has the CA",
+            "--certs {}: found no {wanted}.pem with {wanted}-key.pem; {has}create them with \
+             `seamctl init --hosts {wanted}` on the host that has the CA",
             dir.display()
         ))
     })
