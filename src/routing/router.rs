@@ -36,6 +36,8 @@ pub enum Input {
     AgentLeft(NodeName),
     /// The gateway has checked an engine whose agent is gone.
     Proof(EngineId, Proof),
+    /// The gateway has found the process that a silent agent last reported.
+    SameProcess(EngineId),
     /// The mesh members with the role decode.
     DecodeHosts(BTreeSet<NodeName>),
     /// The engine addresses of the discovered pods that are not ready, or are terminating.
@@ -190,6 +192,7 @@ impl Core for Router {
             Input::AgentGone(host) => fleet.mark_agent_gone(now, &host),
             Input::AgentLeft(host) => fleet.mark_agent_left(now, &host),
             Input::Proof(engine, proof) => fleet.record_proof(now, engine, proof),
+            Input::SameProcess(engine) => fleet.confirm_process(now, engine),
             Input::DecodeHosts(hosts) => fleet.set_decode_hosts(hosts),
             Input::UnreadyPods(sockets) => fleet.set_unready_pods(sockets),
             Input::PodGone(socket) => fleet.retire_pod(socket),

@@ -264,3 +264,22 @@ async fn the_engine_of_a_killed_agent_with_an_accepted_secret_still_serves() {
     until("the engine is proven", async || gateway.process.log().contains("the same process still answers")).await;
     assert_eq!(gateway.process.complete().await, worker.name());
 }
+
+#[tokio::test]
+async fn another_process_is_refused_before_a_silent_agent_is_declared_down() {
+    let (secret, worker) = (new_secret(), worker());
+    // At this size, the mesh needs at least 12 s to declare a member down.
+    let gateway = Member::gateway("g", &secret, "--set mesh.size=wan --set gateway.wait=100ms").await;
+    let more = format!("--set mesh.size=wan {}", gateway.seed());
+    let agent = Member::agent("d0", &secret, ("both", &worker), &more).await;
+    gateway.process.wait_until_up(1).await;
+    agent.process.signal(Signal::STOP);
+    worker.restart().await.unwrap();
+
+    let body = json!({"model": "tiny", "prompt": "Hello", "max_tokens": 1});
+    let complete = async || post(&gateway.process.origin(), "/v1/completions", &body).await.unwrap().status;
+    let cause = "its agent is silent, and another process answers at its address";
+    until("the report is stale", async || complete().await == 503 && gateway.process.log().contains(cause)).await;
+    let before = worker.requests("/v1/completions");
+    assert_eq!((complete().await, worker.requests("/v1/completions")), (503, before));
+}

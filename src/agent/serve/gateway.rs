@@ -17,6 +17,7 @@ mod dropped_secrets;
 mod error;
 mod handles;
 mod headers;
+mod identity;
 mod intake;
 mod keep_alive;
 mod keys;

@@ -86,6 +86,8 @@ pub(super) struct AgentWatch {
     pub(super) host: NodeName,
     /// What it calls the engine.
     pub(super) name: NodeName,
+    /// When a report, or a check by the gateway, last showed which process has the engine's address.
+    pub(super) confirmed_at: Mono,
     /// Set once the agent is gone. The engine's status is then only its last report.
     pub(super) orphan: Option<Box<Orphan>>,
     /// It is not asked for placements until then, because one timed out.

@@ -43,7 +43,7 @@ impl Fleet {
         self.qualify_name(&mut update);
         update.status.draining |= self.is_unready_pod(&update.address);
         let id = match update.agent.clone() {
-            Some(host) => self.admit_agent(host, &update),
+            Some(host) => self.admit_agent(now, host, &update),
             None => self.admit_direct(&update),
         };
         let Some(engine) = id.and_then(|id| self.position(id)).and_then(|at| self.engines.get_mut(at)) else { return };
@@ -103,7 +103,7 @@ impl Fleet {
     }
 
     /// Finds or adds the engine that an agent reports. Returns `None` if the report is to be ignored.
-    fn admit_agent(&mut self, host: NodeName, update: &StatusUpdate) -> Option<EngineId> {
+    fn admit_agent(&mut self, now: Mono, host: NodeName, update: &StatusUpdate) -> Option<EngineId> {
         let known = self.by_agent_name.get(&update.name).and_then(|id| self.engine(*id));
         // An agent that has not polled yet cannot vouch for the engine that its predecessor reported.
         if update.status.state == State::Unknown && known.is_some_and(|engine| engine.orphan().is_some()) {
@@ -130,7 +130,8 @@ impl Fleet {
         self.unreported_hosts.remove(&host);
         self.by_agent_name.insert(update.name.clone(), id);
         let name = update.name.clone();
-        self.engine_mut(id)?.agent = Some(AgentWatch { host, name, orphan: None, silent_until: None });
+        self.engine_mut(id)?.agent =
+            Some(AgentWatch { host, name, confirmed_at: now, orphan: None, silent_until: None });
         Some(id)
     }
 

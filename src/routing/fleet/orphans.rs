@@ -22,6 +22,8 @@ use crate::model::NodeName;
 
 /// Beyond this many orphans, the oldest abandoned ones are dropped early.
 const MAX_ORPHANS: usize = 1_024;
+/// How long a report shows which process has the engine's address, in milliseconds. No pod is replaced that fast.
+const REPORT_VALID_MS: u64 = 1_500;
 /// How long a proof is valid unless a later check fails, in milliseconds.
 const PROOF_VALID_MS: u64 = 3_000;
 /// How long a request that has no other engine waits for a proof or for the agent, in milliseconds.
@@ -85,6 +87,20 @@ impl Fleet {
             orphan.has_left = true;
         }
         self.expire_orphans(now);
+    }
+
+    /// The process that has to be found at an engine's address before it gets a request, because its agent is silent.
+    /// `None` if the last report is recent, or if nothing identifies the process.
+    pub(crate) fn unconfirmed_process(&self, now: Mono, name: &NodeName) -> Option<(EngineId, Incarnation)> {
+        let engine = self.named(name).filter(|engine| !engine.status.incarnation.is_unknown())?;
+        let is_stale = now.ms_since(engine.agent.as_ref()?.confirmed_at) > REPORT_VALID_MS;
+        is_stale.then_some((engine.id, engine.status.incarnation))
+    }
+
+    pub(crate) fn confirm_process(&mut self, now: Mono, id: EngineId) {
+        if let Some(agent) = self.engine_mut(id).and_then(|engine| engine.agent.as_mut()) {
+            agent.confirmed_at = now;
+        }
     }
 
     /// The hosts of the orphans that are not known to have left cleanly.

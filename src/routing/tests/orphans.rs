@@ -34,6 +34,21 @@ fn orphaned(how: fn(NodeName) -> Input) -> Gateway {
 }
 
 #[test]
+fn a_report_or_a_check_confirms_the_process_for_a_second_and_a_half() {
+    let mut gateway = Gateway::with_agents([("d0", known(decode())), ("d1", decode())]);
+    let unconfirmed = |gateway: &Gateway, engine| gateway.fleet().unconfirmed_process(gateway.now, &name(engine));
+    let id = gateway.fleet().id_of(&name("d0")).unwrap();
+    assert_eq!(unconfirmed(gateway.at(1_500), "d0"), None);
+    assert_eq!(unconfirmed(gateway.at(1_501), "d0"), Some((id, PROCESS)));
+    assert_eq!(unconfirmed(&gateway, "d1"), None, "nothing identifies its process");
+    gateway.send(Input::SameProcess(id));
+    assert_eq!(unconfirmed(gateway.at(3_001), "d0"), None);
+    assert_eq!(unconfirmed(gateway.at(3_002), "d0"), Some((id, PROCESS)));
+    gateway.report("d0", known(decode()));
+    assert_eq!(unconfirmed(&gateway, "d0"), None);
+}
+
+#[test]
 fn a_request_waits_for_the_proof_of_the_only_engine() {
     for how in [Input::AgentGone, Input::AgentLeft] {
         let mut gateway = orphaned(how);

@@ -18,7 +18,7 @@ use super::intake::Caller;
 use super::stream_start::{
     ABORTED, StreamStart, failed_response, is_error_event, output_tokens, stream_start, was_aborted,
 };
-use super::{FromEngine, Gateway, headers};
+use super::{FromEngine, Gateway, headers, identity};
 use crate::agent::serve::http::{Answer, NewConnection, Reach};
 use crate::engines::adapter::RankSelector;
 use crate::engines::{EngineKind, Features, errors};
@@ -198,6 +198,7 @@ impl<'a> Call<'a> {
 
     /// `is_read_here`: the gateway parses the response, so it must not be compressed.
     async fn send(&self, leg: Leg<'_>, is_read_here: bool) -> Result<Response<Answer>, Failure> {
+        identity::confirm(self.gateway, &self.target.engine).await.map_err(|why| Cause::Connect.because(why))?;
         let (pool, ca) = (&self.gateway.pool, self.target.engine.credentials.ca.as_ref());
         let error = match pool.send(self.build(leg, is_read_here, self.needs_new_connection)?, ca).await {
             Ok(response) => return Ok(response),

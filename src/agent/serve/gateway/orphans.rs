@@ -7,10 +7,11 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::identity::read_incarnation;
 use crate::agent::links::Links;
 use crate::agent::serve::engine::{StatusClient, list_models};
 use crate::agent::serve::http::Engines;
-use crate::engines::{Credentials, Health, Incarnation};
+use crate::engines::{Health, Incarnation};
 use crate::routing::{Contact, EngineId, Input, Proof};
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -55,17 +56,16 @@ async fn keep_checking(links: Arc<Links>, pool: Arc<Engines>, id: EngineId) {
 async fn check(pool: &Engines, contact: &Contact, expected: Incarnation) -> Proof {
     let Some(kind) = contact.kind else { return Proof::Refuted("its kind is unknown".to_owned()) };
     let adapter = kind.adapter();
-    let keyless = Credentials { key: None, ..contact.credentials.clone() };
-    let client = StatusClient { pool, credentials: &keyless, base_url: contact.url.clone(), timeout: TIMEOUT };
-    let incarnation = match client.get("/metrics").await.map_err(|error| error.health("")) {
-        Ok(page) => Incarnation::read(kind, &String::from_utf8_lossy(&page)),
+    let incarnation = match read_incarnation(pool, contact, TIMEOUT).await {
+        Ok(incarnation) => incarnation,
         Err(Health::Broken(error)) => return Proof::Refuted(format!("it does not answer as before ({error})")),
         Err(Health::Late(_) | Health::Well) => return Proof::Missing,
     };
     if !expected.is_continued_by(incarnation) {
         return Proof::Refuted("another process answers at its address".to_owned());
     }
-    let client = StatusClient { credentials: &contact.credentials, ..client };
+    let client =
+        StatusClient { pool, credentials: &contact.credentials, base_url: contact.url.clone(), timeout: TIMEOUT };
     let (health, models) = tokio::join!(client.get(adapter.health_route), list_models(&client));
     let is_healthy = health.as_ref().err().is_none_or(|error| adapter.is_health_route_optional && error.is_not_found());
     match models {

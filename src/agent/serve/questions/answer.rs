@@ -23,6 +23,8 @@ use crate::policy::record::DecisionRecord;
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
 /// The minimum interval between engine status updates.
 const SPACING: Duration = Duration::from_millis(250);
+/// Below `REPORT_VALID_MS` in `routing/fleet/orphans.rs`, after which gateways check the engine themselves.
+const ENGINE_HEARTBEAT: Duration = Duration::from_secs(1);
 
 impl Answering for Agency {
     fn answer(self: Arc<Self>, question: Vec<u8>, answers: mpsc::Sender<Vec<u8>>) -> BoxFuture<'static, ()> {
@@ -134,7 +136,7 @@ async fn stream_engine_reports(links: &Links, answers: mpsc::Sender<Vec<u8>>) {
         sleep(SPACING).await;
         tokio::select! {
             changed = reports.changed() => if changed.is_err() { return },
-            () = sleep(HEARTBEAT - SPACING) => {}
+            () = sleep(ENGINE_HEARTBEAT - SPACING) => {}
         }
     }
 }
