@@ -150,7 +150,7 @@ async fn a_host_reloads_its_config_and_shuts_down_cleanly(mover: Mover) {
     // Load all UCX modules, even if the test environment disables some.
     let all = [("UCX_MODULES", "all")];
     let mut d0 = site.start_with("d0", Setup { rail: &rail, ..Setup::DECODE }, &all).await;
-    assert!(d0.log().contains("the rail's bytes are moved by a library"), "{}", d0.log());
+    assert!(d0.log().contains("rail uses a transfer library"), "{}", d0.log());
     d0.rewrite("max_sessions = 4", "max_sessions = 9");
     d0.signal(Signal::HUP);
     until("its configuration is read anew", async || d0.status().await.config_reloads == 1).await;

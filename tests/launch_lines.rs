@@ -186,7 +186,7 @@ async fn a_port_in_use_is_a_failure() {
     let port = first.origin().rsplit(':').next().unwrap().to_owned();
     let mut second = Gateway::spawn(&format!("{FREE_PORTS} --port {port}"));
     assert_eq!(second.exit_code().await, Some(1));
-    assert!(only_line(&second.log(), "cannot start").contains(&port), "{}", second.log());
+    assert!(only_line(&second.log(), "the agent failed to start").contains(&port), "{}", second.log());
 }
 
 #[tokio::test]

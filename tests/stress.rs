@@ -209,7 +209,7 @@ async fn a_full_disk_is_an_error_that_names_the_key_or_is_logged_and_never_ends_
     let p0 = site.start("p0", Setup::PREFILL).await;
     p0.settled(1).await;
     p0.leased(&request("batch", 1)).await;
-    assert!(d0.log().contains("leases cannot be noted"), "{}", d0.log());
+    assert!(d0.log().contains("failed to write the lease marker"), "{}", d0.log());
     d0.signal(Signal::TERM);
     assert_eq!(d0.ended().await.code(), Some(0));
 
@@ -266,7 +266,7 @@ async fn a_full_mailbox_is_answered_503_counted_and_served_again() {
             answer
         });
         let mut answers = futures_util::future::join_all(asks).await.into_iter();
-        answer = answers.find(|answer| answer.contains("policy: 16384 at once")).unwrap_or_default();
+        answer = answers.find(|answer| answer.contains("policy: limit of 16384 reached")).unwrap_or_default();
         answer.starts_with("HTTP/1.1 503")
     })
     .await;

@@ -80,7 +80,7 @@ impl Kit<'_> {
     pub(crate) async fn scattered_blocks_arrive_as_they_were(&self, cases: &[(u64, u64)]) {
         let site = Site::new();
         let (_hosts, p0) = self.start(&site, &["d0", "d1"], 2).await;
-        assert!(p0.log().contains("the rail's bytes are moved by a library"), "{}", p0.log());
+        assert!(p0.log().contains("rail uses a transfer library"), "{}", p0.log());
         for &(count, bytes) in cases {
             let blocks: Vec<Extent> = (0..count).map(|at| Extent { offset: at * (bytes + 13) + 5, bytes }).collect();
             let granted = p0.route(&request("batch", count * bytes)).await.unwrap();

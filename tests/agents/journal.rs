@@ -127,7 +127,7 @@ async fn a_second_agent_on_one_directory_fails_to_start_and_names_the_owner() {
     let refused = |result: Result<Agent, seam::agent::StartError>| result.map(drop).unwrap_err().to_string();
     let own = std::process::id();
     let held = |key: &str, dir: &Path| {
-        format!("{key}: {} is in use by d0, process {own}; allowed a folder that no other agent uses", dir.display())
+        format!("{key}: {} is in use by d0, process {own}; allowed a directory that no other agent uses", dir.display())
     };
     assert_eq!(
         refused(start("d1", &keep).await),
@@ -172,7 +172,7 @@ async fn a_killed_agents_journal_replays_and_a_restart_adds_a_segment() {
     let whole = first.metadata().unwrap().len();
     std::fs::File::options().write(true).open(&first).unwrap().set_len(whole - 1).unwrap();
     d0.restart().await;
-    assert!(d0.log().contains("the newest segment ended in the middle of an entry"), "{}", d0.log());
+    assert!(d0.log().contains("newest journal segment ends in a partial entry"), "{}", d0.log());
     d0.signal(Signal::TERM);
     assert_eq!(d0.ended().await.code(), Some(0));
     let segments = life(&dir);

@@ -188,9 +188,9 @@ async fn waiting_for_chunks_uses_neither_the_budget_nor_the_lease_ttl() {
         |index, bytes| TransferAnswer::Taken(ChunkTaken { lease: lease.id.clone(), index, bytes, kv_bytes: MIB });
     let word = |answer: Result<TransferAnswer, ClientError>| answer.unwrap_err().to_string();
     let early = word(p0.chunk(&lease.id, (1, false), &[(0, 1)]).await);
-    assert!(early.contains("it begins with chunk 0"), "{early}");
+    assert!(early.contains("send chunk 0 first"), "{early}");
     let alone = word(p0.chunk(&lease.id, (0, true), &[(0, half)]).await);
-    let all = format!("chunk.final: found {half} bytes in all chunks, allowed are exactly the lease's {MIB}");
+    let all = format!("chunk.final: found {half} bytes in all chunks, allowed exactly the lease's {MIB}");
     assert!(alone.contains(&all), "{alone}");
     p0.write(4 * MIB, 0, &data[..third as usize]);
     assert_eq!(p0.chunk(&lease.id, (0, false), &[(0, third)]).await.unwrap(), taken(0, third));
@@ -311,7 +311,7 @@ async fn bad_input_is_named_and_has_no_effect() {
     refused(&d0, "PUT", "/v1/capacity", capacity((-1).into(), 1.into()), 400, &["active_sessions"]).await;
     refused(&d0, "PUT", "/v1/capacity", capacity(4_000_000_000u64.into(), 1.into()), 400, &["active_sessions"]).await;
     refused(&d0, "PUT", "/v1/capacity", capacity(1.into(), (-2.5).into()), 400, &["token_time_ms", "-2.5"]).await;
-    refused(&p0, "PUT", "/v1/capacity", capacity(1.into(), 1.into()), 409, &["no decode host"]).await;
+    refused(&p0, "PUT", "/v1/capacity", capacity(1.into(), 1.into()), 409, &["not a decode host"]).await;
     let transfer = |blocks: Value| json!({"lease": "d0.1.1", "blocks": blocks});
     let block = |offset: u64, bytes: u64| json!({"offset": offset, "bytes": bytes});
     let overlapping = transfer(json!([block(0, 10), block(5, 10)]));
@@ -485,7 +485,7 @@ async fn a_path_override_emits_an_event_and_applies_until_withdrawn() {
     };
     let nowhere = json!({"target": "d9", "state": "quarantined", "ttl": "1s", "reason": "a typo"});
     let done: Done = p0.client.put("/v1/overrides", &nowhere).await.unwrap();
-    assert!(done.detail.ends_with("no path of this node is known that it would meet now"), "{}", done.detail);
+    assert!(done.detail.ends_with("it matches no known path of this node"), "{}", done.detail);
     let _: Done = p0.client.delete("/v1/overrides?target=d9").await.unwrap();
     let record = p0.route(&dry()).await.unwrap();
     assert_eq!(record.chosen.as_ref().unwrap().node.as_ref().unwrap().as_str(), "d1");

@@ -278,7 +278,7 @@ async fn a_duplicate_node_name_fails_to_start_and_names_the_holder() {
     for seed in [a.mesh.addr(), b.mesh.addr()] {
         let error = start_with(dir.path(), settings(dir.path(), "b", &[seed])).await.err().unwrap();
         let text = error.to_string();
-        assert!(text.contains("b takes part already") && text.contains(&b.mesh.addr().to_string()), "{text}");
+        assert!(text.contains("b is already a mesh member") && text.contains(&b.mesh.addr().to_string()), "{text}");
     }
     assert_eq!(a.knows().len(), 2);
 }
@@ -302,7 +302,7 @@ async fn a_duplicate_node_name_found_late_ends_the_newer_process() {
     let _seed = start_with(dir.path(), seed).await.unwrap();
     tokio::time::timeout(PATIENCE, second.mesh.ended()).await.expect("the younger one ends");
     let fault = second.mesh.fault().expect("it says why").to_owned();
-    assert!(fault.contains("b takes part already") && fault.contains(&b.mesh.addr().to_string()), "{fault}");
+    assert!(fault.contains("b is already a mesh member") && fault.contains(&b.mesh.addr().to_string()), "{fault}");
     assert!(b.mesh.fault().is_none());
     until("the first one is in its place", || {
         let life = b.mesh.generation();

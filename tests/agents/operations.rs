@@ -175,7 +175,7 @@ async fn a_second_signal_does_not_wait_for_the_shutdown() {
     until("it shuts down", async || p0.log().contains("shutting down")).await;
     p0.signal(Signal::TERM);
     assert_eq!(p0.ended().await.code(), Some(1), "{}", p0.log());
-    assert!(p0.log().contains("ended by a second signal"));
+    assert!(p0.log().contains("interrupted by a second signal"));
     transfer.abort();
 }
 
@@ -191,7 +191,7 @@ async fn the_api_socket_of_a_killed_agent_is_replaced_and_that_of_a_live_one_is_
 
     let mut other = site.spawn("d1", Setup { api: &part, first: false, ..Setup::DECODE }, &[]);
     assert_eq!(other.ended().await.code(), Some(1));
-    assert!(other.log().contains("api.socket") && other.log().contains("another process answers there"));
+    assert!(other.log().contains("api.socket") && other.log().contains("another process is listening on it"));
     assert_eq!(client.text("/healthz").await.unwrap(), "ok\n", "the live one is not disturbed");
 
     d0.kill();

@@ -239,7 +239,7 @@ fn after_a_gap_nothing_is_tried_until_the_next_snapshot() {
 fn what_cannot_be_tried_is_refused_by_name() {
     let refused = |settings| Retrial::new(settings).map(|_| ()).unwrap_err();
     let error = refused(Settings { policies: vec![Rival::KvLoad], ..settings() });
-    assert_eq!(error.to_string(), "policy kv_load: it needs prefix blocks, and a journal has none");
+    assert_eq!(error.to_string(), "policy kv_load needs prefix blocks, which journals do not record");
     let thresholds = Thresholds { drop_quarantine: 2.0, ..Thresholds::of(Profile::Mesh) };
     let error = refused(Settings { rules: Rules { thresholds: Some(thresholds), ..Rules::default() }, ..settings() });
     assert!(matches!(&error, RetrialError::Threshold(_)), "{error}");

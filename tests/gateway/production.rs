@@ -64,7 +64,7 @@ async fn what_is_amiss_is_said_where_people_look() {
     let gateway = mesh.gateway().await;
     let notes = async |host: &Host| host.client.get::<Status>("/v1/status").await.unwrap().notes.join("\n");
     until("the engine's key is asked for", async || notes(&d0).await.contains("engine.token_file")).await;
-    until("the closed port is named", async || notes(&p0).await.contains("the mesh does: that port seems closed"))
+    until("the closed port is named", async || notes(&p0).await.contains("the mesh does: the port seems blocked"))
         .await;
     until("its paths are measured all the same", async || {
         let paths: Vec<PathLine> = p0.client.get("/v1/paths").await.unwrap();

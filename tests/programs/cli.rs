@@ -260,7 +260,7 @@ fn an_agent_that_cannot_start_says_why_once() {
     let output = seam_agent(&["--config", config.to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(1));
     let words = err(&output) + &out(&output);
-    let failed = words.lines().find(|line| line.contains("the agent cannot start")).unwrap();
+    let failed = words.lines().find(|line| line.contains("the agent failed to start")).unwrap();
     assert_eq!(failed.matches("os error").count(), 1, "{failed}");
 }
 
@@ -314,7 +314,7 @@ fn the_doctor_says_what_a_configuration_asks_in_vain_and_what_to_do() {
 
     std::fs::write(&config, text("192.0.2.1:7981")).unwrap();
     let ill = seamctl(&["doctor", "--config", file, "--json"]);
-    assert_eq!((ill.status.code(), err(&ill).as_str()), (Some(1), "seamctl: 1 finding to mend\n"));
+    assert_eq!((ill.status.code(), err(&ill).as_str()), (Some(1), "seamctl: 1 finding to fix\n"));
     let findings: Vec<serde_json::Value> = serde_json::from_slice(&ill.stdout).unwrap();
     let failed: Vec<_> = findings.iter().filter(|finding| finding["verdict"] == "fail").collect();
     assert_eq!((failed.len(), &failed[0]["what"]), (1, &"mesh port".into()));

@@ -220,7 +220,7 @@ async fn a_drain_waits_for_the_leases_of_an_agent_of_the_first_release() {
     tokio::spawn(async move { axum::serve(listener, router).await });
     let (code, out, error) = ask(&url, &["drain", "--wait"]).await;
     assert_eq!(code, 0, "{error}");
-    assert!(out.contains("nobody needs it any more"), "{out}");
+    assert!(out.contains("the host is idle and can be stopped"), "{out}");
     assert_eq!(asked.load(Ordering::Relaxed), 3, "it looked until there was no lease");
 }
 

@@ -173,7 +173,7 @@ fn each_rule_refuses_its_violation() {
     let edit = |from: &str, to: &str| MINIMAL.replace(from, to);
     let cases = [
         (with("[journal]\n"), "journal: the key `dir` is missing"),
-        (with("[records]\ndir = \"\"\n"), "records.dir: found \"\", allowed the path of a folder"),
+        (with("[records]\ndir = \"\"\n"), "records.dir: found \"\", allowed the path of a directory"),
         (
             with("[journal]\ndir = \"x\"\nsegment_sise = \"1MiB\"\n"),
             "journal.segment_sise: unknown key `segment_sise`; did you mean `segment_size`?",
@@ -215,7 +215,7 @@ fn each_rule_refuses_its_violation() {
         (with("[mesh]\nbind = \"0.0.0.0:7981\"\n"), "mesh.advertise: the key is missing"),
         (
             with("[mesh]\nadvertise = \"0.0.0.0:7981\"\n"),
-            "mesh.advertise: found \"0.0.0.0:7981\", allowed where others can reach this host",
+            "mesh.advertise: found \"0.0.0.0:7981\", allowed an address that peers can reach",
         ),
         (with("[mesh]\nseeds = [\"host:0\"]\n"), "mesh.seeds[0]: found \"host:0\", allowed HOST, HOST:PORT"),
         (with("[api]\nbind = \"0.0.0.0:7980\"\n"), "api.token_file: the key is missing"),
@@ -342,7 +342,7 @@ fn a_decode_host_whose_rails_keep_nobody_out_fences_for_longer_than_its_senders_
     for backend in ["nixl", "ucx"] {
         let error = read("decode", backend, "fence_max = \"9999ms\"");
         let words = format!(
-            "transfer.fence_max: found 9s 999ms, allowed at least 10s beside the {backend} rail r0: what its sender"
+            "transfer.fence_max: found 9s 999ms, allowed at least 10s beside the {backend} rail r0: an abandoned"
         );
         assert!(error.contains(&words), "{error}");
         let allowed = [

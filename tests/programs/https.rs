@@ -41,8 +41,8 @@ async fn an_agent_behind_tls_answers_whoever_trusts_its_authority_and_others_hea
     for (url, ca, words) in [
         (&https, &other, "--ca FILE or SEAM_CA"),
         (&https, &other, "certificate: UnknownIssuer"),
-        (&no_tls, &ca, "it speaks no TLS; is it at http://?"),
-        (&http, &ca, "it speaks no HTTP; is it at https://?"),
+        (&no_tls, &ca, "the server does not speak TLS; try http://"),
+        (&http, &ca, "the server does not speak plain HTTP; try https://"),
         (&gone, &ca, "is the agent running?"),
     ] {
         let (status, said) = status(url, Some(ca), &other).await;

@@ -50,10 +50,7 @@ fn no_engine() -> u16 {
 fn two_agents_of_one_machine_share_an_authority_and_nothing_else() {
     let (dir, port) = (TempDir::new().unwrap(), no_engine());
     let said = done(&dir, &format!("init --role Prefill,gateway --engine {port} --cluster try --out p"));
-    assert!(
-        said.contains("none answers there now") && said.contains("  seam-agent --config p/agent.toml &\n"),
-        "{said}"
-    );
+    assert!(said.contains("; not responding") && said.contains("  seam-agent --config p/agent.toml &\n"), "{said}");
     let said = done(&dir, &format!("init --engine localhost:{port}/v1 --port 7991 --seed localhost --out d"));
     assert!(said.ends_with("  seamctl status --all --agent http://127.0.0.1:7990\n"), "{said}");
     let (first, second) = (config(&dir, "p"), config(&dir, "d"));
@@ -91,7 +88,7 @@ fn a_list_of_hosts_grows_and_each_takes_its_own_key_alone() {
     assert_eq!(config.tls.key, Some(own.join("b-key.pem")));
     assert_eq!(fs::read(own.join("b-key.pem")).unwrap(), key);
     let (status, said) = seamctl(&dir, "init --hosts d --out b");
-    assert!(status == 2 && said.contains("found b/ca.pem, of a cluster whose authority is not here"), "{said}");
+    assert!(status == 2 && said.contains("found b/ca.pem, from a cluster whose CA is not here"), "{said}");
 }
 
 #[test]
@@ -141,19 +138,22 @@ fn what_cannot_be_used_is_named_and_nothing_is_written() {
         ("--role gateway --out taken --port 7991", "taken/agent.toml exists already; --force"),
         ("--role gateway --certs certs --name a --out other", "other/a-key.pem exists already; --force"),
         ("--role gateway --certs other/certs", "other/certs/a.pem"),
-        ("--hosts a --out other", "other/certs is of an authority that is not in other/authority"),
+        ("--hosts a --out other", "other/certs was issued by a CA that is not in other/authority"),
         ("--role both", "allowed prefill, decode, gateway"),
         ("--role gateway --engine 8000", "--engine: found with --role gateway"),
         ("--role gateway --seed http://a", "allowed a host's name or IP address"),
         ("--role gateway --address 0.0.0.0", "allowed one IP address or name of this host"),
         ("--role gateway --port 80", "allowed a whole number, 1025 to 63000"),
         ("--role gateway --set gateway.wiat=1s --out new", "gateway.wiat: unknown key"),
-        ("--role gateway --set mesh.seeds=[\"a\"] --out new", "--set: found mesh.seeds, which other keys follow from"),
+        (
+            "--role gateway --set mesh.seeds=[\"a\"] --out new",
+            "--set: found mesh.seeds, which other keys are derived from",
+        ),
         ("--role gateway --certs nowhere", "nowhere/ca.pem: No such file"),
-        ("--role gateway --certs certs --name c", "found no c.pem with c-key.pem; say with --name which it is (a, b)"),
+        ("--role gateway --certs certs --name c", "found no c.pem with c-key.pem; choose one with --name (a, b)"),
         (
             "--role gateway --certs certs --cluster prod",
-            "--cluster: found \"prod\", but certs/ca.pem is of the cluster",
+            "--cluster: found \"prod\", but certs/ca.pem belongs to the cluster",
         ),
         ("--hosts c,d/e", "--hosts: "),
         ("--hosts ca", "--hosts: found \"ca\""),

@@ -398,10 +398,13 @@ fn what_lacks_of_journals_is_named_on_standard_error() {
     let said = text(&output.stderr).replace(&format!("{}/", dir.path().display()), "");
     let lines: Vec<&str> = said.lines().collect();
     let [late, missing, torn, damaged] = &lines[..] else { panic!("{said}") };
-    assert_eq!(*late, format!("seamctl: {}: begins at segment 2: those before it are not there", name(2)));
+    assert_eq!(*late, format!("seamctl: {}: begins at segment 2: earlier segments are missing", name(2)));
     assert_eq!(*missing, format!("seamctl: {}: before this one segment 4 is missing", name(5)));
     assert!(torn.starts_with(&format!("seamctl: {}: torn at byte ", name(6))), "{said}");
-    assert!(damaged.starts_with("seamctl: p1-7-000000.journal: its head cannot be read: damaged at byte 10"), "{said}");
+    assert!(
+        damaged.starts_with("seamctl: p1-7-000000.journal: failed to read its header: damaged at byte 10"),
+        "{said}"
+    );
     let svg = std::fs::read_to_string(&out).unwrap();
     assert!(svg.contains("p0: 1 segment is missing, 08:00:") && svg.contains("p0 is recorded from here on"), "{svg}");
     assert!(!svg.contains("the journal is damaged"), "{svg}");
@@ -457,8 +460,8 @@ fn what_cannot_be_drawn_or_written_is_refused_by_name_with_status_two() {
         (&[journals, "--out", &svg, "--width", "10"], 2, "allowed a whole number, 640 to 8000"),
         (&[journals, "--out", &svg, "--from", "2030-01-01T00:00:00Z"], 2, "found none, allowed at least one"),
         (&[journals, "--out", &svg, "--from", "2000", "--to", "1000"], 2, "from and to: found 1970-"),
-        (&[&foreign, "--out", &svg], 2, "no journal: it begins with \"timestam\""),
-        (&[&empty, "--out", &svg], 2, "no journal in this folder"),
+        (&[&foreign, "--out", &svg], 2, "not a journal: it begins with \"timestam\""),
+        (&[&empty, "--out", &svg], 2, "no journal in this directory"),
         (&[journals, "--out", &unwritable], 2, "no/such: cannot be written: No such file or directory"),
         (&[journals, "--out", &taken], 2, "taken.svg: cannot be written: is a directory"),
         (&[&linked, "--out", &linked], 2, "is the same file as the input"),

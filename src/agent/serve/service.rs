@@ -508,7 +508,7 @@ impl Agency {
         match kv_bytes.await.map_err(|full| overloaded("policy", full))?.flatten() {
             Some(kv_bytes) if kv_bytes != bytes => Err(ServiceError::BadInput {
                 field: "chunk.final",
-                detail: format!("found {bytes} bytes in all chunks, allowed are exactly the lease's {kv_bytes}"),
+                detail: format!("found {bytes} bytes in all chunks, allowed exactly the lease's {kv_bytes}"),
             }),
             // A lease that is not held fails later, with its own error.
             Some(_) | None => Ok(()),

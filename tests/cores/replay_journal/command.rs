@@ -125,8 +125,8 @@ fn a_damaged_journal_is_not_called_identical_and_one_torn_at_its_end_is() {
     for args in [&["--profile", "reference"] as &[&str], &["--policy", "round_robin"]] {
         let args = &[&["replay", "damaged.journal", "stray.journal"], args].concat()[..];
         let text = out(&seamctl(dir.path(), args));
-        assert!(text.contains("\nNote, n0, life 1800000000000: damaged.journal, byte "), "{text}");
-        assert!(text.contains("\nNote: stray.journal: its head cannot be read"), "{text}");
+        assert!(text.contains("\nNote, n0, incarnation 1800000000000: damaged.journal, byte "), "{text}");
+        assert!(text.contains("\nNote: stray.journal: failed to read its header"), "{text}");
         let output = seamctl(dir.path(), &[args, &["--json"]].concat());
         let report: Value = serde_json::from_str(&out(&output)).unwrap();
         assert_eq!(report["lives"][0]["notes"][0]["noted"], "damaged");
@@ -273,19 +273,19 @@ fn journals_and_traces_are_told_apart_and_not_mixed() {
         (&["replay", "sound.journal", "trace.csv"] as &[&str], "give either journals or CSV traces"),
         (&["replay", "trace.csv", "--verify"], "--verify is for journals, and no journal is given"),
         (&["replay", "trace.csv", "--explain", "r1"], "--explain is for journals, and no journal is given"),
-        (&["replay", "empty", "--verify"], "no journal in this folder"),
-        (&["replay", "other.journal", "--verify"], "no journal: it begins with \"somethin\""),
+        (&["replay", "empty", "--verify"], "no journal in this directory"),
+        (&["replay", "other.journal", "--verify"], "not a journal: it begins with \"somethin\""),
         (&["replay", "sound.journal", "--out", "x"], "--out is for CSV traces"),
         (&["replay", "sound.journal", "--verify", "--at", "5"], "'--verify' cannot be used with '--at <TIME>'"),
         (&["replay", "sound.journal", "--verify", "--seed", "5"], "'--verify' cannot be used with '--seed <N>'"),
         (&["replay", "sound.journal", "--verify", "--rivals-see", "up"], "cannot be used with '--rivals-see <WHICH>'"),
-        (&["replay", "sound.journal", "--seed", "1"], "--seed says how other policies choose"),
-        (&["replay", "sound.journal", "--rivals-see", "admissible"], "--rivals-see says how other policies choose"),
-        (&["replay", "sound.journal", "--policy", "kv_load"], "policy kv_load: it needs prefix blocks"),
+        (&["replay", "sound.journal", "--seed", "1"], "--seed applies only to baseline policies"),
+        (&["replay", "sound.journal", "--rivals-see", "admissible"], "--rivals-see applies only to baseline policies"),
+        (&["replay", "sound.journal", "--policy", "kv_load"], "policy kv_load needs prefix blocks"),
         (&["replay", "sound.journal", "--at", "noon"], "--at goes with --explain REQUEST"),
         (&["replay", "sound.journal", "--at", "noon", "--explain", "r1"], "--at: found \"noon\", allowed a date"),
         (&["replay", "sound.journal", "sound.journal"], "is given twice"),
-        (&["journal", "cat", "trace.csv"], "no journal: it begins with \"timestam\""),
+        (&["journal", "cat", "trace.csv"], "not a journal: it begins with \"timestam\""),
         (&["journal", "cat", "sound.journal", "--part", "cpu"], "allowed: health, policy, ledger, mesh"),
     ] {
         let output = seamctl(dir.path(), args);
@@ -421,7 +421,7 @@ fn the_requests_of_a_trace_are_asked_of_a_journal() {
         (Some(1), Some("seam"))
     );
     let text = out(&run(&[]));
-    assert!(text.contains("The requests are the trace's, asked of 1 life of nodes that route."), "{text}");
+    assert!(text.contains("The trace's requests were sent to 1 incarnation of routing nodes."), "{text}");
     assert!(text.contains(&format!("\n{} requests tried.", tried["requests"])), "{text}");
     let text = out(&run(&["--explain", "trace-2"]));
     assert!(text.starts_with("Request trace-2, ") && text.contains(" of the trace.\n"), "{text}");

@@ -19,7 +19,7 @@ fn a_missing_segment_is_named_and_every_core_but_the_mesh_goes_on_after_it() {
     let report = verify(&[dir.path()]);
     assert!(!report.is_identical() && report.differences() == 0 && report.is_damaged());
     let life = &report.lives[0];
-    assert_eq!(life.overview.notes[0].text, "before this one segment 1 is missing");
+    assert_eq!(life.overview.notes[0].text, "segment 1 is missing before this one");
     assert_eq!(life.overview.tally.missing_segments, 1);
     for part in [Part::Health, Part::Policy, Part::Ledger] {
         assert_eq!(turns(&report, part).2, 0, "{part}");

@@ -71,7 +71,7 @@ fn of_another_build_only_what_was_said_is_compared_and_a_departure_is_a_line_and
         let mut changed = (**record).clone();
         let chosen = changed.chosen.as_mut().unwrap();
         let today = chosen.node.replace("d7".parse().unwrap()).unwrap();
-        expected.push(format!("0.1.9+abc decided d7, today's rules decided {today} (policy core, turn "));
+        expected.push(format!("0.1.9+abc decided d7, this build decided {today} (policy core, step "));
         *record = Arc::new(changed);
     }
     write_as("0.1.9+abc", dir.path(), "n0", &segments);
@@ -97,7 +97,7 @@ fn a_changed_digest_says_which_outputs_the_replay_gives() {
     let report = verify(&[dir.path()]);
     assert_eq!(report.differences(), 1);
     let words = differences(&report, dir.path());
-    assert!(words.contains("outputs replayed: 1 Report; those recorded are known by their digest only"), "{words}");
+    assert!(words.contains("outputs replayed: 1 Report; their digest differs from the recorded one"), "{words}");
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn a_snapshot_that_is_not_the_running_cores_is_a_difference() {
     let found = health.first_difference.as_ref().unwrap();
     assert!(found.input.is_none());
     let words = found.to_string();
-    assert!(words.contains("health core, snapshot after turn "), "{words}");
+    assert!(words.contains("health core, snapshot after step "), "{words}");
     assert!(words.contains("\n    reports: "), "{words}");
 }
 
@@ -160,6 +160,6 @@ fn a_core_that_panics_in_the_replay_is_reported() {
     write(dir.path(), "n0", &segments);
     let report = verify(&[dir.path()]);
     let words = differences(&report, dir.path());
-    assert!(words.contains("it panicked in the replay: attempt to add with overflow"), "{words}");
+    assert!(words.contains("the core panicked in the replay: attempt to add with overflow"), "{words}");
     assert_eq!(turns(&report, Part::Policy).2, 0, "the others go on");
 }

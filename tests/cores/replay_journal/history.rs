@@ -40,16 +40,16 @@ fn segments_are_found_in_files_folders_and_folders_of_nodes_and_ordered_by_what_
 fn what_is_no_history_is_refused_by_name() {
     let dir = tempfile::tempdir().unwrap();
     let refused = |paths: &[&std::path::Path]| History::open(paths).unwrap_err().to_string();
-    assert!(refused(&[dir.path()]).contains("no journal in this folder"));
+    assert!(refused(&[dir.path()]).contains("no journal in this directory"));
     let [one, two] = ["one.journal", "two.journal"].map(|name| dir.path().join(name));
     std::fs::write(&one, bytes(&header("n0", 3), &[])).unwrap();
     std::fs::write(&two, bytes(&header("n0", 3), &[])).unwrap();
     let words = refused(&[&one, &two]);
-    assert!(words.starts_with("segment 3 of n0, life 1800000000000, is given twice: "), "{words}");
+    assert!(words.starts_with("segment 3 of n0, incarnation 1800000000000, is given twice: "), "{words}");
     assert!(words.contains("one.journal and ") && words.ends_with("two.journal"), "{words}");
     assert!(refused(&[&one, &one]).contains("is given twice"));
     std::fs::write(&two, "timestamp,request_id").unwrap();
-    assert!(refused(&[&two]).contains("no journal: it begins with"));
+    assert!(refused(&[&two]).contains("not a journal: it begins with"));
     assert!(refused(&[&dir.path().join("none")]).contains("none: No such file"));
 }
 

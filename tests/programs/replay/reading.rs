@@ -131,11 +131,11 @@ fn what_is_wrong_with_a_trace_is_said_with_file_line_and_column() {
         ),
         (
             "TIMESTAMP,ContextTokens,GeneratedTokens\n".into(),
-            "t.csv, line 1, the first line: found a trace of request lengths, which says nothing of pools, allowed a CSV",
+            "t.csv, line 1, the first line: found a trace of request lengths, without pool metrics, allowed a CSV",
         ),
         (
             "Timestamp,Model,Request tokens,Response tokens\n".into(),
-            "t.csv, line 1, the first line: found a trace of request lengths, which says nothing of pools, allowed a CSV",
+            "t.csv, line 1, the first line: found a trace of request lengths, without pool metrics, allowed a CSV",
         ),
         ("\u{1}\u{0}seam".into(), "t.csv, line 1, the first line: found binary data, allowed a CSV request trace"),
         ("a,b\n1,2\n".into(), "t.csv, line 1, the first line: found \"a,b\", allowed a CSV request trace"),

@@ -27,7 +27,7 @@ fn kv_load_joins_where_there_are_prefix_blocks_and_says_what_it_needs_where_not(
     assert!(choices.0["r1"].0["kv_load"].is_some());
     assert!(run(blocks(&["", ""]), &only(&[Policy::KvLoad])).is_ok());
     for (rows, expected) in [
-        (blocks(&["1 x"]), "t.csv, line 2, prefix_blocks: found \"x\", allowed whole numbers with blanks between them"),
+        (blocks(&["1 x"]), "t.csv, line 2, prefix_blocks: found \"x\", allowed whole numbers separated by spaces"),
         (
             blocks(&["1 2", "1 3"]),
             "t.csv, line 3, prefix_blocks: found \"1 3\", allowed \"1 2\" as in the first row of r1",
