@@ -11,6 +11,7 @@ mod engines;
 mod exit;
 mod experiments;
 mod files;
+mod help;
 mod init;
 mod journal;
 mod load;
@@ -29,7 +30,7 @@ mod timeline;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
 use exit::Failure;
@@ -123,7 +124,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let matches = help::with_groups(Cli::command()).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match run(cli.command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
