@@ -1,4 +1,4 @@
-//! More than an agent can bear: it stays bounded, counts what it turns away, and serves again.
+//! Overload tests: an agent stays bounded, counts its rejections and recovers.
 #![cfg(feature = "agent")]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
@@ -27,7 +27,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use world::{Terms, World};
 
-/// One at a time: each wants the whole machine.
+/// Serialises the tests, because each needs the whole machine.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -38,7 +38,7 @@ async fn ten_thousand_requests_that_nobody_releases_are_bounded_and_end_by_thems
     const CALLERS: usize = 32;
     let _alone = ONE_AT_A_TIME.lock().await;
     let site = Site::new();
-    // The engine moves the bytes, so that no arena limits the leases, and each is fenced at its end.
+    // The engine transfers the KV, so no arena limits the leases, and each lease is fenced when it ends.
     let more = "[transfer]\nmover = \"engine\"\nlease_ttl = \"40s\"\nfence_max = \"500ms\"\n";
     let decode = format!("max_sessions = {SESSIONS}");
     let d0 = site.start("d0", Setup { decode: Some(&decode), more, ..Setup::DECODE }).await;
@@ -83,7 +83,7 @@ async fn ten_thousand_requests_that_nobody_releases_are_bounded_and_end_by_thems
     p0.leased(&request("batch", 1)).await;
 }
 
-/// Lets this process, and those that it starts, have so many descriptors; whether it may.
+/// Raises the file descriptor limit of this process and its children to `wanted`. Returns whether that succeeded.
 fn descriptors(wanted: u64) -> bool {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     maximum.is_none_or(|maximum| maximum >= wanted)
@@ -114,10 +114,10 @@ async fn idle_connections_are_bounded_and_the_api_serves_beside_and_after_them()
     assert!(d0.status().await.ready, "2,000 idle connections leave room");
     assert_eq!(d0.metric(REFUSED).await, None);
 
-    // The rest up to the limit and 200 beyond it, of which the client of this test has one.
+    // Fill up to the limit and 200 beyond it. The test's own client already holds one connection.
     let beyond = idle(&d0, LIMIT - 2_000 + 200).await;
     until("those beyond the limit are counted", async || {
-        // The client keeps its connection from before.
+        // The client reuses its existing connection.
         d0.metric(REFUSED).await.is_some_and(|refused| refused >= 200.0)
     })
     .await;
@@ -132,7 +132,7 @@ async fn idle_connections_are_bounded_and_the_api_serves_beside_and_after_them()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_without_descriptors_goes_on_and_serves_once_there_are_some() {
+async fn an_agent_survives_descriptor_exhaustion_and_then_serves_again() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let site = Site::new();
     let d0 = site.start_with("d0", Setup::DECODE, &[]).await;
@@ -191,7 +191,7 @@ async fn fails_to_start(site: &Site, name: &str, from: &str, to: &Path, words: &
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_is_an_error_that_names_the_key_or_is_logged_and_never_ends_a_running_agent() {
+async fn a_full_disk_fails_startup_but_never_stops_a_running_agent() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let site = Site::new();
     let Some(disk) = SmallDisk::mount(site.path().join("disk")) else { return };
@@ -200,7 +200,7 @@ async fn a_full_disk_is_an_error_that_names_the_key_or_is_logged_and_never_ends_
     fails_to_start(&site, "d1", &own("d1.arena"), &arena, &["arena", "No space left"]).await;
     let _ = std::fs::remove_file(&arena);
 
-    // Room for the start, none for what comes later.
+    // Enough space to start, but none for later writes.
     let mut d0 = site.spawn("d0", Setup::DECODE, &[]);
     d0.kill();
     d0.rewrite(&format!("data_dir = \"{}\"", own("d0")), &format!("data_dir = \"{}\"", disk.0.join("d0").display()));
@@ -218,7 +218,7 @@ async fn a_full_disk_is_an_error_that_names_the_key_or_is_logged_and_never_ends_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_mailbox_is_answered_503_counted_and_served_again() {
+async fn a_full_mailbox_returns_503_is_counted_and_recovers() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let mut world = World::new().await;
     let d0 = world.decode("d0", Terms { sessions: 4, ..Terms::default() }).await;
@@ -257,7 +257,7 @@ async fn a_full_mailbox_is_answered_503_counted_and_served_again() {
     let api = p0.agent.api_addr();
     let mut answer = String::new();
     until("a caller over HTTP is turned away", async || {
-        // One that is let in waits for all that wait before it: many at once meet a full mailbox.
+        // An accepted request waits behind all earlier ones, so many concurrent requests find the mailbox full.
         let asks = (0..128).map(async |_| {
             let mut stream = TcpStream::connect(api).await.unwrap();
             tokio::io::AsyncWriteExt::write_all(&mut stream, ask.as_bytes()).await.unwrap();
@@ -279,7 +279,7 @@ async fn a_full_mailbox_is_answered_503_counted_and_served_again() {
     let dropped: usize = text.lines().find_map(|line| line.strip_prefix(series)?.parse().ok()).unwrap();
     assert!(dropped > refused.load(Ordering::Relaxed), "those in this process, and at least one over HTTP");
 
-    // What was leased meanwhile ends by itself; then there is room again.
+    // The leases granted meanwhile expire, which frees capacity.
     tokio::time::timeout(Duration::from_secs(60), async {
         while p0.route(&request("batch", 1)).await.is_ok_and(|record| record.lease.is_none()) {
             tokio::time::sleep(Duration::from_millis(50)).await;

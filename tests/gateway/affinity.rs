@@ -1,4 +1,4 @@
-//! What keeps requests on an engine or away from it: caches, sessions, stored responses and context lengths.
+//! Engine affinity and exclusion: prefix caches, sessions, stored responses and context lengths.
 
 use std::sync::Arc;
 
@@ -58,7 +58,7 @@ async fn a_later_turn_needs_no_prefill_leg_unless_a_threshold_is_set_or_the_cach
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_size_of_prompts_follows_the_engines_count() {
+async fn prompt_size_estimates_follow_the_engines_token_count() {
     let engine = Engines::default().start(aggregated());
     let gateway = Host::direct(&[(&engine, Both)], &[]).await;
     let body = with(plain(1), &json!({"prompt": "a ".repeat(2_000)}));
@@ -70,7 +70,7 @@ async fn the_size_of_prompts_follows_the_engines_count() {
     gateway.ends().await;
 }
 
-/// An engine that answers `route` with `respond`, and says that it has a context of `max_model_len`.
+/// An engine that serves `route` with `respond` and reports a context length of `max_model_len`.
 async fn scripted(
     max_model_len: u64,
     route: &str,

@@ -1,4 +1,4 @@
-//! Which class a request has, and what that is worth where engines are full.
+//! Request classification, and the effect of the class when engines are at capacity.
 
 use serde_json::json;
 
@@ -7,7 +7,7 @@ use crate::engines::{Leg, Options, options};
 use crate::mesh::{Mesh, chat, end, plain, with};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_class_comes_from_header_key_model_or_route_and_is_the_priority_of_engines_that_take_one() {
+async fn class_comes_from_header_key_model_or_route_and_sets_the_engine_priority() {
     let mut mesh = Mesh::new();
     let keys = mesh.dir.path().join("keys");
     std::fs::write(&keys, "web the-long-key-of-web\nnightly the-long-key-of-nightly\n").unwrap();
@@ -40,7 +40,7 @@ async fn a_class_comes_from_header_key_model_or_route_and_is_the_priority_of_eng
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn batch_waits_at_the_reserve_while_interactive_goes_on_and_a_deadline_ends_a_wait() {
+async fn batch_queues_at_the_reserve_until_its_deadline_while_interactive_is_served() {
     let mut mesh = Mesh::new();
     let p0 = mesh.host("p0", "prefill").await;
     let engine = mesh.engines.start(options());

@@ -1,4 +1,4 @@
-//! A client that takes one connection for each request, and closes it with the answer.
+//! An HTTP client that opens one connection per request and closes it after the response.
 
 use std::io;
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-/// A whole answer.
+/// A complete response.
 #[derive(Clone, Debug)]
 pub(crate) struct Reply {
     pub(crate) status: u16,
@@ -30,7 +30,7 @@ impl Reply {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.text()))
     }
 
-    /// A choice's text, of an answer that is whole or streamed.
+    /// The text of one choice, whether or not the response is streamed.
     pub(crate) fn choice(&self, index: usize) -> String {
         let parts = if self.text().starts_with("data: ") { self.events() } else { vec![self.json()] };
         let choices = parts.iter().filter_map(|part| part["choices"].as_array()).flatten();
@@ -41,7 +41,7 @@ impl Reply {
         texts.collect()
     }
 
-    /// A stream's events, which must end as a stream does.
+    /// The events of a stream. Panics unless it ends with `[DONE]`.
     pub(crate) fn events(&self) -> Vec<Value> {
         let events = self.text().strip_suffix("data: [DONE]\n\n").unwrap_or_else(|| panic!("{}", self.text()));
         let events = events.split_terminator("\n\n").map(|event| event.strip_prefix("data: ").unwrap());
@@ -49,7 +49,7 @@ impl Reply {
     }
 }
 
-/// An answer under way; its connection is closed when it is dropped.
+/// A response in flight. Dropping it closes the connection.
 #[derive(Debug)]
 pub(crate) struct Opened {
     answer: Response<Incoming>,
@@ -61,7 +61,7 @@ impl Opened {
         self.answer.status()
     }
 
-    /// The next bytes as they come; none at the end.
+    /// The next chunk of the body, or `None` at its end.
     pub(crate) async fn part(&mut self) -> io::Result<Option<Bytes>> {
         while let Some(frame) = self.answer.body_mut().frame().await {
             if let Ok(data) = frame.map_err(io::Error::other)?.into_data() {
@@ -81,13 +81,13 @@ impl Opened {
     }
 }
 
-/// Sends a request, and returns with the head of its answer.
+/// Sends a request and returns when the response head arrives.
 pub(crate) async fn open(url: &str, request: Request<Full<Bytes>>) -> io::Result<Opened> {
     let authority = url.strip_prefix("http://").unwrap();
     let stream = TcpStream::connect(authority).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     let mut task = JoinSet::new();
-    // What breaks the connection is told to the request.
+    // Connection errors surface through the request.
     task.spawn(async { _ = connection.await });
     let (mut head, body) = request.into_parts();
     head.headers.insert(HOST, authority.parse().unwrap());
@@ -95,7 +95,7 @@ pub(crate) async fn open(url: &str, request: Request<Full<Bytes>>) -> io::Result
     Ok(Opened { answer, _connection: task })
 }
 
-/// A request that takes JSON.
+/// A POST request with a JSON body.
 pub(crate) fn asks(route: &str, body: &Value) -> Request<Full<Bytes>> {
     let request = Request::builder().method(Method::POST).uri(route).header(CONTENT_TYPE, "application/json");
     request.body(Full::from(body.to_string())).unwrap()

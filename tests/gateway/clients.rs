@@ -1,4 +1,4 @@
-//! Clients that harm themselves, or try to harm others.
+//! Misbehaving clients must not affect other clients.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use crate::common::until;
 use crate::engines::{Options, expected_text, options};
 use crate::mesh::{Host, Mesh, PLAIN, plain};
 
-/// What a gateway says to bytes that no client of HTTP's would send, until it closes the connection.
+/// Sends raw bytes to the gateway and returns its response, read until the connection closes.
 async fn says(gateway: &Host, head: &str, body: &[u8]) -> String {
     let mut stream = TcpStream::connect(gateway.agent.gateway_addr().unwrap()).await.unwrap();
     stream.write_all(head.as_bytes()).await.unwrap();
     let (mut reads, mut writes) = stream.split();
     let mut answer = Vec::new();
-    // Who is refused may find the connection closed before all is sent, and then reads what was said.
+    // The gateway may reject the request and close before the write completes; the response is still readable.
     let sends = async { _ = writes.write_all(body).await };
     let hears = async { _ = reads.read_to_end(&mut answer).await };
     timeout(Duration::from_secs(30), async { tokio::join!(sends, hears) }).await.expect("it is closed");
@@ -26,7 +26,7 @@ async fn says(gateway: &Host, head: &str, body: &[u8]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_too_large_or_no_http_is_refused_and_others_notice_nothing() {
+async fn oversized_or_malformed_requests_are_rejected_without_affecting_others() {
     let mut mesh = Mesh::new();
     let (d0, gateway) = (mesh.host("d0", "decode").await, mesh.gateway().await);
     gateway.knows(1).await;
@@ -60,13 +60,13 @@ async fn what_is_too_large_or_no_http_is_refused_and_others_notice_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_that_stands_still_holds_up_its_own_answer_alone() {
+async fn a_stalled_reader_blocks_only_its_own_response() {
     let mut mesh = Mesh::new();
     let options = Options { kv_tokens: 1 << 20, token_time: Duration::ZERO, ..options() };
     let d0 = mesh.host_with("d0", "decode", options, "").await;
     let gateway = mesh.gateway().await;
     gateway.knows(1).await;
-    // Far more bytes than all sockets on the way hold.
+    // Far more bytes than the socket buffers can hold.
     let long = json!({"model": "tiny", "prompt": "Once", "max_tokens": 200_000, "stream": true});
     let mut slow = open(&gateway.url(), asks(PLAIN, &long)).await.unwrap();
     let first = slow.part().await.unwrap().unwrap();

@@ -1,4 +1,4 @@
-//! The whole mesh from any one member, and orders to it.
+//! The mesh-wide view from any member, and operator orders.
 
 use seam::api::{OverrideLine, Status};
 use seam::console::{Decisions, Kind, Ordered, Overview, Paths, Why};
@@ -49,7 +49,7 @@ impl Host {
         self.client.get::<Status>("/v1/status").await.unwrap().draining
     }
 
-    /// An answer, which is what the OpenAPI document says of `schema`.
+    /// Fetches `path` and validates the response against `schema` in the OpenAPI document.
     async fn documented<T: serde::de::DeserializeOwned>(&self, path: &str, schema: &str) -> T {
         let mut document: Value = self.client.get("/v1/openapi.json").await.unwrap();
         document["$ref"] = format!("#/components/schemas/{schema}").into();
@@ -60,7 +60,7 @@ impl Host {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_member_says_what_is_wrong_what_changed_and_why_a_request_went_where_it_did() {
+async fn any_member_reports_findings_changes_and_routing_explanations() {
     let mut mesh = Mesh::new();
     let [p0, d0, d1, g0] = four(&mut mesh).await;
     d1.engine().kill().await;
@@ -102,7 +102,7 @@ async fn any_member_says_what_is_wrong_what_changed_and_why_a_request_went_where
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mode_reaches_hosts_that_come_later_outlives_its_giver_and_ends_by_itself() {
+async fn a_mode_order_reaches_new_hosts_outlives_its_issuer_and_expires() {
     let mut mesh = Mesh::new();
     let [p0, d0, d1, g0] = four(&mut mesh).await;
     d0.order(json!({"action": "advise", "ttl": "1h", "reason": "a bad night"})).await;
@@ -130,7 +130,7 @@ async fn a_mode_reaches_hosts_that_come_later_outlives_its_giver_and_ends_by_its
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drained_host_gets_no_work_says_when_it_is_empty_and_takes_work_in_its_next_life() {
+async fn a_drained_host_gets_no_work_reports_when_empty_and_serves_after_a_restart() {
     let mut mesh = Mesh::new();
     let [p0, d0, d1, g0] = four(&mut mesh).await;
     let drain = json!({"action": "drain", "host": "d1", "ttl": "1h", "reason": "r"});
@@ -164,7 +164,7 @@ async fn a_drained_host_gets_no_work_says_when_it_is_empty_and_takes_work_in_its
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_path_that_is_taken_out_carries_nothing_until_it_is_put_back() {
+async fn a_path_taken_out_of_service_is_unused_until_restored() {
     let mut mesh = Mesh::new();
     let [p0, d0, d1, g0] = four(&mut mesh).await;
     let overrides = async || p0.client.get::<Vec<OverrideLine>>("/v1/overrides").await.unwrap();

@@ -1,4 +1,4 @@
-//! What operators are told when something is wrong, and that drains and leases end whatever an engine reports.
+//! Diagnostics for operators, and that drains and leases end whatever an engine reports.
 
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
@@ -171,7 +171,7 @@ async fn an_ejected_pair_is_a_finding() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_tries_the_bootstrap_port_and_shows_what_is_wrong_with_an_engine_that_is_up() {
+async fn doctor_checks_the_bootstrap_port_and_reports_problems_of_a_running_engine() {
     let engines = Engines::default();
     let examine = async |url: &str, more: &str| {
         let node = "[node]\nname = 'p0'\nroles = ['prefill']\n[tls]\ndev = true\n";

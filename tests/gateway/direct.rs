@@ -1,4 +1,4 @@
-//! A gateway that watches its engines itself, and agents that come and go beside them.
+//! A gateway that polls its engines directly, and handover to and from their agents.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -245,7 +245,7 @@ async fn one_agent_reports_several_engines_over_one_path() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_disconnects_after_the_last_event_was_answered() {
+async fn a_disconnect_after_the_last_event_counts_as_a_completed_request() {
     let events = "data: {\"choices\":[{\"text\":\"a\"}]}\n\ndata: [DONE]\n\n";
     let unending = async move || {
         let body = stream::iter([Ok::<_, Infallible>(events)]).chain(stream::pending());

@@ -47,7 +47,7 @@ impl ApiServer {
         Host::pool_with(&[], &[&settings[..], more].concat()).await
     }
 
-    /// The same for a file.
+    /// The discovery section of a config file, for this API server.
     fn section(&self, selector: &str) -> String {
         let address = self.address;
         format!("[gateway.discovery]\napi_server = 'http://{address}'\nnamespace = 'llm'\nselector = '{selector}'\n")
@@ -182,7 +182,7 @@ async fn a_pod_with_an_agent_is_one_engine_that_follows_its_readiness() {
         api.put(&pod_a);
         is_watched(true, false).await;
     }
-    // The gateway takes over from the agent even while the API server is away.
+    // The gateway takes over from the agent even while the API server is unavailable.
     api.fail(Some(503));
     sidecar.ends().await;
     is_watched(false, false).await;

@@ -1,5 +1,5 @@
-//! One table of what clients send. An engine asked alone and the gateway in front of several answer alike, and
-//! the mock answers as vLLM and SGLang do.
+//! Runs one table of requests against a single engine and against a gateway in front of several. The responses must
+//! match, and the mock must respond as vLLM and SGLang do.
 
 mod table;
 
@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 use table::{Case, Sameness, cases};
 use tokio::time::timeout;
 
-/// How long one answer may take: a real engine on two processors is slow.
+/// Timeout for one response. A real engine on two CPUs is slow.
 const PATIENCE: Duration = Duration::from_secs(120);
 const AT_ONCE: usize = 6;
 
@@ -30,7 +30,7 @@ async fn ask(url: &str, case: &Case, body: &str) -> Reply {
     timeout(PATIENCE, answer).await.unwrap_or_else(|_| panic!("{}: no answer", case.name)).unwrap()
 }
 
-/// What is new in each answer, or may differ in its last bits.
+/// Fields that differ in every response, or may differ in their last bits.
 const NEW: [&str; 9] = [
     "cache_write_tokens",
     "cached_tokens",
@@ -56,13 +56,13 @@ fn without_what_is_new(mut value: Value) -> Value {
             Value::Object(stay.map(|(name, value)| (name, without_what_is_new(value))).collect())
         }
         Value::Array(items) => items.into_iter().map(without_what_is_new).collect(),
-        // Logprobs: what else an engine computes at the time moves them.
+        // Logprobs vary with the other requests in the engine's batch.
         Value::Number(number) if !number.is_i64() && !number.is_u64() => "a fraction".into(),
         other => other,
     }
 }
 
-/// A stream as one answer: how its text was cut into events says nothing.
+/// Merges a stream into one response, because the split of its text into events is arbitrary.
 fn joined(events: Vec<Value>) -> Value {
     let (mut choices, mut rest) = (BTreeMap::<u64, Map<String, Value>>::new(), Vec::new());
     for event in events {
@@ -99,7 +99,7 @@ fn append_logprobs(choice: &mut Map<String, Value>, lists: &Map<String, Value>) 
     }
 }
 
-/// A stream whose events have names: the newer routes have such. Its text, and its last event.
+/// The text and the last event of a stream with named events, as the newer routes send.
 fn joined_by_name(text: &str) -> Value {
     let events = text.lines().filter_map(|line| serde_json::from_str::<Value>(line.strip_prefix("data: ")?).ok());
     let events: Vec<Value> = events.collect();
@@ -127,7 +127,7 @@ enum Fleet {
     Sglang,
 }
 
-/// One engine that serves by itself, and a gateway that must answer as it does.
+/// A reference engine in aggregated mode, and a gateway whose responses must match it.
 struct Comparison {
     fleet: Fleet,
     reference: String,
@@ -136,7 +136,7 @@ struct Comparison {
 }
 
 impl Comparison {
-    /// Sends both a case, and returns what is wrong.
+    /// Sends a case to both and returns the mismatches.
     async fn check(&self, case: Case, status: u16) -> Vec<String> {
         let (mut wrong, name) = (Vec::new(), case.name);
         let body = case.body.replace("MODEL", &self.model);
@@ -175,7 +175,7 @@ impl Comparison {
         wrong
     }
 
-    /// Checks those of the cases that apply to the fleet, some at a time. Returns how many.
+    /// Checks the cases that apply to the fleet, several at a time. Returns their number.
     async fn check_all(&self, cases: impl Iterator<Item = Case>) -> usize {
         let checks = cases.filter_map(|case| {
             let status = if self.fleet == Fleet::Sglang { case.sglang } else { case.vllm }?;
@@ -230,10 +230,10 @@ async fn a_gateway_answers_as_one_engine_does() {
     }
 }
 
-/// The one command before a prefill and a decode engine that get both legs at once.
+/// Checks a gateway without agents in front of a prefill and a decode engine that get their legs concurrently.
 async fn check_pair(fleet: Fleet, options: Options, settings: &[&str]) {
     let engines = Engines::default();
-    // A decode engine of vLLM also serves by itself. One of SGLang does not.
+    // A vLLM decode engine also serves aggregated requests. An SGLang one does not.
     let serves_by_itself = if fleet == Fleet::Sglang { Role::Both } else { Role::Decode };
     let [reference, prefill, decode] =
         [serves_by_itself, Role::Prefill, Role::Decode].map(|role| engines.start(Options { role, ..options.clone() }));

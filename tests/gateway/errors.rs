@@ -1,4 +1,4 @@
-//! Errors of engines in all their forms: what the client gets, and what they cost others.
+//! Engine errors in all their forms: the client's response, and the effect on other requests.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::engines::{Connector, Engines, Options, Role, options};
 use crate::mesh::{Host, PLAIN, chat, plain, with};
 use crate::scripted::{self, Scripted, events};
 
-/// Three engines that answer a request with `"fail": …` as that says.
+/// Three engines that fail a request as its `"fail"` field specifies.
 async fn failing_pool() -> (Vec<Scripted>, Host) {
     let script = async |_, body: Value| {
         let fail = body.get("fail")?;
@@ -32,7 +32,7 @@ fn calls(engines: &[Scripted]) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_error_costs_as_many_calls_as_its_cause_needs_and_ejects_no_engine() {
+async fn attempts_depend_on_the_cause_of_an_error_and_no_engine_is_ejected() {
     let error = |message: &str| json!({"error": {"message": message}});
     let anthropic = json!({"type": "error", "error": {"type": "invalid_request_error", "message": "too long"}});
     let failed = |code| json!({"type": "response.failed", "response": {"error": {"code": code, "message": "no"}}});
@@ -69,7 +69,7 @@ async fn a_request_that_crashes_engines_reaches_two_however_often_it_is_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_gets_comments_until_its_engine_answers_and_then_any_error_as_an_event() {
+async fn a_waiting_stream_gets_keep_alive_comments_and_then_any_error_as_an_event() {
     let (gate, opened) = watch::channel(false);
     let script = move |_, body: Value| {
         let mut opened = opened.clone();

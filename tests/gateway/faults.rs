@@ -1,5 +1,5 @@
-//! Engines that refuse, hang, die and come back, and clients that leave: what is answered is right, and nothing is
-//! left over.
+//! Engines that refuse, hang, die and restart, and clients that disconnect. Responses must be correct and nothing may
+//! leak.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use crate::common::until;
 use crate::engines::{Engine, Leg, Options, expected_text, options};
 use crate::mesh::{Host, Mesh, chat, plain, route, text};
 
-/// Seeds of one test; `SEAM_GATEWAY_RUNS` says another number.
+/// Number of seeds. `SEAM_GATEWAY_RUNS` overrides it.
 const RUNS: u64 = 20;
-/// Requests of one seed.
+/// Requests per seed.
 const REQUESTS: usize = 6;
 
-/// Does something to an engine, for a while.
+/// Injects a random, temporary fault into an engine.
 async fn trouble(engine: &Engine, rng: &mut ChaCha8Rng) {
     let while_it_lasts = Duration::from_millis(rng.random_range(0..300));
     match rng.random_range(0..8) {
@@ -36,7 +36,7 @@ async fn trouble(engine: &Engine, rng: &mut ChaCha8Rng) {
     }
 }
 
-/// One request; its client may leave at any moment. What it gets is right, or says that it is not.
+/// Sends one request and may disconnect at any moment. The response must be correct or a visible error.
 async fn client(gateway: &Host, number: usize, leaves_after: Option<Duration>) {
     let mut body = if number.is_multiple_of(2) { plain(number) } else { chat(number) };
     let stream = number.is_multiple_of(3);
@@ -51,7 +51,7 @@ async fn client(gateway: &Host, number: usize, leaves_after: Option<Duration>) {
         },
         None => answer.await,
     };
-    // One that breaks off is seen to: it has no end.
+    // The client can detect an aborted response, because its body is incomplete.
     let Ok(reply) = answer else { return };
     let Reply { status, .. } = &reply;
     if *status == 200 {
@@ -65,7 +65,7 @@ async fn client(gateway: &Host, number: usize, leaves_after: Option<Duration>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_answer_that_stands_still_in_a_frozen_engine_breaks_off() {
+async fn a_response_stalled_in_a_frozen_engine_is_aborted() {
     let mut mesh = Mesh::new();
     let slow = Options { token_time: Duration::from_millis(50), ..options() };
     let slow = mesh.engines.start(slow);

@@ -1,4 +1,4 @@
-//! TLS in front of a server that speaks none.
+//! TLS termination in front of a plaintext server.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -14,13 +14,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-/// What stands between a server and whoever speaks TLS to it; ends when it is dropped.
+/// A TLS-terminating proxy. It stops when dropped.
 pub(crate) struct Front {
     pub(crate) address: SocketAddr,
     _tasks: JoinSet<()>,
 }
 
-/// With a certificate of 127.0.0.1 from an authority of its own, which is in `dir` then.
+/// Starts the proxy with a certificate for 127.0.0.1 from a new CA, which is written to `dir`.
 pub(crate) async fn front(dir: &Path, server: SocketAddr) -> Front {
     certs::init_ca(dir, "servers").unwrap();
     let issued = certs::issue(dir, dir, &NodeName::new("server").unwrap(), &["127.0.0.1".to_owned()]).unwrap();
@@ -41,7 +41,7 @@ pub(crate) async fn front(dir: &Path, server: SocketAddr) -> Front {
         while let Ok((stream, _)) = listener.accept().await {
             let acceptor = acceptor.clone();
             connections.spawn(async move {
-                // A client that does not trust it breaks off, and so does one that has its answer.
+                // A client disconnects if it does not trust the certificate, or once it has its response.
                 let Ok(mut client) = acceptor.accept(stream).await else { return };
                 let Ok(mut server) = TcpStream::connect(server).await else { return };
                 _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;

@@ -10,14 +10,14 @@ use crate::common::until;
 use crate::engines::{Leg, Options, options};
 use crate::mesh::{Host, Mesh, PLAIN, plain};
 
-/// What a prefill host makes of a decode host now.
+/// A prefill host's current assessment of a decode host.
 async fn seen(prefill: &Host, decode: &str) -> Option<CandidateRecord> {
     let question = json!({"workload": "interactive", "kv_bytes": 1, "dry_run": true});
     let record: DecisionRecord = prefill.client.post("/v1/route", &question).await.unwrap();
     record.candidates.into_iter().find(|line| line.target.node.as_ref().is_some_and(|node| node.as_str() == decode))
 }
 
-/// Streams of new prompts, so many at once.
+/// Sends `at_once` concurrent streaming requests with new prompts.
 async fn ask(gateway: &Host, number: &mut usize, at_once: usize) {
     let requests = (*number..*number + at_once).map(async |number| {
         let mut body = plain(number);
@@ -29,7 +29,7 @@ async fn ask(gateway: &Host, number: &mut usize, at_once: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_engine_is_tried_by_its_agent_and_known_to_be_well_again_without_a_client() {
+async fn an_agent_detects_its_slow_engines_recovery_without_client_traffic() {
     let mut mesh = Mesh::new();
     let options = Options { token_time: Duration::from_millis(30), ..options() };
     let p0 = mesh.host("p0", "prefill").await;
@@ -58,9 +58,9 @@ async fn a_slow_engine_is_tried_by_its_agent_and_known_to_be_well_again_without_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kv_that_is_slow_between_two_engines_is_held_against_their_path_alone() {
+async fn slow_kv_transfers_count_only_against_the_path_between_the_two_engines() {
     let mut mesh = Mesh::new();
-    // Without large probes only handovers say anything of bandwidth.
+    // Without bulk probes, only handovers measure bandwidth.
     let small = "[probe]\nbulk_interval = \"1h\"\n";
     let p0 = mesh.host_with("p0", "prefill", options(), small).await;
     let p1 = mesh.host_with("p1", "prefill", options(), small).await;

@@ -1,4 +1,4 @@
-//! What clients send besides a prompt: encodings, sizes, ids, classes and model names.
+//! Request handling apart from the prompt: encodings, sizes, ids, classes and model names.
 
 use std::io::Read as _;
 
@@ -17,7 +17,7 @@ use crate::mesh::{Host, PLAIN, chat, plain, with};
 use crate::scripted::{self, Scripted};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bodies_are_unpacked_within_the_limit_and_refusals_are_explained() {
+async fn bodies_are_decompressed_within_the_limit_and_rejections_are_explained() {
     let engine = Engines::default().start(aggregated());
     let gateway = Host::pool_with(&[&engine.url()], &["gateway.max_body=64KiB"]).await;
     let large = with(plain(0), &json!({"user": "a".repeat(100_000)}));

@@ -1,4 +1,4 @@
-//! The gateway's listener: TLS, HTTP/2, and what clients are told when it stops.
+//! The gateway's listener: TLS, HTTP/2 and graceful shutdown.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -31,7 +31,7 @@ fn issue(dir: &Path, ca: &str) {
     certs::init_ca(&ca, "servers").unwrap();
     let issued = certs::issue(&ca, &ca, &"server".parse().unwrap(), &["127.0.0.1".to_owned()]).unwrap();
     for (from, to) in [(issued.cert, "tls.crt"), (issued.key, "tls.key")] {
-        // As an editor on Windows saves it.
+        // Add a BOM and CRLF line endings, as a Windows editor does.
         let text = format!("\u{feff}{}", std::fs::read_to_string(from).unwrap().replace('\n', "\r\n"));
         std::fs::write(dir.join(to), text).unwrap();
     }
@@ -93,7 +93,7 @@ impl Connection {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tls_serves_both_protocols_and_takes_a_renewed_certificate() {
+async fn tls_serves_both_protocols_and_reloads_a_renewed_certificate() {
     let (dir, engine) = (tempfile::tempdir().unwrap(), Engines::default().start(aggregated()));
     let dir = dir.path();
     issue(dir, "first");
@@ -127,7 +127,7 @@ async fn tls_serves_both_protocols_and_takes_a_renewed_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn http2_without_tls_serves_requests_side_by_side_and_closes_when_idle() {
+async fn plaintext_http2_serves_concurrent_requests_and_closes_when_idle() {
     let engine = Engines::default().start(aggregated());
     let gateway = Host::pool_with(&[&engine.url()], &["gateway.idle_timeout=5s"]).await;
     let stream = TcpStream::connect(gateway.agent.gateway_addr().unwrap()).await.unwrap();

@@ -1,4 +1,4 @@
-//! A gateway, agents and mock engines on loopback: what clients get, and what is left behind.
+//! End-to-end tests of a gateway, agents and mock engines on loopback: responses, and leaked state.
 #![cfg(feature = "agent")]
 #![allow(
     clippy::unwrap_used,
@@ -64,7 +64,7 @@ use seam::policy::record::DecisionRecord;
 use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_prompts_are_split_over_two_engines_and_answered_as_one_would() {
+async fn long_prompts_are_split_and_match_the_aggregated_response() {
     let mut mesh = Mesh::new();
     let p0 = mesh.host("p0", "prefill").await;
     let (d0, d1) = (mesh.host("d0", "decode").await, mesh.host("d1", "decode").await);
@@ -94,7 +94,7 @@ async fn long_prompts_are_split_over_two_engines_and_answered_as_one_would() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_short_or_cannot_be_split_is_one_engines() {
+async fn short_or_unsplittable_requests_are_served_aggregated() {
     let mut mesh = Mesh::new();
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
     let gateway = mesh.gateway().await;
@@ -135,7 +135,7 @@ async fn a_decode_engine_that_dies_loses_only_the_streams_that_had_begun_on_it()
             (number % 2 == 0, broken)
         }
     };
-    // One after the other until the engine has died, and beyond: on a busy machine the other may be preferred for long.
+    // Keep sending until after the engine has died: on a busy machine the other one may be preferred for long.
     let is_dead = AtomicBool::new(false);
     let requests = async {
         let (mut under_way, mut after) = (tokio::task::JoinSet::new(), 0);
@@ -171,7 +171,7 @@ async fn a_decode_engine_that_dies_loses_only_the_streams_that_had_begun_on_it()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_request_counts_twice_and_none_is_forgotten() {
+async fn each_request_is_counted_exactly_once() {
     let mut mesh = Mesh::new();
     let slow = Options { token_time: Duration::from_millis(150), ..options() };
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host_with("d0", "decode", slow, "").await);
@@ -188,7 +188,7 @@ async fn no_request_counts_twice_and_none_is_forgotten() {
         async move { gateway.ask(PLAIN, &body).await.status }
     });
     let watched = async {
-        // Five at most at any moment, and all five once the engine was read.
+        // Never more than five, and exactly five once the engine has been polled.
         until("all of them count", async || {
             let counted = sessions().await;
             assert!(counted <= 5, "{counted} sessions of 5 requests");
@@ -213,7 +213,7 @@ async fn no_request_counts_twice_and_none_is_forgotten() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_is_explained_by_the_clients_name_of_it_from_any_agent() {
+async fn any_agent_explains_a_request_by_its_client_request_id() {
     let mut mesh = Mesh::new();
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
     let gateway = mesh.gateway().await;
@@ -286,7 +286,7 @@ async fn a_prefill_host_that_has_just_started_is_used_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn errors_have_openais_form_and_say_what_to_do() {
+async fn errors_use_the_openai_format_and_give_the_next_step() {
     let mut mesh = Mesh::new();
     let gateway = mesh.gateway().await;
     let reply = gateway.ask(PLAIN, &plain(1)).await;
@@ -315,7 +315,7 @@ async fn errors_have_openais_form_and_say_what_to_do() {
     request.headers_mut().insert("x-seam-workload", "quick".parse().unwrap());
     let reply = open(&gateway.url(), request).await.unwrap().whole().await.unwrap();
     assert!(reply.status == 400 && reply.text().contains("known are batch, interactive"), "{}", reply.text());
-    // What an engine finds fault with is its client's to know, in the engine's words.
+    // The client gets an engine's validation error with the engine's own body.
     let wrong = json!({"model": "tiny", "prompt": long(1), "max_tokens": 2, "min_tokens": 5});
     let direct = post(&d0.engine().url(), PLAIN, &wrong).await.unwrap();
     let reply = gateway.ask(PLAIN, &wrong).await;
@@ -326,7 +326,7 @@ async fn errors_have_openais_form_and_say_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_router_passes_questions_on_and_an_engine_that_is_read_needs_no_reports() {
+async fn a_gateway_forwards_route_requests_and_a_polled_engine_needs_no_reports() {
     let mut mesh = Mesh::new();
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
     let gateway = mesh.gateway().await;
@@ -359,7 +359,7 @@ async fn a_router_passes_questions_on_and_an_engine_that_is_read_needs_no_report
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_shorter_than_a_reading_leave_their_places_when_they_end() {
+async fn requests_shorter_than_a_poll_interval_free_their_capacity_when_they_end() {
     let mut mesh = Mesh::new();
     let few = "[decode]\nmax_sessions = 16\n";
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host_with("d0", "decode", options(), few).await);

@@ -1,4 +1,4 @@
-//! The files that the manual shows, and those that `seamctl init` writes.
+//! The config files shown in the manual, and those that `seamctl init` writes.
 
 use std::path::Path;
 use std::process::Command;
@@ -21,7 +21,7 @@ async fn each_role_starts_from_its_shortest_file_and_together_they_split_a_reque
     let (mut agents, mut engines) = (Vec::<Agent>::new(), Vec::new());
     for (name, file) in [("prefill-0", files[0]), ("decode-0", &decode), ("gateway-0", files[2])] {
         seamctl(dir.path(), &format!("certs issue ca {name} --out {name}")).await;
-        // Only folders and addresses are others here.
+        // Only directories and addresses differ from the manual.
         let (own, engine) = (dir.path().join(name), mocks.start(options()));
         let file = file.replace("/etc/seam", own.to_str().unwrap()).replace("http://127.0.0.1:8000", &engine.url());
         let here = |line| if str::starts_with(line, "bind") { "bind = \"127.0.0.1:0\"" } else { line };
@@ -36,7 +36,7 @@ async fn each_role_starts_from_its_shortest_file_and_together_they_split_a_reque
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hosts_that_init_has_given_certificates_and_configured_split_a_request() {
+async fn hosts_set_up_by_init_split_a_request() {
     let (dir, mocks) = (tempfile::tempdir().unwrap(), Engines::default());
     seamctl(dir.path(), "init --hosts prefill,decode,gateway --cluster prod").await;
     let (mut agents, mut engines) = (Vec::<Agent>::new(), Vec::new());
@@ -65,7 +65,7 @@ async fn seamctl(dir: &Path, words: &str) -> String {
     String::from_utf8(done.stdout).unwrap()
 }
 
-/// The third of the agents is the gateway.
+/// The third agent is the gateway.
 async fn split_a_request(agents: Vec<Agent>, mocks: &Engines) {
     let gateway = format!("http://{}", agents[2].gateway_addr().unwrap());
     until("a request is split", async || {

@@ -1,4 +1,4 @@
-//! A mesh of agents with mock engines, and what is asked of its gateway.
+//! Test harness: a mesh of agents with mock engines, and requests to its gateway.
 
 mod departures;
 
@@ -21,7 +21,7 @@ use crate::common::until;
 use crate::engines::{Engine, Engines, Options, options};
 
 pub(crate) const CHAT: &str = "/v1/chat/completions";
-/// Nothing has to hear that it ends.
+/// A gateway section with no shutdown notice period.
 pub(crate) const GATEWAY: &str = "[gateway]\nbind = \"127.0.0.1:0\"\nnotice = \"0s\"\n";
 pub(crate) const PLAIN: &str = "/v1/completions";
 
@@ -43,7 +43,7 @@ impl Mesh {
         Self { dir: TempDir::new().unwrap(), engines: Engines::default(), seed: None }
     }
 
-    /// An agent of this mesh; one of the same name is its next life.
+    /// Starts an agent in this mesh. Reusing a name starts that host's next incarnation.
     pub(crate) async fn agent(&mut self, name: &str, role: &str, more: &str) -> (Agent, Client) {
         let dir = self.dir.path().display();
         let seeds = self.seed.map(|seed| format!("\"{seed}\"")).unwrap_or_default();
@@ -67,7 +67,7 @@ impl Mesh {
         Host { agent, engine: Some(engine), client }
     }
 
-    /// An agent for an engine that runs; `more` is said of that.
+    /// Starts an agent for a running engine. `more` is appended to the `[engine]` section.
     pub(crate) async fn beside(&mut self, name: &str, role: &str, engine: Arc<Engine>, more: &str) -> Host {
         let engine_section = format!("[engine]\nurl = \"{}\"\n{more}", engine.url());
         let (agent, client) = self.agent(name, role, &engine_section).await;
@@ -82,7 +82,7 @@ impl Mesh {
         self.gateway_with("g0", "").await
     }
 
-    /// `more` is said of the gateway.
+    /// Starts a gateway. `more` is appended to the `[gateway]` section.
     pub(crate) async fn gateway_with(&mut self, name: &str, more: &str) -> Host {
         let (agent, client) = self.agent(name, "router", &format!("{GATEWAY}{more}")).await;
         Host { agent, engine: None, client }
@@ -100,7 +100,7 @@ impl Host {
         Self::from_flags(source, settings).await
     }
 
-    /// The same before ordinary engines with these URLs.
+    /// Like `direct`, for aggregated engines at these URLs.
     pub(crate) async fn pool(urls: &[&str]) -> Self {
         Self::pool_with(urls, &[]).await
     }
@@ -137,7 +137,7 @@ impl Host {
         post(&self.url(), route, body).await.unwrap()
     }
 
-    /// Waits until the gateway knows so many engines that are up: it serves with fewer, in other ways.
+    /// Waits until the gateway sees this many engines up. With fewer it would still serve, but route differently.
     pub(crate) async fn knows(&self, engines: usize) {
         self.shows(&format!("seam_gateway_engines{{state=\"up\"}} {engines}")).await;
     }
@@ -155,13 +155,13 @@ impl Host {
         open(&self.url(), request).await.unwrap().whole().await.unwrap()
     }
 
-    /// The one record of the request that got this answer.
+    /// The only record of the request that got this response.
     pub(crate) async fn record(&self, reply: &Reply) -> RequestRecord {
         let [record] = self.found(reply.headers["x-request-id"].to_str().unwrap()).await.requests.try_into().unwrap();
         record
     }
 
-    /// How many requests the gateway counts without a whole answer, for one reason.
+    /// The gateway's count of requests that ended without a complete response for `reason`.
     pub(crate) async fn unfinished(&self, reason: &str) -> usize {
         let text = self.client.text("/metrics").await.unwrap();
         let of = |line: &str| {
@@ -179,7 +179,7 @@ impl Host {
         self.client.get(&format!("/v1/requests/{name}")).await.unwrap()
     }
 
-    /// What others still need of it.
+    /// The work that a drain of this host would wait for.
     pub(crate) async fn busy(&self) -> Vec<String> {
         self.client.get::<Status>("/v1/status").await.unwrap().busy
     }
@@ -189,7 +189,7 @@ impl Host {
     }
 }
 
-/// Longer than what one engine computes alone; each number another one.
+/// A prompt long enough to be split, distinct for each `number`.
 pub(crate) fn long(number: usize) -> String {
     format!("{number} {}", "ships that pass in the night ".repeat(60))
 }
@@ -206,7 +206,7 @@ pub(crate) fn route(body: &Value) -> &'static str {
     if body["messages"].is_null() { PLAIN } else { CHAT }
 }
 
-/// The text of an answer, streamed or not.
+/// The text of a response, streamed or not.
 pub(crate) fn text(reply: &Reply, stream: bool) -> String {
     if !stream {
         return reply.choice(0);
@@ -228,7 +228,7 @@ pub(crate) fn with(mut body: Value, more: &Value) -> Value {
     body
 }
 
-/// Answers at a port of its own until the task is dropped.
+/// Serves `router` on a free port until the task is dropped.
 pub(crate) async fn listen(router: axum::Router) -> (SocketAddr, AbortOnDropHandle<()>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -11,7 +11,7 @@ use crate::common::until;
 use crate::engines::expected_text;
 use crate::mesh::{PLAIN, plain, with};
 
-/// Killed when it is dropped.
+/// A mock engine process, killed on drop.
 struct Process {
     child: Child,
     url: String,

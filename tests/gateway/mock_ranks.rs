@@ -88,7 +88,7 @@ async fn prefills_queue_on_their_rank_and_a_larger_batch_decodes_more_slowly() {
         let engine = Engine::start(Options { ranks: 2, ..options }).unwrap();
         let (start, body) =
             (tokio::time::Instant::now(), json!({"prompt": "x".repeat(4_000), "max_tokens": max_tokens}));
-        // A paused clock jumps to the first timer, so nothing may run before both requests are there.
+        // A paused clock jumps to the first timer, so nothing may run before both requests have arrived.
         engine.set_faults(|faults| faults.sleep = true);
         let requests = futures_util::future::join_all(ranks.map(|rank| send_to_rank(&engine, rank, PLAIN, &body)));
         tokio::join!(requests, async {

@@ -1,4 +1,4 @@
-//! The mock engine behaves as real vLLM with NIXL was seen to, so that tests which pass with it mean something.
+//! Checks that the mock engine matches the observed behaviour of real vLLM with NIXL, which other tests rely on.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 const CHAT: &str = "/v1/chat/completions";
 const PLAIN: &str = "/v1/completions";
 
-/// Prefill and decode.
+/// Starts a prefill and a decode engine.
 fn two() -> (Engines, Arc<Engine>, Arc<Engine>) {
     let mocks = Engines::default();
     let prefill = mocks.start(options());
@@ -40,7 +40,7 @@ async fn answered(engine: &Engine, body: &Value) -> Reply {
     timeout(Duration::from_secs(10), post(&engine.url(), route(body), body)).await.expect("an answer").unwrap()
 }
 
-/// The first leg; what the second one needs.
+/// Sends the prefill leg and returns the transfer parameters for the decode leg.
 async fn prefilled(engine: &Engine, body: &Value) -> Value {
     let leg = with(body, json!({"max_tokens": 1, "kv_transfer_params": {"do_remote_decode": true}}));
     let reply = answered(engine, &leg).await;
@@ -87,7 +87,7 @@ async fn two_legs_give_the_text_that_one_engine_gives() {
 }
 
 #[tokio::test]
-async fn decode_takes_a_prompt_as_the_tokens_that_prefill_made_of_it() {
+async fn decode_accepts_the_token_ids_from_the_prefill_leg() {
     let (mocks, prefill, decode) = two();
     let chat = json!({"model": "tiny", "max_tokens": 3, "messages": [{"role": "user", "content": "Why?"}]});
     let ask = json!({"max_tokens": 1, "return_token_ids": true, "kv_transfer_params": {"do_remote_decode": true}});
@@ -102,7 +102,7 @@ async fn decode_takes_a_prompt_as_the_tokens_that_prefill_made_of_it() {
 }
 
 #[tokio::test]
-async fn the_text_follows_from_the_whole_prompt_and_goes_on_where_it_was_broken_off() {
+async fn output_depends_on_the_whole_prompt_and_resumes_after_a_partial_response() {
     let body = prompt("Once upon a time");
     let others = [
         prompt("Once upon a tide"),
@@ -119,7 +119,7 @@ async fn the_text_follows_from_the_whole_prompt_and_goes_on_where_it_was_broken_
 }
 
 #[tokio::test]
-async fn a_decode_engine_dies_of_what_real_ones_die_of() {
+async fn a_decode_engine_crashes_on_the_same_inputs_as_a_real_one() {
     let (_mocks, prefill, decode) = two();
     let body = prompt("A long prompt that needs more than one token");
     let shorter = prefilled(&prefill, &prompt("A")).await;
@@ -144,7 +144,7 @@ async fn a_decode_engine_dies_of_what_real_ones_die_of() {
 }
 
 #[tokio::test]
-async fn wrong_text_comes_with_status_200_where_kv_is_read_that_is_not_the_prompts() {
+async fn reading_the_wrong_kv_gives_wrong_text_with_status_200() {
     let (mocks, prefill, decode) = two();
     let body = prompt("Once upon a time");
     let right = expected_text(&body);
@@ -172,7 +172,7 @@ async fn wrong_text_comes_with_status_200_where_kv_is_read_that_is_not_the_promp
 }
 
 #[tokio::test]
-async fn kv_that_nobody_fetches_fills_its_holder_until_it_expires() {
+async fn unfetched_kv_occupies_the_prefill_cache_until_it_expires() {
     let mocks = Engines::default();
     let prefill = mocks.start(Options { kv_tokens: 64, ..options() });
     let text = "x".repeat(40 * 4);
@@ -206,7 +206,7 @@ async fn choices_and_prompts_have_a_text_each() {
 }
 
 #[tokio::test]
-async fn what_real_engines_refuse_is_refused() {
+async fn requests_that_real_engines_reject_are_rejected() {
     let engine = Engine::start(options()).unwrap();
     let cases = [
         (json!({"model": "else"}), 404),
@@ -274,7 +274,7 @@ async fn an_engine_can_be_killed_and_made_to_hang_refuse_stall_and_sleep() {
     assert!(silent("/health").await && silent("/metrics").await);
     prefill.set_faults(|faults| faults.hang = false);
 
-    // One that is asleep, and then one that is stuck.
+    // First a sleeping engine, then a stuck one.
     let sleeps = async |asleep, series: &str| {
         if asleep {
             prefill.set_faults(|faults| faults.sleep = true)
@@ -316,7 +316,7 @@ async fn an_engine_can_be_killed_and_made_to_hang_refuse_stall_and_sleep() {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_ends_its_request() {
+async fn a_client_disconnect_aborts_its_request() {
     let engine = Engine::start(options()).unwrap();
     for stream in [true, false] {
         let long = with(&prompt("x"), json!({"stream": stream, "max_tokens": 60_000}));
@@ -330,7 +330,7 @@ async fn a_client_that_leaves_ends_its_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_takes_the_time_of_a_clock_that_can_be_paused() {
+async fn engine_timing_follows_a_pausable_clock() {
     let mocks = Engines::default();
     let [prefill_time, token_time] = [40, 1].map(Duration::from_secs);
     let options = Options { prefill_time, token_time, prefix_cache: true, ..options() };
@@ -352,7 +352,7 @@ async fn work_takes_the_time_of_a_clock_that_can_be_paused() {
 }
 
 #[tokio::test]
-async fn an_engine_ends_with_its_value_and_closes_what_is_idle() {
+async fn an_engine_closes_idle_connections_and_stops_when_dropped() {
     let keep_alive = Some(Duration::from_millis(50));
     let engine = Engine::start(Options { keep_alive, ..options() }).unwrap();
     let mut idle = TcpStream::connect(engine.address()).await.unwrap();

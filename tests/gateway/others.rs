@@ -1,15 +1,15 @@
-//! Several gateways as one.
+//! Several gateways sharing what they know of prefix caches.
 
 use crate::common::until;
 use crate::mesh::{Host, Mesh, PLAIN, end, plain};
 
-/// Whether a gateway takes a prompt for cached where it sends it, and where that is.
+/// Sends a prompt. Returns whether the gateway expected a cache hit, and the prefill engine that it chose.
 async fn goes(gateway: &Host, number: usize) -> (bool, String) {
     let this = gateway.record(&gateway.ask(PLAIN, &plain(number)).await).await.tries.remove(0);
     (!this.prefill_why.contains(", 0 of "), this.prefill.unwrap().to_string())
 }
 
-/// Waits until a gateway sends one of these prompts, none of which it has had itself, to where it is cached.
+/// Waits until the gateway routes one of these prompts, all new to it, to the engine that has it cached.
 async fn knows_one_of(gateway: &Host, mut prompts: impl Iterator<Item = (usize, String)>) {
     until("a gateway knows what another one sent", async || {
         let (number, host) = prompts.next().expect("it has learned of none");
@@ -21,7 +21,7 @@ async fn knows_one_of(gateway: &Host, mut prompts: impl Iterator<Item = (usize, 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_gateway_sent_is_known_to_those_beside_it_and_to_one_that_comes_when_it_is_gone() {
+async fn cached_prefixes_are_shared_with_current_and_later_gateways() {
     let mut mesh = Mesh::new();
     let hosts = [mesh.host("p0", "prefill").await, mesh.host("p1", "prefill").await, mesh.host("d0", "decode").await];
     let (first, second) = (mesh.gateway().await, mesh.gateway_with("g1", "").await);

@@ -1,4 +1,4 @@
-//! Which engines are put in a pair, and what they say of the KV between them.
+//! Engine pairing, and the KV transfer samples that engines report.
 
 use seam::api::{SampleVerdict, Status};
 use seam::policy::record::DecisionRecord;
@@ -9,7 +9,7 @@ use crate::engines::{Leg, Options, Role, expected_text, options};
 use crate::mesh::{Mesh, PLAIN, end, plain};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn half_way_through_an_upgrade_old_goes_with_old_and_new_with_new() {
+async fn during_an_upgrade_only_compatible_engines_are_paired() {
     let (mut mesh, mut hosts) = (Mesh::new(), Vec::new());
     for (name, role, version, block_tokens, facts) in [
         ("old-p", "prefill", "0.32.0", 16, "revision = 'a'"),
@@ -46,7 +46,7 @@ async fn half_way_through_an_upgrade_old_goes_with_old_and_new_with_new() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn engines_that_push_have_nixls_legs_and_those_that_share_a_cache_plain_ones() {
+async fn push_connectors_get_nixl_legs_and_shared_cache_connectors_get_plain_legs() {
     for (connector, names_kv) in [("NixlPushConnector", true), ("LMCacheConnectorV1", false)] {
         let (mut mesh, mut hosts) = (Mesh::new(), Vec::new());
         for role in ["prefill", "decode"] {
@@ -66,7 +66,7 @@ async fn engines_that_push_have_nixls_legs_and_those_that_share_a_cache_plain_on
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_an_engine_tells_its_own_agent_of_its_fetches_is_held_against_the_path_of_their_source() {
+async fn fetches_that_an_engine_reports_count_against_the_path_from_their_source() {
     let mut mesh = Mesh::new();
     let p0 = mesh.host_with("p0", "prefill", options(), "[probe]\nbulk = \"0B\"\n").await;
     let d0 = mesh.host("d0", "decode").await;

@@ -1,4 +1,4 @@
-//! What a gateway needs to stay in service: keys, ends that nobody notices, agents that restart.
+//! Running a gateway in production: API keys, graceful shutdown and agent restarts.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -14,7 +14,7 @@ use crate::engines::{Leg, Options, Role, expected_text, options};
 use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, plain};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_keys_end_at_the_gateway_and_engines_see_their_own() {
+async fn client_keys_stop_at_the_gateway_and_engines_get_their_own() {
     let mut mesh = Mesh::new();
     let path = |name: &str| mesh.dir.path().join(name).display().to_string();
     let (clients, engines) = (path("clients"), path("engines"));
@@ -51,11 +51,11 @@ async fn clients_keys_end_at_the_gateway_and_engines_see_their_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_amiss_is_said_where_people_look() {
+async fn misconfigurations_appear_in_status_notes() {
     let mut mesh = Mesh::new();
     let locked = Options { api_key: Some("engine-key".to_owned()), ..options() };
     let engine = mesh.engines.start(options());
-    // As where a firewall lets the mesh through and not the port for measuring paths.
+    // Simulates a firewall that allows the mesh port but blocks the probe port.
     let closed = "[[rails]]\nname = \"r0\"\nbackend = \"mock\"\nbind = \"127.0.0.1:0\"\n";
     let (p0, d0) = (
         mesh.beside("p0", "prefill", engine, &format!("{closed}faults.mode = \"stall\"\n")).await,
@@ -82,7 +82,7 @@ async fn what_is_amiss_is_said_where_people_look() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_browsers_question_is_an_engines_to_answer() {
+async fn cors_preflight_is_forwarded_to_an_engine() {
     let mut mesh = Mesh::new();
     let (d0, gateway) = (mesh.host("d0", "decode").await, mesh.gateway().await);
     gateway.knows(1).await;
@@ -98,7 +98,7 @@ async fn a_browsers_question_is_an_engines_to_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gateway_that_ends_says_so_while_it_still_serves() {
+async fn a_stopping_gateway_reports_it_while_still_serving() {
     let mut mesh = Mesh::new();
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
     let more = format!("{}[metrics]\nbind = \"127.0.0.1:0\"\n", GATEWAY.replace("0s", "3s"));
@@ -123,7 +123,7 @@ async fn a_gateway_that_ends_says_so_while_it_still_serves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drained_host_gets_no_requests_and_says_who_still_needs_it() {
+async fn a_drained_host_gets_no_requests_and_reports_remaining_work() {
     let mut mesh = Mesh::new();
     let (p0, p1) = (mesh.host("p0", "prefill").await, mesh.host("p1", "prefill").await);
     let (d0, gateway) = (mesh.host("d0", "decode").await, mesh.gateway().await);
@@ -152,7 +152,7 @@ async fn a_drained_host_gets_no_requests_and_says_who_still_needs_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agents_restart_beside_living_engines_and_no_request_fails() {
+async fn agents_restart_beside_running_engines_and_no_request_fails() {
     const ROLES: [(&str, &str); 4] = [("p0", "prefill"), ("p1", "prefill"), ("d0", "decode"), ("d1", "decode")];
     let mut mesh = Mesh::new();
     let gateway = mesh.gateway().await;
@@ -216,7 +216,7 @@ async fn an_engine_without_a_connector_computes_its_prompts_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_streams_end_a_gateway_refuses_who_comes_new() {
+async fn a_stopping_gateway_refuses_new_connections_while_streams_finish() {
     let mut mesh = Mesh::new();
     let (d0, gateway) = (mesh.host("d0", "decode").await, mesh.gateway().await);
     gateway.knows(1).await;

@@ -19,7 +19,7 @@ fn turn(conversation: usize, number: usize) -> Value {
     json!({"model": "tiny", "max_tokens": 4, "messages": Vec::from_iter((0..=2 * number).map(message))})
 }
 
-/// Second turns come in another order than first ones, so that taking ranks in turn would miss.
+/// Second turns arrive in a different order from the first, so round robin over the ranks would miss the cache.
 async fn second_turns_hit_the_cache(gateway: &Host, engine: &Engine) {
     for conversation in 0..CONVERSATIONS {
         serves(gateway, &turn(conversation, 0)).await;

@@ -52,7 +52,7 @@ impl Scripted {
         Self { url: format!("http://{address}"), engine, posts, _server: server }
     }
 
-    /// The requests with a body that it has got.
+    /// The requests received so far that had a body.
     pub(crate) fn posts(&self) -> Vec<(Parts, Value)> {
         self.posts.lock().unwrap().clone()
     }

@@ -1,4 +1,4 @@
-//! Lists of prompts, and several choices of one.
+//! Requests with several prompts or several choices (`n`).
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::engines::{Leg, Options, expected_texts, options};
 use crate::mesh::{Mesh, PLAIN, chat, end, long, plain, route, with};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_choice_has_its_own_pair_of_legs_and_the_answer_is_that_of_one_engine() {
+async fn each_choice_gets_its_own_legs_and_the_response_matches_one_engine() {
     let mut mesh = Mesh::new();
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
     let gateway = mesh.gateway_with("g0", "local = false").await;
@@ -33,7 +33,7 @@ async fn every_choice_has_its_own_pair_of_legs_and_the_answer_is_that_of_one_eng
         assert!(events.iter().all(|event| event["id"] == events[0]["id"]));
         assert!(gateway.record(&whole).await.tries.iter().all(|this| this.choice.is_some()));
     }
-    // KV whose place came too late is fetched for nobody, and computed anew.
+    // If a decode placement comes too late, the KV is fetched only to free it, and is computed again.
     until("no KV is left behind", async || mesh.engines.kv().held == 0).await;
     assert!(mesh.engines.kv().fetched >= choices);
     assert_eq!(
@@ -45,7 +45,7 @@ async fn every_choice_has_its_own_pair_of_legs_and_the_answer_is_that_of_one_eng
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_part_at_fault_or_a_client_that_leaves_ends_all_parts() {
+async fn an_invalid_part_or_a_client_disconnect_cancels_all_parts() {
     let mut mesh = Mesh::new();
     let slow = Options { token_time: Duration::from_millis(100), ..options() };
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host_with("d0", "decode", slow, "").await);
@@ -65,7 +65,7 @@ async fn a_part_at_fault_or_a_client_that_leaves_ends_all_parts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn parts_that_wait_behind_their_own_request_run_out_of_neither_patience_nor_time() {
+async fn parts_queued_behind_their_own_request_do_not_time_out() {
     let mut mesh = Mesh::new();
     let slow = Options { token_time: Duration::from_secs(1), ..options() };
     let p0 = mesh.host("p0", "prefill").await;

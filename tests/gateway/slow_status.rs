@@ -23,7 +23,7 @@ async fn is_up(gateway: &Host) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn settings_that_wait_for_the_scheduler_are_asked_for_once_and_are_no_sign_of_death() {
+async fn a_hanging_server_info_is_requested_once_and_does_not_mark_the_engine_dead() {
     let [asked, polls] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
     let script = {
         let (asked, polls) = (asked.clone(), polls.clone());

@@ -21,7 +21,7 @@ impl Mesh {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn engines_behind_tls_serve_each_by_an_authority_of_its_own() {
+async fn each_tls_engine_is_verified_against_its_own_ca() {
     let mut mesh = Mesh::new();
     let (p0, _p0) = mesh.behind_tls("p0", "prefill", true).await;
     let (d0, _d0) = mesh.behind_tls("d0", "decode", true).await;

@@ -55,7 +55,7 @@ impl Fleet {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_engines_of_sglang_get_the_clients_body_and_a_room_of_the_gateways() {
+async fn both_sglang_legs_get_the_client_body_and_a_gateway_chosen_room() {
     let (mut fleet, gateway) = Fleet::new().await;
     let (prefill, decode) = (fleet.sglang(Role::Prefill).await, fleet.sglang(Role::Decode).await);
     gateway.knows(2).await;
@@ -80,7 +80,7 @@ async fn both_engines_of_sglang_get_the_clients_body_and_a_room_of_the_gateways(
     let beam = json!({"prompt": "a", "return_hidden_states": true});
     assert!(gateway.ask(PLAIN, &beam).await.text().contains("no engine that serves aggregated requests is up"));
     assert_eq!(prefill.requests(PLAIN), asked);
-    // A real tokenizer makes 400 tokens of it, so only the engine can tell whether it fits. The mock's makes 1,100.
+    // A real tokenizer gives 400 tokens here, so only the engine can tell whether it fits. The mock's gives 1,100.
     let reply = gateway.ask(PLAIN, &json!({"prompt": "government ".repeat(400)})).await;
     assert!(reply.text().contains("1100 prompt and 16 output tokens"), "the gateway passes it on: {}", reply.text());
 
@@ -129,7 +129,7 @@ async fn a_leg_that_fails_closes_the_other_and_a_new_pair_has_a_new_room() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_leave_close_both_legs_and_their_rooms_are_not_given_away() {
+async fn a_disconnect_closes_both_legs_and_their_capacity_stays_reserved() {
     let (mut fleet, gateway) = Fleet::new().await;
     let (prefill, decode) = (fleet.sglang(Role::Prefill).await, fleet.sglang(Role::Decode).await);
     gateway.knows(2).await;
@@ -147,7 +147,7 @@ async fn clients_that_leave_close_both_legs_and_their_rooms_are_not_given_away()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_engine_in_the_other_mode_than_its_agent_says_so() {
+async fn an_engine_mode_that_conflicts_with_the_agents_role_is_reported() {
     let (mut fleet, gateway) = Fleet::new().await;
     let _engine = fleet.add(sglang(Role::Prefill), "decode", "kind = 'sglang'").await;
     let notes = async || fleet.hosts[0].client.get::<Status>("/v1/status").await.unwrap().notes.concat();
@@ -156,7 +156,7 @@ async fn an_engine_in_the_other_mode_than_its_agent_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mooncakes_legs_meet_by_one_name_at_the_rank_that_computes() {
+async fn mooncake_legs_share_a_transfer_id_and_name_the_prefill_rank() {
     let (mut fleet, gateway) = Fleet::new().await;
     let mooncake = |role| Options { role, connector: Connector::Mooncake, ranks: 2, ..options() };
     let prefill = fleet.add(mooncake(Role::Prefill), "prefill", "connector = 'mooncake'\nbootstrap = 'URL'").await;

@@ -11,7 +11,7 @@ const TRACE: &str = "0123456789abcdef0123456789abcdef";
 const PARENT: &str = "00000000000000a1";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_is_a_span_between_its_clients_and_its_engines_and_only_where_that_is_configured() {
+async fn a_request_span_links_client_and_engine_only_if_tracing_is_configured() {
     let (tell, mut exports) = tokio::sync::mpsc::channel(8);
     let takes = post(|Json(export): Json<Value>| async move { tell.send(export).await.unwrap() });
     let (collector, _task) = listen(Router::new().route("/v1/traces", takes)).await;

@@ -1,11 +1,11 @@
-//! The wiring of hosts whose engines move the bytes, as their journals have it.
+//! Checks the wiring between cores against the journals of hosts whose engines transfer the KV.
 
 use crate::mesh::{Mesh, PLAIN, plain};
 use crate::tapes::life;
 use crate::wiring::follow;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_cores_beside_engines_were_told_is_what_the_wiring_makes_of_their_words() {
+async fn journaled_core_inputs_match_the_wiring_of_core_outputs() {
     let mut mesh = Mesh::new();
     let folders = ["p0", "d0"].map(|name| mesh.dir.path().join(format!("{name}-journal")));
     let mut hosts = Vec::new();

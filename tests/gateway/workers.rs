@@ -1,4 +1,4 @@
-//! Engines that are added and removed at run time, and who may do that.
+//! Adding and removing engines at run time, and the authorisation for it.
 
 use http_body_util::Full;
 use hyper::Request;

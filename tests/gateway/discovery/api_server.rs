@@ -24,18 +24,18 @@ const CONTINUE: &str = "a+b/=&";
 #[derive(Default)]
 pub(super) struct Cluster {
     pub(super) pods: BTreeMap<String, Value>,
-    /// What watches send. The resource version after a line is its number.
+    /// The watch events. The resource version after a line is its line number.
     pub(super) lines: Vec<String>,
     /// Watches from before this version get 410.
     pub(super) oldest_version: usize,
-    /// A change ends the open watches.
+    /// Changing this ends the open watches.
     pub(super) epoch: usize,
-    /// The first this many watches send nothing more, and never end.
+    /// Number of watches, counted from the first, that send nothing more and never end.
     pub(super) silenced: usize,
-    /// The status of all new responses, if they are errors.
+    /// If set, every new response is an error with this status.
     pub(super) failure: Option<u16>,
     pub(super) token: Option<String>,
-    /// The lists that were begun, and the version from which each watch was.
+    /// The number of lists started, and the starting version of each watch.
     pub(super) lists: usize,
     pub(super) watches: Vec<usize>,
     pub(super) selector: String,
@@ -91,7 +91,7 @@ impl ApiServer {
         });
     }
 
-    /// Ends the watches, and answers all requests with this error from now on; or stops that.
+    /// Ends the watches and fails all later requests with `code`. `None` clears the failure.
     pub(super) fn fail(&self, code: Option<u16>) {
         self.change(|cluster| (cluster.failure, cluster.epoch) = (code, cluster.epoch + 1));
     }

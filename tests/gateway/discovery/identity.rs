@@ -1,4 +1,4 @@
-//! An engine is an incarnation of a pod, and not its address.
+//! An engine is identified by its pod's incarnation, not by its address.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -18,9 +18,9 @@ use crate::engines::{Engines, Options};
 use crate::front::front;
 use crate::mesh::{Host, PLAIN, plain, with};
 
-/// A vLLM of somebody else, which reports no start time.
+/// An unrelated vLLM server that reports no start time.
 struct Stranger {
-    /// The paths that it was asked for, and whether with a key.
+    /// The path of each request received, and whether it carried a key.
     requests: Arc<Mutex<Vec<(String, bool)>>>,
     _task: AbortOnDropHandle<()>,
 }
@@ -40,7 +40,7 @@ impl Stranger {
 }
 
 impl Host {
-    /// Waits until its only engine is dead for this reason.
+    /// Waits until the gateway's only engine is dead for this reason.
     async fn withholds(&self, words: &str) {
         let is_it = async || self.engines().await.iter().any(|it| it.state == State::Dead && it.detail.contains(words));
         until(words, is_it).await;
@@ -73,8 +73,8 @@ async fn discovered_engines_get_the_operators_key_and_ca() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_inherits_an_address_gets_no_request_and_no_key() {
-    // The API server is away; it knows that the pod is gone; it does not know yet that the node has died.
+async fn a_server_that_reuses_an_address_gets_no_request_and_no_key() {
+    // Three cases: the API server is unavailable, knows that the pod is gone, or has not noticed that the node died.
     for (failure, is_deleted, model, reason) in [
         (Some(503), false, "tiny", "the API server has not confirmed the pod"),
         (None, true, "tiny", "its pod is no longer ready at this address"),
@@ -138,7 +138,7 @@ async fn a_new_pod_inherits_nothing_from_the_last_one_with_its_name_and_address(
     api.put(&pod);
     let gateway = api.gateway(&[]).await;
     gateway.lists(&["a"]).await;
-    // A request in flight keeps the old engine in the router, and the new one never answers a poll.
+    // A request in flight keeps the old engine in the routing state, and the new one never answers a poll.
     engine.set_faults(|faults| faults.slow = 500.0);
     let long = with(plain(1), &json!({"stream": true, "max_tokens": 500}));
     let stream = open(&gateway.url(), asks(PLAIN, &long)).await.unwrap();

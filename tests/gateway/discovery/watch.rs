@@ -1,4 +1,4 @@
-//! The connection to the API server: credentials, reconnects, and what operators are told.
+//! The connection to the API server: credentials, reconnects and diagnostics.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -62,7 +62,7 @@ async fn missed_changes_are_found_by_a_new_list() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn known_engines_serve_while_the_api_server_refuses_or_is_away() {
+async fn known_engines_serve_while_the_api_server_refuses_or_is_down() {
     let (api, engine) = (ApiServer::start().await, Engines::default().start(aggregated()));
     let dir = tempfile::tempdir().unwrap();
     let (tls, token) = (front(dir.path(), api.address).await, dir.path().join("token"));
@@ -99,7 +99,7 @@ fn agent(flags: &str) -> Command {
 }
 
 #[test]
-fn flags_that_cannot_work_end_the_start() {
+fn invalid_discovery_flags_fail_startup() {
     for (flags, code, cause) in [
         ("--selector app=llm", 2, "--selector needs --service-discovery"),
         ("--service-discovery", 2, "--service-discovery needs --selector"),

@@ -1,21 +1,21 @@
-//! What clients send, and how an engine answers.
+//! The request cases, and an engine's expected response to each.
 
 use serde_json::{Value, json};
 
-/// How much of two answers has to be the same.
+/// The parts of two responses that must match.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Sameness {
-    /// All but names and times.
+    /// Everything except ids and timestamps.
     Whole,
-    /// How many tokens there were: the text is drawn.
+    /// Only the token counts, because the text is sampled.
     Counts,
     /// The status, and both bodies contain this. The rest of the error counts the fields of the request.
     Mentions(&'static str),
-    /// The status alone: the words name the program that says them.
+    /// Only the status, because the error body names the program that sent it.
     Status,
 }
 
-/// A response of the gateway that is not the engine's.
+/// A gateway response that deliberately differs from the engine's.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deviation {
     pub(crate) status: u16,
@@ -124,17 +124,17 @@ fn messages(more: Value) -> Value {
     with(json!({"model": "MODEL", "messages": messages, "max_tokens": 8, "temperature": 0}), more)
 }
 
-/// A completion with more fields, or others.
+/// A completion case with added or overridden fields.
 fn plain(name: &'static str, more: Value, status: u16) -> Case {
     Case::new(name, PLAIN, &prompt(more), status)
 }
 
-/// A chat with more fields, or others.
+/// A chat case with added or overridden fields.
 fn chat(name: &'static str, more: Value, status: u16) -> Case {
     Case::new(name, CHAT, &messages(more), status)
 }
 
-/// A chat of these messages.
+/// A chat case with these messages.
 fn says(name: &'static str, messages: Value, status: u16) -> Case {
     chat(name, json!({"messages": messages}), status)
 }
@@ -148,7 +148,7 @@ pub(crate) fn cases() -> impl Iterator<Item = Case> {
     common.chain(logprobs()).chain(first_token_ends()).chain(sglang_native()).chain(of_other_routes())
 }
 
-/// With a text that follows from the prompt.
+/// Cases whose output is determined by the prompt.
 fn answered() -> Vec<Case> {
     let usage = json!({"include_usage": true});
     let tool = json!([{"type": "function", "function": {"name": "now", "parameters": {"type": "object"}}}]);
@@ -214,7 +214,7 @@ fn answered() -> Vec<Case> {
     ]
 }
 
-/// With a text that is drawn.
+/// Cases whose output is sampled.
 fn drawn() -> impl Iterator<Item = Case> {
     let several = |n: Value| json!({"n": n, "temperature": 1, "ignore_eos": true});
     let cases = [
@@ -226,7 +226,7 @@ fn drawn() -> impl Iterator<Item = Case> {
     cases.into_iter().map(|case| case.same(Sameness::Counts))
 }
 
-/// By the engine, in its own words.
+/// Cases that the engine rejects with its own error body.
 fn refused() -> Vec<Case> {
     let tool = json!([{"type": "function", "function": {"name": "now"}}]);
     vec![
@@ -256,7 +256,7 @@ fn refused() -> Vec<Case> {
     ]
 }
 
-/// What nobody should send, and some do.
+/// Malformed or unusual requests that some clients send.
 fn odd() -> impl Iterator<Item = Case> {
     let body = || prompt(json!({})).to_string();
     let taken = [
@@ -268,7 +268,7 @@ fn odd() -> impl Iterator<Item = Case> {
         plain("a form with its signs", json!({}), 200).of("application/json; charset=utf-8"),
         plain("another form", json!({}), 400).of("text/plain"),
     ];
-    // The gateway knows it without an engine.
+    // The gateway can respond to these without an engine.
     let known = [
         plain("a model that nobody has", json!({"model": "else"}), 404).sglang(200).sglang_deviation(UNKNOWN_MODEL),
         plain("the model name default", json!({"model": "default"}), 404).sglang(200),
@@ -316,7 +316,7 @@ fn logprobs() -> Vec<Case> {
     ]
 }
 
-/// The prefill engine's token already ends the answer. vLLM's connectors then offer no KV.
+/// Cases in which the prefill engine's token ends the response. vLLM's connectors then offer no KV.
 fn first_token_ends() -> impl Iterator<Item = Case> {
     // Each has its own prompt, so that no decode engine finds all of it in its cache.
     let forced = |start: &str, more| {

@@ -1,4 +1,4 @@
-//! Agents that go: what becomes of their engines, of their addresses, and of all that named them.
+//! Departing agents: the effect on their engines, their addresses and every reference to them.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,7 +20,7 @@ async fn has_proven_orphan(gateway: &Host) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_engine_serves_without_its_agent_until_its_process_is_replaced() {
-    // Each of these shows its process in another way.
+    // Each of these exposes its process identity differently.
     for (kind, ranks, more) in [(Kind::Vllm, 1, ""), (Kind::Vllm, 2, ""), (Kind::Sglang, 1, "kind = \"sglang\"")] {
         let mut mesh = Mesh::new();
         let gateway = mesh.gateway().await;
@@ -42,7 +42,7 @@ async fn an_engine_serves_without_its_agent_until_its_process_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_inherits_an_address_gets_neither_prompt_nor_key() {
+async fn a_server_that_reuses_an_address_gets_neither_prompt_nor_key() {
     let mut mesh = Mesh::new();
     let (gateway, key) = (mesh.gateway().await, mesh.dir.path().join("key"));
     std::fs::write(&key, "engine-key").unwrap();
@@ -113,7 +113,7 @@ async fn hosts_that_left_are_in_no_list_and_no_series() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_at_one_gateway_raises_the_demand_for_a_model_without_engines_at_both() {
+async fn a_request_for_a_model_without_engines_raises_demand_at_both_gateways() {
     let mut mesh = Mesh::new();
     let models = "models = [\"tiny\"]\n";
     let (g0, g1) = (mesh.gateway_with("g0", models).await, mesh.gateway_with("g1", models).await);
