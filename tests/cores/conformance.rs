@@ -1,4 +1,4 @@
-//! The reference profile against the published prototype's own answers.
+//! Checks the reference profile against the published prototype's results.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -47,7 +47,7 @@ fn close(found: f64, expected: &Value, what: &str) {
     assert!((found - expected).abs() <= 1e-9, "{what}: found {found}, expected {expected}");
 }
 
-/// The prototype's pools: a track and its sessions each.
+/// One of the prototype's pools, with its health track and sessions.
 struct Pool {
     target: Arc<Target>,
     track: Track,
@@ -80,7 +80,7 @@ fn chosen_name(pools: &[Pool], decision: &Decision) -> Option<String> {
 }
 
 #[test]
-fn every_decision_of_the_prototype_comes_out_of_the_cores() {
+fn the_cores_reproduce_every_decision_of_the_prototype() {
     let cases = lines("tests/data/decisions.jsonl.gz");
     assert_eq!(cases.len(), 1200);
     for case in &cases {
@@ -136,7 +136,7 @@ fn every_decision_of_the_prototype_comes_out_of_the_cores() {
     }
 }
 
-/// The line without what it expects.
+/// The case as a JSON line, without its `expect` fields.
 fn question(case: &Value) -> String {
     let mut line = case.clone();
     line.as_object_mut().unwrap().retain(|name, _| !name.starts_with("expect"));
@@ -147,7 +147,7 @@ fn question(case: &Value) -> String {
 }
 
 #[test]
-fn every_decision_of_the_prototype_comes_out_of_a_what_if_as_a_record() {
+fn what_if_records_reproduce_every_decision_of_the_prototype() {
     for (number, case) in lines("tests/data/decisions.jsonl.gz").iter().enumerate() {
         let record = decide_line(&question(case), Profile::Reference, number as u64).unwrap();
         let json = serde_json::to_value(&record).unwrap();
@@ -185,7 +185,7 @@ fn assert_rejections_carry_their_numbers(candidates: &[CandidateRecord], number:
     }
 }
 
-/// One episode as its operation log plays it, route by route.
+/// One episode, replayed from its operation log.
 struct Episode {
     thresholds: Thresholds,
     pools: Vec<Pool>,
@@ -241,7 +241,7 @@ impl Episode {
 }
 
 #[test]
-fn every_episode_of_the_experiments_plays_as_the_prototype_played_it() {
+fn every_experiment_episode_matches_the_prototype() {
     let episodes = lines("src/eval/data/experiments.jsonl.gz");
     assert_eq!(episodes.len(), 326);
     let mut routes = 0;

@@ -1,4 +1,4 @@
-//! The record and `docs/decision.schema.json` describe the same thing.
+//! Checks decision records against `docs/decision.schema.json`.
 
 use std::io::{BufRead, BufReader};
 
@@ -38,7 +38,7 @@ fn conformance_records() -> Vec<DecisionRecord> {
     BufReader::new(GzDecoder::new(file)).lines().map(line).collect()
 }
 
-/// A record as an agent makes it: every field that may be null is not.
+/// A record as an agent produces it, with every nullable field set.
 fn full_record() -> DecisionRecord {
     let line = r#"{"workload": "batch", "pools": [
         {"pool_id": "a", "node": "d0", "path": "p0>d0/r0/quic", "risk_group": "rack-1",
@@ -95,7 +95,7 @@ fn a_record_without_any_null_is_valid_and_reads_back() {
 }
 
 #[test]
-fn a_record_writes_itself_as_serde_does() {
+fn the_hand_written_serialiser_matches_serde() {
     let mut odd = full_record();
     let candidate = &mut odd.candidates[0];
     (candidate.gfs, candidate.prs, candidate.fae) = (-0.0, f64::NAN, 1e300);
@@ -139,7 +139,7 @@ fn scores_are_written_with_four_decimals_and_measurements_as_they_are() {
 }
 
 #[test]
-fn what_is_no_record_is_refused() {
+fn invalid_records_fail_the_schema() {
     let validator = validator();
     let good = serde_json::to_value(full_record()).unwrap();
     assert!(validator.is_valid(&good));

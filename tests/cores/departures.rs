@@ -1,4 +1,4 @@
-//! Members with random names that come and go, as the pods of a Deployment do: what is shown of them, and what stays.
+//! Member churn with random names, as with the pods of a Deployment: what is reported, and what state remains.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -79,7 +79,7 @@ impl Cluster {
         inputs.into_iter().for_each(|input| self.give(node, input));
     }
 
-    /// As an agent leaves. Its farewells reach all but `missed`.
+    /// Leaves gracefully, as an agent does. The farewell packets reach every node except `missed`.
     fn leave(&mut self, node: &NodeName, missed: Option<&str>) {
         let (core, _) = self.nodes.remove(node).unwrap();
         for packet in core.farewell_packets() {
@@ -90,7 +90,7 @@ impl Cluster {
         }
     }
 
-    /// Delivers an input, and all that follows from it.
+    /// Delivers an input and every message that it causes.
     fn give(&mut self, node: &NodeName, input: Input) {
         let (now, mut queue) = (self.now(), VecDeque::from([(node.clone(), input, node.clone())]));
         while let Some((node, input, sender)) = queue.pop_front() {
@@ -145,7 +145,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_member_that_left_is_never_shown_as_down_and_one_that_died_is_for_ten_minutes() {
+fn a_departed_member_is_never_shown_down_and_a_dead_one_is_for_ten_minutes() {
     let mut cluster = Cluster::of(&["p0", "p1", "left", "older", "died"]);
     cluster.leave(&name("left"), None);
     // The farewell of 0.1 and 0.2.

@@ -1,4 +1,4 @@
-//! What is in `outputs/` is what the code makes, and what the documents say of it is in `outputs/`.
+//! Checks that the code reproduces `outputs/`, and that the documents quote it correctly.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Every file below `folder`, from the project's root.
+/// Every file below `folder`, relative to the project root.
 fn files(folder: &Path) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for entry in std::fs::read_dir(folder).unwrap() {
@@ -30,14 +30,14 @@ fn files(folder: &Path) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_file_of_the_evidence_comes_out_byte_for_byte_and_there_is_no_other() {
+fn outputs_are_reproduced_byte_for_byte_with_no_extra_files() {
     let made = artifacts::all().unwrap();
     for artifact in &made {
         let path = format!("outputs/{}", artifact.path);
         assert!(read(&path) == artifact.text, "{path} is not what `seamctl evaluate` makes");
     }
     let mut expected: BTreeSet<String> = made.iter().map(|artifact| format!("outputs/{}", artifact.path)).collect();
-    // Of one real run, which no other gives again: docs/replay.md tells of it.
+    // Recorded from a real run and not reproducible; see docs/replay.md.
     expected.insert("outputs/recorded/incident.svg".to_owned());
     // These need a trace and many minutes: testbed/compare makes them.
     expected.extend(files(&root().join("outputs/compare")));
@@ -62,7 +62,7 @@ fn every_row_of_the_evaluations_results_is_a_row_of_the_committed_tables() {
 }
 
 #[test]
-fn the_decision_that_the_decision_model_reads_is_the_one_in_the_trace() {
+fn the_example_in_the_decision_model_matches_the_trace() {
     let trace = read("outputs/scenarios/scenario-e.jsonl");
     let records: Vec<DecisionRecord> = trace.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let mesh: Vec<&DecisionRecord> = records.iter().filter(|record| record.profile == Profile::Mesh).collect();
@@ -93,17 +93,17 @@ fn the_decision_that_the_decision_model_reads_is_the_one_in_the_trace() {
     }
 }
 
-/// What `text` names in backticks, and what it links to, each from the folder `from`.
+/// The paths that `text` names in backticks or links to, resolved against the directory `from`.
 fn named_files<'a>(text: &'a str, from: &Path) -> Vec<(&'a str, PathBuf)> {
     const ROOTS: [&str; 8] =
         ["src/", "docs/", "tests/", "outputs/", "configs/", "testbed/", "experiments/", "scenarios/"];
     let quoted = text.split('`').skip(1).step_by(2);
-    // Fuzzing makes this one.
+    // Created by fuzzing.
     let made = |word: &str| word.starts_with("testbed/fuzz/artifacts");
     let is_path =
         |word: &&str| ROOTS.iter().any(|root| word.starts_with(root)) && !word.contains([' ', '*', '{']) && !made(word);
     let quoted = quoted.filter(is_path).map(|word| {
-        // From the project's root, or, in a document of a folder with such folders, from there.
+        // Relative to the document's directory if it exists there, otherwise to the project root.
         let here = from.join(word);
         (word, if here.exists() { here } else { root().join(word) })
     });
@@ -114,11 +114,11 @@ fn named_files<'a>(text: &'a str, from: &Path) -> Vec<(&'a str, PathBuf)> {
 }
 
 #[test]
-fn every_file_that_a_document_names_is_there() {
+fn every_file_that_a_document_names_exists() {
     let docs = files(&root().join("docs")).into_iter().filter(|path| path.ends_with(".md"));
     let mut seen = 0;
     for document in docs.chain(["README.md", "testbed/README.md", "outputs/summary.md"].map(str::to_owned)) {
-        // Blocks are what a shell or a program prints.
+        // Skip code blocks, which hold shell or program output.
         let text: String = read(&document).split("```").step_by(2).collect();
         let folder = root().join(&document).parent().unwrap().to_owned();
         for (name, path) in named_files(&text, &folder) {

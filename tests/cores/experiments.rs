@@ -1,11 +1,11 @@
-//! The published experiments: the aggregates come out of the cores.
+//! Checks that the cores reproduce the aggregates of the published experiments.
 
 use seam::eval::experiments;
 use seam::model::Profile;
 use seam::rivals::Policy;
 use serde_json::Value;
 
-/// Whether everything that is in `expected` is in `found`; what `found` has beside it does no harm.
+/// Asserts that `found` contains everything in `expected`. Extra fields are allowed.
 fn contains(found: &Value, expected: &Value, at: &str) {
     match (found, expected) {
         (Value::Object(found), Value::Object(expected)) => {
@@ -35,7 +35,7 @@ fn the_reference_profile_gives_the_published_aggregates() {
 }
 
 #[test]
-fn the_mesh_profile_keeps_every_headline_and_betters_the_strict_one() {
+fn the_mesh_profile_keeps_every_headline_result_and_improves_the_strict_one() {
     let report = experiments::run(Profile::Mesh).unwrap();
     let seam = report.baseline_comparison.of(Policy::Seam).unwrap();
     assert_eq!((seam.strict_trials, seam.tolerant_trials, seam.headroom_trials), (67, 23, 4));
@@ -50,7 +50,7 @@ fn the_mesh_profile_keeps_every_headline_and_betters_the_strict_one() {
 }
 
 #[test]
-fn the_profiles_differ_in_admissibility_only_where_a_path_has_just_been_severe() {
+fn the_profiles_differ_in_admissibility_only_just_after_a_severe_state() {
     let [published, mesh] = [Profile::Reference, Profile::Mesh].map(|profile| {
         let points = experiments::run(profile).unwrap().admissibility_boundary.points;
         points.into_iter().map(|point| point.admissibility_rate_pct).collect::<Vec<_>>()
@@ -64,7 +64,7 @@ fn the_profiles_differ_in_admissibility_only_where_a_path_has_just_been_severe()
 }
 
 #[test]
-fn no_rival_matches_seam_in_all_three() {
+fn no_baseline_matches_seam_on_all_three_metrics() {
     for profile in [Profile::Reference, Profile::Mesh] {
         let report = experiments::run(profile).unwrap();
         let seam = report.baseline_comparison.of(Policy::Seam).unwrap();

@@ -1,4 +1,4 @@
-//! What `explain` says, word for word.
+//! The exact output of `explain`.
 
 use seam::model::Profile;
 use seam::model::{DecisionId, Lease, Outcome, Reason};
@@ -28,7 +28,7 @@ fn pool(name: &str, active_sessions: u32, samples: &str) -> String {
     )
 }
 
-/// One candidate of every kind of judgement.
+/// One candidate for each kind of verdict.
 fn fabric() -> Vec<String> {
     vec![
         pool("clean", 2, &samples(2.0, 0.3, 0.0)),
@@ -63,7 +63,7 @@ fn a_refusal_of_everything_says_why_for_each() {
 }
 
 #[test]
-fn a_host_that_recovers_is_not_called_full() {
+fn a_recovering_host_is_not_reported_as_full() {
     let mut record = record("batch", &[pool("d0", 8, &samples(2.0, 0.3, 0.0))]);
     let candidate = record.candidates.first_mut().unwrap();
     (candidate.code, candidate.observed, candidate.limit) = (Reason::RejectedRecovering, None, None);

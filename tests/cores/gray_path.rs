@@ -1,5 +1,5 @@
-//! One directed path turns gray and clears again, in virtual time: the health and policy cores fed
-//! with what the fault modes draw, over many seeds.
+//! One directed path turns gray and recovers, in virtual time. The health and policy cores get samples drawn from the
+//! fault modes, over many seeds.
 
 use std::sync::Arc;
 
@@ -19,13 +19,13 @@ use seam::transport::mock::{Fault, FaultMode, Faults};
 const SEEDS: u64 = 200;
 const HOSTS: [&str; 3] = ["d0", "d1", "d2"];
 
-/// A prefill host with a path to each decode host, without anything that does I/O.
+/// A prefill host with a path to each decode host, without I/O.
 struct Bench {
     now: Now,
     health: HealthCore,
     policy: Policy,
     rng: ChaCha8Rng,
-    /// What `p0>d0` went through since it was last forgotten.
+    /// The state transitions of `p0>d0` since this list was last cleared.
     transitions: Vec<PathState>,
     /// Windows of `p0>d0` that counted as bad since it turned gray.
     bad_windows: u32,
@@ -152,7 +152,7 @@ impl Bench {
         self.policy.view().paths(self.now).find(|line| line.spec.id == path("d0")).unwrap().health.state
     }
 
-    /// Where a request of a class would go now.
+    /// The host that a request of this class would be routed to.
     fn goes(&mut self, class: &str) -> String {
         let request = RouteRequest {
             workload: class.parse().unwrap(),
@@ -176,12 +176,12 @@ impl Bench {
 }
 
 #[test]
-fn strict_work_leaves_a_jittery_path_in_time_batch_keeps_it_and_it_returns_without_flapping() {
+fn strict_work_leaves_a_jittery_path_batch_stays_and_recovery_does_not_flap() {
     turns_gray_and_clears(Profile::Reference);
 }
 
 #[test]
-fn the_same_holds_under_the_health_rules_of_the_mesh_profile() {
+fn a_gray_path_is_handled_the_same_way_under_the_mesh_profile() {
     turns_gray_and_clears(Profile::Mesh);
 }
 

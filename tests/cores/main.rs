@@ -1,5 +1,5 @@
-//! The cores without sockets: the rules against the published prototype and the documents, recorded histories and
-//! traces, whole meshes in virtual time, and journals played again.
+//! Tests of the cores without sockets: conformance with the published prototype and the documents, recorded histories
+//! and traces, mesh simulations in virtual time, and journal replay.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
 #[cfg(feature = "agent")]

@@ -1,4 +1,4 @@
-//! The mesh profile, in virtual time: what its rules are for, one file each.
+//! The mesh profile's health rules, in virtual time, one module per rule.
 
 mod bandwidth;
 mod episodes;
@@ -17,7 +17,7 @@ use seam::model::{PathHealth, PathId, PathSpec, PathState, Profile};
 
 const MIB: u64 = 1 << 20;
 
-/// A health core, its clock, and what it said.
+/// A health core with its clock and its recorded outputs.
 struct Bench {
     core: HealthCore,
     now: Mono,
@@ -55,7 +55,7 @@ impl Bench {
         self.now.ms_since(Mono(0))
     }
 
-    /// Moves the clock, ringing every deadline on the way.
+    /// Advances the clock, firing every deadline on the way.
     fn until(&mut self, ms: u64) {
         let to = Mono(0).plus_ms(ms);
         while let Some(due) = self.core.deadline().filter(|due| *due <= to) {
@@ -97,13 +97,13 @@ impl Bench {
         self.health(&path(number)).state
     }
 
-    /// Where a path went, without the times.
+    /// The states that a path entered, without timestamps.
     fn states(&self, number: usize) -> Vec<PathState> {
         self.transitions.iter().filter(|(_, id, _)| *id == path(number)).map(|(_, _, to)| *to).collect()
     }
 }
 
-/// A small probe that worked.
+/// A successful small probe.
 fn probe(number: usize, elapsed_ms: f64) -> Sample {
     Sample {
         path: path(number),
@@ -118,17 +118,17 @@ fn probe(number: usize, elapsed_ms: f64) -> Sample {
     }
 }
 
-/// A small probe that never came back.
+/// A lost small probe.
 fn lost(number: usize) -> Sample {
     Sample { outcome: SampleOutcome::Lost, bytes: 0, ..probe(number, 2000.0) }
 }
 
-/// Bytes that arrived.
+/// A sample whose bytes arrived.
 fn moved(number: usize, kind: SampleKind, bytes: u64, elapsed_ms: f64) -> Sample {
     Sample { kind, bytes, attempted_bytes: bytes, ..probe(number, elapsed_ms) }
 }
 
-/// Bytes that never arrived.
+/// A sample whose bytes were lost.
 fn stuck(number: usize, kind: SampleKind, bytes: u64, elapsed_ms: f64) -> Sample {
     Sample { outcome: SampleOutcome::Lost, bytes: 0, ..moved(number, kind, bytes, elapsed_ms) }
 }

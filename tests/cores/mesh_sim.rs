@@ -1,4 +1,4 @@
-//! The mesh core in virtual time: joining, spreading, dying, coming back, and refusing.
+//! The mesh core in virtual time: joins, gossip, failures, restarts and rejected input.
 
 mod clocks;
 mod faults;
@@ -11,7 +11,7 @@ use seam::mesh::{Input, RecordKind, Refusal};
 use seam::sim::Action;
 
 #[test]
-fn meshes_of_3_20_and_100_nodes_started_together_are_whole_within_seconds() {
+fn meshes_of_3_20_and_100_nodes_converge_within_seconds() {
     for (count, at_most) in [(3, 3 * SECOND), (20, 5 * SECOND), (100, 8 * SECOND)] {
         let mut net = Net::of(count, 7);
         let took = net.run_until(at_most, Net::whole);
@@ -53,7 +53,7 @@ fn a_late_joiner_gets_every_record() {
 }
 
 #[test]
-fn a_killed_node_and_its_records_are_gone_everywhere_within_six_and_a_half_seconds() {
+fn a_killed_node_and_its_records_are_gone_everywhere_within_6500_ms() {
     for seed in 0..4 {
         let mut net = Net::of(12, seed);
         net.give(5, Input::PublishLoad(load(9)));
@@ -73,13 +73,13 @@ fn a_killed_node_and_its_records_are_gone_everywhere_within_six_and_a_half_secon
 }
 
 #[test]
-fn a_restart_takes_its_own_place_and_nothing_of_the_earlier_life_is_believed() {
+fn a_restart_replaces_the_earlier_incarnation_and_its_records() {
     let mut net = Net::of(8, 3);
     net.give(4, Input::PublishLoad(load(40)));
     net.run_until(5 * SECOND, |net| net.whole() && net.nodes[0].loads.contains_key(&name(4))).unwrap();
     let old = net.record(0, &name(4), RecordKind::Load);
 
-    // It is back before anyone noticed that it was away.
+    // The node restarts before any peer detects the failure.
     net.kill(4);
     net.run(200);
     let generation = WALL0 + net.now_ms();
@@ -100,7 +100,7 @@ fn a_restart_takes_its_own_place_and_nothing_of_the_earlier_life_is_believed() {
 }
 
 #[test]
-fn a_restart_whose_clock_went_back_still_takes_its_place() {
+fn a_restart_with_an_earlier_clock_still_replaces_the_old_incarnation() {
     let mut net = Net::of(8, 4);
     net.run_until(5 * SECOND, Net::whole).unwrap();
     net.kill(4);
@@ -129,7 +129,7 @@ fn a_node_that_leaves_is_gone_at_once_and_stays_gone() {
 }
 
 #[test]
-fn two_halves_that_could_not_talk_find_each_other_again() {
+fn a_partition_heals() {
     let mut net = Net::of(10, 6);
     net.run_until(5 * SECOND, Net::whole).unwrap();
     net.world.act(Action::Partition((5..10).collect()));
@@ -142,7 +142,7 @@ fn two_halves_that_could_not_talk_find_each_other_again() {
 }
 
 #[test]
-fn a_node_that_cannot_hear_does_not_make_the_others_rejoin() {
+fn a_node_that_cannot_receive_does_not_make_the_others_rejoin() {
     let mut net = Net::of(12, 8);
     net.run_until(5 * SECOND, Net::whole).unwrap();
     net.run(5 * SECOND);
@@ -157,7 +157,7 @@ fn a_node_that_cannot_hear_does_not_make_the_others_rejoin() {
 }
 
 #[test]
-fn records_outlive_their_time_only_if_they_are_said_again() {
+fn records_expire_unless_refreshed() {
     let mut net = Net::of(4, 9);
     net.give(1, Input::PublishLoad(load(1)));
     net.give(1, Input::PublishPaths(vec![paths(0, &name(1), 3), paths(1, &name(1), 1)]));

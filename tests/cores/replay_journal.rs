@@ -1,4 +1,4 @@
-//! Journals of simulated nodes, read and played again: whatever is missing, torn or changed is found.
+//! Replay of simulated nodes' journals: missing, torn and altered data is detected.
 
 mod command;
 mod damage;

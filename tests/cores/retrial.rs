@@ -1,5 +1,5 @@
-//! A recorded history, decided again: under the rules that held nothing changes, under others what
-//! changes is named with its rule.
+//! What-if replay of a recorded history. The recorded rules change nothing; under other rules each change is reported
+//! with the rule that caused it.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ const SECOND: u64 = 1_000;
 /// detected it or while it recovers, and some do under other rules.
 const CLEAR_CASE: u64 = 5;
 
-/// The life of a prefill host with three decode hosts, one of whose paths jitters from 6 s to 14 s.
+/// The journal of a prefill host with three decode hosts, one of whose paths jitters from 6 s to 14 s.
 fn life(seed: u64) -> Vec<Entry> {
     let class = |name: &str| name.parse().unwrap();
     let arrivals = Arrivals {
@@ -40,7 +40,7 @@ fn life(seed: u64) -> Vec<Entry> {
     world.at(14 * SECOND, Action::Fault { path: gray, fault: None });
     world.run(20 * SECOND);
 
-    // What a node starts with is what it has before it hears anything but itself.
+    // A node's initial state is its state before any input from a peer.
     let tapes = world.tapes().unwrap();
     let mut entries = Vec::new();
     let health = turns(HealthCore::default(), &tapes.health.inputs, &mut entries);
@@ -86,7 +86,7 @@ fn blind() -> Rules {
     Rules { thresholds: Some(thresholds), ..Rules::default() }
 }
 
-/// The 99th percentile of what interactive work would have met.
+/// The p99 latency that interactive requests would have seen, in milliseconds.
 fn interactive_p99_ms(report: &Report, chooser: Chooser) -> f64 {
     let row = |class: &&ClassRow| class.workload.as_str() == "interactive" && class.row.chooser == chooser;
     report.classes.iter().find(row).unwrap().row.observed_p99_ms.unwrap()
@@ -105,14 +105,14 @@ fn under_the_recorded_rules_each_request_is_tried_once_and_nothing_changes() {
     let all = [Chooser::Recorded, Chooser::Seam, Chooser::Changed].map(|chooser| (chooser, decided));
     assert_eq!(choosers, all);
     assert_eq!(report.choosers[1].differs + report.choosers[2].differs, 0);
-    // Ties and quotes decide between equals then; health and load decide before.
+    // In the recording, ties and quotes decided between equals. Health and load rank before both.
     assert!(report.as_first_chosen * 2 > decided, "{} of {decided}", report.as_first_chosen);
     let classes: u64 = report.classes.iter().map(|class| class.row.requests).sum();
     assert_eq!(classes, 3 * decided);
 }
 
 #[test]
-fn a_changed_threshold_changes_what_the_gray_path_carries_and_each_change_has_a_rule() {
+fn a_changed_threshold_moves_work_on_the_gray_path_and_each_change_has_a_rule() {
     let entries = life(CLEAR_CASE);
     let (report, _) = tried(&entries, Settings { rules: blind(), ..settings() });
     assert!(!report.changes.is_empty());
@@ -139,7 +139,7 @@ fn a_changed_threshold_changes_what_the_gray_path_carries_and_each_change_has_a_
 }
 
 #[test]
-fn other_policies_choose_from_what_was_known_and_are_judged_by_what_was_observed() {
+fn baselines_choose_from_known_state_and_are_scored_on_observed_state() {
     let entries = life(CLEAR_CASE);
     let policies = vec![Rival::LowestLatency, Rival::RoundRobin, Rival::P2cEwma, Rival::RoundRobin, Rival::Seam];
     let rivals_see = Choosable::UpAndNotFull;
@@ -192,7 +192,7 @@ fn a_request_is_explained_as_it_was_and_as_it_would_be() {
 }
 
 #[test]
-fn a_request_that_the_changed_rules_refuse_is_a_change_with_the_refusal_as_its_reason() {
+fn a_request_refused_under_changed_rules_reports_the_refusal_as_its_reason() {
     let entries = life(2);
     let classes = seam::model::builtin_workloads().into_iter().filter(|class| class.name.as_str() != "batch");
     let rules = Rules { workloads: Some(classes.map(Arc::new).collect()), ..Rules::default() };
@@ -228,7 +228,7 @@ fn after_a_gap_nothing_is_tried_until_the_next_snapshot() {
     let (cut, _) = tried(&broken, settings());
     assert!(cut.requests > 0 && cut.not_tried > 0);
     assert_eq!(cut.requests + cut.not_tried, whole.requests);
-    // Without the health core's tape the recorded reports stand in for it.
+    // Without the health core's input log, the recorded reports are used.
     broken[middle] = gap(Part::Health);
     let (reported, _) = tried(&broken, settings());
     assert_eq!((reported.requests, reported.not_tried), (whole.requests, 0));
@@ -236,7 +236,7 @@ fn after_a_gap_nothing_is_tried_until_the_next_snapshot() {
 }
 
 #[test]
-fn what_cannot_be_tried_is_refused_by_name() {
+fn invalid_settings_are_rejected_with_the_cause() {
     let refused = |settings| Retrial::new(settings).map(|_| ()).unwrap_err();
     let error = refused(Settings { policies: vec![Rival::KvLoad], ..settings() });
     assert_eq!(error.to_string(), "policy kv_load: it needs prefix blocks, and a journal has none");
@@ -246,7 +246,7 @@ fn what_cannot_be_tried_is_refused_by_name() {
 }
 
 #[test]
-fn a_request_that_is_asked_again_is_counted_once_and_the_first_change_is_the_earliest_of_all_lives() {
+fn a_repeated_request_counts_once_and_the_first_change_is_the_earliest_overall() {
     let (mut later, entries) = (life(2), life(2));
     let question = |entry: &Entry| match entry {
         Entry::Turn(turn) => matches!(turn.input, seam::journal::Input::Policy(seam::policy::Input::Route { .. })),
@@ -263,7 +263,7 @@ fn a_request_that_is_asked_again_is_counted_once_and_the_first_change_is_the_ear
     assert_eq!((asked_again.requests, asked_again.not_decided), (whole.requests, 1));
     assert_eq!(asked_again.choosers, whole.choosers);
 
-    // The same life, an hour later: it is read first.
+    // The same incarnation an hour later, which is read first.
     for entry in &mut later {
         if let Entry::Turn(turn) = entry {
             turn.now.wall_ms += 3_600_000;
@@ -293,7 +293,7 @@ fn trace(requests: u64) -> String {
 }
 
 #[test]
-fn the_requests_of_a_trace_meet_the_recorded_paths() {
+fn trace_requests_are_routed_over_the_recorded_paths() {
     let (entries, dir) = (life(5), tempfile::tempdir().unwrap());
     let policies = vec![Rival::RoundRobin];
     let settings = Settings {
@@ -314,14 +314,14 @@ fn the_requests_of_a_trace_meet_the_recorded_paths() {
     assert!(rotating.strict_on_degraded > 5, "{rotating:?}");
     assert!(seam.not_observed * 20 < seam.requests, "{seam:?}");
 
-    // At another pace the same requests meet other weather: none comes while the path is gray.
+    // At a higher rate, no request arrives while the path is gray.
     let fast = Traffic { speedup: 100.0, ..Traffic::default() };
     let settings = Settings { policies, rivals_see: Choosable::UpAndNotFull, ..import(&dir, &trace(200), fast) };
     assert_eq!(tried(&entries, settings).0.choosers[1].strict_on_degraded, 0);
 }
 
 #[test]
-fn a_trace_that_outlasts_a_life_is_cut_and_each_life_is_asked_from_its_first_request_on() {
+fn a_long_trace_is_truncated_and_restarts_for_each_incarnation() {
     let (entries, dir) = (life(6), tempfile::tempdir().unwrap());
     let settings = import(&dir, &trace(10_000), Traffic { mix: "batch=1".parse().unwrap(), ..Traffic::default() });
     let (one, _) = tried(&entries, settings.clone());
@@ -340,7 +340,7 @@ fn a_trace_that_outlasts_a_life_is_cut_and_each_life_is_asked_from_its_first_req
 }
 
 #[test]
-fn what_cannot_be_asked_is_counted_and_a_broken_trace_is_an_error() {
+fn invalid_requests_are_counted_and_a_broken_trace_is_an_error() {
     let (entries, dir) = (life(7), tempfile::tempdir().unwrap());
     let large = Traffic { kv_scale: 1_000.0, ..Traffic::default() };
     let (report, _) = tried(&entries, import(&dir, &trace(10), large));
@@ -360,7 +360,7 @@ fn what_cannot_be_asked_is_counted_and_a_broken_trace_is_an_error() {
         assert_eq!(found.is_some(), !broken.is_empty());
         assert!(found.is_none_or(|found| found.contains("trace.jsonl, line 4, input_length: found 0")));
     }
-    // Before anything is read of the journals, and as soon as it is met.
+    // The error comes before any journal is read, or as soon as the bad line is reached.
     for broken in ["", "{\"timestamp\": 0, \"input_length\": 0, \"output_length\": 1}\n"] {
         let refused = Retrial::new(import(&dir, broken, Traffic::default())).map(|_| ()).unwrap_err();
         assert!(
@@ -376,7 +376,7 @@ fn what_cannot_be_asked_is_counted_and_a_broken_trace_is_an_error() {
     });
     assert!(read.count() < entries.len() / 2);
 
-    // A node that sends nothing is asked nothing.
+    // A node that routes nothing gets no requests.
     let decode: Vec<Entry> = entries.into_iter().filter(|entry| !is_of(entry, Part::Policy)).collect();
     let (report, _) = tried(&decode, import(&dir, &trace(3), Traffic::default()));
     assert_eq!(report.imported.map(|imported| imported.lives), Some(0));

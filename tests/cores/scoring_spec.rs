@@ -1,4 +1,4 @@
-//! `docs/scoring-spec.md` says what the code does: its tables are read and compared.
+//! Checks the tables in `docs/scoring-spec.md` against the code.
 
 use seam::health::live::{
     BANDWIDTH_HYSTERESIS, BULK_FRESH_MS, BULK_SAMPLES, COLLAPSE_MS, LONG_WIRE_MS, MAX_SLOWDOWN, MIN_BULK_SAMPLES,
@@ -49,7 +49,7 @@ fn every_threshold_has_its_default_range_and_unit() {
 }
 
 #[test]
-fn every_builtin_workload_has_its_numbers() {
+fn every_builtin_class_has_its_numbers() {
     let expected: Vec<Vec<String>> = builtin_workloads()
         .iter()
         .map(|class| {

@@ -1,11 +1,11 @@
-//! A core restored from any of its snapshots answers the rest of its tape as it did the first time.
+//! A core restored from any snapshot gives the same outputs for the rest of its input log.
 
 use proptest::prelude::*;
 use seam::core::{Core, Mono, Now};
 use seam::health::{HealthCore, Input, Output, Sample, SampleKind, SampleOutcome, Settings, Thresholds};
 use seam::model::{PathId, PathSpec, Profile};
 
-/// Feeds `tape` and returns what each turn put out.
+/// Feeds `tape` to the core and returns each step's outputs.
 fn play<C: Core>(core: &mut C, tape: &[(Now, C::Input)]) -> Vec<Vec<C::Output>> {
     let turn = |(now, input): &(Now, C::Input)| {
         let mut out = Vec::new();
@@ -15,12 +15,12 @@ fn play<C: Core>(core: &mut C, tape: &[(Now, C::Input)]) -> Vec<Vec<C::Output>> 
     tape.iter().map(turn).collect()
 }
 
-/// Through JSON and back, as a tape on disk would take it.
+/// Round-trips a value through JSON, as storing it would.
 fn stored<T: serde::Serialize + serde::de::DeserializeOwned>(value: &T) -> T {
     serde_json::from_str(&serde_json::to_string(value).unwrap()).unwrap()
 }
 
-/// Plays `tape` once, and again from the first snapshot and from one taken before turn `middle`.
+/// Runs `tape` once, then replays it from the first snapshot and from one taken before step `middle`.
 fn replays_the_same<C: Core>(core: C, tape: &[(Now, C::Input)], middle: usize) -> Vec<Vec<C::Output>> {
     let first = stored(&core.snapshot());
     let (head, tail) = tape.split_at(middle);
@@ -93,13 +93,13 @@ proptest! {
         }
         for (turn, input) in inputs.into_iter().enumerate() {
             let turn = turn as u64;
-            // A second a turn, so that holds end and canaries become due within a tape.
+            // One second per step, so that holds expire and canaries become due within one input log.
             tape.push((Now { mono: Mono(turn * 1_000_000_000), wall_ms: turn * 1000 }, input));
         }
         let middle = middle.index(tape.len());
         let outputs = replays_the_same(HealthCore::default(), &tape, middle);
 
-        // Whatever came in: scores stay in range, numbers only grow, and every sample is answered.
+        // For any input: scores stay in range, versions only grow, and every sample produces an output.
         let mut version = 0;
         for ((_, input), out) in tape.iter().zip(&outputs) {
             for output in out {
@@ -112,7 +112,7 @@ proptest! {
                 }
             }
             if matches!(input, Input::Sample(_)) {
-                // While this host stalls, what is not used repeats what was known.
+                // While this host stalls, a discarded sample also repeats the last report.
                 let reports = out.iter().filter(|output| matches!(output, Output::Report(_))).count();
                 let discarded = out.iter().filter(|output| matches!(output, Output::Discarded { .. })).count();
                 prop_assert!((1..=2).contains(&(reports + discarded)) && reports <= 1 && discarded <= 1);

@@ -1,4 +1,4 @@
-//! Traces are read by content, and what is wrong with one is said with its place.
+//! Trace parsing: the format is detected from the content, and errors give their location.
 
 use std::io::{Cursor, Read, Write};
 
@@ -33,7 +33,7 @@ fn request(arrival_ms: f64, input_tokens: u64, output_tokens: u64, hashes: Optio
 }
 
 #[test]
-fn each_format_is_told_by_content_and_arrivals_count_from_the_first() {
+fn formats_are_detected_by_content_and_arrivals_are_relative_to_the_first() {
     assert_eq!(format(MOONCAKE), TraceFormat::Mooncake);
     assert_eq!(read(MOONCAKE).unwrap(), [request(0.0, 6758, 500, Some(&[0, 1])), request(3_000.0, 10, 0, Some(&[]))]);
     assert_eq!(format(AZURE), TraceFormat::Azure);
@@ -55,7 +55,7 @@ fn burstgpt_counts_in_seconds() {
 }
 
 #[test]
-fn what_servegen_itself_writes_is_read() {
+fn native_servegen_output_is_read() {
     let text = "request_id,timestamp,input_tokens,output_tokens,reason_ratio\n0,0.5,10,20,0.5\n1,1.25,15,25,0.0\n";
     assert_eq!(format(text), TraceFormat::ServeGen);
     assert_eq!(read(text).unwrap(), [request(0.0, 10, 20, None), request(750.0, 15, 25, None)]);
@@ -134,7 +134,7 @@ fn gzip_crlf_byte_order_mark_blank_lines_and_quotes_change_nothing() {
 }
 
 #[test]
-fn a_bad_line_is_named_with_its_field_what_was_found_and_what_is_allowed() {
+fn a_bad_line_reports_its_field_the_value_found_and_the_values_allowed() {
     let azure = |row: &str| format!("TIMESTAMP,ContextTokens,GeneratedTokens\n{row}\n");
     let servegen = |row: &str| format!("arrival_s,input_tokens,output_tokens\n0,1,1\n{row}\n");
     for (text, parts) in [
@@ -198,14 +198,14 @@ fn broken_compression_is_an_error_of_the_file() {
 
 #[test]
 fn a_long_trace_is_read_line_by_line() {
-    // What follows the rows has no end: a reader that looked ahead without a limit would never return.
+    // The input after the rows is endless, so a reader with unbounded lookahead would never return.
     let header = Cursor::new("arrival_s,input_tokens,output_tokens\n");
     let rows = Cursor::new("1,1,1\n".repeat(10_000)).chain(std::io::repeat(b'x'));
     let reader = TraceReader::from_reader("t", header.chain(rows)).unwrap();
     assert_eq!(reader.take(10_000).filter(Result::is_ok).count(), 10_000);
 }
 
-/// The recorded traces, where their folder is named in `SEAM_TRACE_DIR`.
+/// Runs only if `SEAM_TRACE_DIR` names the directory of the recorded traces.
 #[test]
 fn recorded_traces_are_read_to_their_last_request() {
     let Some(folder) = std::env::var_os("SEAM_TRACE_DIR").map(std::path::PathBuf::from) else {

@@ -1,4 +1,4 @@
-//! Whole meshes in virtual time: bursts, deaths, gray paths, blackouts, and what must never happen.
+//! Mesh simulations in virtual time: bursts, crashes, gray paths, blackouts and safety invariants.
 
 pub(crate) mod common;
 mod deaths;

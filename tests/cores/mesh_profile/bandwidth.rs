@@ -1,4 +1,4 @@
-//! Bandwidth that collapsed.
+//! Detection of bandwidth collapse.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn second(bench: &mut Bench, s: u64, kind: SampleKind, bytes: u64, gbps: f64) {
 }
 
 #[test]
-fn a_path_that_fell_back_from_rdma_to_tcp_is_caught_though_its_latency_is_fine_and_returns_in_stages() {
+fn an_rdma_to_tcp_fallback_is_detected_by_bandwidth_and_recovers_in_stages() {
     let mut bench = Bench::new(Profile::Mesh, 1, 100.0);
     for s in 0..60 {
         second(&mut bench, s, SampleKind::Transfer, 256 * MIB, 98.0);
@@ -31,7 +31,7 @@ fn a_path_that_fell_back_from_rdma_to_tcp_is_caught_though_its_latency_is_fine_a
     let caught = bench.transitions[0].0;
     assert!(caught <= 75_000, "{caught} ms: the median of five needs three");
 
-    // It carries nothing now: bulk probes bring the evidence.
+    // The path carries no traffic, so bulk probes supply the evidence.
     bench.transitions.clear();
     for s in 120..240 {
         second(&mut bench, s, SampleKind::Bulk, 64 * MIB, 98.0);
@@ -44,8 +44,8 @@ fn a_path_that_fell_back_from_rdma_to_tcp_is_caught_though_its_latency_is_fine_a
 }
 
 #[test]
-fn paths_are_held_to_what_their_rail_achieves_and_not_to_what_its_card_is_called() {
-    // A backend that carries 20 of 100 Gb/s: no path is at fault for that.
+fn paths_are_compared_with_the_rails_measured_bandwidth_not_the_nic_rating() {
+    // The backend achieves 20 of 100 Gb/s, which is no path's fault.
     let mut bench = Bench::new(Profile::Mesh, 2, 100.0);
     let turn = |bench: &mut Bench, s: u64, gbps: [f64; 2]| {
         bench.until(s * 1000);
@@ -61,18 +61,18 @@ fn paths_are_held_to_what_their_rail_achieves_and_not_to_what_its_card_is_called
     assert_eq!(bench.transitions, []);
     let ratio = |bench: &Bench, number| bench.health(&path(number)).bandwidth_ratio.unwrap();
     assert!(ratio(&bench, 0) > 0.99 && (0.88..0.92).contains(&ratio(&bench, 1)), "{}", ratio(&bench, 1));
-    // One that falls behind the other is.
+    // A path that falls behind the other is at fault.
     (60..120).for_each(|s| turn(&mut bench, s, [20.0, 6.0]));
     assert_eq!((bench.state(0), bench.state(1)), (PathState::Healthy, PathState::DegradedRestricted));
-    // Once it has been the rule for two hours, it is what the rail carries.
+    // After two hours, the lower rate is the rail's normal bandwidth.
     (120..7_500).for_each(|s| turn(&mut bench, s, [6.0, 6.0]));
     assert_eq!((bench.state(0), bench.state(1)), (PathState::Healthy, PathState::Healthy));
 }
 
 #[test]
-fn large_samples_are_no_latency_and_small_ones_no_bandwidth() {
+fn large_samples_do_not_measure_latency_nor_small_ones_bandwidth() {
     let mut bench = Bench::new(Profile::Mesh, 1, 10.0);
-    // 1 GiB in 5 % more than its wire time: 43 ms that are no latency.
+    // 1 GiB takes 5 % more than its wire time. Those 43 ms must not count as latency.
     let wire_ms = (1024 * MIB) as f64 * 8.0 / 10e6;
     for s in 0..10 {
         bench.until(s * 1000);
@@ -87,7 +87,7 @@ fn large_samples_are_no_latency_and_small_ones_no_bandwidth() {
 }
 
 #[test]
-fn what_a_bulk_probe_over_quic_takes_on_a_far_faster_wire_is_no_jitter() {
+fn a_quic_bulk_probe_on_a_much_faster_link_does_not_count_as_jitter() {
     let mut bench = Bench::new(Profile::Mesh, 1, 100.0);
     for second in 1..=60 {
         bench.until(second * 1_000);
@@ -99,7 +99,7 @@ fn what_a_bulk_probe_over_quic_takes_on_a_far_faster_wire_is_no_jitter() {
 }
 
 #[test]
-fn one_long_transfer_proves_a_rail_and_one_that_crawls_for_half_a_second_tells_a_collapse() {
+fn one_long_transfer_proves_a_rail_and_a_slow_half_second_shows_a_collapse() {
     let after = |transfers: [(u64, f64); 2]| {
         let mut bench = Bench::new(Profile::Mesh, 1, 100.0);
         // The first is too old to count in a median with the second.

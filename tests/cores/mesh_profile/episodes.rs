@@ -17,7 +17,7 @@ struct Pool {
 }
 
 #[test]
-fn on_the_published_baseline_episodes_paths_have_the_states_that_the_reference_gives_them() {
+fn path_states_match_the_reference_on_the_published_baseline_episodes() {
     let file =
         std::fs::File::open(format!("{}/src/eval/data/experiments.jsonl.gz", env!("CARGO_MANIFEST_DIR"))).unwrap();
     let lines = BufReader::new(GzDecoder::new(file)).lines();
@@ -70,7 +70,7 @@ fn on_the_published_baseline_episodes_paths_have_the_states_that_the_reference_g
     println!("strict with a healthy path {strict_has_healthy} of {strict}");
     assert!(tolerant_usable >= 19 && tolerant == 23, "{tolerant_usable} of {tolerant}");
     assert_eq!(strict_has_healthy, strict);
-    // One stage is stepped down only once it has lasted, so one path is restricted a little longer.
+    // A state steps down only after it has lasted a while, so one path stays restricted a little longer.
     let moved: Vec<_> = distribution.iter().filter(|((reference, mesh), _)| reference != mesh).collect();
     assert_eq!(moved, [(&("degraded_usable", "degraded_restricted"), &1)]);
 }

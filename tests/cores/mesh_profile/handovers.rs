@@ -1,16 +1,16 @@
-//! KV that engines hand each other is held to what its own path gave before.
+//! KV handovers between engines are compared with their own path's history.
 
 use seam::health::Handover;
 
 use super::*;
 
-/// 64 MiB beside so many others of that size.
+/// A 64 MiB handover, concurrent with `others` of the same size.
 fn took(ms: f64, others: u64) -> Handover {
     Handover { least_ms: ms, most_ms: ms, bytes: 64 * MIB, new_bytes: 64 * MIB, beside_bytes: others * 64 * MIB }
 }
 
 impl Bench {
-    /// One a second, with a probe that finds nothing wrong.
+    /// Reports one handover per second, each with a healthy probe.
     fn hand_over(&mut self, times: usize, handover: Handover) -> PathState {
         for _ in 0..times {
             self.until(self.ms() + 1_000);
@@ -29,7 +29,7 @@ fn known(profile: Profile) -> Bench {
 }
 
 #[test]
-fn a_path_whose_handovers_take_ten_times_as_long_is_left_after_three_and_comes_back_without_work() {
+fn three_tenfold_slower_handovers_restrict_a_path_and_it_recovers_while_idle() {
     let mut bench = known(Profile::Mesh);
     assert_eq!(bench.hand_over(2, took(1_000.0, 0)), PathState::Healthy);
     assert_eq!(bench.hand_over(1, took(1_000.0, 0)), PathState::DegradedRestricted);
@@ -44,7 +44,7 @@ fn a_path_whose_handovers_take_ten_times_as_long_is_left_after_three_and_comes_b
 }
 
 #[test]
-fn load_size_and_doubt_are_no_fault_of_a_path() {
+fn load_size_and_uncertain_timing_do_not_count_against_a_path() {
     for (handover, why) in [
         (took(500.0, 3), "four at once"),
         (Handover { bytes: 640 * MIB, ..took(1_000.0, 0) }, "ten times the bytes"),
@@ -58,19 +58,19 @@ fn load_size_and_doubt_are_no_fault_of_a_path() {
 }
 
 #[test]
-fn what_piles_up_on_a_slow_path_does_not_excuse_it() {
+fn a_backlog_on_a_slow_path_does_not_excuse_it() {
     assert_eq!(known(Profile::Mesh).hand_over(3, took(4_000.0, 3)), PathState::DegradedRestricted);
 }
 
 #[test]
-fn prompts_that_were_cached_set_no_pace_for_those_that_are_not() {
+fn cached_prompts_do_not_set_the_expected_time_for_uncached_ones() {
     let mut bench = known(Profile::Mesh);
     bench.hand_over(40, Handover { new_bytes: MIB, ..took(2.0, 0) });
     assert_eq!(bench.hand_over(5, took(100.0, 0)), PathState::Healthy);
 }
 
 #[test]
-fn times_that_cannot_be_are_discarded_and_the_reference_knows_no_handovers() {
+fn invalid_times_are_discarded_and_the_reference_profile_ignores_handovers() {
     let mut bench = known(Profile::Mesh);
     for handover in [took(f64::NAN, 0), took(-1.0, 0), took(1e12, 0), Handover { least_ms: 2.0, ..took(1.0, 0) }] {
         bench.hand_over(1, handover);
@@ -80,7 +80,7 @@ fn times_that_cannot_be_are_discarded_and_the_reference_knows_no_handovers() {
 }
 
 #[test]
-fn congestion_that_builds_up_over_seconds_does_not_become_usual() {
+fn gradual_congestion_does_not_become_the_norm() {
     let mut bench = known(Profile::Mesh);
     bench.hand_over(30, took(100.0, 0));
     assert_eq!(bench.hand_over(5, took(290.0, 0)), PathState::Healthy);

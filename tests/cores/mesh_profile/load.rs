@@ -1,4 +1,4 @@
-//! This host's own transfers on the rail that its probes use: load, not fault.
+//! A host's own transfers on the probed rail count as load, not as a fault.
 
 use rand::{RngExt as _, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -13,14 +13,14 @@ const PATHS: usize = 4;
 const SECONDS: u64 = 120;
 const SEEDS: u64 = 10;
 
-/// A rail that serves this host's transfers one after the other. The sockets and the card hold
-/// RAIL_QUEUE_BYTES of them at most, the rest waits in the senders.
+/// A rail that serves this host's transfers in order. The sockets and the NIC buffer at most `RAIL_QUEUE_BYTES`; the
+/// rest waits in the senders.
 struct Rail {
     rng: ChaCha8Rng,
     load: f64,
     next_ms: f64,
     now_ms: f64,
-    /// Bytes of each transfer, and those not sent yet.
+    /// The total and the unsent bytes of each transfer.
     under_way: std::collections::VecDeque<(f64, f64)>,
 }
 
@@ -58,7 +58,7 @@ impl Rail {
         self.serve(ms);
     }
 
-    /// What a small probe waits for, in milliseconds, and the bytes that this host has in flight.
+    /// A small probe's queueing delay in milliseconds, and the bytes that this host has in flight.
     fn ahead(&self) -> (f64, u64) {
         let left: f64 = self.under_way.iter().map(|(_, left)| left).sum();
         let all: f64 = self.under_way.iter().map(|(bytes, _)| bytes).sum();

@@ -1,4 +1,4 @@
-//! Quarantine, and the memory of flaps.
+//! Quarantine and flap damping.
 
 use proptest::prelude::*;
 use rand::SeedableRng;
@@ -9,7 +9,7 @@ use seam::health::Thresholds;
 use super::*;
 
 #[test]
-fn one_failure_then_clean_probes_is_no_lasting_ban() {
+fn one_failure_followed_by_clean_probes_does_not_quarantine() {
     let mut bench = Bench::new(Profile::Mesh, 1, 10.0);
     for s in 0..60 {
         bench.until(s * 1000);
@@ -49,7 +49,7 @@ fn a_transport_that_refuses_three_times_is_quarantined() {
 }
 
 #[test]
-fn a_path_that_fell_silent_is_proven_anew_and_keeps_its_state() {
+fn a_silent_path_keeps_its_state_and_needs_fresh_samples() {
     let mut bench = Bench::new(Profile::Mesh, 1, 10.0);
     for s in 0..20 {
         bench.until(s * 1000);
@@ -64,7 +64,7 @@ fn a_path_that_fell_silent_is_proven_anew_and_keeps_its_state() {
 }
 
 #[test]
-fn a_sample_older_than_the_newest_is_refused_and_an_old_one_is_not_reported_as_new() {
+fn a_reordered_sample_is_discarded_and_an_old_one_keeps_its_age() {
     let mut bench = Bench::new(Profile::Mesh, 1, 10.0);
     bench.until(10_000);
     bench.sample(Sample { taken: Some(Mono(0).plus_ms(7000)), ..probe(0, 2.0) });
@@ -76,7 +76,7 @@ fn a_sample_older_than_the_newest_is_refused_and_an_old_one_is_not_reported_as_n
 }
 
 #[test]
-fn large_samples_keep_no_path_proven_whose_small_ones_have_gone_silent() {
+fn large_samples_do_not_keep_a_path_proven_without_small_ones() {
     let mut bench = Bench::new(Profile::Mesh, 1, 10.0);
     for s in 0..10 {
         bench.until(s * 1000);
@@ -116,7 +116,7 @@ fn states_survive_a_change_of_profile() {
     }
 }
 
-/// Half of each period the path loses most probes; a probe a second for two hours.
+/// Probes once a second for two hours. The path loses most probes during half of each period.
 fn flap(period_ms: u64, seed: u64) -> Bench {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut bench = Bench::new(Profile::Mesh, 1, 10.0);
@@ -131,7 +131,7 @@ fn flap(period_ms: u64, seed: u64) -> Bench {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn a_path_that_flaps_is_quarantined_once_an_episode_and_ever_longer(period_ms in 5_000u64..60_000, seed: u64) {
+    fn a_flapping_path_is_quarantined_once_per_episode_with_growing_holds(period_ms in 5_000u64..60_000, seed: u64) {
         let bench = flap(period_ms, seed);
         let mut episodes: std::collections::BTreeMap<u64, u32> = std::collections::BTreeMap::new();
         let (mut entered, mut lasted) = (None, Vec::new());

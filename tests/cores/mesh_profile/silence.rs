@@ -1,4 +1,4 @@
-//! A host that is too late to time its paths, and a path of it that stops answering.
+//! A path that stops responding while its host is too delayed to time its probes.
 
 use PathState::{DegradedRestricted, Healthy, QuarantineCandidate, Quarantined, Restored};
 
@@ -6,8 +6,8 @@ use super::*;
 
 const PATHS: usize = 4;
 
-/// Probes of every path twice a second, until `to_ms`, while this host is so late in each. `first` says what ends at a
-/// time on the first path, if anything does.
+/// Probes every path twice a second until `to_ms`, with this host late by `late_ms` in each. `first` gives the first
+/// path's sample at a given time, if there is one.
 fn run(bench: &mut Bench, to_ms: u64, late_ms: f64, first: impl Fn(u64) -> Option<Sample>) {
     while bench.ms() < to_ms {
         bench.until(bench.ms() + 500);
@@ -34,17 +34,17 @@ fn frozen(latency_ms: f64) -> Bench {
     bench
 }
 
-/// One probe after the other waits out its 2 s, of which this host is late for so many milliseconds.
+/// Consecutive probes each time out after 2 s, during which this host is late by `late_ms`.
 fn cut(late_ms: f64) -> impl Fn(u64) -> Option<Sample> {
     move |ms| (ms % 2_000 == 0).then(|| Sample { late_ms, ..lost(0) })
 }
 
 #[test]
-fn a_path_that_is_cut_goes_down_and_comes_back_while_its_host_stays_frozen() {
+fn a_cut_path_goes_down_and_recovers_while_its_host_stays_frozen() {
     for (late_ms, first_ms) in [(800.0, 32_000), (1_400.0, 34_000)] {
         let mut bench = frozen(2.0);
         let before = bench.health(&path(0));
-        // Until no answer is left in its window.
+        // Run until its window holds no successful probe.
         run(&mut bench, 200_000, 30.0, cut(late_ms));
         let down = [(0, DegradedRestricted), (4_000, QuarantineCandidate), (14_000, Quarantined)];
         assert_eq!(bench.transitions, down.map(|(ms, to)| (first_ms + ms, path(0), to)));
@@ -61,7 +61,7 @@ fn a_path_that_is_cut_goes_down_and_comes_back_while_its_host_stays_frozen() {
 }
 
 #[test]
-fn all_paths_that_are_cut_at_once_go_down_on_a_host_that_runs_a_third_of_the_time() {
+fn paths_cut_together_go_down_on_a_host_that_runs_a_third_of_the_time() {
     let mut bench = frozen(2.0);
     for ms in (32_000..50_000).step_by(500) {
         bench.until(ms);
@@ -72,7 +72,7 @@ fn all_paths_that_are_cut_at_once_go_down_on_a_host_that_runs_a_third_of_the_tim
 }
 
 #[test]
-fn a_path_that_refuses_goes_down_on_a_frozen_host_and_stays_while_it_refuses_every_other_probe() {
+fn a_refusing_path_goes_down_on_a_frozen_host_and_stays_down_at_half_refusals() {
     let mut bench = frozen(2.0);
     let refused = Sample { outcome: SampleOutcome::Failed, bytes: 0, ..answered(0, 1.0, 30.0) };
     run(&mut bench, 30_500, 30.0, |_| Some(refused.clone()));
@@ -84,7 +84,7 @@ fn a_path_that_refuses_goes_down_on_a_frozen_host_and_stays_while_it_refuses_eve
 }
 
 #[test]
-fn a_path_that_went_down_before_its_host_froze_comes_back_all_the_same() {
+fn a_path_that_went_down_before_its_host_froze_still_recovers() {
     let mut bench = Bench::new(Profile::Mesh, PATHS, 10.0);
     run(&mut bench, 20_000, 0.0, |_| Some(probe(0, 2.0)));
     run(&mut bench, 40_000, 0.0, cut(0.0));
@@ -107,7 +107,7 @@ fn an_outlier_before_the_freeze_keeps_no_path_down() {
 }
 
 #[test]
-fn a_path_that_comes_back_lossy_or_slow_stays_down_on_a_frozen_host_until_it_is_sound() {
+fn a_lossy_or_slow_path_stays_down_on_a_frozen_host_until_it_is_healthy() {
     for bad in [Sample { late_ms: 1_400.0, ..lost(0) }, answered(0, 900.0, 30.0)] {
         let mut bench = frozen(2.0);
         run(&mut bench, 50_000, 30.0, cut(800.0));
@@ -119,7 +119,7 @@ fn a_path_that_comes_back_lossy_or_slow_stays_down_on_a_frozen_host_until_it_is_
 }
 
 #[test]
-fn late_answers_give_no_bandwidth_back() {
+fn late_responses_do_not_restore_bandwidth() {
     let mut bench = Bench::new(Profile::Mesh, PATHS, 10.0);
     for (from_ms, elapsed_ms) in [(0, 54.0), (10_000, 1_000.0)] {
         for ms in (from_ms..from_ms + 10_000).step_by(1_000) {
@@ -135,7 +135,7 @@ fn late_answers_give_no_bandwidth_back() {
 }
 
 #[test]
-fn late_answers_make_a_path_that_was_slow_before_its_silence_no_faster() {
+fn late_responses_do_not_improve_a_path_that_was_slow_before_its_silence() {
     let mut bench = frozen(25.0);
     let before = bench.health(&path(0));
     assert_ne!(before.state, Healthy);
@@ -146,7 +146,7 @@ fn late_answers_make_a_path_that_was_slow_before_its_silence_no_faster() {
 }
 
 #[test]
-fn late_answers_do_not_restore_a_path_that_was_unsteady_before_its_silence() {
+fn late_responses_do_not_restore_a_path_that_was_unsteady_before_its_silence() {
     let mut bench = Bench::new(Profile::Mesh, PATHS, 10.0);
     run(&mut bench, 20_000, 0.0, |ms| Some(probe(0, if ms % 1_500 == 0 { 39.0 } else { 2.0 })));
     run(&mut bench, 22_000, 0.0, cut(0.0));
@@ -155,7 +155,7 @@ fn late_answers_do_not_restore_a_path_that_was_unsteady_before_its_silence() {
 }
 
 #[test]
-fn late_answers_do_not_restore_a_path_that_was_found_slow_after_its_silence() {
+fn late_responses_do_not_restore_a_path_that_was_slow_after_its_silence() {
     let mut bench = frozen(2.0);
     run(&mut bench, 50_000, 30.0, cut(800.0));
     run(&mut bench, 60_000, 0.0, |_| Some(probe(0, 90.0)));
@@ -165,17 +165,17 @@ fn late_answers_do_not_restore_a_path_that_was_found_slow_after_its_silence() {
 }
 
 #[test]
-fn a_frozen_host_blames_no_path_for_what_it_may_have_missed_itself() {
+fn a_frozen_host_blames_no_path_for_losses_it_may_have_caused() {
     let mut bench = frozen(2.0);
-    // Short deadlines that it misses now and then.
+    // Short deadlines that the host sometimes misses.
     let missed = Sample { elapsed_ms: 250.0, late_ms: 100.0, ..lost(0) };
     run(&mut bench, 60_000, 30.0, |ms| Some(if ms % 1_000 == 0 { missed.clone() } else { answered(0, 2.0, 30.0) }));
-    // Transfers, which need its processor.
+    // Transfers, which need its CPU.
     let hung = Sample { late_ms: 700.0, ..stuck(1, SampleKind::Transfer, 64 * MIB, 2_000.0) };
     run(&mut bench, 90_000, 30.0, |ms| Some(if ms % 2_000 == 0 { hung.clone() } else { answered(0, 2.0, 30.0) }));
-    // A word from before the newest answer.
+    // A sample older than the newest response.
     bench.sample(Sample { taken: Some(Mono(0).plus_ms(70_000)), ..lost(2) });
-    // It stands still again and again, and runs just long enough in between for another path to answer.
+    // The host stalls repeatedly, and runs just long enough in between for another path to respond.
     for ms in (93_000..120_000).step_by(3_000) {
         bench.until(ms);
         bench.sample(Sample { elapsed_ms: 2_980.0, late_ms: 2_970.0, ..lost(0) });

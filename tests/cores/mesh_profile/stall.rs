@@ -21,7 +21,7 @@ fn run(bench: &mut Bench, to_ms: u64, late_ms: impl Fn(u64) -> f64) {
     }
 }
 
-/// Probes one path twice a second, until `to_ms`, while this host is so late.
+/// Probes one path twice a second until `to_ms`, with this host late by `late_ms`.
 fn run_one(bench: &mut Bench, to_ms: u64, late_ms: f64) {
     while bench.ms() < to_ms {
         bench.until(bench.ms() + 500);
@@ -40,7 +40,7 @@ fn a_stall_of_the_observer_moves_no_path() {
 }
 
 #[test]
-fn an_observer_that_stalls_on_freezes_every_state_keeps_reports_young_and_thaws() {
+fn a_long_observer_stall_freezes_states_keeps_reports_fresh_and_then_thaws() {
     let mut bench = Bench::new(Profile::Mesh, PATHS, 10.0);
     run(&mut bench, 20_000, |_| 0.0);
     // One path is gray, and its probes say so until this host stalls.
@@ -96,7 +96,7 @@ fn an_engines_reports_neither_keep_a_stalled_host_from_freezing_nor_thaw_it() {
     assert_eq!(bench.frozen, [true, false]);
 }
 
-/// A busy host oversleeps a little all the time: in the second that a lost probe takes it adds up.
+/// A busy host's timers always fire a little late, which adds up over the second that a lost probe takes.
 #[test]
 fn a_path_that_is_cut_goes_down_on_a_busy_host_too() {
     let mut bench = Bench::new(Profile::Mesh, 1, 10.0);
@@ -110,17 +110,17 @@ fn a_path_that_is_cut_goes_down_on_a_busy_host_too() {
 }
 
 #[test]
-fn a_moments_stall_near_the_end_of_a_long_wait_does_not_excuse_a_lost_probe() {
+fn a_brief_stall_late_in_a_long_wait_does_not_excuse_a_lost_probe() {
     let mut bench = Bench::new(Profile::Mesh, PATHS, 10.0);
     run(&mut bench, 20_000, |ms| if ms == 19_900 { 8.0 } else { 0.0 });
     assert_eq!(bench.sample(Sample { late_ms: 8.0, ..lost(0) }).state, PathState::DegradedRestricted);
     assert_eq!(bench.discarded, [Discard::Late], "the probe that it did delay");
 }
 
-/// What the health core of a prefill host was told by an agent of the first release, as `seamctl journal cat --part
-/// health` shows it. The host stood still for 5 s while 50 requests waited; no other found its paths slow.
+/// The fixture holds the health core inputs of a prefill agent of the first release, as `seamctl journal cat --part
+/// health` prints them. The host was paused for 5 s with 50 requests waiting; no other host found its paths slow.
 #[test]
-fn a_host_that_works_off_what_waited_while_it_stood_still_blames_no_path() {
+fn a_host_that_clears_its_backlog_after_a_pause_blames_no_path() {
     let file = format!("{}/tests/data/paused-prefill-host.jsonl.gz", env!("CARGO_MANIFEST_DIR"));
     let lines = BufReader::new(GzDecoder::new(File::open(file).unwrap())).lines();
     let entries: Vec<Value> =
@@ -139,7 +139,7 @@ fn a_host_that_works_off_what_waited_while_it_stood_still_blames_no_path() {
 }
 
 #[test]
-fn bytes_that_arrive_while_this_host_is_late_answer_what_had_failed_and_measure_nothing() {
+fn a_late_success_clears_a_failure_but_gives_no_measurement() {
     let mut bench = Bench::new(Profile::Mesh, 1, 10.0);
     run_one(&mut bench, 10_000, 0.0);
     let refused = Sample { outcome: SampleOutcome::Failed, ..stuck(0, SampleKind::Bulk, MIB, 1.0) };
@@ -153,7 +153,7 @@ fn bytes_that_arrive_while_this_host_is_late_answer_what_had_failed_and_measure_
     assert_eq!((after.failed_bytes, after.bandwidth_ratio), (0, None));
     assert_eq!((after.sample_count, after.p99_latency_ms), (before.sample_count, before.p99_latency_ms));
 
-    // The same where it is late most of the time.
+    // The same holds when the host is late most of the time.
     let refused = Sample { outcome: SampleOutcome::Failed, ..stuck(0, SampleKind::Bulk, MIB, 1.0) };
     assert_eq!(bench.sample(refused.clone()).state, PathState::DegradedRestricted);
     run_one(&mut bench, 20_000, 300.0);

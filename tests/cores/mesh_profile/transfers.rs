@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Probes each second until `to_s`, answering each canary as `answer` says, after its deadline.
+/// Probes once a second until `to_s`. Each canary succeeds or fails as `works` says.
 fn run(bench: &mut Bench, to_s: u64, works: bool) {
     let mut answered = bench.canaries.len();
     for s in bench.ms() / 1000 + 1..=to_s {
@@ -19,7 +19,7 @@ fn run(bench: &mut Bench, to_s: u64, works: bool) {
 }
 
 #[test]
-fn a_path_on_which_transfers_hang_gets_one_canary_a_hold_and_ever_longer_holds() {
+fn a_path_with_hanging_transfers_gets_one_canary_per_hold_and_holds_grow() {
     let mut bench = Bench::new(Profile::Mesh, 1, 10.0);
     run(&mut bench, 10, true);
     bench.sample(stuck(0, SampleKind::Transfer, 512 * MIB, 5000.0));
@@ -54,7 +54,7 @@ fn ended(ended_ms: u64, sample: Sample) -> Sample {
 }
 
 #[test]
-fn a_failed_transfer_that_an_engine_reports_late_marks_the_path_though_probes_came_between() {
+fn a_late_report_of_a_failed_transfer_counts_despite_newer_probes() {
     let mut bench = Bench::new(Profile::Mesh, 1, 10.0);
     for half_s in 0..24 {
         bench.until(half_s * 500);
@@ -70,11 +70,11 @@ fn a_failed_transfer_that_an_engine_reports_late_marks_the_path_though_probes_ca
 }
 
 #[test]
-fn late_words_on_transfers_count_each_by_the_order_of_its_own_track() {
+fn late_transfer_reports_are_ordered_within_their_own_track() {
     let mut bench = Bench::new(Profile::Mesh, 1, 10.0);
     bench.until(100_000);
     bench.sample(probe(0, 0.3));
-    // It has worked since at its size: what failed before is answered.
+    // A later transfer of the same size succeeded, which supersedes the failure.
     for ended_ms in [97_000, 98_500, 99_000] {
         bench.sample(ended(ended_ms, moved(0, SampleKind::Reported, 64 * MIB, 54.0)));
     }
@@ -83,11 +83,11 @@ fn late_words_on_transfers_count_each_by_the_order_of_its_own_track() {
     let health = bench.health(&path(0));
     assert_eq!((health.state, health.failed_bytes), (PathState::Healthy, 0));
     assert!(health.bandwidth_ratio.unwrap() > 0.95, "no ratio of 0 beside it: {health:?}");
-    // A small one is latency, which the probe has said since.
+    // A small transfer measures latency, and the probe is newer.
     bench.sample(ended(99_500, moved(0, SampleKind::Reported, 4096, 300.0)));
     assert_eq!(bench.discarded, [Discard::Reordered; 2]);
     assert_eq!(bench.health(&path(0)).sample_count, 1);
-    // What ended a minute ago says nothing about now.
+    // A transfer that ended a minute ago is stale.
     bench.sample(ended(40_000, stuck(0, SampleKind::Reported, 512 * MIB, 5000.0)));
     assert_eq!(bench.discarded, [Discard::Reordered; 3]);
     bench.sample(ended(40_001, stuck(0, SampleKind::Reported, 512 * MIB, 5000.0)));
@@ -97,7 +97,7 @@ fn late_words_on_transfers_count_each_by_the_order_of_its_own_track() {
 }
 
 #[test]
-fn a_canary_that_is_too_fast_to_be_believed_restores_and_measures_nothing() {
+fn an_implausibly_fast_canary_restores_the_path_but_gives_no_measurement() {
     // 1 Gb/s is configured where the wire does 10: 8 MiB take 7 ms instead of 67.
     let mut bench = Bench::new(Profile::Mesh, 1, 1.0);
     run(&mut bench, 10, true);
@@ -113,14 +113,14 @@ fn a_canary_that_is_too_fast_to_be_believed_restores_and_measures_nothing() {
     assert_eq!((health.sample_count, health.bandwidth_ratio), (before.sample_count, None), "the lost one is forgiven");
     assert_eq!(bench.newest.as_ref().unwrap().health, health, "and the policy hears of it");
 
-    // The same where nothing had failed is only discarded.
+    // Without an earlier failure, the same sample is only discarded.
     bench.newest = None;
     bench.sample(moved(0, SampleKind::Bulk, 8 * MIB, 7.0));
     assert_eq!((bench.discarded.len(), bench.newest.is_none()), (2, true));
 }
 
 #[test]
-fn a_transfer_that_is_refused_once_restricts_and_one_of_its_size_that_works_restores() {
+fn one_refused_transfer_restricts_and_a_success_of_the_same_size_restores() {
     for kind in [SampleKind::Transfer, SampleKind::Reported] {
         let mut bench = Bench::new(Profile::Mesh, 1, 10.0);
         run(&mut bench, 10, true);

@@ -6,14 +6,14 @@ use super::net::{Net, SECOND, WALL0, load, name};
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// Whether the mesh is whole and all that `index` says now is known.
+/// Publishes a load from `index`. Returns the milliseconds until the mesh has converged and every node knows that load.
 fn whole_with(net: &mut Net, index: usize, sessions: u32) -> Option<u64> {
     net.give(index, Input::PublishLoad(load(sessions)));
     net.run_until(5 * SECOND, |net| net.whole() && net.load_is_known_everywhere(index, sessions))
 }
 
 #[test]
-fn a_node_whose_clock_is_set_an_hour_ahead_and_later_back_between_restarts_is_known_each_time() {
+fn a_node_rejoins_when_its_clock_jumps_an_hour_between_restarts() {
     let mut net = Net::of(20, 61);
     net.run_until(5 * SECOND, Net::whole).unwrap();
     let mut life = 0;
@@ -21,7 +21,7 @@ fn a_node_whose_clock_is_set_an_hour_ahead_and_later_back_between_restarts_is_kn
         net.kill(4);
         net.run(500);
         net.set_clock(4, off);
-        // What it wrote down counts, and its clock if that is later.
+        // The new generation exceeds the stored one, and is the wall clock if that is later.
         life = net.now().wall_ms.saturating_add_signed(off).max(life + 1);
         net.start(4, life);
         let took = whole_with(&mut net, 4, round as u32 + 1);
@@ -33,7 +33,7 @@ fn a_node_whose_clock_is_set_an_hour_ahead_and_later_back_between_restarts_is_kn
 }
 
 #[test]
-fn a_mesh_whose_first_seed_is_an_hour_ahead_or_behind_is_whole_and_so_are_nodes_between() {
+fn a_mesh_converges_when_its_seed_and_another_node_are_an_hour_off() {
     for off in [HOUR_MS, -HOUR_MS] {
         let mut net = Net::of_which_started(20, 0, 62);
         net.set_clock(0, off);

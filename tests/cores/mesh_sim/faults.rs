@@ -1,4 +1,4 @@
-//! Fifty to two hundred nodes under faults: what is declared down, and how soon all is whole again.
+//! Fifty to two hundred nodes under faults: which are declared down, and how soon the mesh converges again.
 
 use seam::mesh::{Input, OriginDigest, RecordKind, SyncAsk, SyncReply};
 use seam::sim::Action;
@@ -15,7 +15,7 @@ fn settled(count: usize, seed: u64) -> Net {
     net
 }
 
-/// The same, in which every node has said how loaded it is.
+/// Like `settled`, with every node's load published.
 fn settled_with_loads(count: usize, seed: u64) -> Net {
     let mut net = settled(count, seed);
     for index in 0..count {
@@ -25,7 +25,7 @@ fn settled_with_loads(count: usize, seed: u64) -> Net {
     net
 }
 
-/// Nobody healthy was taken for down by anybody healthy.
+/// Asserts that no healthy node declared another healthy node down.
 fn healthy_nodes_stayed_up(net: &Net, faulty: &[usize]) {
     let faulty: Vec<_> = faulty.iter().map(|index| name(*index)).collect();
     for node in net.running().filter(|node| !faulty.contains(&node.name)) {
@@ -34,7 +34,7 @@ fn healthy_nodes_stayed_up(net: &Net, faulty: &[usize]) {
     }
 }
 
-/// Nobody healthy had to appear anew either.
+/// Asserts that no healthy node had to rejoin.
 fn healthy_nodes_never_rejoined(net: &Net, faulty: usize) {
     assert_eq!(net.running().filter(|node| node.name != name(faulty)).map(|node| node.renewals).sum::<u32>(), 0);
 }
@@ -84,7 +84,7 @@ fn one_node_of_a_hundred_that_loses_half_of_everything_takes_nobody_healthy_down
 }
 
 #[test]
-fn two_halves_of_sixty_nodes_parted_for_two_minutes_are_whole_within_fifteen_seconds() {
+fn sixty_nodes_converge_within_15_s_after_a_two_minute_partition() {
     let mut net = settled(60, 35);
     net.world.act(Action::Partition((30..60).collect()));
     net.run(2 * MINUTE);
@@ -148,7 +148,7 @@ fn a_killed_node_of_forty_and_its_records_are_gone_in_time_with_and_without_loss
 }
 
 #[test]
-fn an_exchange_between_nodes_that_know_the_same_moves_a_few_bytes() {
+fn a_sync_between_nodes_in_agreement_sends_few_bytes() {
     let mut net = settled_with_loads(40, 50);
     net.run(8 * SECOND);
     let before: usize = net.nodes.iter().map(|node| node.sync_bytes).sum();
@@ -160,7 +160,7 @@ fn an_exchange_between_nodes_that_know_the_same_moves_a_few_bytes() {
     println!("{exchanges} rounds, {bytes} bytes: {} a round", bytes / exchanges);
     assert!(exchanges > 20 && bytes / exchanges <= 48, "{exchanges} rounds, {bytes} bytes");
 
-    // What it would be if members told each other all they know, as they do where all differs.
+    // For comparison: the size of a full state exchange, as happens when everything differs.
     let member = |index| seam::mesh::Member { name: name(index), addr: addr(index), generation: WALL0, renewals: 0 };
     let members: Vec<_> = (0..100).map(|index| foca::Member::alive(member(index))).collect();
     let seqs = vec![(RecordKind::Node, 1), (RecordKind::Load, 300)];

@@ -1,4 +1,4 @@
-//! What a broken or hostile member sends has no effect but a count.
+//! Input from a broken or hostile member only increments a counter.
 
 use proptest::prelude::*;
 use rand::{RngExt, SeedableRng};
@@ -33,7 +33,7 @@ fn sign(net: &Net, by: usize, envelope: &mut Envelope) {
     envelope.signature = Blob(net.nodes[by].signer.sign(&envelope.signed_bytes(CLUSTER).unwrap()));
 }
 
-/// A mesh of four in which node 1 has said how loaded it is, once.
+/// A mesh of four in which node 1 has published its load once.
 fn quiet() -> Net {
     let mut net = Net::of(4, 21);
     net.give(1, Input::PublishLoad(load(7)));
@@ -41,7 +41,7 @@ fn quiet() -> Net {
     net
 }
 
-/// Everything that node 0 believes.
+/// Node 0's view of the mesh.
 fn belief(net: &Net) -> Vec<String> {
     let core = net.core(0);
     let records = core.records(net.now()).map(|record| format!("{:?}", record.envelope));
@@ -51,7 +51,7 @@ fn belief(net: &Net) -> Vec<String> {
     belief
 }
 
-/// Node 3 brings node 0 a record, which is refused.
+/// Pushes a record from node 3 to node 0 and asserts that it is refused.
 fn refused(net: &mut Net, reason: Refusal, envelope: Envelope) {
     let (before, count) = (belief(net), net.refusals(reason));
     let loads = net.nodes[0].loads.clone();
@@ -62,7 +62,7 @@ fn refused(net: &mut Net, reason: Refusal, envelope: Envelope) {
 }
 
 #[test]
-fn records_that_their_origin_did_not_write_or_cannot_have_written_are_refused() {
+fn forged_or_impossible_records_are_refused() {
     let mut net = quiet();
     let good = record(&net, 1, 1, RecordKind::Load, 2, &Load::from(load(8)));
 
@@ -101,7 +101,7 @@ fn records_that_their_origin_did_not_write_or_cannot_have_written_are_refused() 
 }
 
 #[test]
-fn the_same_record_is_believed_when_nothing_is_wrong_with_it() {
+fn a_valid_record_is_accepted() {
     let mut net = quiet();
     let known = net.record(0, &name(1), RecordKind::Load).seq;
     net.push(3, 0, vec![record(&net, 1, 1, RecordKind::Load, known + 1, &Load::from(load(8)))]);
@@ -109,7 +109,7 @@ fn the_same_record_is_believed_when_nothing_is_wrong_with_it() {
 }
 
 #[test]
-fn a_member_that_makes_records_old_as_it_passes_them_on_voids_nothing() {
+fn a_relay_cannot_expire_records_by_inflating_their_age() {
     let mut net = quiet();
     let known = net.record(0, &name(1), RecordKind::Load).seq;
     let node = net.core(1).node_record(&name(1)).unwrap().clone();
@@ -171,7 +171,7 @@ fn a_live_member_whose_node_record_expires_is_not_gone_and_its_load_stays_known(
 }
 
 #[test]
-fn a_node_may_have_only_so_many_chunks_of_paths() {
+fn path_chunks_per_node_are_bounded() {
     let mut net = quiet();
     for chunk in 0..64 {
         net.push(3, 0, vec![record(&net, 1, 1, RecordKind::Paths(chunk), 1, &Paths::from(paths(chunk, &name(1), 1)))]);
@@ -201,7 +201,7 @@ fn a_node_record_needs_a_certificate_of_this_cluster_in_its_own_name() {
 }
 
 #[test]
-fn a_life_that_begins_too_far_ahead_never_takes_part() {
+fn an_incarnation_too_far_in_the_future_never_joins() {
     let mut net = Net::of_which_started(5, 4, 22);
     net.run_until(5 * SECOND, Net::whole).unwrap();
     net.start(4, u64::MAX);
@@ -213,7 +213,7 @@ fn a_life_that_begins_too_far_ahead_never_takes_part() {
     net.start(4, WALL0 + net.now_ms() + 500_000);
     assert!(net.run_until(3 * SECOND, Net::whole).is_some(), "a clock a little ahead is fine");
 
-    // A member claims such a life of another, of the whole mesh's and of its own.
+    // A member claims such an incarnation for another node and for itself.
     for victim in [1, 3] {
         let claim = Member { name: name(victim), addr: super::net::addr(victim), generation: u64::MAX, renewals: 0 };
         let before = (belief(&net), net.refusals(Refusal::FutureGeneration));
@@ -223,14 +223,14 @@ fn a_life_that_begins_too_far_ahead_never_takes_part() {
     }
 }
 
-/// Node `from` brings node `to` claims about members, in an exchange.
+/// Sends membership claims from node `from` to node `to` in a sync exchange.
 fn claims(net: &mut Net, from: usize, to: usize, members: Vec<foca::Member<Member>>) {
     let ask = SyncAsk::Entries { member_buckets: 0, members, record_buckets: 0, digest: vec![] };
     net.ask(from, to, codec::encode(&ask).unwrap());
 }
 
 #[test]
-fn a_thousand_claims_a_second_that_a_healthy_node_is_down_are_refused_and_it_stays_up() {
+fn a_flood_of_false_down_claims_is_refused_and_the_node_stays_up() {
     let (liar, victim) = (3, 5);
     let mut net = Net::of(12, 23);
     net.run_until(5 * SECOND, Net::whole).unwrap();
@@ -240,7 +240,7 @@ fn a_thousand_claims_a_second_that_a_healthy_node_is_down_are_refused_and_it_sta
     for ms in 0..10_000 {
         let to = told[ms % told.len()];
         let core = net.core(victim);
-        // What the liar hears of its victim is always up to date.
+        // The liar always knows its victim's current identity.
         let claim = foca::Member::new(core.identity().clone(), 7, foca::State::Down);
         claims(&mut net, liar, to, vec![claim]);
         net.run(1);
@@ -255,7 +255,7 @@ fn a_thousand_claims_a_second_that_a_healthy_node_is_down_are_refused_and_it_sta
 }
 
 #[test]
-fn suspicions_of_a_healthy_node_however_many_do_not_make_their_raisers_word_count() {
+fn repeated_suspicions_do_not_make_a_false_down_claim_count() {
     let (liar, victim) = (3, 5);
     let mut net = Net::of(12, 24);
     net.run_until(5 * SECOND, Net::whole).unwrap();
@@ -274,7 +274,7 @@ fn suspicions_of_a_healthy_node_however_many_do_not_make_their_raisers_word_coun
 }
 
 #[test]
-fn a_packet_speaks_only_for_the_name_in_its_senders_certificate() {
+fn a_packets_source_must_match_its_senders_certificate() {
     let mut net = quiet();
     net.run(SECOND);
     let packet = |input: &(Now, Input)| matches!(&input.1, Input::Packet { from, .. } if *from == name(1));
@@ -287,7 +287,7 @@ fn a_packet_speaks_only_for_the_name_in_its_senders_certificate() {
 }
 
 #[test]
-fn only_so_many_members_are_known() {
+fn the_member_count_is_bounded() {
     let mut net = quiet();
     let member = |index| {
         let name = NodeName::new(&format!("x{index}")).unwrap();
@@ -302,7 +302,7 @@ fn only_so_many_members_are_known() {
 }
 
 #[test]
-fn answers_to_questions_that_were_not_asked_are_refused() {
+fn unsolicited_responses_are_refused() {
     let mut net = quiet();
     let before = belief(&net);
     net.give(0, Input::SyncReplied { exchange: 999, from: name(3), bytes: Blob(vec![1, 0, 0, 0]) });
@@ -344,7 +344,7 @@ fn damaged_packets_change_no_record_and_stop_nobody() {
 
 proptest! {
     #[test]
-    fn any_bytes_from_a_peer_are_refused_or_understood(bytes in prop::collection::vec(any::<u8>(), 0..1300), way in 0..4) {
+    fn arbitrary_bytes_from_a_peer_are_refused_or_decoded(bytes in prop::collection::vec(any::<u8>(), 0..1300), way in 0..4) {
         let settings = Settings {
             node: NodeName::new("n0").unwrap(),
             cluster: CLUSTER.to_owned(),

@@ -1,4 +1,4 @@
-//! A mesh of real cores in a simulated world, and what each of its members has learned of the others.
+//! A mesh of real cores in a simulated world, with each member's view of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,10 +18,10 @@ use seam::sim::{Action, Gossip, Key, Link, Process, START_MS, Settings, World};
 pub(crate) const CLUSTER: &str = "test";
 pub(crate) const WALL0: u64 = START_MS;
 pub(crate) const SECOND: u64 = 1_000;
-/// How often a condition is looked at, in milliseconds.
+/// Polling interval for conditions, in milliseconds.
 const LOOK_MS: u64 = 20;
 
-/// The authority of a cluster.
+/// A cluster's CA.
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pub(crate) der: Vec<u8>,
@@ -45,7 +45,7 @@ impl Authority {
     }
 }
 
-/// What one node did and learned.
+/// One node's activity and its view of the mesh.
 pub(crate) struct Node {
     pub(crate) name: NodeName,
     pub(crate) signer: Arc<RecordSigner>,
@@ -56,9 +56,9 @@ pub(crate) struct Node {
     pub(crate) refused: BTreeMap<Refusal, u32>,
     pub(crate) gone: Vec<(NodeName, Generation)>,
     pub(crate) renewals: u32,
-    /// What its exchanges sent.
+    /// Bytes sent in its sync exchanges.
     pub(crate) sync_bytes: usize,
-    /// How many rounds of exchanges it opened.
+    /// Number of sync rounds that it started.
     pub(crate) syncs: usize,
 }
 
@@ -138,7 +138,7 @@ impl Net {
         self.world.act(Action::Clock { node, offset_ms });
     }
 
-    /// A node's datagrams are lost at this share, in both directions.
+    /// Drops this fraction of a node's datagrams, in both directions.
     pub(crate) fn lose(&mut self, node: usize, loss: f64) {
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
             for (from, to) in [(node, other), (other, node)] {
@@ -147,12 +147,12 @@ impl Net {
         }
     }
 
-    /// All datagrams are lost at this share.
+    /// Drops this fraction of all datagrams.
     pub(crate) fn lose_everywhere(&mut self, loss: f64) {
         (0..self.nodes.len()).for_each(|node| self.lose(node, loss));
     }
 
-    /// Two nodes cannot reach each other.
+    /// Cuts the link between two nodes in both directions.
     pub(crate) fn sever(&mut self, one: usize, other: usize) {
         self.world.act(Action::Cut { from: one, to: other });
         self.world.act(Action::Cut { from: other, to: one });
@@ -174,7 +174,7 @@ impl Net {
         self.nodes.iter().filter_map(|node| node.refused.get(&reason)).sum()
     }
 
-    /// Every running node knows every other running one's record, and no other.
+    /// Whether the mesh has converged: each running node has the records of exactly the other running nodes.
     pub(crate) fn whole(&self) -> bool {
         let all: BTreeSet<_> = self.running().map(|node| &node.name).collect();
         let live = |index: usize| !self.runs(index) || self.core(index).live_count() + 1 == all.len();
@@ -195,18 +195,18 @@ impl Net {
         self.running().all(|node| known(node) == others)
     }
 
-    /// Hands records from one node to another as the end of an exchange.
+    /// Pushes records from one node to another, as the last message of a sync exchange.
     pub(crate) fn push(&mut self, from: usize, to: usize, records: Vec<Envelope>) {
         self.push_aged(from, to, records.into_iter().map(|envelope| Aged { age_ms: 0, envelope }).collect());
     }
 
-    /// As [`Net::push`], with the ages that the one who passes them on gives them.
+    /// As [`Net::push`], with ages set by the relaying node.
     pub(crate) fn push_aged(&mut self, from: usize, to: usize, records: Vec<Aged>) {
         let bytes = Blob(codec::encode(&SyncPush { records }).unwrap());
         self.give(to, Input::SyncPushed { from: name(from), bytes });
     }
 
-    /// Brings a round of an exchange from one node to another; the answer is lost.
+    /// Delivers a sync request from one node to another and drops the response.
     pub(crate) fn ask(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
         self.give(to, Input::SyncAsked { exchange: u64::MAX, from: name(from), bytes: Blob(bytes) });
     }
@@ -217,7 +217,7 @@ impl Net {
         self.learn();
     }
 
-    /// Runs until `until` holds, and says after how many milliseconds, or gives up.
+    /// Runs until `until` holds and returns the milliseconds elapsed, or `None` after `at_most_ms`.
     pub(crate) fn run_until(&mut self, at_most_ms: u64, until: impl Fn(&Self) -> bool) -> Option<u64> {
         let start = self.now_ms();
         self.learn();
@@ -237,7 +237,7 @@ impl Net {
         self.learn();
     }
 
-    /// Whatever the first node heard since the world began.
+    /// Every mesh input of the first node since the simulation began.
     pub(crate) fn heard_by_first(&self) -> &[(Now, Input)] {
         &self.world.tapes().unwrap().mesh.inputs
     }
@@ -259,7 +259,7 @@ impl Net {
     }
 }
 
-/// What the first release reads names nothing that it does not know.
+/// Asserts that a message in the first release's format names nothing unknown to that release.
 fn plain<T: Wire + std::fmt::Debug>(bytes: &[u8]) {
     if Form::of(bytes) == Form::First {
         let message = format!("{:?}", codec::decode::<T>(bytes).unwrap());

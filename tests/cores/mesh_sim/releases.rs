@@ -1,4 +1,4 @@
-//! Agents of the first release among later ones.
+//! Mixed-version meshes: agents of the first release among newer ones.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use seam::model::HostRecord;
 
 use super::net::{Net, SECOND, WALL0, load, name};
 
-/// Refusals that tell of a fault. The others come in every healthy mesh.
+/// Refusals that indicate a fault. The others occur in every healthy mesh.
 const FAULTS: [Refusal; 5] =
     [Refusal::Malformed, Refusal::TooLarge, Refusal::BadSignature, Refusal::BadCertificate, Refusal::Protocol];
 
@@ -26,7 +26,7 @@ impl Mixed {
         self.net.world.set_first_release(index, first);
     }
 
-    /// A node says how loaded it is, and a later one more than that.
+    /// Publishes a node's load and, on a newer node, the records that the first release lacks.
     fn speak(&mut self, index: usize) {
         self.net.give(index, Input::PublishLoad(load(7)));
         if !self.first.contains(&index) {
@@ -35,7 +35,7 @@ impl Mixed {
         }
     }
 
-    /// Runs until every node knows every load, and a later one what the later ones say beyond it, of nobody else.
+    /// Runs until every node knows every load, and newer nodes have the extra records of exactly the newer nodes.
     fn until_all_is_known(&mut self, at_most_ms: u64) -> Option<u64> {
         let Self { net, first } = self;
         let later = |index: &usize| !first.contains(index);
@@ -51,7 +51,7 @@ impl Mixed {
 }
 
 #[test]
-fn a_mesh_of_the_first_release_is_upgraded_one_by_one_and_taken_back() {
+fn a_rolling_upgrade_from_the_first_release_and_a_rollback_converge() {
     for seed in 0..8 {
         let mut mixed = Mixed { net: Net::of_which_started(6, 0, seed), first: BTreeSet::new() };
         for index in 0..6 {
@@ -78,9 +78,9 @@ fn a_mesh_of_the_first_release_is_upgraded_one_by_one_and_taken_back() {
 }
 
 #[test]
-fn a_later_agent_that_was_taken_for_one_of_the_first_release_is_found_out() {
+fn a_newer_agent_mistaken_for_the_first_release_is_detected() {
     let mut mixed = Mixed { net: Net::of_which_started(4, 3, 3), first: BTreeSet::new() };
-    // Nothing but the first form passes for a while.
+    // Only the first release's format gets through for a while.
     mixed.becomes(3, true);
     mixed.net.start(3, WALL0);
     (0..4).for_each(|index| mixed.speak(index));

@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::format::{SECOND, played_today};
 use super::recorder::{bytes, header};
 
-/// Runs it in a folder, so that what it prints names no other.
+/// Runs `seamctl` in `dir`, so that its output has no absolute paths.
 pub(crate) fn seamctl(dir: &Path, args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
     for name in ["SEAM_AGENT", "SEAM_TOKEN_FILE", "RUST_LOG", "COLUMNS"] {
@@ -22,8 +22,7 @@ pub(crate) fn seamctl(dir: &Path, args: &[&str]) -> Output {
     command.args(args).current_dir(dir).stdin(Stdio::null()).output().unwrap()
 }
 
-/// Without what a change of the cores changes: the build's name, how many bytes something takes, the hash of
-/// all outputs.
+/// Masks the values that change with the cores: the build name, byte counts and the output hash.
 fn lasting(text: &str) -> String {
     let text = text.replace(seam::BUILD, "BUILD");
     let (mut lasting, mut before) = (String::new(), "");
@@ -50,7 +49,7 @@ fn err(output: &Output) -> String {
 /// A small journal of this build.
 static SOUND: LazyLock<Vec<u8>> = LazyLock::new(|| bytes(&header("n0", 0), &played_today()));
 
-/// A folder with that journal, and with another in which a decision and a digest are changed.
+/// A directory with that journal, and a copy with one decision and one digest altered.
 fn folder() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("sound.journal"), &*SOUND).unwrap();
@@ -93,7 +92,7 @@ fn a_verified_journal_and_a_different_one_are_shown() {
 }
 
 #[test]
-fn a_damaged_journal_is_not_called_identical_and_one_torn_at_its_end_is() {
+fn a_damaged_journal_is_not_identical_but_one_with_a_torn_end_is() {
     let dir = folder();
     let write = |name: &str, bytes: &[u8]| std::fs::write(dir.path().join(name), bytes).unwrap();
     let sound = SOUND.clone();
@@ -105,7 +104,7 @@ fn a_damaged_journal_is_not_called_identical_and_one_torn_at_its_end_is() {
     let last = bytes.len() - 200;
     bytes[last] ^= 1;
     write("both.journal", &bytes);
-    // As a power failure leaves it: long enough, and without its last contents.
+    // As after a power failure: the file has its full length, but the last data is missing.
     bytes = sound;
     bytes[middle..].fill(0);
     write("zeros.journal", &bytes);
@@ -120,7 +119,7 @@ fn a_damaged_journal_is_not_called_identical_and_one_torn_at_its_end_is() {
         assert!(text.lines().any(|line| line.starts_with(begins)), "{text}");
         assert_eq!(text.contains("Identical"), status == 0, "{text}");
     }
-    // Other rules are tried on what there is, and what is not there is named.
+    // Other rules are applied to the readable part, and the missing part is reported.
     std::fs::write(dir.path().join("stray.journal"), b"SEAMJRNL\x01\x00").unwrap();
     for args in [&["--profile", "reference"] as &[&str], &["--policy", "round_robin"]] {
         let args = &[&["replay", "damaged.journal", "stray.journal"], args].concat()[..];
@@ -135,7 +134,7 @@ fn a_damaged_journal_is_not_called_identical_and_one_torn_at_its_end_is() {
 }
 
 #[test]
-fn json_says_the_same_in_one_object() {
+fn json_output_is_one_object_with_the_same_result() {
     let dir = folder();
     let output = seamctl(dir.path(), &["replay", "changed.journal", "--verify", "--json"]);
     assert_eq!(output.status.code(), Some(1));
@@ -152,7 +151,7 @@ fn json_says_the_same_in_one_object() {
 }
 
 #[test]
-fn checksums_are_looked_at_file_by_file() {
+fn checksums_are_verified_per_file() {
     let dir = tempfile::tempdir().unwrap();
     let sound = std::fs::read(SECOND).unwrap();
     std::fs::write(dir.path().join("sound.journal"), &sound).unwrap();
@@ -166,7 +165,7 @@ fn checksums_are_looked_at_file_by_file() {
     let mut newer = sound;
     newer[8] = 3;
     std::fs::write(dir.path().join("newer.journal"), &newer).unwrap();
-    // What a crash leaves of a segment before its head is on the disk.
+    // A crash can leave these before a segment's header reaches the disk.
     for (name, bytes) in [
         ("n0-1800000000000-000001", ""),
         ("n0-1800000000000-000003", ""),
@@ -237,7 +236,7 @@ fn entries_are_shown_as_json_lines_and_filtered() {
 }
 
 #[test]
-fn what_can_be_read_of_a_damaged_journal_is_shown_before_it_fails() {
+fn cat_prints_the_readable_part_of_a_damaged_journal_and_then_fails() {
     let dir = folder();
     let mut bytes = SOUND.clone();
     let middle = bytes.len() / 2;
@@ -253,7 +252,7 @@ fn what_can_be_read_of_a_damaged_journal_is_shown_before_it_fails() {
 }
 
 #[test]
-fn a_reader_that_has_seen_enough_is_no_error() {
+fn a_closed_output_pipe_is_not_an_error() {
     let dir = folder();
     let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
     let child = command.args(["journal", "cat", "--snapshots", "sound.journal"]).current_dir(dir.path());
@@ -295,7 +294,7 @@ fn journals_and_traces_are_told_apart_and_not_mixed() {
 }
 
 #[test]
-fn other_rules_and_policies_are_tried_on_a_journal_and_a_request_is_explained() {
+fn replay_applies_other_rules_and_policies_and_explains_a_request() {
     let dir = folder();
     let report = |args: &[&str]| -> Value {
         let output = seamctl(dir.path(), &[&["replay", "sound.journal", "--json"], args].concat());
@@ -357,7 +356,7 @@ fn other_rules_and_policies_are_tried_on_a_journal_and_a_request_is_explained() 
 }
 
 #[test]
-fn a_class_that_a_configuration_lacks_is_a_change_that_says_so() {
+fn a_class_missing_from_the_config_is_reported_as_a_change() {
     let dir = folder();
     let mut entries = played_today();
     let (place, mut settings) = entries
@@ -385,7 +384,7 @@ fn a_class_that_a_configuration_lacks_is_a_change_that_says_so() {
     let configured = Input::Policy(policy::Input::Configure(Box::new(settings)));
     entries.insert(place + 1, Entry::Turn(Turn { now, input: configured, said: Vec::new(), digest: 0 }));
     std::fs::write(dir.path().join("own.journal"), bytes(&header("n0", 0), &entries)).unwrap();
-    // A table by itself leaves the class as it was; a whole configuration is without it.
+    // A policy table alone keeps the class; a full configuration removes it.
     std::fs::write(dir.path().join("table.toml"), "[policy]\nprofile = \"mesh\"\n").unwrap();
     let whole = "[node]\nname = \"n0\"\nroles = [\"prefill\"]\n[tls]\ndev = true\n\
                  [[rails]]\nname = \"r0\"\nbind = \"127.0.0.1:0\"\n[arena]\npath = \"/dev/shm/n0\"\nsize = \"1GiB\"\n";
@@ -407,7 +406,7 @@ fn a_class_that_a_configuration_lacks_is_a_change_that_says_so() {
 }
 
 #[test]
-fn the_requests_of_a_trace_are_asked_of_a_journal() {
+fn a_traces_requests_are_replayed_against_a_journal() {
     let dir = folder();
     let lines = (0..40).map(|number| format!("{},100,1\n", f64::from(number) * 0.1)).collect::<String>();
     std::fs::write(dir.path().join("trace.csv"), format!("arrival_s,input_tokens,output_tokens\n{lines}")).unwrap();

@@ -1,4 +1,4 @@
-//! What is missing, torn or damaged is found, and nothing else suffers.
+//! Missing, torn and damaged data is detected, and the rest still replays.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use seam::replay::journal::{History, LifeReport, Lost, Noted, Report, Verifier, 
 use super::recorder::{LIFE, STORY, bytes, header, node, turns, verify, write};
 
 #[test]
-fn a_missing_segment_is_named_and_every_core_but_the_mesh_goes_on_after_it() {
+fn a_missing_segment_is_reported_and_every_core_but_the_mesh_resumes() {
     let dir = tempfile::tempdir().unwrap();
     let third = STORY.tape.len() / 3;
     let paths = write(dir.path(), "n0", &STORY.segments(&[third, 2 * third]));
@@ -28,7 +28,7 @@ fn a_missing_segment_is_named_and_every_core_but_the_mesh_goes_on_after_it() {
     assert!(lost > 0 && verified + lost == all);
     assert_eq!(life.cores[3].not_verifiable.keys().collect::<Vec<_>>(), [&Lost::MeshRunning]);
 
-    // Without the first segment there is nothing wrong, and no mesh to verify.
+    // A missing first segment is not damage, but leaves no mesh core to verify.
     std::fs::remove_file(&paths[0]).unwrap();
     let report = verify(&[dir.path()]);
     assert!(report.is_identical());
@@ -38,7 +38,7 @@ fn a_missing_segment_is_named_and_every_core_but_the_mesh_goes_on_after_it() {
 }
 
 #[test]
-fn segments_that_an_agent_deletes_meanwhile_are_passed_over_and_one_that_cannot_be_read_is_named() {
+fn segments_deleted_meanwhile_are_skipped_and_unreadable_ones_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let quarter = STORY.tape.len() / 4;
     let paths = write(dir.path(), "n0", &STORY.segments(&[quarter, 2 * quarter, 3 * quarter]));
@@ -48,7 +48,7 @@ fn segments_that_an_agent_deletes_meanwhile_are_passed_over_and_one_that_cannot_
     assert!(!overview.is_damaged());
     let noted: Vec<Noted> = overview.notes.iter().map(|note| note.noted).collect();
     assert_eq!((noted, overview.tally.first_segment), (vec![Noted::BeginsLate], Some(1)));
-    // In the middle it is missing.
+    // A segment deleted in the middle counts as missing.
     let kept = std::fs::read(&paths[2]).unwrap();
     std::fs::remove_file(&paths[2]).unwrap();
     let overview = history.overviews(|_| {}).remove(0);
@@ -83,7 +83,7 @@ fn a_torn_end_is_no_failure_and_a_torn_middle_is_damage() {
     assert!(report.is_damaged() && report.differences() == 0);
     assert_eq!(report.lives[0].overview.notes[0].noted, Noted::Damaged);
 
-    // A newest segment of which nothing reached the disk, or its length only.
+    // The newest segment is empty, or only its length reached the disk.
     std::fs::write(&paths[0], bytes(&header("n0", 0), &STORY.segments(&[half])[0])).unwrap();
     for nothing in ["", &"\0".repeat(5_000)] {
         std::fs::write(&paths[1], nothing).unwrap();
@@ -93,7 +93,7 @@ fn a_torn_end_is_no_failure_and_a_torn_middle_is_damage() {
 }
 
 #[test]
-fn a_flipped_bit_costs_the_rest_of_its_segment_and_is_named_with_file_and_byte() {
+fn a_flipped_bit_loses_the_rest_of_its_segment_and_is_reported_with_its_offset() {
     let dir = tempfile::tempdir().unwrap();
     let third = STORY.tape.len() / 3;
     let paths = write(dir.path(), "n0", &STORY.segments(&[third, 2 * third]));
@@ -110,7 +110,7 @@ fn a_flipped_bit_costs_the_rest_of_its_segment_and_is_named_with_file_and_byte()
 }
 
 #[test]
-fn turns_without_a_snapshot_before_them_are_no_verified_journal() {
+fn steps_without_a_preceding_snapshot_do_not_verify() {
     let dir = tempfile::tempdir().unwrap();
     let mut segments = STORY.segments(&[]);
     segments[0].retain(|entry| !matches!(entry, Entry::Snapshot(snapshot) if snapshot.part() == Part::Ledger));
@@ -121,7 +121,7 @@ fn turns_without_a_snapshot_before_them_are_no_verified_journal() {
 }
 
 #[test]
-fn turns_that_waited_when_a_segment_was_opened_are_no_damage_where_it_is_the_first_that_is_left() {
+fn steps_queued_before_the_oldest_remaining_segment_opened_are_not_damage() {
     const WAITED: usize = 40;
     let half = STORY.tape.len() / 2;
     let [_, waited, rest] = STORY.segments(&[half - WAITED, half]).try_into().unwrap();
@@ -139,7 +139,7 @@ fn turns_that_waited_when_a_segment_was_opened_are_no_damage_where_it_is_the_fir
         |report: &Report, why| report.lives[0].cores.iter().filter_map(|c| c.not_verifiable.get(&why)).sum::<u64>();
     let not_known = (WAITED as u64, 0);
     assert_eq!((why(&opened, Lost::BegunBefore), why(&opened, Lost::NoSnapshot)), not_known);
-    // One that is younger than the segment must have a snapshot before it.
+    // A step newer than the segment must follow a snapshot.
     let earlier = report(Now { mono: Mono(last.mono.0 - 1), ..last });
     assert!(earlier.is_damaged() && why(&earlier, Lost::NoSnapshot) > 0);
 }
@@ -181,7 +181,7 @@ fn played(bytes: &[u8]) -> LifeReport {
     verifier.finish()
 }
 
-/// Whether something was found to be wrong.
+/// Whether the report shows any problem.
 fn is_found(life: &LifeReport) -> bool {
     let tally = &life.overview.tally;
     life.differences() > 0 || life.overview.is_damaged() || tally.torn_end || tally.other_formats > 0
@@ -202,7 +202,7 @@ fn every_flipped_bit_of_a_journal_is_found() {
 }
 
 #[test]
-fn every_cut_of_a_journal_is_found_or_falls_between_two_entries() {
+fn every_truncation_is_detected_or_falls_between_two_entries() {
     let bytes = small();
     let mut whole = 0;
     for length in 0..bytes.len() {

@@ -1,4 +1,4 @@
-//! What came out otherwise is named field by field.
+//! Replay differences are reported field by field.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use seam::replay::journal::{Lost, Wrong};
 
 use super::recorder::{STORY, differences, turns, verify, write, write_as};
 
-/// The index of the first turn of which this holds.
+/// The index of the first step that matches `wanted`.
 fn find(entries: &[Entry], wanted: impl Fn(&seam::journal::Turn) -> bool) -> usize {
     entries.iter().position(|entry| matches!(entry, Entry::Turn(turn) if wanted(turn))).unwrap()
 }
@@ -19,7 +19,7 @@ fn turn_mut(entry: &mut Entry) -> &mut seam::journal::Turn {
 }
 
 #[test]
-fn a_changed_decision_is_named_field_by_field_and_its_core_waits_for_its_next_snapshot() {
+fn a_changed_decision_is_reported_by_field_and_the_core_resumes_at_a_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let mut segments = STORY.segments(&[STORY.tape.len() * 3 / 4]);
     let decided = |said: &Said| matches!(said, Said::Decided(record) if record.candidates.len() > 1);
@@ -52,14 +52,14 @@ fn a_changed_decision_is_named_field_by_field_and_its_core_waits_for_its_next_sn
 }
 
 #[test]
-fn of_another_build_only_what_was_said_is_compared_and_a_departure_is_a_line_and_no_difference() {
+fn for_another_build_only_recorded_outputs_are_compared_and_changes_are_notes() {
     let dir = tempfile::tempdir().unwrap();
     let mut segments = STORY.segments(&[STORY.tape.len() / 3, STORY.tape.len() * 2 / 3]);
     let mut expected = Vec::new();
     for segment in &mut segments {
         for entry in segment.iter_mut() {
             if let Entry::Turn(turn) = entry {
-                // Whatever else is put out has a digest that says nothing to another build.
+                // The other outputs are recorded only as a digest, which another build cannot compare.
                 turn.digest ^= 1;
             }
         }
@@ -112,7 +112,7 @@ fn other_outputs_than_recorded_are_listed_on_both_sides() {
 }
 
 #[test]
-fn a_snapshot_that_is_not_the_running_cores_is_a_difference() {
+fn a_snapshot_that_differs_from_the_replayed_core_is_a_difference() {
     let dir = tempfile::tempdir().unwrap();
     let mut segments = STORY.segments(&[STORY.tape.len() / 2]);
     let Entry::Snapshot(Snapshot::Health(snapshot)) = &mut segments[1][0] else { panic!("health comes first") };
@@ -120,7 +120,7 @@ fn a_snapshot_that_is_not_the_running_cores_is_a_difference() {
     write(dir.path(), "n0", &segments);
     let report = verify(&[dir.path()]);
     let health = &report.lives[0].cores[0];
-    // It goes on from the recorded snapshot, whose reports are numbered otherwise than recorded.
+    // Replay continues from the recorded snapshot, so its report numbers differ from the recorded ones.
     assert!(health.differences >= 1);
     let found = health.first_difference.as_ref().unwrap();
     assert!(found.input.is_none());

@@ -1,5 +1,4 @@
-//! Journals of earlier formats, kept in the repository: each is read for ever, and played again by today's
-//! rules.
+//! Checked-in journals of earlier formats. Each must stay readable and replay under the current rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -24,18 +23,18 @@ use super::recorder::verify;
 
 /// Ten decisions of a simulated node, written by format 1.
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/journal-format-1.journal");
-/// Made values: each variant, each list empty and filled, each option with and without.
+/// Synthetic values: every variant, every list empty and non-empty, every option set and unset.
 const VARIANTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/journal-format-1-variants.journal");
-/// The values of both as format 2 wrote them, and those that were added until then. It stays as it is.
+/// The values of both files in format 2, plus those added up to that format. This file must not change.
 pub(crate) const SECOND: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/journal-format-2.journal");
-/// What the programs of the first release stored.
+/// Files written by the first release.
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/release-57d8bda");
 
 fn entries(path: &Path) -> Vec<Entry> {
     Reader::open(BufReader::new(File::open(path).unwrap())).unwrap().map(Result::unwrap).collect()
 }
 
-/// The golden journal as this build would have written it: every turn taken again.
+/// The golden journal as this build would write it, with every step run again.
 pub(crate) fn played_today() -> Vec<Entry> {
     let (mut health, mut policy, mut ledger, mut mesh) = (None, None, None, None);
     let mut again = |entry| match entry {
@@ -64,7 +63,7 @@ pub(crate) fn played_today() -> Vec<Entry> {
 }
 
 #[test]
-fn a_journal_of_format_one_is_read_and_what_was_said_is_said_again() {
+fn a_format_1_journal_replays_with_the_same_outputs() {
     let report = verify(&[GOLDEN]);
     let life = &report.lives[0];
     assert!(!report.is_of_this_build() && life.overview.tally.builds == ["0.1.0"]);
@@ -85,7 +84,7 @@ fn every_value_that_format_one_can_hold_is_read() {
     assert!(entries.iter().all(|entry| !matches!(entry, Entry::Unknown(_))));
 }
 
-/// What `SECOND` holds: every entry of the other two, and an input of each kind that came later.
+/// The contents of `SECOND`: every entry of the other two files, and one input of each later kind.
 fn second() -> Vec<Entry> {
     let mut entries = played_today();
     let closed = entries.pop().unwrap();
@@ -123,7 +122,7 @@ fn a_journal_of_format_two_is_read_value_by_value() {
     let expected = second();
     assert_eq!(stored.len(), expected.len());
     for (stored, expected) in stored.iter().zip(&expected) {
-        // What is put out may have changed since.
+        // The outputs may have changed since the file was written.
         let (Entry::Turn(stored), Entry::Turn(expected)) = (stored, expected) else {
             assert_eq!(format!("{stored:?}"), format!("{expected:?}"));
             continue;
@@ -164,7 +163,7 @@ fn variant(input: &Input) -> String {
 }
 
 #[test]
-fn all_that_the_first_release_stored_opens_and_is_played_by_todays_rules() {
+fn every_journal_of_the_first_release_opens_and_replays() {
     let (dir, files) = released();
     let mut variants: BTreeMap<Part, BTreeSet<String>> = BTreeMap::new();
     let mut kinds: BTreeMap<&str, u64> = BTreeMap::new();
@@ -198,7 +197,7 @@ fn all_that_the_first_release_stored_opens_and_is_played_by_todays_rules() {
     assert!(tally(|tally| tally.torn_end) && tally(|tally| !tally.closed) && tally(|tally| tally.decisions > 0));
     assert_eq!(report.differences(), 0);
     assert!(!report.is_damaged(), "{report:#?}");
-    // As its own programs say of it; a mesh core that has lost turns cannot go on.
+    // These match that release's own report. A mesh core cannot resume after lost steps.
     let unverifiable: u64 = report.lives.iter().flat_map(|life| &life.cores).map(|core| core.unverifiable()).sum();
     assert_eq!((report.verified(), unverifiable), (688, 132));
     let departures = report.lives.iter().flat_map(|life| &life.overview.notes);
@@ -208,7 +207,7 @@ fn all_that_the_first_release_stored_opens_and_is_played_by_todays_rules() {
 }
 
 #[test]
-fn every_command_for_journals_takes_those_of_the_first_release() {
+fn every_journal_command_accepts_first_release_journals() {
     let (dir, _) = released();
     for args in [
         &["journal", "verify", "."][..],
@@ -224,7 +223,7 @@ fn every_command_for_journals_takes_those_of_the_first_release() {
     assert!(dir.path().join("picture.svg").metadata().unwrap().len() > 1_000);
 }
 
-/// What members of that release told each other of all they know, with the records in it.
+/// Covers the sync messages of that release and the records in them.
 #[test]
 fn the_exchanges_of_the_first_release_are_read_and_written_byte_for_byte() {
     fn same<T: Wire>(bytes: &[u8]) -> T {

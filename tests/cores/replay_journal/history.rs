@@ -1,4 +1,4 @@
-//! Which segments there are, and several lives on one axis of time.
+//! Segment discovery, and several incarnations merged on one time axis.
 
 use seam::core::{Mono, Now};
 use seam::health;
@@ -14,7 +14,7 @@ fn tick(mono: u64, wall_ms: u64) -> Entry {
 }
 
 #[test]
-fn segments_are_found_in_files_folders_and_folders_of_nodes_and_ordered_by_what_they_say() {
+fn segments_are_found_in_files_and_directories_and_ordered_by_header() {
     let dir = tempfile::tempdir().unwrap();
     for (folder, name, number, file) in [
         ("n1", "n1", 0, "n1-1-000000.journal"),
@@ -37,7 +37,7 @@ fn segments_are_found_in_files_folders_and_folders_of_nodes_and_ordered_by_what_
 }
 
 #[test]
-fn what_is_no_history_is_refused_by_name() {
+fn invalid_histories_are_rejected_with_the_cause() {
     let dir = tempfile::tempdir().unwrap();
     let refused = |paths: &[&std::path::Path]| History::open(paths).unwrap_err().to_string();
     assert!(refused(&[dir.path()]).contains("no journal in this folder"));
@@ -75,7 +75,7 @@ fn a_segment_of_another_format_is_reported_in_its_place() {
 }
 
 #[test]
-fn several_lives_share_one_axis_that_no_jump_of_a_clock_reorders() {
+fn clock_jumps_do_not_reorder_merged_incarnations() {
     let dir = tempfile::tempdir().unwrap();
     const MS: u64 = 1_000_000;
     // The clock of n0 is set back by an hour after its first turn; n1 began 5 ms later on another

@@ -1,4 +1,4 @@
-//! Whatever a core is told in whatever order: its journal is read again and comes out the same.
+//! Property tests: for any sequence of inputs, a core's journal replays identically.
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -24,7 +24,7 @@ use crate::world::common::cores;
 
 static GOSSIP: LazyLock<Gossip> = LazyLock::new(|| cores(MeshSize::Local, 2, 2));
 
-/// Records the inputs, from wherever the cores are, and plays the bytes again.
+/// Records the inputs, starting from the cores' current state, and replays the bytes.
 fn recorded_and_played(mut cores: Cores, tape: Vec<(Now, Input)>) -> Result<(), TestCaseError> {
     let middle = tape.len() / 2;
     let mut entries: Vec<Entry> = Part::ALL.iter().map(|part| Entry::Snapshot(cores.snapshot(*part))).collect();
@@ -198,8 +198,7 @@ fn ledger_input() -> impl Strategy<Value = ledger::Input> {
     ]
 }
 
-/// What one of two members of a mesh is told, while time passes and some of what it is sent is lost
-/// or broken on the way.
+/// The inputs of one member of a two-node mesh over time, with some messages to it lost or corrupted.
 fn mesh_tape(steps: &[(u64, u8)]) -> Vec<(Now, Input)> {
     let fresh = World::new(Settings { gossip: GOSSIP.clone(), ..Settings::new(7, 2, 2) }).unwrap();
     let Gossip::Cores { keys, .. } = &*GOSSIP else { panic!("real cores") };
@@ -221,7 +220,7 @@ fn mesh_tape(steps: &[(u64, u8)]) -> Vec<(Now, Input)> {
             let (from, other) = (names[to].clone(), 1 - to);
             for output in out {
                 let (at, input) = match output {
-                    // One in eight is lost, another broken.
+                    // One in eight is lost, and another is corrupted.
                     Output::Packet { .. } if chance % 8 == 1 => continue,
                     Output::Packet { mut bytes, .. } => {
                         if let (2, Some(byte)) = (chance % 8, bytes.last_mut()) {
@@ -271,28 +270,28 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn any_tape_of_the_health_core_comes_out_the_same(
+    fn any_health_input_log_replays_identically(
         inputs in prop::collection::vec((pause(), health_input().prop_map(Input::Health)), 0..200)
     ) {
         recorded_and_played(STORY.cores(), timed(inputs))?;
     }
 
     #[test]
-    fn any_tape_of_the_policy_comes_out_the_same(
+    fn any_policy_input_log_replays_identically(
         inputs in prop::collection::vec((pause(), policy_input().prop_map(Input::Policy)), 0..200)
     ) {
         recorded_and_played(warm(), timed(inputs))?;
     }
 
     #[test]
-    fn any_tape_of_the_ledger_comes_out_the_same(
+    fn any_ledger_input_log_replays_identically(
         inputs in prop::collection::vec((pause(), ledger_input().prop_map(Input::Ledger)), 0..200)
     ) {
         recorded_and_played(STORY.cores(), timed(inputs))?;
     }
 
     #[test]
-    fn all_cores_together_come_out_the_same(
+    fn interleaved_inputs_of_all_cores_replay_identically(
         inputs in prop::collection::vec(
             (pause(), prop_oneof![
                 health_input().prop_map(Input::Health),
@@ -310,7 +309,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
-    fn any_tape_of_the_mesh_comes_out_the_same(
+    fn any_mesh_input_log_replays_identically(
         steps in prop::collection::vec((0..1_500u64, any::<u8>()), 1..60)
     ) {
         let tape = mesh_tape(&steps);

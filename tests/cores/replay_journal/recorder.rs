@@ -1,4 +1,4 @@
-//! Journals as an agent would write them, from what a simulated node was told.
+//! Builds journals, as an agent would write them, from a simulated node's inputs.
 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -49,7 +49,7 @@ impl Cores {
     }
 }
 
-/// What a node begins with and is told from then on.
+/// A node's initial state and its input log.
 pub(crate) struct Story {
     fresh: World,
     pub(crate) tape: Vec<(Now, Input)>,
@@ -58,7 +58,7 @@ pub(crate) struct Story {
 }
 
 impl Story {
-    /// The cores before they were told anything of the tape.
+    /// The cores before the first input.
     pub(crate) fn cores(&self) -> Cores {
         Cores {
             health: HealthCore::default(),
@@ -68,8 +68,8 @@ impl Story {
         }
     }
 
-    /// The segments of its life, each beginning with the cores' snapshots; `splits` says before which
-    /// turns a new one begins.
+    /// The incarnation's segments, each starting with the cores' snapshots. A new one starts before each step in
+    /// `splits`.
     pub(crate) fn segments(&self, splits: &[usize]) -> Vec<Vec<Entry>> {
         let mut cores = self.cores();
         let mut segments = vec![cores.snapshots().collect::<Vec<_>>()];
@@ -111,7 +111,7 @@ pub(crate) fn story(gossip: Gossip, seconds: u64) -> Story {
     Story { prefill: fresh.prefill(0), decode: fresh.decode(0), fresh, tape }
 }
 
-/// Ten seconds of a node, made once.
+/// Ten seconds of one node, built once.
 pub(crate) static STORY: LazyLock<Story> = LazyLock::new(|| story(cores(MeshSize::Local, 2, 2), 10));
 
 pub(crate) fn node(name: &str) -> NodeName {
@@ -134,18 +134,18 @@ pub(crate) fn bytes(header: &Header, entries: &[Entry]) -> Vec<u8> {
     let mut writer = Writer::begin(Vec::new(), header).unwrap();
     for entry in entries {
         writer.append(entry).unwrap();
-        // Each has a place of its own then.
+        // Flush, so that each entry has its own offset.
         writer.flush().unwrap();
     }
     writer.into_inner()
 }
 
-/// Writes segments as files of one life, numbered from 0, and says where they lie.
+/// Writes the segments of one incarnation as files numbered from 0, and returns their paths.
 pub(crate) fn write(dir: &Path, name: &str, segments: &[Vec<Entry>]) -> Vec<PathBuf> {
     write_as(seam::BUILD, dir, name, segments)
 }
 
-/// The same as another build.
+/// Like `write`, with another build's name.
 pub(crate) fn write_as(build: &str, dir: &Path, name: &str, segments: &[Vec<Entry>]) -> Vec<PathBuf> {
     let file = |(number, entries): (usize, &Vec<Entry>)| {
         let number = number as u64;
@@ -161,13 +161,13 @@ pub(crate) fn verify(paths: &[impl AsRef<Path>]) -> Report {
     History::open(paths).unwrap().verify(|_| ())
 }
 
-/// The turns of a core as they stand in the only life of a report: all, verified, not verifiable.
+/// A core's step counts in the report's only incarnation: total, verified, unverifiable.
 pub(crate) fn turns(report: &Report, part: Part) -> (u64, u64, u64) {
     let core = report.lives[0].cores.iter().find(|core| core.part == part).unwrap();
     (core.turns, core.verified, core.unverifiable())
 }
 
-/// Every first difference, in words, without the folder.
+/// Each core's first difference as text, without the directory.
 pub(crate) fn differences(report: &Report, dir: &Path) -> String {
     let cores = report.lives.iter().flat_map(|life| &life.cores);
     let lines = cores.filter_map(|core| core.first_difference.as_ref()).map(ToString::to_string);

@@ -1,4 +1,4 @@
-//! What was recorded comes out again.
+//! Replay reproduces the recorded outputs.
 
 use seam::codec::{append_named, decode_named};
 use seam::journal::{Entry, Gap, Part, Taped};
@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use super::recorder::{STORY, turns, verify, write};
 
 #[test]
-fn all_four_cores_come_out_as_recorded_wherever_the_segments_are_split() {
+fn all_four_cores_replay_identically_wherever_the_segments_are_split() {
     let dir = tempfile::tempdir().unwrap();
     let count = STORY.tape.len();
     let mut hashes = Vec::new();
@@ -33,9 +33,9 @@ fn all_four_cores_come_out_as_recorded_wherever_the_segments_are_split() {
     assert_eq!(hashes.len(), 1, "the hash depends on the outputs alone");
 }
 
-/// What follows from a snapshot need not stand in it.
+/// A snapshot may omit state that can be derived from it.
 #[test]
-fn a_core_that_was_written_down_and_read_again_goes_on_as_if_nothing_had_been() {
+fn a_core_restored_from_a_serialised_snapshot_behaves_identically() {
     fn again<C: Taped>(core: &mut C)
     where
         C::Snapshot: Serialize + DeserializeOwned,
@@ -68,7 +68,7 @@ fn repeated_replays_give_the_same_hash_and_another_history_another() {
 }
 
 #[test]
-fn after_a_gap_a_core_goes_on_from_its_next_snapshot_and_the_mesh_does_not() {
+fn after_a_gap_every_core_but_the_mesh_resumes_at_its_next_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let mut cores = STORY.cores();
     let mut entries: Vec<Entry> = Part::ALL.iter().map(|part| Entry::Snapshot(cores.snapshot(*part))).collect();
@@ -86,7 +86,7 @@ fn after_a_gap_a_core_goes_on_from_its_next_snapshot_and_the_mesh_does_not() {
                 let gap = Gap { part: *part, lost: lost[*part as usize], since: STORY.tape[from].0, until: *now };
                 entries.push(Entry::Gap(gap));
             }
-            // One turn comes before the snapshots.
+            // One step comes before the snapshots.
             entries.push(Entry::Turn(turn));
             entries.extend(Part::ALL.iter().map(|part| Entry::Snapshot(cores.snapshot(*part))));
             continue;
@@ -106,7 +106,7 @@ fn after_a_gap_a_core_goes_on_from_its_next_snapshot_and_the_mesh_does_not() {
 }
 
 #[test]
-fn a_panic_is_reported_and_not_played_again() {
+fn a_panic_is_reported_and_not_replayed() {
     let dir = tempfile::tempdir().unwrap();
     let mut segments = STORY.segments(&[]);
     segments[0].pop();

@@ -1,4 +1,4 @@
-//! What the scenarios share.
+//! Helpers shared by the scenarios.
 
 use std::sync::Arc;
 
@@ -23,14 +23,14 @@ pub(crate) fn world(settings: Settings) -> World {
     World::new(settings).unwrap()
 }
 
-/// A world that has run for long enough to know itself and its paths.
+/// A world that has run long enough to learn its members and paths.
 pub(crate) fn warm(settings: Settings) -> World {
     let mut world = world(settings);
     world.run(12 * SECOND);
     world
 }
 
-/// The stream of a mixed cluster.
+/// Request arrivals with a mix of classes.
 pub(crate) fn mixed(per_s: f64, median_bytes: u64, until_ms: u64) -> Arrivals {
     Arrivals {
         per_s,
@@ -42,7 +42,7 @@ pub(crate) fn mixed(per_s: f64, median_bytes: u64, until_ms: u64) -> Arrivals {
     }
 }
 
-/// Nothing that must never happen has happened.
+/// Asserts the safety invariants.
 pub(crate) fn sound(world: &World, what: &str) {
     let audit = world.audit();
     assert_eq!(audit.over_commits, 0, "{what}: over-commits");
@@ -62,13 +62,13 @@ pub(crate) fn held(world: &World, node: usize) -> usize {
     world.ledger(node).map_or(0, |ledger| ledger.held().count())
 }
 
-/// Does something now and undoes it after so many milliseconds.
+/// Applies `what` at once and `undone` after `ms` milliseconds.
 pub(crate) fn for_a_while(world: &mut World, ms: u64, what: Action, undone: Action) {
     world.act(what);
     world.at(world.now_ms() + ms, undone);
 }
 
-/// The real mesh for as many hosts, with certificates of one throw-away authority.
+/// Gossip through real mesh cores for these hosts, with certificates from one temporary CA.
 pub(crate) fn cores(size: MeshSize, prefill: usize, decode: usize) -> Gossip {
     let cluster = "test".to_owned();
     let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();

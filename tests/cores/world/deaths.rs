@@ -1,4 +1,4 @@
-//! Processes that die, stand still, or come back.
+//! Processes that crash, pause or restart.
 
 use seam::ledger::Stage;
 use seam::mesh::MeshSize;
@@ -13,8 +13,8 @@ fn held_by(world: &World, holder: &str) -> usize {
 }
 
 #[test]
-fn what_a_killed_prefill_host_held_comes_back_within_its_ttl_or_the_down_notice() {
-    // The time to live, the mesh, and within what time everything is back.
+fn a_killed_prefill_hosts_leases_are_freed_by_ttl_or_the_down_notice() {
+    // Each case: the lease TTL, the gossip, and the time within which everything is freed.
     let direct = |down_after_ms| seam::sim::Gossip::Direct { delay_ms: (100, 300), down_after_ms };
     let cases = [
         (2 * SECOND, direct(5_000), 2_600),
@@ -24,7 +24,7 @@ fn what_a_killed_prefill_host_held_comes_back_within_its_ttl_or_the_down_notice(
     for (ttl_ms, gossip, within_ms) in cases {
         for seed in 0..3 {
             let mut base = Settings { gossip: gossip.clone(), ..settings(seed, 2, 1) };
-            // Slow rails: the writes are under way when their sender dies.
+            // Slow rails, so that the writes are in flight when their sender dies.
             base.bandwidth_gbps = 1.0;
             base.ledger.arena_bytes = Some(8 * 64 * MIB);
             base.ledger.kv_bytes = 8 * 64 * MIB;
@@ -39,7 +39,7 @@ fn what_a_killed_prefill_host_held_comes_back_within_its_ttl_or_the_down_notice(
             }
             assert_eq!(held_by(&world, "p0"), 8, "seed {seed}: all sessions are p0's");
             world.act(Action::Kill(world.prefill(0)));
-            // The other wants its place all the while: what comes free is given out at once.
+            // The other host keeps requesting leases, so freed capacity is granted again at once.
             let mut took = None;
             for turn in 0..within_ms / 100 {
                 world.route(1, &class("batch"), 64 * MIB, None, Then::Transfer { after_ms: 1 }).unwrap();
@@ -48,8 +48,8 @@ fn what_a_killed_prefill_host_held_comes_back_within_its_ttl_or_the_down_notice(
                     took.get_or_insert((turn + 1) * 100);
                 }
             }
-            // A lease that is being written was asked to live for as long as that may take, so that the
-            // notice ends it first. With the notice later than the ttl only those wait for it.
+            // A lease being written was extended for as long as the write may take, so the down notice ends it first.
+            // If the notice comes after the TTL, only such leases wait for it.
             if ttl_ms < 5_000 {
                 assert!(held_by(&world, "p0") <= 3, "seed {seed}: the unused ones have expired");
                 let left = world.run_until(5 * SECOND, |world| held_by(world, "p0") == 0);
@@ -68,7 +68,7 @@ fn what_a_killed_prefill_host_held_comes_back_within_its_ttl_or_the_down_notice(
 }
 
 #[test]
-fn a_decode_host_that_stood_still_for_ten_seconds_lets_its_overdue_deadlines_pass_first() {
+fn a_decode_host_paused_for_10_s_handles_overdue_deadlines_first() {
     for seed in 0..4 {
         let mut base = settings(seed, 2, 1);
         base.policy.lease_ttl_ms = 3_000;
@@ -84,7 +84,7 @@ fn a_decode_host_that_stood_still_for_ten_seconds_lets_its_overdue_deadlines_pas
         world.run(1_000);
         // p1 knows it as full by gossip, p0 by its own leases; a third answer can only come later.
         world.run(9_000);
-        // Two asks are on their way to it as it runs on.
+        // Two lease requests are in flight to it as it resumes.
         world.act(Action::Continue(host));
         let late = world.route(1, &class("batch"), 64 * MIB, None, Then::Hold);
         world.run(2 * SECOND);
@@ -94,7 +94,7 @@ fn a_decode_host_that_stood_still_for_ten_seconds_lets_its_overdue_deadlines_pas
             "{overdue:?}"
         );
         assert!(late.is_some());
-        // Used again without help.
+        // The host is used again without intervention.
         world.run(5 * SECOND);
         let again = world.route(1, &class("batch"), 64 * MIB, None, Then::Transfer { after_ms: 1 }).unwrap();
         world.run(2 * SECOND);
@@ -104,7 +104,7 @@ fn a_decode_host_that_stood_still_for_ten_seconds_lets_its_overdue_deadlines_pas
 }
 
 #[test]
-fn an_ask_that_waited_for_a_host_that_stood_still_finds_the_expired_sessions_free() {
+fn a_lease_request_to_a_paused_host_finds_the_expired_sessions_free() {
     for seed in 0..4 {
         let mut base = settings(seed, 2, 1);
         base.policy.lease_ttl_ms = 3_000;
@@ -124,7 +124,7 @@ fn an_ask_that_waited_for_a_host_that_stood_still_finds_the_expired_sessions_fre
         let asked = &world.audit().asked[before..];
         println!("an ask that waited, seed {seed}: {asked:?}");
         assert!(!asked.is_empty() && asked.iter().all(|asked| asked.refusal.is_none()), "seed {seed}: {asked:?}");
-        // Nobody waited for the answer any more: what was granted is given up.
+        // The requester has stopped waiting, so the granted lease is released.
         world.run(SECOND);
         assert_eq!(held(&world, host), 0, "seed {seed}");
         sound(&world, "an ask that waited");
@@ -132,12 +132,12 @@ fn an_ask_that_waited_for_a_host_that_stood_still_finds_the_expired_sessions_fre
 }
 
 #[test]
-fn a_decode_host_that_is_killed_and_started_under_the_same_name_is_used_again_and_owes_nothing() {
+fn a_restarted_decode_host_is_used_again_and_keeps_no_old_leases() {
     for (seed, away_ms) in [(0, 500), (1, 500), (2, 9_000), (3, 9_000)] {
         for gossip in [settings(seed, 2, 2).gossip, cores(MeshSize::Local, 2, 2)] {
             let mut base = Settings { gossip, ..settings(seed, 2, 2) };
             base.arrivals = Some(mixed(6.0, 32 * MIB, 40 * SECOND));
-            // Its engine's word ends the new life's doubt over what the old one granted.
+            // The engine's report ends the new incarnation's uncertainty about the old one's leases.
             base.engine_word_ms = Some(100);
             let mut world = warm(base);
             let host = world.decode(0);
@@ -162,7 +162,7 @@ fn a_decode_host_that_is_killed_and_started_under_the_same_name_is_used_again_an
             assert!(ledger.held().all(|held| held.lease.id.generation == new));
             let late = world.audit().announced.iter().filter(|(at, lease)| *at > back && lease.generation == old);
             assert_eq!(late.filter(|(_, lease)| lease.node.as_str() == "d0").count(), 0, "seed {seed}");
-            // Whatever the old life said of its sessions is forgotten at its peers.
+            // Its peers forget the session counts of the old incarnation.
             for peer in 0..2 {
                 let policy = world.policy(peer).unwrap();
                 assert_eq!(policy.view().generation(world.name(host).unwrap()), Some(new), "seed {seed}");
@@ -175,7 +175,7 @@ fn a_decode_host_that_is_killed_and_started_under_the_same_name_is_used_again_an
 #[test]
 fn a_transfer_that_outlives_its_lease_fails_and_is_never_announced() {
     for seed in 0..4 {
-        // It asks to be let in only after the lease has expired.
+        // The sender asks to start writing only after the lease has expired.
         let mut base = settings(seed, 1, 1);
         base.policy.lease_ttl_ms = 2_000;
         base.policy.transfer_budget_ms = 30_000;
@@ -196,7 +196,7 @@ fn a_transfer_that_outlives_its_lease_fails_and_is_never_announced() {
         assert_eq!(held(&world, host), 0, "seed {seed}");
         sound(&world, "outlived");
 
-        // Its holder is taken for down while the bytes flow.
+        // The lease holder is declared down during the transfer.
         let mut base = settings(seed, 2, 1);
         base.bandwidth_gbps = 0.2;
         base.policy.transfer_budget_ms = 60_000;

@@ -1,4 +1,4 @@
-//! Several lives of every host, and moments in which it stands still, under load: nothing of either counts in the next.
+//! Restarts and pauses of every host under load. No state may leak from one incarnation or pause into the next.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,19 +11,18 @@ use seam::sim::{Action, Then, World};
 
 use super::common::{MIB, SECOND, cores, held, mixed, settings, sound, warm};
 
-/// Schedules of one run, half of them for each test; `SEAM_LIVES_RUNS` says another number.
+/// Schedules per run, half for each test. `SEAM_LIVES_RUNS` overrides it.
 const RUNS: u64 = 8;
 const PREFILL: usize = 3;
 const DECODE: usize = 4;
-/// Whatever was sent to a host that stands still, or is no more, has come to its end so long after.
+/// Anything sent to a paused or dead host has ended after this long.
 const ENDED_MS: u64 = 6 * SECOND;
-/// A lease nobody writes into ends by its time to live; one that is written into was asked to last for as long as that
-/// may take.
+/// An unused lease expires at its TTL. One being written is extended for as long as the write may take.
 const GRANTED_MS: u64 = 16 * SECOND;
-/// A write that nobody wants any more ends with its own deadline, or when its sender has been silent for long enough.
+/// An abandoned write ends at its deadline, or once its sender has been silent for long enough.
 const FENCED_MS: u64 = 6 * SECOND;
 
-/// A host stood still, or was dead.
+/// A period in which a host was paused or dead.
 #[derive(Debug)]
 struct Trouble {
     node: usize,
@@ -32,18 +31,18 @@ struct Trouble {
 }
 
 impl Trouble {
-    /// How much of this time it lasted.
+    /// The overlap with this interval, in milliseconds.
     fn within(&self, from_ms: u64, until_ms: u64) -> u64 {
         self.until_ms.min(until_ms).saturating_sub(self.from_ms.max(from_ms))
     }
 }
 
-/// Engines that report outlive their agent; the others start anew with it.
+/// Whether this seed's engines report. Those that do outlive their agent; the others restart with it.
 fn reports(seed: u64) -> bool {
     seed.is_multiple_of(2)
 }
 
-/// Does one thing after the other to the first so many hosts.
+/// Applies a sequence of pauses and restarts to the first `hosts` hosts.
 fn play(seed: u64, hosts: usize) -> (World, Vec<Trouble>) {
     let mut base = settings(seed, PREFILL, DECODE);
     base.bandwidth_gbps = 10.0;
@@ -59,7 +58,7 @@ fn play(seed: u64, hosts: usize) -> (World, Vec<Trouble>) {
         let node = rng.random_range(0..hosts);
         let from_ms = world.now_ms();
         if troubles.iter().all(|trouble| trouble.node != node || trouble.until_ms < from_ms) {
-            // Moments are as likely as seconds.
+            // Very short faults are as likely as ones that last seconds.
             let most_ms = [100, SECOND, 9 * SECOND][rng.random_range(0..3)];
             let until_ms = from_ms + rng.random_range(1..most_ms);
             let (done, undone) = match rng.random() {
@@ -76,8 +75,7 @@ fn play(seed: u64, hosts: usize) -> (World, Vec<Trouble>) {
     (world, troubles)
 }
 
-/// No lease is given twice, delivered twice, or taken for longer than it may be, not counting the time in which its
-/// host stood still.
+/// Asserts that no lease is granted twice, delivered twice or held too long, not counting its host's pauses.
 fn leases_are_sound(world: &World, troubles: &[Trouble], what: &str) {
     let mut given = BTreeSet::new();
     let mut stages: BTreeMap<&LeaseId, (u64, Stage)> = BTreeMap::new();
@@ -105,7 +103,7 @@ fn leases_are_sound(world: &World, troubles: &[Trouble], what: &str) {
     assert_eq!(announced, delivered, "{what}: each arrival is announced once, and none that came too late");
 }
 
-/// No path left HEALTHY but for what was wrong at its far end.
+/// Asserts that a path left HEALTHY only because of a fault at its destination.
 fn no_source_blames_its_paths(world: &World, troubles: &[Trouble], what: &str) {
     for (at_ms, path, from, to, _) in &world.audit().transitions {
         let far = |trouble: &&Trouble| world.name(trouble.node) == Some(&path.destination);
@@ -122,7 +120,7 @@ fn check(seed: u64, hosts: usize) {
     sound(&world, &what);
     leases_are_sound(&world, &troubles, &what);
     no_source_blames_its_paths(&world, &troubles, &what);
-    // A decode host whose engine does not report waits for all that its earlier life may have granted.
+    // A decode host whose engine does not report waits out every lease that its earlier incarnation may have granted.
     let share = if hosts == PREFILL || reports(seed) { 2 } else { 10 };
     assert!(audit.delivered * share > asked as u64, "{what}: {} of {asked}", audit.delivered);
     for host in PREFILL..PREFILL + DECODE {
@@ -135,17 +133,17 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 #[test]
-fn prefill_hosts_that_stand_still_or_live_again_keep_nothing_and_blame_no_path() {
+fn paused_or_restarted_prefill_hosts_leak_nothing_and_blame_no_path() {
     seeds().for_each(|seed| check(seed, PREFILL));
 }
 
 #[test]
-fn hosts_of_any_kind_that_stand_still_or_live_again_give_nothing_twice_and_keep_nothing() {
+fn paused_or_restarted_hosts_grant_nothing_twice_and_leak_nothing() {
     seeds().for_each(|seed| check(seed, PREFILL + DECODE));
 }
 
 #[test]
-fn a_sender_that_dies_at_any_moment_of_its_first_word_leaves_nothing_held() {
+fn a_sender_killed_during_its_first_message_leaves_nothing_held() {
     for after_us in (0..2_000).step_by(20) {
         let mut world = warm(settings(1, 1, 1));
         world.route(0, &"batch".parse().unwrap(), 64 * MIB, None, Then::Transfer { after_ms: 0 }).unwrap();

@@ -1,10 +1,10 @@
-//! A host's own load is no fault of its paths.
+//! A host's own load must not count against its paths.
 
 use seam::sim::{Settings, World};
 
 use super::common::{MIB, SECOND, mixed, settings, sound, world};
 
-/// Senders with a third of their rails in use; says how much it was.
+/// Runs senders that use about a third of their rails. Also returns the measured fraction.
 fn a_third(seed: u64, prefill: usize, minutes: u64) -> (World, f64) {
     let mut base = settings(seed, prefill, 4);
     // 256 MiB take 86 ms at 25 Gb/s: four a second are 35 % of a sender's rail.
@@ -30,7 +30,7 @@ fn arrivals_may_last_forever() {
 }
 
 #[test]
-fn a_sender_that_uses_a_third_of_its_rail_excludes_no_sound_path() {
+fn a_sender_that_uses_a_third_of_its_rail_excludes_no_healthy_path() {
     const MINUTES: u64 = 20;
     let (world, share) = a_third(1, 1, MINUTES);
     let (audit, percent) = (world.audit(), share * 100.0);

@@ -1,4 +1,4 @@
-//! Paths that fail, flap, stall, or only seem to.
+//! Paths that fail, flap or stall, and healthy paths that appear to.
 
 use seam::model::{Blame, NodeName, PathId, PathState};
 use seam::sim::{Action, Fault, Link, Probing, Settings, Then, World};
@@ -9,7 +9,7 @@ fn first_path(world: &World) -> PathId {
     world.path(world.prefill(0), world.decode(0)).unwrap()
 }
 
-/// When the path entered and left QUARANTINED since `since_ms`; the last may last on.
+/// The path's QUARANTINED intervals since `since_ms`. The last may still be open.
 fn quarantines(world: &World, path: &PathId, since_ms: u64) -> Vec<(u64, Option<u64>)> {
     let mut found: Vec<(u64, Option<u64>)> = Vec::new();
     for (at, which, from, to, _) in &world.audit().transitions {
@@ -28,7 +28,7 @@ fn quarantines(world: &World, path: &PathId, since_ms: u64) -> Vec<(u64, Option<
 }
 
 #[test]
-fn one_failure_is_no_lasting_ban() {
+fn one_failure_does_not_exclude_a_path_for_long() {
     for seed in 0..4 {
         let mut world = warm(settings(seed, 1, 2));
         let path = first_path(&world);
@@ -48,7 +48,7 @@ fn one_failure_is_no_lasting_ban() {
 }
 
 #[test]
-fn a_flapping_path_is_quarantined_and_restored_once_an_episode_each_time_for_longer() {
+fn a_flapping_path_is_quarantined_once_per_episode_with_growing_holds() {
     for period_s in [5, 15, 30, 60] {
         let mut world = warm(settings(period_s, 1, 2));
         let path = first_path(&world);
@@ -89,7 +89,7 @@ fn a_flapping_path_is_quarantined_and_restored_once_an_episode_each_time_for_lon
 fn a_stall_of_the_observer_itself_moves_no_path() {
     let mut discarded = 0;
     for seed in 0..4 {
-        // A network so slow that some probes are always under way.
+        // The network is slow enough that some probes are always in flight.
         let link = Link { latency_ms: 3.0, jitter_ms: 0.2, loss: 0.0 };
         let probing = Probing { interval_ms: 25, ..settings(seed, 2, 4).probing };
         let arrivals = Some(mixed(3.0, 16 * MIB, 60 * SECOND));
@@ -133,7 +133,7 @@ fn a_path_that_stalls_large_writes_costs_one_canary_a_hold_and_the_hold_doubles(
             let ended = fate.delivered_ms.or(fate.failed_ms);
             assert!(fate.lease.is_none() || ended.is_some_and(|at| at - fate.at_ms <= 2_500), "seed {seed}: {fate:?}");
         }
-        // What was under way when the first failed fails too; after that canaries alone try it.
+        // Transfers in flight at the first failure fail too. After that, only canaries use the path.
         let canaries: Vec<_> = world.audit().canaries.iter().filter(|(_, canary)| canary.path == path).collect();
         let sent: Vec<u64> = canaries.iter().map(|(at, _)| at - since).collect();
         println!("stalls large writes, seed {seed}: canaries after {sent:?} ms");
@@ -146,7 +146,7 @@ fn a_path_that_stalls_large_writes_costs_one_canary_a_hold_and_the_hold_doubles(
         let back = world.run_until(300 * SECOND, |world| state(world, 0, &path) == PathState::Healthy);
         println!("stalls large writes, seed {seed}: mended, healthy {back:?} ms later");
         assert!(back.is_some(), "seed {seed}: it is used again");
-        // Slots and extents are back.
+        // Slots and extents are freed.
         world.run(60 * SECOND);
         assert_eq!(held(&world, world.decode(0)), 0, "seed {seed}");
         sound(&world, "stalls large writes");
@@ -154,7 +154,7 @@ fn a_path_that_stalls_large_writes_costs_one_canary_a_hold_and_the_hold_doubles(
 }
 
 #[test]
-fn a_write_that_never_completes_ends_with_its_budget_and_its_session_comes_back() {
+fn a_hung_write_ends_at_its_budget_and_frees_its_session() {
     for seed in 0..4 {
         let mut base = settings(seed, 1, 1);
         base.policy.transfer_budget_ms = 2_000;
@@ -203,7 +203,7 @@ fn one_broken_edge_restricts_that_edge_alone() {
     }
 }
 
-/// Where the newest records of a source place the degradation of its path to a host.
+/// The component that a source's newest records blame for the degradation of its path to `host`.
 fn blamed(world: &mut World, source: usize, host: &NodeName) -> Option<Blame> {
     let before = world.audit().decisions.len();
     world.route(source, &class("batch"), MIB, None, Then::Hold);
@@ -213,7 +213,7 @@ fn blamed(world: &mut World, source: usize, host: &NodeName) -> Option<Blame> {
 }
 
 #[test]
-fn what_all_paths_of_a_source_share_is_blamed_on_it_and_what_all_observers_see_on_the_destination() {
+fn shared_degradation_is_blamed_on_the_common_source_or_destination() {
     for seed in 0..3 {
         let mut world = warm(settings(seed, 3, 3));
         for host in 0..3 {

@@ -1,4 +1,4 @@
-//! Where work goes when many decide at once, or on old news.
+//! Placement when many hosts decide at once, or on stale load records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use seam::sim::{Action, Settings, Then};
 use super::common::{MIB, SECOND, class, mixed, settings, sound, warm};
 
 #[test]
-fn a_burst_of_sixteen_hosts_within_one_gossip_interval_spreads_over_eight_equal_ones() {
+fn a_burst_from_16_hosts_within_one_gossip_interval_spreads_over_8_equal_hosts() {
     const ASKS: usize = 32;
     let mut worst: f64 = 0.0;
     for seed in 0..6 {
@@ -43,7 +43,7 @@ fn a_burst_of_sixteen_hosts_within_one_gossip_interval_spreads_over_eight_equal_
 }
 
 #[test]
-fn a_full_host_whose_load_records_are_held_back_is_asked_once_an_interval_by_each_at_most() {
+fn a_full_host_with_stale_load_gets_at_most_one_request_per_peer_and_interval() {
     for seed in 0..4 {
         let mut base = settings(seed, 6, 4);
         base.ledger.max_sessions = 16;
@@ -53,7 +53,7 @@ fn a_full_host_whose_load_records_are_held_back_is_asked_once_an_interval_by_eac
         let stale = world.decode(0);
         world.act(Action::Mute(stale));
         world.run(2 * SECOND);
-        // Whatever it had is over; then its engine fills up, and nobody is told.
+        // Its earlier sessions have ended. Its engine then fills up, and no peer learns of it.
         world.engine_runs(stale, 16);
         let since = world.now_ms();
         world.run(10 * SECOND);
@@ -76,12 +76,12 @@ fn a_full_host_whose_load_records_are_held_back_is_asked_once_an_interval_by_eac
 }
 
 #[test]
-fn a_blackout_of_all_probes_lets_tolerant_work_through_and_ends_with_it() {
+fn only_tolerant_work_is_admitted_until_a_probe_blackout_ends() {
     for seed in 0..3 {
         let mut base = settings(seed, 3, 3);
         base.policy.lease_ttl_ms = 500;
         let mut world = warm(base);
-        // Nothing moves, for a transfer would be telemetry.
+        // No transfer is started, because it would produce a sample.
         let placed = |world: &mut seam::sim::World, work: &str| {
             let request = world.route(0, &class(work), MIB, None, Then::Hold).unwrap();
             world.run(600);

@@ -1,4 +1,4 @@
-//! The same seed gives the same run, and a tape gives the same outputs.
+//! Determinism: a seed reproduces its run, and an input log its outputs.
 
 use seam::core::{Core, Now};
 use seam::health::HealthCore;
@@ -40,7 +40,7 @@ fn the_same_seed_gives_the_same_decisions_byte_for_byte_and_another_seed_others(
     }
 }
 
-/// Feeds a core its tape and returns what it says.
+/// Feeds a core its input log and returns the outputs.
 fn play<C: Core>(mut core: C, tape: &[(Now, C::Input)]) -> Vec<C::Output> {
     let mut out = Vec::new();
     for (now, input) in tape {
@@ -50,14 +50,14 @@ fn play<C: Core>(mut core: C, tape: &[(Now, C::Input)]) -> Vec<C::Output> {
 }
 
 #[test]
-fn the_cores_of_one_node_say_the_same_when_their_tapes_are_played_again() {
+fn replaying_a_nodes_input_logs_gives_the_same_outputs() {
     let gossip = cores(MeshSize::Local, 3, 4);
     let world = busy(3, gossip.clone());
     let Tapes { health, policy, mesh, .. } = world.tapes().unwrap();
     assert!(health.inputs.len() > 100 && policy.inputs.len() > 100 && mesh.inputs.len() > 100);
     assert_eq!(play(HealthCore::default(), &health.inputs), health.outputs);
 
-    // What a node starts with is what it has before it hears anything.
+    // A node's initial state is its state before any input.
     let fresh = world_of_age_zero(gossip);
     let snapshot = |policy: &Policy| policy.snapshot();
     assert_eq!(play(Policy::restore(snapshot(fresh.policy(0).unwrap())), &policy.inputs), policy.outputs);

@@ -1,4 +1,4 @@
-//! Random faults: whatever happens, nothing is given out twice.
+//! Random fault schedules: nothing is ever granted twice.
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -8,7 +8,7 @@ use seam::sim::{Action, Fault, Settings, Then, World};
 
 use super::common::{MIB, SECOND, class, cores, held, mixed, settings, sound, warm, world};
 
-/// Draws what is done, and undone a while later.
+/// Schedules a random fault and its repair.
 fn mischief(world: &mut World, rng: &mut ChaCha8Rng, prefill: usize, decode: usize) {
     let (at, lasts) = (world.now_ms(), rng.random_range(200..9_000));
     let any = rng.random_range(0..prefill + decode);
@@ -54,7 +54,7 @@ fn soak(base: Settings, run_s: u64) -> World {
         mischief(&mut world, &mut rng, prefill, decode);
         world.run(rng.random_range(500..3_000));
     }
-    // Everything is mended; what was held is free again in time.
+    // All faults are repaired. Wait for held capacity to be freed.
     world.run(40 * SECOND);
     world
 }
@@ -80,7 +80,7 @@ fn full_and_restarted(engine_word_ms: u64) -> (World, usize) {
 }
 
 #[test]
-fn an_engine_that_outlives_its_agent_is_not_over_committed_by_the_next_life_and_one_that_lies_is_seen_to_be() {
+fn an_agent_restart_over_commits_only_if_the_engine_misreports() {
     let ask = |world: &mut World| {
         world.route(0, &class("batch"), MIB, None, Then::Hold).unwrap();
         world.run(2 * SECOND);
