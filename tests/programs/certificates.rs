@@ -1,4 +1,4 @@
-//! Certificates: what is made, what is refused with which words, and who may talk to whom.
+//! Certificates: issuing, validation errors and peer authentication.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -49,7 +49,7 @@ fn an_issued_certificate_is_an_identity_and_its_key_is_private() {
 }
 
 #[test]
-fn a_folder_that_a_certificate_is_issued_into_has_all_that_the_node_needs() {
+fn the_output_directory_has_every_file_that_the_node_needs() {
     let dir = cluster(&[]);
     let out = dir.path().join("out");
     for node in ["n", "m"] {
@@ -66,9 +66,9 @@ fn a_folder_that_a_certificate_is_issued_into_has_all_that_the_node_needs() {
     assert!(!out.join("o.pem").exists());
 }
 
-/// SPIFFE allows the ID of a signing certificate no path.
+/// SPIFFE forbids a path in the ID of a signing certificate.
 #[test]
-fn a_ca_is_named_by_its_trust_domain_alone_and_one_with_a_path_goes_on_issuing() {
+fn a_ca_id_has_no_path_but_a_ca_with_a_path_can_still_issue() {
     let uris = |der: &[u8]| {
         let der = der.to_vec().into();
         let uris: Vec<_> =
@@ -78,7 +78,7 @@ fn a_ca_is_named_by_its_trust_domain_alone_and_one_with_a_path_goes_on_issuing()
     let dir = cluster(&["n"]);
     assert_eq!(uris(load(dir.path(), "n").unwrap().ca_der()), ["spiffe://seam"]);
 
-    // Agents of the first release may share the folder of a throw-away CA, and know it by a path.
+    // Agents of the first release may share a development CA's directory, and they expect a path in its ID.
     let dev = NodeIdentity::dev("c", &name("n"), dir.path()).unwrap();
     assert_eq!(uris(dev.ca_der()), ["spiffe://seam/c"]);
     let earlier = dir.path().join("dev-ca-c");
@@ -122,7 +122,7 @@ fn a_ca_key_that_is_not_the_cas_issues_nothing() {
 }
 
 #[test]
-fn each_fault_of_an_identity_has_its_own_words_and_names_the_file() {
+fn each_identity_error_has_its_own_message_and_names_the_file() {
     let dir = cluster(&["n", "m"]);
     let other = cluster(&["n"]);
     let garbage = dir.path().join("garbage");
@@ -151,7 +151,7 @@ fn each_fault_of_an_identity_has_its_own_words_and_names_the_file() {
 }
 
 #[test]
-fn a_certificate_whose_time_is_over_or_whose_key_is_of_another_kind_is_refused() {
+fn an_expired_certificate_or_unsupported_key_type_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let ca_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     let mut params = rcgen::CertificateParams::default();
@@ -328,7 +328,7 @@ async fn a_ca_whose_certificate_was_renewed_with_its_key_is_the_same() {
 }
 
 #[tokio::test]
-async fn a_running_endpoint_takes_no_other_name_cluster_or_ca() {
+async fn a_running_endpoint_rejects_a_change_of_name_cluster_or_ca() {
     let dir = cluster(&["a", "b"]);
     let other = cluster(&["a"]);
     let a = load(dir.path(), "a").unwrap();
@@ -358,7 +358,7 @@ async fn mesh_and_rail_endpoints_do_not_mix() {
 }
 
 #[tokio::test]
-async fn an_address_where_nobody_listens_is_unreachable_and_a_taken_one_cannot_be_bound() {
+async fn an_unresponsive_address_is_unreachable_and_a_used_one_cannot_be_bound() {
     let dir = cluster(&["a"]);
     let a = load(dir.path(), "a").unwrap();
     let client = Endpoint::bind(local(), &a, Traffic::Mesh).unwrap();

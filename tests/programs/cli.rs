@@ -1,4 +1,4 @@
-//! The two programs as their users meet them: help, errors, exit statuses, offline commands.
+//! The command lines of both programs: help, errors, exit statuses and offline commands.
 
 use std::io::Write;
 use std::path::Path;
@@ -145,7 +145,7 @@ fn bad_usage_is_status_two_and_says_what_is_allowed() {
 }
 
 #[test]
-fn an_agent_that_does_not_answer_is_status_one() {
+fn an_unreachable_agent_gives_exit_status_1() {
     // A socket that is bound and then closed: nobody listens there.
     let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let url = format!("http://{address}");
@@ -187,7 +187,7 @@ fn decide_names_the_line_at_fault_and_keeps_what_came_before() {
 }
 
 #[test]
-fn evidence_that_cannot_be_written_is_bad_usage_and_names_the_option() {
+fn an_unwritable_output_is_a_usage_error_that_names_the_option() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let out_dir = file.path().to_str().unwrap();
     for command in ["experiments", "evaluate"] {
@@ -199,7 +199,7 @@ fn evidence_that_cannot_be_written_is_bad_usage_and_names_the_option() {
 }
 
 #[test]
-fn a_reader_that_has_seen_enough_is_no_failure() {
+fn a_closed_output_pipe_is_not_an_error() {
     let mut child = program(env!("CARGO_BIN_EXE_seamctl"))
         .args(["completions", "bash"])
         .stdout(Stdio::piped())
@@ -252,7 +252,7 @@ fn an_agent_that_cannot_start_says_why_once() {
     let folder = tempfile::tempdir().unwrap();
     let config = folder.path().join("seam.toml");
     let prefill = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/configs/prefill.toml")).unwrap();
-    // No machine has an address that is set aside for documents.
+    // No machine has an address from the range reserved for documentation.
     let here = folder.path().to_str().unwrap();
     let text = prefill.replace("127.0.0.1:7982", "192.0.2.1:7982").replace("/tmp/seam", here).replace("/dev/shm", here);
     let text = text.replace("dev = true", "dev = true\nallow_insecure_dev = true");
@@ -265,7 +265,7 @@ fn an_agent_that_cannot_start_says_why_once() {
 }
 
 #[test]
-fn the_document_of_the_demo_has_every_option_that_its_help_has() {
+fn the_demo_document_lists_every_option_in_the_help() {
     let help = out(&seamctl(&["demo", "--help"]));
     let document = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/demo.md")).unwrap();
     let words = help.split_whitespace().filter(|word| word.starts_with("--") && *word != "--help");
@@ -294,7 +294,7 @@ fn the_agent_refuses_a_bad_configuration_with_status_two() {
 }
 
 #[test]
-fn the_doctor_says_what_a_configuration_asks_in_vain_and_what_to_do() {
+fn doctor_reports_unusable_settings_and_the_next_step() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("seam.toml");
     let text = |bind: &str| {

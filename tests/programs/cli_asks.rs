@@ -1,4 +1,4 @@
-//! `seamctl` in front of an agent whose answers are known.
+//! `seamctl` against a mock agent with fixed responses.
 
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ fn path(destination: &str, state: &str) -> Value {
     })
 }
 
-/// Starts the agent and says where it is.
+/// Starts the mock agent and returns its URL.
 pub(crate) async fn agent() -> String {
     let status = json!({"node": "prefill-0", "cluster": "seam", "generation": 17, "roles": ["prefill", "decode"],
         "pool": "pool-a", "version": "0.1.0", "profile": "reference", "mover": "seam",
@@ -158,7 +158,7 @@ async fn tables_fit_a_hundred_columns_and_say_what_to_look_at_next() {
 }
 
 #[tokio::test]
-async fn json_is_the_answer_as_it_came() {
+async fn json_output_is_the_unmodified_response() {
     let url = agent().await;
     for args in [&["status", "--json"][..], &["members", "--json"], &["paths", "--json"], &["lease", "list", "--json"]]
     {
@@ -179,7 +179,7 @@ async fn route_sends_what_was_asked_for() {
 }
 
 #[tokio::test]
-async fn follow_prints_the_decisions_that_fit_and_says_what_it_missed() {
+async fn follow_prints_matching_decisions_and_reports_missed_events() {
     let url = agent().await;
     let (status, out, err) = ask(&url, &["decisions", "--follow", "--class", "interactive"]).await;
     assert_eq!(status, 0, "{err}");
@@ -192,14 +192,14 @@ async fn follow_prints_the_decisions_that_fit_and_says_what_it_missed() {
 }
 
 #[tokio::test]
-async fn a_decision_that_is_not_known_is_status_one_with_the_agents_words() {
+async fn an_unknown_decision_gives_exit_status_1_and_the_agents_error() {
     let url = agent().await;
     let (status, out, err) = ask(&url, &["explain", "p0.1.2"]).await;
     assert_eq!((status, out.as_str()), (1, ""));
     assert!(err.contains("There is no such thing (404): decision p0.1.2 is not known here"), "{err}");
 }
 
-/// An agent of the first release does not list what others need of it, only how many leases it has granted.
+/// An agent of the first release does not list its remaining work, only the number of leases granted.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drain_waits_for_the_leases_of_an_agent_of_the_first_release() {
     let asked = Arc::new(AtomicU64::new(0));
@@ -225,7 +225,7 @@ async fn a_drain_waits_for_the_leases_of_an_agent_of_the_first_release() {
 }
 
 #[tokio::test]
-async fn an_agent_that_wants_a_token_is_told_of_with_the_option_that_takes_it() {
+async fn a_missing_token_error_names_the_token_option() {
     let folder = tempfile::tempdir().unwrap();
     let token = folder.path().join("token");
     std::fs::write(&token, "correct-horse-battery").unwrap();
@@ -236,7 +236,7 @@ async fn an_agent_that_wants_a_token_is_told_of_with_the_option_that_takes_it() 
     let url = format!("http://{}", server.address());
     let (status, _, err) = ask(&url, &["status"]).await;
     assert!(status == 1 && err.contains("401") && err.contains("--token-file FILE"), "{err}");
-    // The agent behind the API is no more, which only those hear who are let in.
+    // The agent behind the API has stopped, which only authenticated callers learn.
     let (_, _, err) = ask(&url, &["status", "--token-file", token.to_str().unwrap()]).await;
     assert!(err.contains("503") && !err.contains("--token-file"), "{err}");
     server.shutdown().await;

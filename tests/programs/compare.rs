@@ -27,7 +27,7 @@ fn lines(output: Output) -> Vec<Value> {
 }
 
 #[test]
-fn every_shipped_plan_is_valid_and_the_builtin_one_says_the_defaults() {
+fn every_shipped_plan_is_valid_and_the_builtin_one_matches_the_defaults() {
     let plans = Path::new(env!("CARGO_MANIFEST_DIR")).join("configs/plans");
     for file in plans.read_dir().unwrap() {
         Plan::load(&file.unwrap().path()).unwrap();
@@ -36,7 +36,7 @@ fn every_shipped_plan_is_valid_and_the_builtin_one_says_the_defaults() {
 }
 
 #[test]
-fn each_cell_is_a_line_and_the_same_whatever_else_is_played() {
+fn each_cell_is_one_line_and_independent_of_the_other_cells() {
     let folder = tempfile::tempdir().unwrap();
     let cells = lines(compare(folder.path(), SMALL, &["--json", "--out", "out"]));
     assert_eq!(cells.len(), 2 * 5 * 9, "faults × classes and their two groups × policies");
@@ -59,7 +59,7 @@ fn a_trace_of_one_request_with_one_seed_and_one_policy_has_tables() {
 }
 
 #[test]
-fn what_is_wrong_with_a_plan_is_named() {
+fn plan_errors_name_the_field() {
     let folder = tempfile::tempdir().unwrap();
     for (plan, args, said) in [
         ("loads = [35, 400]", &[][..], "plan.toml:1: loads: found 400, allowed 5 to 150"),
@@ -77,7 +77,7 @@ fn what_is_wrong_with_a_plan_is_named() {
 }
 
 #[test]
-fn a_mesh_has_every_figure_and_the_same_each_time() {
+fn mesh_results_are_complete_and_deterministic() {
     let folder = tempfile::tempdir().unwrap();
     let meshes = lines(compare(folder.path(), "mesh_hosts = [8, 8]", &["--json"]));
     assert_eq!(meshes[0], meshes[1]);

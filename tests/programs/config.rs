@@ -1,5 +1,4 @@
-//! The configuration file: what is accepted, how it is refused, and that the files and the
-//! documentation beside it say the same.
+//! The configuration file: accepted values, error messages, and agreement with the example files and the documentation.
 
 mod policy_table;
 
@@ -48,7 +47,7 @@ fn the_minimal_file_takes_every_default() {
 }
 
 #[test]
-fn a_hosts_long_name_becomes_one_that_the_mesh_can_say() {
+fn a_long_host_name_is_shortened_to_a_valid_node_name() {
     let host = "gpu-decode-worker-01a346cae00e2fcda.inference.region-2.cloud.example.org";
     let config = Config::from_toml(&MINIMAL.replace("p0\"\nroles", &format!("{host}\"\nroles")), "seam.toml").unwrap();
     assert_eq!(config.node.name, host.parse().unwrap());
@@ -70,7 +69,7 @@ fn the_effective_configuration_reads_back_equal_and_keeps_its_hash() {
 }
 
 #[test]
-fn others_may_be_told_a_name_or_another_address_than_is_listened_on() {
+fn the_advertised_address_may_differ_from_the_bind_address() {
     let read = |mesh: &str, rail: &str| {
         let text = MINIMAL.replace("[tls]", &format!("[mesh]\n{mesh}\n[tls]\nallow_insecure_dev = true"));
         Config::from_toml(&text.replace("bind = \"127.0.0.1:7982\"", rail), "seam.toml").unwrap()
@@ -302,7 +301,7 @@ fn each_rule_refuses_its_violation() {
 }
 
 #[test]
-fn the_prs_threshold_that_nobody_wrote_is_that_of_the_profile() {
+fn the_default_prs_threshold_follows_the_profile() {
     let read = |extra: &str| Config::from_toml(&with(extra), "seam.toml").unwrap();
     let limit = |config: &Config| config.policy.thresholds.prs_reject_threshold;
     assert_eq!(limit(&read("[policy]\nprofile = \"reference\"\n")), 0.75);
@@ -329,14 +328,14 @@ fn a_configured_class_replaces_the_built_in_one_of_its_name() {
 }
 
 #[test]
-fn a_decode_host_whose_rails_keep_nobody_out_fences_for_longer_than_its_senders_may_write() {
+fn fence_max_must_outlast_writes_on_rails_that_cannot_revoke_access() {
     let decode = "[decode]\npool = \"a\"\nmax_sessions = 8\nkv_bytes = \"128MiB\"\n";
     let read = |role: &str, backend: &str, transfer: &str| {
         let host = MINIMAL.replace("prefill", role);
         let host = host.replace("7982\"\n", &format!("7982\"\nbackend = \"{backend}\"\n"));
         let decode = if role == "decode" { decode } else { "" };
         let text = format!("{host}{decode}[transfer]\n{transfer}\n");
-        // Not every build has every backend, and says so then.
+        // A build that lacks the backend reports that as an error.
         Config::from_toml(&text, "seam.toml").err().map(|error| error.to_string()).unwrap_or_default()
     };
     for backend in ["nixl", "ucx"] {
@@ -425,7 +424,7 @@ fn keys_of(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_default_file_has_every_key_and_says_the_defaults() {
+fn the_default_file_lists_every_key_with_its_default() {
     let text = std::fs::read_to_string("configs/seam.toml").unwrap();
     let keys = keys_of(&text);
     for (section, names) in schema() {

@@ -8,7 +8,7 @@ use seam::net::certs::{self, CA_CERT};
 use crate::cli_asks::agent;
 use crate::front::front;
 
-/// Asks for a status: the exit status, and what was said on standard error. `system` is who the system trusts.
+/// Runs `seamctl status` and returns its exit status and standard error. `system` is the system trust store.
 async fn status(url: &str, ca: Option<&Path>, system: &Path) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
     command.args(["status", "--agent", url]).env_remove("SEAM_TOKEN_FILE").env_remove("SEAM_CA");
@@ -21,7 +21,7 @@ async fn status(url: &str, ca: Option<&Path>, system: &Path) -> (i32, String) {
 }
 
 #[tokio::test]
-async fn an_agent_behind_tls_answers_whoever_trusts_its_authority_and_others_hear_why_not() {
+async fn a_tls_agent_needs_a_trusted_ca_and_failures_give_the_cause() {
     let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let plain = agent().await;
     let address = plain.strip_prefix("http://").unwrap();

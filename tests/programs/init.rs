@@ -1,4 +1,4 @@
-//! `seamctl init` and `seamctl files`, in a folder that has nothing else.
+//! `seamctl init` and `seamctl files`, run in an empty directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +10,7 @@ use seam::config::{Config, Credentials};
 use seam::model::Role;
 use tempfile::TempDir;
 
-/// Its exit status, and all that it has said.
+/// Runs `seamctl` and returns its exit status and combined output.
 fn seamctl(dir: &TempDir, words: &str) -> (i32, String) {
     seamctl_with(dir, words, &[])
 }
@@ -41,13 +41,13 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-/// A port of this test's at which no engine answers.
+/// A free port, on which no engine listens.
 fn no_engine() -> u16 {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 #[test]
-fn two_agents_of_one_machine_share_an_authority_and_nothing_else() {
+fn two_agents_on_one_machine_share_only_a_ca() {
     let (dir, port) = (TempDir::new().unwrap(), no_engine());
     let said = done(&dir, &format!("init --role Prefill,gateway --engine {port} --cluster try --out p"));
     assert!(
@@ -71,7 +71,7 @@ fn two_agents_of_one_machine_share_an_authority_and_nothing_else() {
 }
 
 #[test]
-fn a_list_of_hosts_grows_and_each_takes_its_own_key_alone() {
+fn hosts_can_be_added_and_each_gets_only_its_own_key() {
     let dir = TempDir::new().unwrap();
     done(&dir, "init --hosts a,b --cluster prod");
     let key = fs::read(dir.path().join("certs/b-key.pem")).unwrap();
@@ -84,7 +84,7 @@ fn a_list_of_hosts_grows_and_each_takes_its_own_key_alone() {
     assert_eq!(names(&own), ["agent.toml", "b-key.pem", "b.pem", "ca.pem", "seam-agent.service"]);
     assert_eq!(fs::read(own.join("b-key.pem")).unwrap(), key);
     assert_eq!(fs::metadata(own.join("b-key.pem")).unwrap().permissions().mode() & 0o777, 0o600);
-    // The one certificate that is there already says who this is.
+    // The only certificate in the directory supplies the node's identity.
     done(&dir, "init --role gateway --address 192.0.2.3 --out b --force");
     let config = config(&dir, "b");
     assert_eq!((config.node.name.as_str(), config.node.cluster.as_str()), ("b", "prod"));
@@ -129,7 +129,7 @@ async fn an_engine_that_was_started_for_the_other_role_is_refused() {
 }
 
 #[test]
-fn what_cannot_be_used_is_named_and_nothing_is_written() {
+fn invalid_input_is_reported_and_nothing_is_written() {
     let dir = TempDir::new().unwrap();
     done(&dir, "init --hosts a,b");
     done(&dir, "init --role gateway --out taken");
@@ -167,7 +167,7 @@ fn what_cannot_be_used_is_named_and_nothing_is_written() {
 }
 
 #[test]
-fn the_files_that_come_with_the_programs_are_those_that_are_checked() {
+fn the_bundled_files_match_their_sources() {
     let dir = TempDir::new().unwrap();
     for (what, source) in [
         ("dashboard", "testbed/grafana/seam.json"),

@@ -1,5 +1,5 @@
-//! The two programs as their users meet them, no mesh behind them: help, errors, configuration, certificates,
-//! and whatever `seamctl` makes of files.
+//! Tests of both programs without a mesh: help, errors, configuration, certificates, and the `seamctl` commands that
+//! read files.
 #![cfg(feature = "agent")]
 #![allow(
     clippy::expect_used,

@@ -1,5 +1,5 @@
-//! A recorded history decided again: the published trace gives the published table, whatever its
-//! columns' order and wrapping, and what is wrong with a trace is said with its place.
+//! Replay of CSV traces. The published trace gives the published table in any column order or encoding, and errors give
+//! their location.
 
 mod command;
 mod document;
@@ -31,7 +31,7 @@ const HEADER: &str = "timestamp,request_id,workload_type,pool_id,latency_ms,jitt
                       soft_capacity_fraction,criticality,sla_ms,jitter_tolerance,is_release_path,\
                       is_prefill_decode_strict,alternate_count";
 
-/// Every choice: by request, the pool by policy, and how Seam's decision ended.
+/// For each request: the pool that each policy chose, and Seam's outcome.
 #[derive(Debug, Default, PartialEq)]
 struct Choices(BTreeMap<String, (BTreeMap<&'static str, Option<String>>, Outcome)>);
 

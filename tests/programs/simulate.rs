@@ -33,7 +33,7 @@ fn gray_failure_and_capacity_pressure_read_as_before_in_both_profiles() {
 }
 
 #[test]
-fn every_scenario_fits_a_hundred_columns_without_colour_and_says_what_to_look_at_next() {
+fn every_scenario_fits_100_columns_without_colour_and_gives_the_next_step() {
     for profile in ["reference", "mesh"] {
         for seed in ["0", "7", "18446744073709551615"] {
             let text = shown(&["--seed", seed, "--profile", profile]);
@@ -120,7 +120,7 @@ fn a_decision_trace_has_the_records_of_both_profiles_one_a_line() {
 }
 
 #[test]
-fn the_one_placement_that_is_not_always_as_published_is_the_one_in_the_document() {
+fn the_only_deviation_from_the_published_placements_is_documented() {
     let artifact: Value = serde_json::from_str(&scenarios_json(DEFAULT_SEED)).unwrap();
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let mut missed = 0;

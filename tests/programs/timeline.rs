@@ -1,4 +1,4 @@
-//! An incident as a picture: whole, legible, bounded, and the same every time.
+//! `seamctl timeline`: the chart of an incident is complete, legible, bounded in size and deterministic.
 
 mod incident;
 mod xml;
@@ -37,7 +37,7 @@ fn small(nodes: &[&str]) -> Vec<Journal> {
     nodes.iter().map(|node| Incident::small().journal(node)).collect()
 }
 
-/// Keeps a picture where somebody wants to look at it.
+/// Saves a chart for inspection if `SEAM_TIMELINE_KEEP` names a directory.
 fn keep(name: &str, text: &str) {
     if let Ok(folder) = std::env::var("SEAM_TIMELINE_KEEP") {
         std::fs::write(Path::new(&folder).join(name), text).unwrap();
@@ -48,7 +48,7 @@ fn lanes<'a>(svg: &'a Element, class: &str) -> Vec<&'a Element> {
     svg.all().into_iter().filter(|element| element.name == "g" && element.class() == class).collect()
 }
 
-/// The spans of a lane: left, right, and what their titles say.
+/// The spans of a lane: left edge, right edge and title.
 fn spans(lane: &Element) -> Vec<(f64, f64, String)> {
     let drawn = lane.inside.iter().filter(|element| element.name == "rect" && !element.title().is_empty());
     let span = |rect: &Element| {
@@ -78,7 +78,7 @@ fn every_lane_has_a_state_at_any_time_and_never_two() {
 }
 
 #[test]
-fn the_states_are_those_of_the_health_core_and_the_first_trouble_comes_first() {
+fn states_match_the_health_core_and_lanes_are_ordered_by_first_fault() {
     let journals = small(&["p0"]);
     let picture = picture(&journals);
     let svg = xml::read(&picture.svg);
@@ -117,7 +117,7 @@ fn first_request(journal: &Journal, from_ms: u64) -> (u64, String) {
 }
 
 #[test]
-fn the_request_to_look_at_is_of_a_node_that_was_in_trouble() {
+fn the_suggested_request_is_from_an_affected_node() {
     // Only p0 has a path that jitters; p1 decides too.
     let mut journals = small(&["p0", "p1"]);
     let until = |journals: &[Journal], to_ms| {
@@ -125,7 +125,7 @@ fn the_request_to_look_at_is_of_a_node_that_was_in_trouble() {
     };
     let trouble = parse_time(&until(&journals, 10_000).first_trouble.unwrap()).unwrap();
     let [mine, other] = [0, 1].map(|node| first_request(&journals[node], trouble));
-    // The clock of p1 is so that it decides at the very moment.
+    // Shift p1's clock so that it decides exactly when the fault begins.
     journals[1].0.opened.wall_ms -= other.0 - trouble;
     assert!(trouble < mine.0);
     let early = until(&journals, 10_000);
@@ -149,20 +149,20 @@ fn two_hundred_paths_are_legible_and_the_picture_is_small() {
 }
 
 #[test]
-fn two_hundred_paths_that_never_rest_are_no_large_picture_either() {
+fn the_chart_stays_small_with_200_flapping_paths() {
     let picture = picture(&[incident::two_hundred_paths(200)]);
     keep("worst.svg", &picture.svg);
     assert_eq!((picture.lanes, picture.folded), (200, 0));
     let svg = xml::read(&picture.svg);
     assert!(picture.svg.len() < 2_000_000, "{} bytes", picture.svg.len());
-    // What found no room is counted, and nothing false stands in its place.
+    // Spans that do not fit are counted and drawn as unknown.
     assert!(picture.left_out > 0 && picture.svg.contains("Not complete: "), "{}", picture.left_out);
     let unknown = |lane: &&&Element| lane.inside.iter().any(|span| span.class() == "unknown");
     assert_eq!(lanes(&svg, "path").iter().filter(unknown).count(), 200);
 }
 
 #[test]
-fn the_same_journals_give_the_same_bytes_and_lives_may_be_mixed() {
+fn output_is_deterministic_even_if_incarnations_are_interleaved() {
     let journals = small(&["p0", "d0"]);
     let once = picture(&journals);
     assert_eq!(once, picture(&journals));
@@ -191,7 +191,7 @@ fn a_part_of_the_time_and_of_the_paths_can_be_drawn() {
     let (early, late) = (part(0, 14_999, None).unwrap(), part(15_000, 60_000, None).unwrap());
     assert_eq!(early.decisions + late.decisions, whole.decisions);
     assert_eq!((late.from_ms, late.to_ms), (START_MS + 15_000, START_MS + 60_000));
-    // What was before still holds.
+    // A state entered before the window still applies.
     let svg = xml::read(&late.svg);
     assert!(spans(lanes(&svg, "path")[0])[0].2.contains("degraded"), "{:?}", spans(lanes(&svg, "path")[0]));
     let one = part(0, 30_000, Some(">d1/")).unwrap();
@@ -207,7 +207,7 @@ fn a_part_of_the_time_and_of_the_paths_can_be_drawn() {
 }
 
 #[test]
-fn what_a_journal_lacks_is_not_known_and_said() {
+fn journal_gaps_are_drawn_as_unknown_and_reported() {
     let (header, mut entries) = small(&["p0"]).remove(0);
     let middle = entries.len() / 2;
     let Entry::Turn(at) = &entries[middle] else { panic!() };
@@ -228,7 +228,7 @@ fn what_a_journal_lacks_is_not_known_and_said() {
 }
 
 #[test]
-fn words_of_operators_freezes_restarts_and_cuts_are_drawn_and_what_they_say_is_no_markup() {
+fn overrides_freezes_restarts_and_cuts_are_drawn_with_escaped_text() {
     let (header, _) = small(&["d0"]).remove(0);
     let turn = |at_ms: u64, input, said| {
         let now = Now { mono: Mono(at_ms * 1_000_000), wall_ms: START_MS + at_ms };
@@ -280,7 +280,7 @@ fn words_of_operators_freezes_restarts_and_cuts_are_drawn_and_what_they_say_is_n
 }
 
 #[test]
-fn a_start_is_told_where_the_journal_has_it_and_a_damaged_end_is_called_so() {
+fn starts_and_damaged_ends_are_labelled() {
     let (header, entries) = small(&["p0"]).remove(0);
     let whole = picture(&[(header.clone(), entries.clone())]).svg;
     assert!(whole.contains("08:00:00.000 p0 started, life "), "{whole}");
@@ -335,14 +335,14 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-/// The command that a closing line names, run as it is printed.
+/// Runs the command on a `Next:` line exactly as printed.
 fn run_next(line: &str) -> Option<i32> {
     let args = line.strip_prefix("Next: seamctl ").unwrap().split(' ');
     Command::new(env!("CARGO_BIN_EXE_seamctl")).args(args).output().unwrap().status.code()
 }
 
 #[test]
-fn without_a_request_beside_the_trouble_the_next_command_works_too() {
+fn the_next_command_works_without_a_request_near_the_fault() {
     for node in ["p0", "d0"] {
         let dir = tempfile::tempdir().unwrap();
         let journals = dir.path().join("journals");
@@ -357,7 +357,7 @@ fn without_a_request_beside_the_trouble_the_next_command_works_too() {
 }
 
 #[test]
-fn the_next_command_names_every_journal_as_a_shell_takes_it() {
+fn the_next_command_names_every_journal_with_shell_quoting() {
     let dir = tempfile::tempdir().unwrap();
     let journals = dir.path().join("last night");
     write(&journals, &Incident::small(), &["p0", "p1", "d0", "d1"]);
@@ -379,7 +379,7 @@ fn the_next_command_names_every_journal_as_a_shell_takes_it() {
 }
 
 #[test]
-fn what_lacks_of_journals_is_named_on_standard_error() {
+fn missing_journal_data_is_reported_on_standard_error() {
     let dir = tempfile::tempdir().unwrap();
     let (header, entries) = small(&["p0"]).remove(0);
     let name = |number: u64| format!("{}-{}-{number:06}.journal", header.node, header.generation);
@@ -389,7 +389,7 @@ fn what_lacks_of_journals_is_named_on_standard_error() {
         let bytes = if number == 6 { bytes[..bytes.len() - 3].to_vec() } else { bytes };
         std::fs::write(dir.path().join(name(number)), bytes).unwrap();
     }
-    // Of a life of another node no head can be read: it is no part of the one that was read before it.
+    // This segment of another node has no readable header. It must not be attributed to the previous incarnation.
     std::fs::write(dir.path().join("p1-7-000000.journal"), b"SEAMJRNL\x01\0damaged from its very beginning on")
         .unwrap();
     let out = dir.path().join("x.svg");
@@ -408,7 +408,7 @@ fn what_lacks_of_journals_is_named_on_standard_error() {
 }
 
 #[test]
-fn the_command_draws_folders_and_files_as_svg_and_as_a_page_that_needs_nothing_else() {
+fn the_command_draws_directories_and_files_as_svg_or_self_contained_html() {
     let dir = tempfile::tempdir().unwrap();
     let journals = dir.path().join("journals");
     write(&journals, &Incident::small(), &["p0", "p1", "d0"]);
@@ -432,7 +432,7 @@ fn the_command_draws_folders_and_files_as_svg_and_as_a_page_that_needs_nothing_e
 }
 
 #[test]
-fn what_cannot_be_drawn_or_written_is_refused_by_name_with_status_two() {
+fn bad_input_or_output_is_reported_with_exit_status_2() {
     let dir = tempfile::tempdir().unwrap();
     let journals = dir.path().join("journals");
     write(&journals, &Incident { prefill: 1, decode: 3, per_s: 1.0, until_ms: 2_000 }, &["p0"]);
@@ -444,7 +444,7 @@ fn what_cannot_be_drawn_or_written_is_refused_by_name_with_status_two() {
     let empty = format!("{here}/empty");
     let taken = format!("{here}/taken.svg");
     std::fs::create_dir(&taken).unwrap();
-    // Told by its content, whatever its name.
+    // A journal is recognised by its content, whatever its name.
     let linked = format!("{here}/linked.svg");
     let segment = std::fs::read_dir(journals).unwrap().next().unwrap().unwrap().path();
     let segment =

@@ -58,7 +58,7 @@ fn the_policy_table_is_read_by_itself_or_from_a_whole_configuration() {
 }
 
 #[test]
-fn a_misspelt_table_is_named_before_what_is_missing_without_it() {
+fn a_misspelt_table_is_reported_before_the_missing_keys() {
     let error = PolicyConfig::from_toml("[polic]\n", "rules.toml").unwrap_err().to_string();
     let lines: Vec<&str> = error.lines().collect();
     assert!(lines[0].starts_with("rules.toml:1: polic: unknown key `polic`; did you mean `policy`?"), "{error}");

@@ -59,7 +59,7 @@ fn the_command_refuses_with_status_two_and_leaves_no_files() {
     let output = seamctl(&[bad.to_str().unwrap(), "--out", dir.to_str().unwrap()]);
     assert_eq!((output.status.code(), out(&output).as_str()), (Some(2), ""));
     assert!(err(&output).contains("bad.csv, line 3, latency_ms: found \"-1\", allowed"), "{}", err(&output));
-    // Neither files nor the folder for them, wherever the fault lies.
+    // Neither the files nor their directory are created, whatever the error.
     assert!(!dir.exists());
     let deep = dir.join("deep");
     for input in [PUBLISHED, "no/such.csv"] {
@@ -99,7 +99,7 @@ fn broken_compression_names_the_file_and_its_fault_once() {
 }
 
 #[test]
-fn a_configuration_decides_the_same_history_by_its_own_profile_and_thresholds() {
+fn replay_uses_the_profile_and_thresholds_of_a_config_file() {
     let folder = tempfile::tempdir().unwrap();
     let history = folder.path().join("history.csv");
     let slow = row(&[
@@ -126,7 +126,7 @@ fn a_configuration_decides_the_same_history_by_its_own_profile_and_thresholds() 
     assert_eq!(decided(reference, &[]), ("reference".to_owned(), 0.into()));
     assert_eq!(decided(&format!("{reference}{stricter}"), &[]), ("reference".to_owned(), 1.into()));
     assert_eq!(decided(stricter, &[]), ("mesh".to_owned(), 1.into()));
-    // What is said beside it wins, and the thresholds stay the file's.
+    // The flag overrides the file's profile, and the file's thresholds still apply.
     assert_eq!(decided(stricter, &["--profile", "reference"]), ("reference".to_owned(), 1.into()));
 
     for (text, words) in [
@@ -145,7 +145,7 @@ fn a_configuration_decides_the_same_history_by_its_own_profile_and_thresholds() 
 }
 
 #[test]
-fn a_file_with_the_policy_alone_is_enough_and_what_it_changes_is_said() {
+fn a_policy_only_file_is_accepted_and_its_changes_are_reported() {
     let folder = tempfile::tempdir().unwrap();
     let config = folder.path().join("rules.toml");
     std::fs::write(&config, "[policy]\nthresholds.latency_quarantine_ms = 18.0\n").unwrap();
@@ -164,7 +164,7 @@ fn a_file_with_the_policy_alone_is_enough_and_what_it_changes_is_said() {
     let written: Value = serde_json::from_str(&read(&dir.join("replay.json"))).unwrap();
     assert_eq!(written, json);
 
-    // Against the profile that decides: the limit of PRS, which the file does not name, follows it.
+    // Changes are relative to the profile in effect. The file does not set the PRS limit, so it follows that profile.
     let output = seamctl(&[PUBLISHED, "--config", config, "--profile", "reference"]);
     assert!(out(&output).contains("\n  latency_quarantine_ms 18 (40 in reference)\n"), "{}", out(&output));
     assert!(!out(&output).contains("prs_reject_threshold"), "{}", out(&output));

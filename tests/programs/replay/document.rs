@@ -1,11 +1,11 @@
-//! `docs/replay.md` says what the command prints and what the code allows.
+//! Checks `docs/replay.md` against the command's output and the limits in the code.
 
 use super::*;
 
 const DOCUMENT: &str = include_str!("../../../docs/replay.md");
 
 #[test]
-fn what_the_document_shows_is_what_the_command_prints() {
+fn the_documented_output_matches_the_command() {
     let blocks: Vec<&str> = DOCUMENT.split("```\n$ seamctl replay ").skip(1).collect();
     assert_eq!(blocks.len(), 2, "one of a trace and one of a journal");
     for block in blocks {

@@ -1,4 +1,4 @@
-//! What `--out` makes: all of it or nothing, and never over an input.
+//! `--out` writes all of its files or none, and never overwrites an input.
 
 use std::os::unix::fs::symlink;
 use std::os::unix::process::ExitStatusExt;
@@ -53,7 +53,7 @@ fn an_input_is_never_overwritten_whatever_links_lead_to_it() {
 }
 
 #[test]
-fn a_folder_that_is_not_there_is_made_with_those_above_it() {
+fn a_missing_output_directory_is_created_with_its_parents() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path().join("new").join("deep");
     let output = seamctl(&[PUBLISHED, "--out", dir.to_str().unwrap()]);
@@ -62,12 +62,12 @@ fn a_folder_that_is_not_there_is_made_with_those_above_it() {
 }
 
 #[test]
-fn a_place_that_cannot_be_written_is_bad_usage_and_nothing_gets_a_name() {
+fn an_unwritable_output_is_a_usage_error_and_leaves_no_files() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("file");
     std::fs::write(&file, "mine").unwrap();
     let taken = folder.path().join("taken");
-    // The last of the three is a folder already.
+    // The last of the three files already exists as a directory.
     std::fs::create_dir_all(taken.join("choices.csv")).unwrap();
     let below = file.join("below");
     for (dir, words) in [
@@ -97,13 +97,13 @@ fn a_signal_ends_a_replay_as_usual_and_leaves_nothing_behind() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
         command.args(["replay", "-", "--out", dir.to_str().unwrap()]);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        // It has begun once its file is there, and waits for the rest of its input.
+        // Once its file exists, the command has started and is waiting for more input.
         child.stdin.as_mut().unwrap().write_all(TRACE.as_bytes()).unwrap();
         while !dir.is_dir() || names(&dir).is_empty() {
             assert!(child.try_wait().unwrap().is_none(), "it has ended too soon");
             std::thread::yield_now();
         }
-        // Its input does not end before it does.
+        // Keep its input open until it exits.
         let input = child.stdin.take();
         kill_process(Pid::from_child(&child), signal).unwrap();
         let output = child.wait_with_output().unwrap();

@@ -1,4 +1,4 @@
-//! What the published trace comes to, and what is counted of a request.
+//! The results for the published trace, and the metrics counted per request.
 
 use super::*;
 
@@ -31,15 +31,15 @@ fn the_published_trace_gives_the_published_choices_and_metrics() {
 fn the_mesh_profile_serves_the_published_trace_no_worse() {
     let (summary, choices) = run(TRACE, &Settings::of(Profile::Mesh)).unwrap();
     let (_, seam) = summary.policy_metrics.iter().find(|(policy, _)| *policy == Policy::Seam).unwrap();
-    // r003 has a degraded pool alone, and r004 a full one.
+    // r003 has only a degraded pool, and r004 only a full one.
     assert_eq!((summary.strict_requests, seam.strict_healthy_pct), (6, Some(66.7)));
     assert_eq!((summary.tolerant_requests, seam.tolerant_degraded_pct), (4, Some(100.0)));
     assert_eq!((seam.no_pool_count, choices.0["r004"].1), (1, Outcome::NoAdmissiblePool));
 }
 
 #[test]
-fn rivals_that_see_what_seam_refuses_may_take_it() {
-    // The degraded pool is the fastest, and too much jitter for this class.
+fn baselines_may_choose_a_pool_that_seam_refuses_if_they_see_it() {
+    // The degraded pool is the fastest, but has too much jitter for this class.
     let jittery = row(&[("pool_id", "fast"), ("latency_ms", "1.0"), ("jitter_ms", "4.0"), ("alternate_count", "1")]);
     let sound = row(&[("pool_id", "sound"), ("alternate_count", "1")]);
     let full = row(&[("request_id", "r2"), ("pool_id", "full"), ("occupancy", "8")]);
@@ -80,7 +80,7 @@ fn a_request_is_strict_by_class_and_tolerant_by_class_or_criticality() {
 }
 
 #[test]
-fn what_seams_choices_cost_is_told_against_the_fastest_that_it_admits() {
+fn latency_cost_is_measured_against_the_fastest_admissible_pool() {
     let one = |id: &str, class: &str, pool: &str, latency_ms: &str, jitter_ms: &str| {
         row(&[
             ("request_id", id),
@@ -95,12 +95,12 @@ fn what_seams_choices_cost_is_told_against_the_fastest_that_it_admits() {
         ])
     };
     let rows = [
-        // Degraded by its jitter, which the class bears, and the faster one.
+        // The faster pool is degraded by jitter, which this class tolerates.
         one("r1", "interactive", "jittery", "1.0", "2.2"),
         one("r1", "interactive", "sound", "3.5", "0.1"),
         one("r2", "batch", "jittery", "4.0", "2.2"),
         one("r2", "batch", "sound", "3.25", "0.1"),
-        // Nobody pays for a single candidate.
+        // A single candidate has no cost.
         one("r3", "interactive", "sound", "4.0", "0.1"),
         one("r4", "interactive", "gone", "50", "0.1"),
     ];

@@ -1,4 +1,4 @@
-//! The forms that a trace may have, and what is said of one that has none of them.
+//! Accepted trace formats, and the errors for invalid traces.
 
 use super::*;
 
@@ -80,7 +80,7 @@ fn several_files_are_one_history() {
 }
 
 #[test]
-fn a_trace_that_was_split_without_its_header_or_within_a_request_is_told_so() {
+fn a_trace_split_without_its_header_or_within_a_request_is_an_error() {
     let lines: Vec<&str> = TRACE.lines().collect();
     let first_id = lines[1].split(',').nth(1).unwrap();
     assert_eq!(lines[2].split(',').nth(1), Some(first_id), "the first request has more than one row");
@@ -103,7 +103,7 @@ fn a_trace_that_was_split_without_its_header_or_within_a_request_is_told_so() {
 }
 
 #[test]
-fn what_is_wrong_with_a_trace_is_said_with_file_line_and_column() {
+fn trace_errors_give_file_line_and_column() {
     let after = |rows: &[&[(&str, &str)]]| {
         trace(&[&[row(&[])], rows.iter().map(|changes| row(changes)).collect::<Vec<_>>().as_slice()].concat())
     };
@@ -241,7 +241,7 @@ fn what_is_wrong_with_a_trace_is_said_with_file_line_and_column() {
 }
 
 #[test]
-fn rows_of_one_request_may_write_the_same_differently_and_be_taken_a_little_later() {
+fn rows_of_one_request_may_differ_in_notation_and_timestamp() {
     let second = row(&[
         ("pool_id", "b"),
         ("criticality", "0.70"),
@@ -255,7 +255,7 @@ fn rows_of_one_request_may_write_the_same_differently_and_be_taken_a_little_late
 }
 
 #[test]
-fn text_that_is_none_an_endless_line_and_broken_compression_are_errors() {
+fn invalid_utf8_endless_lines_and_broken_gzip_are_errors() {
     let mut bytes = trace(&[row(&[])]).into_bytes();
     bytes.extend(b"\xff\n");
     let error = run(&bytes, &reference()).unwrap_err().to_string();
@@ -270,11 +270,11 @@ fn text_that_is_none_an_endless_line_and_broken_compression_are_errors() {
     let error = run(half, &reference()).unwrap_err().to_string();
     assert_eq!(error, "t.csv: found broken gzip (incomplete deflate stream), allowed a whole gzip file, or plain text");
     let mut damaged = gzip(TRACE);
-    // The first block is of a kind that there is not.
+    // Give the first deflate block an invalid type.
     damaged[10] = 0x07;
     let error = run(damaged, &reference()).unwrap_err().to_string();
     assert!(error.starts_with("t.csv: found broken gzip (") && error.ends_with("or plain text"), "{error}");
-    // Nor is a line that has neither an end nor fits.
+    // An overlong line without a line feed is an error too.
     let endless = "x\r".repeat(MAX_LINE_BYTES as usize);
     let error = run(endless, &reference()).unwrap_err().to_string();
     assert!(error.starts_with("t.csv, line 1, the line: found a CR inside it"), "{error}");
@@ -293,7 +293,7 @@ fn a_request_has_a_bounded_number_of_candidates() {
 }
 
 #[test]
-fn a_trace_is_decided_while_it_is_read_and_a_listener_that_fails_ends_it() {
+fn replay_streams_its_input_and_stops_when_the_sink_fails() {
     struct Tired(u32);
     impl Sink for Tired {
         fn placed(&mut self, _: &Placed<'_>) -> std::io::Result<()> {
@@ -301,7 +301,7 @@ fn a_trace_is_decided_while_it_is_read_and_a_listener_that_fails_ends_it() {
             if self.0 < 1_000 { Ok(()) } else { Err(std::io::Error::other("enough")) }
         }
     }
-    // What follows the rows has no end: a reader that looked ahead without a limit would never return.
+    // The input after the rows is endless, so a reader with unbounded lookahead would never return.
     let rows: Vec<String> = (0..2_000).map(|request| row(&[("request_id", &format!("r{request}"))])).collect();
     let endless = Cursor::new(trace(&rows)).chain(std::io::repeat(b'x'));
     let mut tired = Tired(0);

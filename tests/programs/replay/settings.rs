@@ -1,9 +1,9 @@
-//! The policies and thresholds that are asked for, and the choices as CSV.
+//! Policy and threshold settings, and the CSV of choices.
 
 use super::*;
 
 #[test]
-fn kv_load_joins_where_there_are_prefix_blocks_and_says_what_it_needs_where_not() {
+fn kv_load_runs_only_with_prefix_blocks_and_otherwise_names_the_column() {
     let policies = |summary: &Summary| summary.policy_metrics.iter().map(|(policy, _)| *policy).collect::<Vec<_>>();
     let (summary, _) = run(trace(&[row(&[])]), &reference()).unwrap();
     let without: Vec<Policy> = Policy::ALL.iter().copied().filter(|policy| *policy != Policy::KvLoad).collect();
@@ -43,7 +43,7 @@ fn policies_are_compared_in_the_order_asked_for_each_once() {
     let (summary, _) = run(TRACE, &only(&asked)).unwrap();
     let policies: Vec<Policy> = summary.policy_metrics.iter().map(|(policy, _)| *policy).collect();
     assert_eq!(policies, asked[..2]);
-    // What Seam did is counted whether it is among them or not.
+    // Seam's results are counted even if it is not among the policies.
     let (summary, choices) = run(TRACE, &only(&[Policy::LowestLatency])).unwrap();
     assert_eq!((summary.strict_workloads_protected_by_seam, summary.headroom_preserved_by_seam), (4, 2));
     assert_eq!(choices.0["r004"].1, Outcome::NoAdmissiblePool);

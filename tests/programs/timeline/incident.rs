@@ -59,7 +59,7 @@ impl Incident {
         world
     }
 
-    /// What stands in the journal of `node`.
+    /// The header and entries of `node`'s journal.
     pub(crate) fn journal(&self, node: &str) -> (Header, Vec<Entry>) {
         let fresh = World::new(self.settings(node)).unwrap();
         let world = self.world(node);
@@ -106,7 +106,7 @@ pub(crate) fn segment(header: &Header, entries: &[Entry]) -> Vec<u8> {
     writer.into_inner()
 }
 
-/// Writes the journals of these nodes, one segment each, the folders made where there are none.
+/// Writes a one-segment journal for each node, creating directories as needed.
 pub(crate) fn write(dir: &Path, incident: &Incident, nodes: &[&str]) -> BTreeMap<String, usize> {
     std::fs::create_dir_all(dir).unwrap();
     let mut written = BTreeMap::new();
@@ -119,8 +119,8 @@ pub(crate) fn write(dir: &Path, incident: &Incident, nodes: &[&str]) -> BTreeMap
     written
 }
 
-/// Ten minutes of a prefill host with two hundred paths, the first so many of which change their
-/// state twice a second, and ten decisions a second that take them in turn.
+/// Ten minutes of a prefill host with 200 paths, of which the first `restless` change state twice a second. Ten
+/// decisions a second use the paths in round-robin order.
 pub(crate) fn two_hundred_paths(restless: usize) -> (Header, Vec<Entry>) {
     const PATHS: usize = 200;
     const UNTIL_MS: u64 = 600_000;

@@ -1,4 +1,4 @@
-//! Enough of XML to find out whether a picture is well formed, and to look into it.
+//! A minimal XML parser, to check that a chart is well formed and to inspect it.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ impl Element {
         self.attributes.get("class").map_or("", String::as_str)
     }
 
-    /// All elements in it, itself first.
+    /// This element, followed by all of its descendants.
     pub(crate) fn all(&self) -> Vec<&Element> {
         let inside = self.inside.iter().flat_map(Element::all);
         std::iter::once(self).chain(inside).collect()
