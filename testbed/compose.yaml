@@ -1,4 +1,4 @@
-# A mesh of two prefill and four decode hosts, its load, and what watches it.
+# A mesh of two prefill and four decode hosts, with a load generator and monitoring.
 # `docker compose -f testbed/compose.yaml up` where images can be pulled; `testbed/mesh up` anywhere.
 # Ports on this host: agents 27980 to 27985, Prometheus 29090, Grafana 23000 (--profile grafana).
 
@@ -14,7 +14,7 @@ x-seam: &seam
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
-# A machine that also builds is slow to start all of them: `testbed/mesh up` waits as long.
+# A machine that is also compiling starts the containers slowly. `testbed/mesh up` waits equally long.
 x-patience: &patience
   interval: 5s
   timeout: 5s
@@ -57,7 +57,7 @@ services:
       rail-a: {ipv4_address: 10.77.1.10}
       rail-b: {ipv4_address: 10.77.2.10}
 
-  # Its journal lies on a small disk of its own, which can be filled.
+  # Its journal is on a small separate disk, so that a test can fill it.
   p1:
     <<: *agent
     container_name: seam-p1
@@ -114,7 +114,7 @@ services:
       rail-a: {ipv4_address: 10.77.1.23}
       rail-b: {ipv4_address: 10.77.2.23}
 
-  # A trace of requests, plain or gzip, goes in by SEAM_LOAD_TRACE=/its/absolute/path.
+  # To replay a request trace, plain or gzip, set SEAM_LOAD_TRACE to its absolute path.
   load:
     <<: *seam
     container_name: seam-load

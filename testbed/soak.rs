@@ -1,14 +1,11 @@
-//! Real agents under steady load and now and then a fault, for as long as is asked: what they use
-//! must not grow. `cargo bench --profile dev --bench soak -- SECONDS` (75 unless said; 1200 is the
-//! full form).
+//! Soak test: real agents under steady load with occasional faults. Their resource use must not grow.
+//! `cargo bench --profile dev --bench soak -- SECONDS` (default: 75; the full run is 1200).
 //!
-//! Two prefill and two decode hosts on loopback. Most requests are moved and released; some are
-//! cancelled, some never released. Meanwhile a rail degrades and recovers, configurations are read
-//! anew, a decode host is killed and comes back. Once a second the anonymous memory and the
-//! descriptors of the hosts that are never killed are read. After a warm-up, the medians of the
-//! first and of the last third of the rest are compared. What an agent is meant to remember of its
-//! requests (65,536 of them, for ten minutes) is allowed for until it is full; in the full form it
-//! is, before the first third begins.
+//! Two prefill and two decode hosts run on loopback. Most requests are transferred and released; some are cancelled,
+//! and some are never released. Meanwhile a rail degrades and recovers, configurations are reloaded, and a decode host
+//! is killed and restarted. Anonymous memory and file descriptors are sampled once a second on the hosts that are never
+//! killed. After a warm-up, the medians of the first and last third are compared. The request history (65,536 requests,
+//! for ten minutes) is allowed to grow until it is full; in the full run that happens before the first third begins.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -40,21 +37,21 @@ const SHORT_S: u64 = 75;
 const SESSIONS: usize = 8;
 const CALLERS: usize = 3;
 const PAUSE: Duration = Duration::from_millis(40);
-/// Between two faults.
+/// Time between two faults.
 const CALM: Duration = Duration::from_secs(7);
 const REMEMBERED: u64 = 65_536;
 const REMEMBERED_FOR_S: u64 = 600;
-/// What a remembered request, its record included, may cost.
+/// Memory allowed per retained request, including its record.
 const REQUEST_BYTES: u64 = 2_560;
 /// The largest request.
 const LARGEST_BYTES: u64 = 300_000;
-/// What may come, and stay with the allocator. Every caller's bytes can be in receive buffers at
-/// once, which take up to half more than is in them, and what a buffer had before it grew is not
-/// always given back: three times those bytes. The rest is for everything else that comes and goes.
+/// Allowance for memory that the allocator retains. All callers' bytes can be in receive buffers at once. A buffer
+/// takes up to 1.5 times its contents, and its earlier allocations are not always returned: hence three times those
+/// bytes. The rest covers other transient allocations.
 const SLACK_BYTES: u64 = 2 * CALLERS as u64 * LARGEST_BYTES * 3 + (3 << 20);
 const SLACK_DESCRIPTORS: u64 = 12;
 
-/// What became of the requests.
+/// Counts of request outcomes.
 #[derive(Debug, Default)]
 struct Tally {
     requests: Cell<u64>,
@@ -70,7 +67,7 @@ fn count(cell: &Cell<u64>) -> u64 {
     cell.get()
 }
 
-/// What one host used, second by second.
+/// One host's resource use, sampled each second.
 struct Series {
     name: &'static str,
     /// Whether it remembers requests.
@@ -139,7 +136,7 @@ async fn soak(length: Duration) {
     assert!(grown.is_empty(), "{}", grown.join("\n"));
 }
 
-/// One caller: route, then mostly move and release.
+/// Runs one caller: route, then usually transfer and release.
 async fn call(host: &Process, apis: &[(&str, String); 2], tally: &Tally, end: Instant) {
     let client = Client::new(&format!("http://{}", host.api), None).unwrap();
     while Instant::now() < end {
@@ -176,14 +173,14 @@ async fn call(host: &Process, apis: &[(&str, String); 2], tally: &Tally, end: In
     }
 }
 
-/// What the decode engine does with a session at its end, over a connection of its own.
+/// Releases a lease over a separate connection, as a decode engine does when a session ends.
 async fn release(apis: &[(&str, String); 2], lease: LeaseId) {
     let Some((_, api)) = apis.iter().find(|(name, _)| *name == lease.node.as_str()) else { return };
     let client = Client::new(&format!("http://{api}"), None).unwrap();
     let _ = client.delete::<Done>(&format!("/v1/leases/{lease}")).await;
 }
 
-/// One fault after the other, with calm between; the decode host that is killed comes back.
+/// Injects one fault after another, with pauses between. The killed decode host is restarted.
 async fn disturb(p0: &Process, d0: &Process, mut d1: Process, end: Instant) -> Process {
     let mut round = 0u32;
     sleep(CALM).await;
@@ -204,7 +201,7 @@ async fn disturb(p0: &Process, d0: &Process, mut d1: Process, end: Instant) -> P
     d1
 }
 
-/// Kills a decode host; it comes back and so does its engine, without sessions.
+/// Kills and restarts a decode host. Its engine comes back with no sessions.
 async fn restart(host: &mut Process) {
     host.kill();
     sleep(Duration::from_secs(1)).await;
@@ -212,16 +209,16 @@ async fn restart(host: &mut Process) {
     let _: Done = host.client.put("/v1/capacity", &json!({"active_sessions": 0})).await.unwrap();
 }
 
-/// Prints what a host used, and says what grew.
+/// Prints a host's resource use, and returns what grew.
 fn judge(series: &Series, requests: &[u64]) -> Vec<String> {
     let length = series.rss.borrow().len();
-    // All that is remembered is there after ten minutes; a short run has no time for that.
+    // The request history is full after ten minutes, which a short run does not reach.
     let warm = if length as u64 > REMEMBERED_FOR_S * 3 / 2 { REMEMBERED_FOR_S as usize + 30 } else { length / 5 };
     let third = (length - warm) / 3;
     let (first, last) = (warm..warm + third, length - third..length);
     let of = |values: &[u64], range: &std::ops::Range<usize>| median(&values[range.clone()]);
-    // The most that were remembered up to then: what is freed stays with the allocator. Half of the
-    // requests are this host's.
+    // Use the peak number of retained requests, since the allocator keeps freed memory. This host gets half of the
+    // requests.
     let remembered = |until: usize| {
         let at = |at: usize| (requests[at] - requests[at.saturating_sub(REMEMBERED_FOR_S as usize)]) / 2;
         (0..until).map(at).max().unwrap_or(0).min(REMEMBERED)

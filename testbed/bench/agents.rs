@@ -1,5 +1,5 @@
-//! Real agents for benchmarks: child processes of the release `seam-agent` on loopback, ended when
-//! they are dropped, and what the system says of their cost.
+//! Real agents for benchmarks: release `seam-agent` child processes on loopback that are killed on drop, and their CPU
+//! and memory use.
 #![allow(dead_code, reason = "each benchmark uses a part")]
 
 #[path = "../../tests/agents/ports.rs"]
@@ -28,7 +28,7 @@ pub struct Mesh {
     size: &'static str,
 }
 
-/// One of them.
+/// One agent process.
 pub struct Agent {
     pub name: String,
     pub api: SocketAddr,
@@ -40,13 +40,13 @@ impl Mesh {
         Self { dir: TempDir::new().unwrap(), seed: ports::free(), size }
     }
 
-    /// A decode host with very many sessions. The first agent of a mesh is the others' seed.
+    /// Starts a decode host with a very high session limit. The first agent of a mesh is the seed for the others.
     pub fn decode(&self, name: &str, first: bool) -> Agent {
         let decode = format!("[decode]\npool = \"pool\"\nmax_sessions = 60000\nkv_bytes = \"{ARENA_MIB}MiB\"\n");
         self.start(name, "decode", first, 1, &decode)
     }
 
-    /// A prefill host with `rails` paths to every decode host.
+    /// Starts a prefill host with `rails` paths to every decode host.
     pub fn prefill(&self, name: &str, rails: usize) -> Agent {
         self.start(name, "prefill", false, rails, "")
     }
@@ -60,7 +60,7 @@ impl Mesh {
         self.agent(name, role, first, &more)
     }
 
-    /// An agent with `more` sections than all have.
+    /// Starts an agent, with `more` appended to the common configuration.
     pub fn agent(&self, name: &str, role: &str, first: bool, more: &str) -> Agent {
         let dir = self.dir.path();
         let (api, mesh) = (ports::free(), if first { self.seed } else { ports::free() });
@@ -124,12 +124,12 @@ impl Agent {
         answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default()
     }
 
-    /// Its process.
+    /// The process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Processor time so far, in seconds, user and system together.
+    /// CPU time so far (user and system), in seconds.
     pub fn cpu_s(&self) -> f64 {
         cpu_s(self.pid())
     }
@@ -150,7 +150,7 @@ impl Drop for Agent {
     }
 }
 
-/// Processor time of a process so far, in seconds.
+/// CPU time of a process so far, in seconds.
 pub fn cpu_s(pid: u32) -> f64 {
     let stat = std::fs::read_to_string(proc(pid, "stat")).unwrap();
     // The name in parentheses may contain anything; utime and stime are fields 14 and 15.
@@ -158,13 +158,13 @@ pub fn cpu_s(pid: u32) -> f64 {
     fields[11..13].iter().map(|ticks| ticks.parse::<f64>().unwrap()).sum::<f64>() / TICKS_PER_S
 }
 
-/// The load of the machine over the last minute.
+/// The one-minute load average.
 pub fn load() -> String {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap();
     text.split(' ').next().unwrap_or_default().to_owned()
 }
 
-/// Waits for something that must become true.
+/// Polls until `ask` returns true; panics on timeout.
 pub fn until(what: &str, mut ask: impl FnMut() -> bool) {
     let start = Instant::now();
     while !ask() {

@@ -1,4 +1,4 @@
-//! What a decision costs: alone, with its record, and with the record's JSON.
+//! Benchmarks a decision: by itself, with its record, and with the record serialised as JSON.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, reason = "a program, not a library")]
 
 mod each;

@@ -10,7 +10,7 @@ use seam::model::{Capacity, DecisionId, Mover, Profile, Workload, builtin_worklo
 use seam::policy::decide::{Candidate, Target};
 use seam::policy::record::Context;
 
-/// `count` candidates, each of another host.
+/// `count` candidates, each on a different host.
 pub fn candidates(count: usize) -> Vec<Candidate> {
     (0..count).map(candidate).collect()
 }
@@ -21,7 +21,7 @@ fn candidate(index: usize) -> Candidate {
     let mut track = Track::default();
     for sample in 0..20_usize {
         let spread = ((sample * 7 + index * 13) % 17) as f64;
-        // Every fifth path swings, every ninth loses.
+        // Every fifth path has high jitter, and every ninth has loss.
         let swing = if index % 5 == 4 { 0.9 } else { 0.05 };
         let drop_rate = if index % 9 == 8 && sample % 4 == 0 { 0.2 } else { 0.0 };
         track.feed(&thresholds, Point { latency_ms: 2.0 + swing * spread, drop_rate, bytes: 65_536 });
@@ -46,7 +46,7 @@ pub fn interactive() -> Arc<Workload> {
     Arc::new(builtin_workloads().into_iter().find(|class| class.name.as_str() == "interactive").unwrap())
 }
 
-/// What an agent adds to a record.
+/// The context that an agent adds to a decision record.
 pub fn context(workload: &Arc<Workload>) -> Context {
     let node: seam::model::NodeName = "prefill-0".parse().unwrap();
     Context {

@@ -1,5 +1,5 @@
-//! What an agent's past costs it: the decisions that it keeps, and the segments of its journal. What grows within the
-//! cores is counted by `testbed/bench/instructions growth`.
+//! Measures the cost of an agent's history: retained decisions and journal segments. `testbed/bench/instructions
+//! growth` measures growth inside the cores.
 //!
 //! `cargo bench --bench growth`
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
@@ -46,7 +46,7 @@ fn decisions() {
     }
 }
 
-/// A start lists all segments and looks into the newest alone, so that the others can be holes of the right size.
+/// Startup lists all segments but reads only the newest, so the others can be sparse files of the right size.
 fn segments() {
     println!("{:>10} {:>16} {:>8}", "segments", "ms to start", "MB");
     for count in [85, 850, 8_500] {

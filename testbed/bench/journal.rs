@@ -1,5 +1,4 @@
-//! What the journal costs whoever owns a core, for one turn, and how many turns a second its writer
-//! writes.
+//! Measures the cost of journaling one step for the task that owns a core, and the writer's steps per second.
 #![allow(
     missing_docs,
     unreachable_pub,
@@ -23,7 +22,7 @@ use seam::policy::view::Own;
 use seam::policy::{self, Policy};
 use tempfile::TempDir;
 
-/// Turns that fit the queue, with room to spare.
+/// A number of steps that fits the queue with some margin.
 const BATCH: u64 = 8_000;
 const HOSTS: usize = 8;
 const LIMIT: Duration = Duration::from_secs(60);
@@ -52,7 +51,7 @@ fn now(turn: u64) -> Now {
     Now { mono: Mono(turn * 1_000), wall_ms: 1_796_000_000_000 }
 }
 
-/// A core, one of its turns, and what came of that.
+/// A core, one of its steps, and that step's outputs.
 struct Taken<C: Core> {
     core: C,
     input: C::Input,
@@ -90,7 +89,7 @@ fn sampled() -> Taken<HealthCore> {
     Taken::new(core, health::Input::Sample(sample))
 }
 
-/// A request that finds eight decode hosts and asks the best.
+/// A request that finds eight decode hosts and requests a lease from the best.
 fn routed() -> Taken<Policy> {
     let rail = |address: &str| RailRecord {
         name: "r0".parse().unwrap(),
@@ -154,8 +153,8 @@ fn settings() -> policy::Settings {
     }
 }
 
-/// Records a turn `count` times, at most [`BATCH`] at once, and says how long the sender took. The
-/// queue is empty before each batch.
+/// Records a step `count` times, in batches of at most [`BATCH`], and returns the sender's time. The queue is empty
+/// before each batch.
 fn send<C: Recorded>(journal: &Journal, taken: &Taken<C>, count: u64) -> Duration {
     let mut tape = journal.tape::<C>();
     let (mut took, mut left) = (Duration::ZERO, count);
@@ -180,8 +179,8 @@ fn sender() {
     assert!(!metrics.render().contains("seam_queue_dropped_total{"), "a turn was lost: the figures are too good");
 }
 
-/// Turns a second that the writer writes: the time for a large batch over that for a small one, so
-/// that its polling and its waiting for the disk do not count.
+/// Measures the writer's steps per second from the difference between a large and a small batch, which excludes its
+/// polling and disk waits.
 fn writer<C: Recorded>(name: &str, taken: &Taken<C>) {
     const ROUNDS: usize = 15;
     let (_dir, _metrics, journal) = journal();

@@ -1,5 +1,5 @@
-//! How long a replay takes: a trace of one million rows is drawn from a seed, written, and decided
-//! again by all policies with every choice written, plain and gzip, under both profiles.
+//! Measures replay time: generates a seeded trace of one million rows, and replays it with all policies, writing every
+//! choice. Covers plain and gzip input, and both profiles.
 //!
 //! `cargo bench --bench replay -- [--rows N]`
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::indexing_slicing)]
@@ -17,7 +17,7 @@ use seam::model::Profile;
 use seam::replay::{ChoicesCsv, Settings, replay};
 
 const POOLS: u64 = 64;
-/// Candidates of a request.
+/// Candidates per request.
 const CANDIDATES: u64 = 4;
 const HEADER: &str = "timestamp,request_id,workload_type,pool_id,latency_ms,jitter_ms,drop_rate,occupancy,max_capacity,\
                       soft_capacity_fraction,criticality,sla_ms,jitter_tolerance,is_release_path,\
@@ -64,7 +64,7 @@ fn run(profile: Profile, trace: &Path, choices: &Path, rows: u64) -> f64 {
     seconds
 }
 
-/// One request after another, four a millisecond.
+/// Writes the trace, at four requests per millisecond.
 fn write(out: &mut impl Write, rows: u64) -> std::io::Result<()> {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut draw = |below: u64| rng.next_u64() % below;
@@ -79,7 +79,7 @@ fn write(out: &mut impl Write, rows: u64) -> std::io::Result<()> {
         let first = draw(POOLS);
         let prompt = draw(50);
         for pool in 0..count {
-            // One in eight is slow, and as many jitter.
+            // One in eight is slow, and one in eight has jitter.
             let latency = if draw(8) == 0 { 500 + draw(4_000) } else { 100 + draw(400) };
             let jitter = if draw(8) == 0 { 200 + draw(800) } else { draw(200) };
             let drop = if draw(20) == 0 { draw(60) } else { 0 };
@@ -107,7 +107,7 @@ fn write(out: &mut impl Write, rows: u64) -> std::io::Result<()> {
     Ok(())
 }
 
-/// The most that this process has held in memory so far.
+/// Peak resident memory of this process, in MB.
 fn most_rss_mb() -> f64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));

@@ -1,5 +1,4 @@
-//! What an agent costs that has nothing to do: a mesh of six with default settings as child
-//! processes, anonymous memory and processor time of each.
+//! Measures the anonymous memory and CPU time of idle agents, in a mesh of six child processes with default settings.
 //!
 //! `cargo bench --bench rest -- [--agents N] [--seconds S]`
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
@@ -10,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use agents::{Agent, Mesh, load, until};
 
-/// What is not at rest yet right after the join.
+/// Time for the mesh to settle after joining.
 const SETTLE: Duration = Duration::from_secs(5);
-/// How often memory is looked at.
+/// Memory sampling interval.
 const SAMPLE: Duration = Duration::from_secs(1);
 
 fn main() {

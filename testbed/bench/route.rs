@@ -1,7 +1,7 @@
-//! What a route costs over HTTP, beside an empty axum handler that answers with as many bytes: real
-//! agents as child processes, rounds of all modes interleaved, medians. The client shares the
-//! processors with what it measures. A lease is handed back by a second request, which its cost includes; "brief" is
-//! the same without the candidates in the answer.
+//! Measures the cost of a route request over HTTP against a baseline: an empty axum handler with a response of the same
+//! size. Agents are child processes, the modes' rounds are interleaved, and medians are reported. The client shares the
+//! CPUs with the servers. The cost of a lease includes the second request that releases it; "brief" is the same without
+//! candidates in the response.
 //!
 //! `cargo bench --bench route -- [--candidates N] [--connections N] [--rounds N] [--seconds S]`
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
@@ -21,7 +21,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::routing::post;
 use client::Script;
 
-/// Tolerant work: a machine that is busy with its own benchmark makes paths look gray.
+/// The request body. It uses a tolerant class, because the benchmark's own load makes paths look gray.
 fn question(dry_run: bool) -> String {
     format!(r#"{{"workload":"batch","kv_bytes":65536,"dry_run":{dry_run}}}"#)
 }
@@ -31,14 +31,14 @@ struct Round {
     per_s: f64,
     p50_ms: f64,
     p99_ms: f64,
-    /// Processor time of the servers per request, in microseconds.
+    /// CPU time of the servers per request, in microseconds.
     cpu_us: f64,
 }
 
 struct Mode {
     name: &'static str,
     server: SocketAddr,
-    /// The processes whose time counts.
+    /// The processes whose CPU time is counted.
     pids: Vec<u32>,
     script: Script,
     rounds: Vec<Round>,
@@ -104,7 +104,7 @@ fn main() {
     report(&modes);
 }
 
-/// A table, then the same as one line of JSON. Ratios are taken round by round.
+/// Prints a table, then the same data as one line of JSON. Ratios are computed per round.
 fn report(modes: &[Mode]) {
     let empty: Vec<f64> = modes[0].rounds.iter().map(|round| round.per_s).collect();
     println!(
@@ -137,7 +137,7 @@ fn report(modes: &[Mode]) {
     println!("{}", serde_json::Value::from(lines));
 }
 
-/// Median, least and most.
+/// Median, minimum and maximum.
 fn spread(mut values: Vec<f64>) -> [f64; 3] {
     values.sort_by(f64::total_cmp);
     [values[values.len() / 2], values[0], values[values.len() - 1]]
@@ -147,7 +147,7 @@ fn show([median, least, most]: &[f64; 3], digits: usize) -> String {
     format!("{median:.digits$} [{least:.digits$}–{most:.digits$}]")
 }
 
-/// A child process that is ended when it is dropped.
+/// A child process that is killed on drop.
 struct Server(Child);
 
 impl Drop for Server {
@@ -170,7 +170,7 @@ fn start_empty(bytes: usize) -> (Server, SocketAddr) {
     (Server(child), line.trim().parse().unwrap())
 }
 
-/// Reads every body and answers with `bytes` bytes.
+/// Reads every body and responds with `bytes` bytes.
 fn serve_empty(bytes: usize) {
     let answer = Bytes::from(vec![b'x'; bytes]);
     let handler = post(move |_: Bytes| {

@@ -1,5 +1,4 @@
-//! What a gateway adds to very many slow streams: a mock engine sends a word a second to each client, and how late
-//! each word comes.
+//! Measures the delay that a gateway adds to many slow streams. A mock engine sends each client one token per second.
 //!
 //! `cargo bench --bench streams -- [--streams N] [--seconds S] [--direct]`
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
@@ -20,16 +19,16 @@ use seam::unstable::mock::{Engine, Options, Role};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-/// Streams that begin in a second.
+/// Streams started per second.
 const RATE: u64 = 500;
 const WORD_EVERY: Duration = Duration::from_secs(1);
 
-/// What the streams share.
+/// State shared by all streams.
 #[derive(Default)]
 struct Shared {
     open: AtomicUsize,
     counts: AtomicBool,
-    /// In microseconds.
+    /// Token delays in microseconds.
     delays: Mutex<Vec<u32>>,
     broken: AtomicUsize,
 }
@@ -100,7 +99,7 @@ fn megabytes(agent: &Agent) -> f64 {
     agent.rss_anon() as f64 / 1e6
 }
 
-/// Reads a stream for as long as it goes on; none where it breaks off.
+/// Reads a stream to its end. Returns `None` if it breaks.
 async fn listen(target: SocketAddr, shared: &Shared) -> Option<()> {
     let stream = TcpStream::connect(target).await.ok()?;
     let handshake = hyper::client::conn::http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream));

@@ -1,7 +1,7 @@
-//! How long a journal of a million turns takes to be played again, and in how much memory: the life of
-//! a node in a simulated mesh is written as an agent writes it, then given to `seamctl replay`.
+//! Measures the time and memory to replay a journal of a million steps. One incarnation of a node in a simulated mesh
+//! is journaled as an agent would do it, then passed to `seamctl replay`.
 //!
-//! `cargo bench --bench verify -- [--turns N] [--dir DIR]`; a folder that is named keeps the journal.
+//! `cargo bench --bench verify -- [--turns N] [--dir DIR]`; with `--dir` the journal is kept.
 #![allow(missing_docs, clippy::unwrap_used, clippy::indexing_slicing, reason = "a program, not a library")]
 
 #[path = "verify/life.rs"]
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// How often the memory of the program is looked at.
+/// Memory sampling interval.
 const LOOK: Duration = Duration::from_millis(20);
 
 fn main() {
@@ -37,7 +37,7 @@ fn main() {
     }
 }
 
-/// How long one replay took, the most memory in which it was seen, and what it said.
+/// Runs one replay. Returns its duration, peak observed memory and output.
 fn replay(dir: &Path, options: &[&str]) -> (f64, f64, String) {
     let began = Instant::now();
     let mut child = Command::new(env!("CARGO_BIN_EXE_seamctl"))
@@ -47,7 +47,7 @@ fn replay(dir: &Path, options: &[&str]) -> (f64, f64, String) {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    // Read while it runs: it waits when a pipe is full.
+    // Read while it runs, because it blocks on a full pipe.
     let mut stdout = child.stdout.take().unwrap();
     let said = std::thread::spawn(move || std::io::read_to_string(&mut stdout).unwrap());
     let mut most: f64 = 0.0;
@@ -63,7 +63,7 @@ fn replay(dir: &Path, options: &[&str]) -> (f64, f64, String) {
     (seconds, most, said.join().unwrap())
 }
 
-/// The most that a process has held in memory so far; none once it has ended.
+/// Peak resident memory of a process in MB, or `None` once it has exited.
 fn most_rss_mb(process: u32) -> Option<f64> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;

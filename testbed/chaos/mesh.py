@@ -1,7 +1,7 @@
-"""The running testbed, as the chaos scripts see and disturb it: its agents' API, Prometheus, docker.
+"""Helpers for the chaos scripts to observe and disrupt the running testbed: agent APIs, Prometheus and Docker.
 
-A script disturbs the mesh inside `Chaos` and states what must have held. What held is read from
-Prometheus and from the agents' decision records, never from logs. Only the standard library.
+A script injects faults inside a `Chaos` block and states its invariants. They are checked against Prometheus and the
+agents' decision records, never against logs. Uses only the standard library.
 """
 
 import http.client
@@ -28,12 +28,12 @@ SESSIONS = 16
 STRICT = ("interactive", "release")
 PROMETHEUS = "http://127.0.0.1:29090"
 IMAGE = os.environ.get("SEAM_IMAGE", "seam:testbed")
-# In the short form faults last as long as they must to be seen.
+# In the short form, faults last just long enough to be detected.
 SHORT = bool(os.environ.get("SEAM_CHAOS_SHORT"))
 
 
 def length(full, short):
-    """How many seconds something lasts."""
+    """Picks the duration in seconds for the full or the short form."""
     return short if SHORT else full
 
 
@@ -44,7 +44,7 @@ def docker(*args, check=True):
     return done.stdout.strip()
 
 
-# Nothing here lies behind a proxy, whatever the environment says.
+# Ignore proxy settings in the environment.
 open_url = urllib.request.build_opener(urllib.request.ProxyHandler({})).open
 
 _token = None
@@ -58,7 +58,7 @@ def token():
 
 
 def api(name, method, path, body=None, timeout=10):
-    """One call to an agent; its answer, or an HTTPError or URLError."""
+    """Calls an agent and returns its response. Raises HTTPError or URLError."""
     request = urllib.request.Request(
         f"http://127.0.0.1:{PORTS[name]}{path}",
         method=method,
@@ -70,7 +70,7 @@ def api(name, method, path, body=None, timeout=10):
 
 
 def faults(names, rails=RAILS, **how):
-    """Switches faults on, or off where none are named."""
+    """Enables the given faults, or clears all faults if none are given."""
     for name in names:
         for rail in rails:
             api(name, "PUT", "/v1/faults", {"rail": rail, **how})
@@ -89,16 +89,16 @@ def query(text, at=None):
 
 
 def value(text, at=None):
-    """The one value of a query; None where it has none."""
+    """Returns the single value of a query, or None if the result is empty."""
     found = query(text, at)
     return found[0][1] if found else None
 
 
 def counted(counters, since):
-    """What counters have counted since a time. One that was absent began at 0, and so did one that fell:
-    `increase` would miss what a counter is born with."""
+    """Returns the counters' increase since a time. A counter that was absent or was reset starts from 0; `increase`
+    would miss the first value of a new series."""
     now, total = time.time(), 0
-    # A scrape from before that time is among these.
+    # The range includes one scrape from before that time.
     for line in _prometheus(f"{counters}[{int(now - since) + 5}s]", now):
         samples = [(float(at), float(count)) for at, count in line["values"]]
         last = max((sample for sample in samples if sample[0] <= since), default=(0, 0))[1]
@@ -109,12 +109,12 @@ def counted(counters, since):
 
 
 def down(span, agents=".*"):
-    """How many members any of these agents held for down at once. A suspicion that passes is none."""
+    """Returns the most members that any of these agents saw as down at once. Transient suspicions do not count."""
     return value(f'max(max_over_time(seam_members{{state="down",node=~"{agents}"}}[{span}]))')
 
 
 def wait(what, ask, patience=90):
-    """Waits for something that must become true; how many seconds it took."""
+    """Polls until `ask` returns true, and returns the elapsed seconds."""
     begun = time.time()
     while True:
         try:
@@ -133,19 +133,19 @@ VOID = "02:00:00:00:00:01"
 
 
 def cut(name, others, networks=NETWORKS):
-    """From now on `name` sends into the void what it sends to `others`."""
+    """Blackholes all traffic from `name` to `others`."""
     _neighbours(name, others, networks, f"busybox arp -s {{address}} {VOID}")
 
 
 def heal(name, others, networks=NETWORKS):
-    """Undoes `cut`, as far as it was done."""
+    """Undoes `cut`, even a partial one."""
     _neighbours(name, others, networks,
                 f"! busybox grep -q '^{{address}} .* {VOID} ' /proc/net/arp || busybox arp -d {{address}}")
 
 
 def _neighbours(name, others, networks, command):
-    # The containers themselves may do nothing of the kind: a helper in the same network, with the one
-    # capability that it needs, sets who the neighbours are.
+    # The agents' containers lack the privilege, so a helper container in the same network namespace edits the neighbour
+    # table, with only the capability that it needs.
     addresses = [f"{NETWORKS[network]}.{LAST[other]}" for network in networks for other in others]
     script = "\n".join(["set -e", *(command.format(address=address) for address in addresses)])
     docker("run", "--rm", "--user", "0", "--cap-drop", "ALL", "--cap-add", "NET_ADMIN",
@@ -163,20 +163,20 @@ def connect(network, names):
 
 
 def alive_everywhere(names=AGENTS):
-    """Whether each of these agents sees every agent alive, now and as Prometheus has it."""
+    """Whether each of these agents sees every agent alive, both directly and in Prometheus."""
     seen = {labels["node"]: count for labels, count in query('seam_members{state="alive"}')}
     return all(seen.get(name) == len(AGENTS) for name in names) and value('sum(up{job="seam"})') == len(AGENTS)
 
 
 def calm(share=0.75):
-    """Whether the mesh is whole and most paths are healthy. All of them need not be: on a busy machine
-    one is unsteady now and then."""
+    """Whether all members are alive and most paths are healthy. On a busy machine some path is occasionally unstable,
+    so not all are required."""
     healthy = value('sum(seam_paths{state="healthy"})') or 0
     return alive_everywhere() and healthy >= share * len(PREFILL) * len(DECODE) * len(RAILS)
 
 
 def standing(seconds):
-    """Why a wait of so many seconds may have been in vain: the paths that are not healthy, and who was too late."""
+    """Diagnoses a wait that timed out after `seconds`: lists the unhealthy paths and the hosts that ran late."""
     paths = sorted(f"{labels['node']}>{labels['peer']}/{labels['rail']} {severity}"
                    for labels, severity in query("seam:path_severity:max > 0"))
     frozen = sorted(f"{labels['node']} {share:.0%}"
@@ -185,8 +185,8 @@ def standing(seconds):
 
 
 class Records:
-    """The decision records of every prefill host. One answer holds 1,000, which are made in two minutes:
-    whoever waits collects them meanwhile."""
+    """Collects the decision records of every prefill host. One response holds 1,000 records, about two minutes' worth,
+    so waits must collect them as they go."""
 
     LIMIT, EVERY_S = 1000, 20
 
@@ -202,7 +202,7 @@ class Records:
     def collect(self):
         self.collected = time.time()
         for name in PREFILL:
-            # Some again: records are told a moment after they are made.
+            # Overlap with the last fetch, because records are published shortly after they are created.
             since = self.newest[name] - 1000
             records = api(name, "GET", f"/v1/decisions?limit={self.LIMIT}&since={since}")
             if len(records) == self.LIMIT:
@@ -215,13 +215,13 @@ _records = Records()
 
 
 def decisions(since):
-    """The decision records of every prefill host since a time, in seconds, within a disturbance."""
+    """Returns every prefill host's decision records since a Unix time in seconds, within a `Chaos` block."""
     _records.collect()
     return [record for record in _records.found.values() if record["ts"] >= since * 1000]
 
 
 class Overlaps(threading.Thread):
-    """Looks at the leases of every decode host each second: pairs of one host whose extents overlap."""
+    """Checks every decode host's leases each second for pairs whose extents overlap."""
 
     EVERY_S = 1
 
@@ -235,7 +235,7 @@ class Overlaps(threading.Thread):
                 try:
                     self.look(name, timeout=1)
                 except (RuntimeError, ValueError, OSError, http.client.HTTPException):
-                    # It may be the one that is disturbed.
+                    # This may be the disrupted host.
                     pass
 
     def look(self, name, timeout=10):
@@ -247,7 +247,7 @@ class Overlaps(threading.Thread):
                        if two[0] < one[1] and one[2] != two[2]}
 
     def end(self):
-        """Looks once more, where every host must answer; what was found, in how many looks."""
+        """Runs a last check, which every host must answer. Returns the overlaps and the number of checks."""
         self.over.set()
         self.join()
         for name in DECODE:
@@ -260,19 +260,19 @@ def path_of(candidate):
 
 
 class Chaos:
-    """One disturbance: waits for calm, then counts what held until its end.
+    """One chaos scenario: waits for a stable mesh, then tracks invariants until the block ends.
 
-    Leaving it judges, undoes what was registered with `undo`, and ends the program: 0 if all held.
+    On exit it evaluates them, runs the actions registered with `undo`, and exits: status 0 if all passed.
     """
 
     def __init__(self, title, disturbed=(), lost_at_most=0, strict=True):
-        # `disturbed`: agents that others may lose. `lost_at_most`: how many members anyone else may
-        # hold for down. `strict`: whether critical work was asked for.
+        # `disturbed`: agents that others may lose. `lost_at_most`: how many members any other agent may see as down.
+        # `strict`: whether the load includes critical requests.
         self.title, self.disturbed, self.lost_at_most, self.strict = title, set(disturbed), lost_at_most, strict
         self.failed, self.undoing, self.overlaps = [], [], Overlaps()
 
     def undo(self, action):
-        """To be done whatever happens, in an action of its own for each agent: one that fails ends there."""
+        """Registers a cleanup action that always runs. Use one per agent, since an action stops at its first error."""
         self.undoing.append(action)
 
     def _undo(self):
@@ -297,7 +297,7 @@ class Chaos:
 
     def __exit__(self, kind, error, trace):
         if error is not None:
-            # A mesh that is still disturbed can tell nothing of what must hold without load.
+            # The checks without load are meaningless while faults are still active.
             self._undo()
             self.check("the script came to its end", False, error if str(error) else kind.__name__)
         try:
@@ -305,7 +305,7 @@ class Chaos:
         except (TimeoutError, RuntimeError, urllib.error.URLError, OSError) as problem:
             self.check("what must always hold could be judged", False, problem)
         finally:
-            # Not before: an undo may take away what is judged, as one does that replaces agents.
+            # Undo last: an undo action may remove the evidence, for example by replacing agents.
             self._undo()
         seconds = time.time() - self.begun
         verdict = f"FAILED: {', '.join(self.failed)}" if self.failed else "passed"
@@ -313,7 +313,7 @@ class Chaos:
         sys.exit(1 if self.failed else 0)
 
     def recovered(self, what, ask, within):
-        """How long until all is well again, as Prometheus has it."""
+        """Measures the time to recovery, according to Prometheus."""
         try:
             self.check(f"{what} within {within} s", True, f"{wait(what, ask, within):.0f} s")
         except TimeoutError as late:
@@ -324,7 +324,7 @@ class Chaos:
         return f"{max(5, int(time.time() - self.begun) + 1)}s"
 
     def strict_on_healthy(self, since=None, least=0.99):
-        """Critical work went over a healthy path wherever an admissible one was healthy."""
+        """Checks that critical requests used a healthy path whenever an admissible path was healthy."""
         good = bad = 0
         for record in decisions(since or self.begun):
             if record["workload"]["name"] not in STRICT:
@@ -342,7 +342,7 @@ class Chaos:
                    total > 0 and good >= least * total, f"{good} of {total}")
 
     def _always(self):
-        # What was true a moment ago is scraped, and the rules have been evaluated.
+        # Wait for the next scrape and rule evaluation.
         time.sleep(2)
         span = self.span()
         used = query(f"max_over_time(seam:sessions_used:sum[{span}])")
@@ -360,13 +360,12 @@ class Chaos:
         self._nothing_is_lost()
 
     def _nothing_is_lost(self):
-        """Without load every lease ends and every session is free again."""
+        """Checks that, without load, every lease ends and every session is freed."""
         docker("stop", "seam-load")
         held = 'sum(seam_leases) == 0'
         free = f"sum(max by (pool) (seam_headroom_sessions)) == {SESSIONS * len(DECODE)}"
         try:
-            # A lease of a holder that is gone ends with its time to live and its fence: 4 + 5 s, and what
-            # a killed host's recovery adds.
+            # A dead holder's lease ends after its TTL and fence (4 + 5 s), plus the recovery time of a killed host.
             took = wait("every lease has ended", lambda: bool(query(held)) and bool(query(free)), 60)
             self.check("no lost lease: without load all end and all sessions are free", True, f"after {took:.0f} s")
         except TimeoutError:

@@ -1,4 +1,4 @@
-"""What an open page costs in a large mesh on this one machine: a fifth of the hosts are prefill hosts."""
+"""Measures the cost of an open console page in a large mesh on one machine. A fifth of the hosts are prefill hosts."""
 
 import shutil
 import sys
@@ -10,10 +10,10 @@ from playwright.sync_api import expect, sync_playwright
 from agents import Mesh, reached, this_release
 
 SECONDS = 20
-# By so many nanoseconds the timers of all agents but the asked one may be late. Each wakes 200 times a second to see
-# whether it is, which would take all of two processors.
+# Timer slack in nanoseconds for all agents except the queried one. Each agent wakes 200 times a second to measure its
+# own lateness, which would otherwise saturate two CPUs.
 SLACK_NS = 200_000_000
-# All hosts share this machine's processors, so that they probe seldom.
+# All hosts share this machine's CPUs, so they probe rarely.
 RAIL = """
     [transfer]
     mover = "engine"
@@ -27,7 +27,7 @@ RAIL = """
 
 
 def share(pids: list[int]) -> list[float]:
-    """What each process takes of a core over the next seconds, in percent."""
+    """Measures each process's CPU use over the next few seconds, in percent of a core."""
 
     def used(pid: int) -> int:
         threads = Path(f"/proc/{pid}/task").glob("*/schedstat")

@@ -1,4 +1,4 @@
-"""A mesh with a gateway, and what goes wrong in it on a bad night."""
+"""A mesh with a gateway, and a set of simultaneous faults to inject into it."""
 
 import json
 import signal
@@ -25,17 +25,17 @@ RAIL = """
 
 
 class Night(Mesh):
-    """`guarded` wants a token; no other agent does."""
+    """The test mesh. Only the agent `guarded` requires a token."""
 
     def __init__(self) -> None:
         super().__init__([*PREFILL, *DECODE, "gateway", "guarded"])
         self.gateway = f"127.0.0.1:{free_port(socket.SOCK_STREAM)}"
 
     def begin(self) -> None:
-        """Starts all agents; nothing is wrong yet."""
+        """Starts all agents, without faults."""
         for name in PREFILL + DECODE:
             self.beside(name, self.start_engine(name.split("-")[0]))
-        # Without an engine that reports, it recovers for as long as its leases could last.
+        # Without engine reports, a host stays in recovery for as long as its leases could last.
         alone = '[transfer]\nmover = "engine"\nlease_ttl = "10m"'
         room = '[decode]\npool = "default"\nmax_sessions = 8\nkv_bytes = "1GiB"'
         self.configure(RECOVERING, "decode", f"{alone}\n{room}{RAIL}")
@@ -64,7 +64,7 @@ class Night(Mesh):
             answer.read()
 
     def go_wrong(self) -> None:
-        """A host that all reach badly, a dead engine, a killed agent, a drained host."""
+        """Injects the faults: a host with bad paths from all peers, a dead engine, a killed agent, a drained host."""
         others = [name for name in DECODE if name != RECOVERING]
         route = {"workload": "batch", "kv_bytes": 4096, "exclude": others}
         until(

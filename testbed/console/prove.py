@@ -1,4 +1,4 @@
-"""Chromium and seamctl over a mesh that has a bad night, as an operator would use them."""
+"""Uses the console (in Chromium) and seamctl on a mesh with faults, as an operator would."""
 
 import json
 import re
@@ -16,7 +16,7 @@ from agents import this_release, until
 SHOTS = Path("target/console")
 MARKUP = "<img src=x onerror=alert(1)><b>&amp;"
 VERDICT = re.compile(rf"{SLOW} is slow for everybody since \d\d:\d\d: drain it")
-# What a page has done that it must not.
+# Violations observed in any page.
 faults: list[str] = []
 
 
@@ -121,7 +121,7 @@ def fits_three_screens(page: Page) -> None:
 
 
 def stays_readable_when_large(night: Night, page: Page) -> None:
-    """The page alone is tried here: it is given the overview of 64 by 256 hosts."""
+    """Tests only the page, by giving it an overview of 64 by 256 hosts."""
     mesh = night.overview()
 
     def cell(source: int, to: int) -> dict[str, object]:
@@ -155,7 +155,7 @@ def lets_in_whom_it_should(night: Night, browser: Browser) -> None:
         expect(page.get_by_role("heading", level=1)).to_contain_text(said)
     page.close()
 
-    # A mock engine is as foreign a site as any.
+    # A mock engine serves as the foreign origin.
     page = browser.new_page()
     page.goto(night.start_engine("both") + "/version")
     api = night.api["decode-0"]
@@ -175,7 +175,7 @@ def lets_in_whom_it_should(night: Night, browser: Browser) -> None:
 
 def shell_says_the_same(night: Night) -> None:
     def said(*words: str) -> str:
-        """Nothing where it fails, as an order does that a busy host confirms late."""
+        """Returns seamctl's output, or nothing on failure, such as when a busy host confirms an order late."""
         command = [str(this_release() / "seamctl"), *words, "--agent", night.api[DEAD]]
         done = subprocess.run(command, stdout=subprocess.PIPE, check=False, text=True)
         return "" if done.returncode else done.stdout

@@ -1,4 +1,4 @@
-"""seam-agent: in a mesh with one agent beside each engine, or as one command."""
+"""Starts seam-agent: as a mesh with one agent per engine, or as one command."""
 
 import json
 import subprocess
@@ -10,7 +10,7 @@ from engines import Engine
 from loopback import HOST, free_ports, get, metric
 from processes import Started
 
-# The prompts are short, so that a CPU computes them soon. They are split all the same.
+# Prompts are short so that a CPU computes them quickly, but must still be split.
 LOCAL_BELOW_TOKENS = 64
 CONFIG = """\
 [node]
@@ -101,7 +101,7 @@ def start_one_command(programs: Path, state: Path, flags: list[str]) -> Gateway:
 
 
 class Mesh:
-    """Agents that know each other."""
+    """A mesh of agents."""
 
     def __init__(self, programs: Path, state: Path) -> None:
         self._programs = programs
@@ -119,7 +119,7 @@ class Mesh:
         return Gateway(f"http://{HOST}:{port}", agent, self._programs)
 
     def _start(self, name: str, role: str, api: int, own: str) -> Agent:
-        # The mesh speaks UDP, so the same number will do.
+        # The mesh uses UDP, so it can share the port number.
         self._seed = self._seed or api
         places = {"mesh": api, "api": api, "seed": self._seed}
         config = self._state / f"{name}.toml"

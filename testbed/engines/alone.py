@@ -1,8 +1,8 @@
-"""What one engine alone says to a prompt, and whether another answer is as good.
+"""Reference responses from one aggregated engine, and comparison against them.
 
-The last bits of a logprob may depend on what else an engine computes at the time. So
-where two words are equally likely, either may follow, and the logprobs of the engine
-alone show such a place. At any other place another word is wrong.
+The last bits of a logprob may depend on what else is in the batch. If two tokens are
+equally likely by the reference's logprobs, either is accepted. Any other difference is
+an error.
 """
 
 from dataclasses import dataclass
@@ -14,8 +14,8 @@ from client import Answer, chat_messages
 from engines import MODEL
 from prompts import MAX_TOKENS, Prompt
 
-# Words whose logprobs differ by less are equally likely: rounding moves one by less. No
-# word of an expected answer was seen that led by less than 0.01.
+# Tokens whose logprobs differ by less than this count as equally likely. Rounding
+# errors are smaller, and the smallest lead seen in a reference response was 0.01.
 ALIKE = 0.001
 CANDIDATES = 5
 END = "<|endoftext|>"
@@ -35,8 +35,8 @@ class Alone:
     tokens: list[Token]
 
     def lead(self, answer: Answer) -> float | None:
-        """By how much the expected word led where an answer first differs from it: 0 if
-        it does not differ, None if its word was no candidate at all."""
+        """Returns the expected token's logprob lead at the first difference: 0 if there
+        is no difference, None if the response's token was not a candidate."""
         expected, given = (
             _whole(self.text, self.finish),
             _whole(answer.text, answer.finish),
@@ -58,8 +58,8 @@ def _whole(text: str, finish: str | None) -> str:
 
 
 def ask_alone(client: openai.OpenAI, prompt: Prompt, model: str = MODEL) -> Alone:
-    """Asks an engine itself, which must have nothing else to do."""
-    # KV that came from another engine must not be found in its cache.
+    """Queries an engine directly. The engine must be idle."""
+    # Avoid cache hits on KV that came from another engine.
     apart = {"cache_salt": "alone"}
     if prompt.chat:
         chat = client.chat.completions.create(

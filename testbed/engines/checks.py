@@ -19,7 +19,7 @@ Fleet = Literal["vllm", "sglang"]
 
 
 def compare(answers: Iterable[Answer], expected: Expected) -> None:
-    """Fails unless every answer is what one engine alone gives."""
+    """Fails unless every response matches the reference engine's."""
     same, leads, wrong = 0, [], []
     for answer in answers:
         alone = expected[answer.request.prompt]

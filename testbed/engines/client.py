@@ -1,4 +1,4 @@
-"""Requests by the official OpenAI client, and what came back."""
+"""Sends requests with the official OpenAI client, and records the responses."""
 
 import uuid
 from collections.abc import Iterator
@@ -24,13 +24,13 @@ class Answer:
     text: str = ""
     finish: str | None = None
     id: str | None = None
-    """The answer's own: it is known once the first piece of a stream has come."""
+    """The response ID, known once the first chunk of a stream has arrived."""
     error: str | None = None
 
 
 def connect(url: str) -> openai.OpenAI:
-    # No second attempt, so that every failure is seen; and no proxy, whatever the
-    # environment says.
+    # No retries, so that every failure is seen. Ignore proxy settings in the
+    # environment.
     return openai.OpenAI(
         base_url=f"{url}/v1",
         api_key="none",
@@ -62,7 +62,7 @@ Pieces = Iterator[tuple[str, str | None, str | None]]
 def _chat(
     client: openai.OpenAI, request: Request, model: str, headers: dict[str, str]
 ) -> Pieces:
-    """Each piece of an answer: its id, text and reason to finish."""
+    """Yields each chunk of a response: its ID, text and finish reason."""
     create = client.chat.completions.create
     messages = chat_messages(request.prompt)
     if not request.stream:

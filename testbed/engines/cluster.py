@@ -43,16 +43,16 @@ class Cluster:
     ) -> None:
         self.engines: dict[str, Engine] = {}
         self.processes: list[Started] = []
-        """All that were ever started."""
+        """Every process started so far."""
         self.installed = installed
         self.state = state
         self._programs = programs
         self._roles = mocks or ROLES
         self._is_real = not mocks
         self.reporting: str | None = None
-        """The engine that tells its agent of each fetch."""
+        """The engine that reports each KV fetch to its agent."""
         self.more: dict[Role, str] = {"prefill": "", "decode": ""}
-        """What else agents are configured with."""
+        """Extra agent configuration, by role."""
         ports = iter(free_ports(2 * len(self._roles) + 2 * MAX_GATEWAYS))
         self._engine_ports = {name: next(ports) for name in self._roles}
         self._agent_ports = {name: next(ports) for name in self._roles}
@@ -67,7 +67,7 @@ class Cluster:
             self.wait_for(engine)
 
     def start_engine(self, name: str) -> Engine:
-        """Starts it, or starts it again at the same address."""
+        """Starts an engine, or restarts it at the same address."""
         where = self._roles[name], self._engine_ports[name]
         agent = f"http://{HOST}:{self._agent_ports[name]}"
         if self._is_real:
@@ -80,14 +80,14 @@ class Cluster:
         return engine
 
     def wait_for(self, engine: Engine) -> float:
-        """Until it is healthy: how many seconds that took."""
+        """Waits until the engine is healthy, and returns the elapsed seconds."""
         what = f"{engine.name} is healthy"
         return wait_until(engine.healthy, ENGINE_STARTS_S, what, [engine.process])
 
     def start_agents(
         self, without: str | None = None, gateways: int = 1
     ) -> list[Started]:
-        """A new mesh, with all engines but that one."""
+        """Starts a new mesh, with all engines except `without`."""
         known = [engine for engine in self.engines.values() if engine.name != without]
         self._mesh = Mesh(self._programs, Path(tempfile.mkdtemp(dir=self.state)))
         self._agents = [
@@ -137,7 +137,7 @@ class Cluster:
         return gateway
 
     def decisions(self) -> list[object]:
-        """The newest of each agent beside an engine."""
+        """Returns the latest decisions of each engine's agent."""
         said = (get(f"{agent.url}/v1/decisions?limit=1000") for agent in self._agents)
         return [record for text in said for record in json.loads(text or "[]")]
 
@@ -149,8 +149,8 @@ class Cluster:
 def running(
     installed: Path, programs: Path, mocks: dict[str, Role] | None = None
 ) -> Iterator[Cluster]:
-    """A cluster of which nothing is left afterwards. A failure ends the program."""
-    # Both end all that was started.
+    """Yields a cluster and cleans it up afterwards. A failure exits the program."""
+    # Both signals stop all started processes.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="seam-engines-") as state:

@@ -1,6 +1,6 @@
 """Streams through Seam to two prefill and two decode engines, all mocks.
 
-overload  batch work makes the load four times what the engines bear, and ends
+overload  batch requests temporarily raise the load to four times engine capacity
 gateways  conversations go through three gateways in turn, and one is killed
 """
 
@@ -23,13 +23,13 @@ from cluster import MOCKS, Cluster, running
 from engines import MOCK_SEQS, MOCK_TOKEN_S, MODEL
 
 TOKENS = 150
-# Requests a second.
+# Engine capacity, in requests per second.
 BORNE = 2 * MOCK_SEQS / (TOKENS * MOCK_TOKEN_S)
-# The share of it that each class asks for before and after an overload.
+# Each class's share of that capacity before and after an overload.
 USUAL = 0.25
 CALM_S = 15
 SETTLES_S = 5
-# Conversations that begin in a second, and the turns of each, a second apart.
+# Conversations started per second, and the turns of each, a second apart.
 CONVERSATIONS = 6
 TURNS = 4
 
@@ -38,7 +38,7 @@ TURNS = 4
 class Seen:
     sent_s: float
     status: int = 0
-    """0 where it broke off, or was sent away without a time to come back."""
+    """0 if the stream broke, or if a rejection had no Retry-After header."""
     first_s: float = 0
     hit: bool = False
 
@@ -162,7 +162,7 @@ def main() -> None:
     args = parser.parse_args()
     if not 5 <= args.seconds <= 600:
         parser.error(f"--seconds: found {args.seconds}, allowed 5 to 600")
-    # Thousands wait, each on a connection of its own.
+    # Thousands of requests queue, each on its own connection.
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     with running(args.installed, args.programs, MOCKS) as cluster:

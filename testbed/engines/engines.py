@@ -18,16 +18,16 @@ ROOT = HERE.parent.parent
 CLIENT = ROOT / "testbed" / "packages" / "python"
 KV_ROLES = {"prefill": "kv_producer", "decode": "kv_consumer"}
 MOONCAKE_OVER_TCP = {"MC_FORCE_TCP": "1", "MOONCAKE_PROTOCOL": "tcp"}
-# So little that a prompt is forgotten before it comes again.
+# Small enough that a prompt is evicted before it is sent again.
 KV_MIB = 128
 # Enough that neither a rank nor the gateway's prefix index evicts a conversation.
 RANK_KV_MIB = 256
 BLOCK_TOKENS = 32
-# A mock engine's streams at once, time between tokens, and time to fetch KV.
+# A mock engine's concurrent streams, inter-token time, and KV fetch time.
 MOCK_SEQS = 32
 MOCK_TOKEN_S = 0.02
 MOCK_FETCH_MS = 40
-# The model brings none.
+# The model has no chat template.
 CHAT_TEMPLATE = (
     "{% for m in messages %}{{ m['role'] }}: {{ m['content'] }}\n{% endfor %}assistant:"
 )
@@ -40,7 +40,7 @@ class Engine:
     port: int
     process: Started
     bootstrap_port: int | None = None
-    """Of a prefill engine with Mooncake."""
+    """Set for a prefill engine with Mooncake."""
 
     @property
     def url(self) -> str:
@@ -59,7 +59,7 @@ class Engine:
         return self.healthy() and not any(self.metric(f"vllm:{it}") for it in gauges)
 
     def is_idle_now(self) -> bool:
-        """The same after one more step, since vLLM updates its gauges only then."""
+        """Like `is_idle`, after one more step: vLLM updates its gauges only then."""
         body = {"model": MODEL, "prompt": "Hello", "max_tokens": 1}
         post(f"{self.url}/v1/completions", body)
         return self.is_idle()
@@ -80,11 +80,11 @@ def start(
 ) -> Engine:
     """Starts an engine, which is healthy half a minute to a minute later.
 
-    With the URL of an agent it tells that of each fetch.
+    Given an agent's URL, the engine reports each KV fetch to that agent.
     """
     [side_channel] = free_ports(1)
-    # New at each start: no decode engine can read from one whose name it knows from an
-    # earlier life.
+    # Unique per start: a decode engine cannot read from a restarted engine that reuses
+    # its ID.
     engine_id = f"{name}@{uuid.uuid4()}"
     transfer = {
         "kv_connector": "NixlConnector",
@@ -184,8 +184,8 @@ def start_mock(name: str, role: Role, port: int, programs: Path, state: Path) ->
 
 
 def end_by_a_request(decode: Engine, prefill: Engine) -> None:
-    """Sends a decode engine what vLLM dies of: where to fetch a prompt's KV cache, but
-    not which blocks hold it. No client of the gateway can."""
+    """Crashes a vLLM decode engine with a request that says where to fetch KV but omits
+    the block IDs. Clients cannot send this through the gateway."""
     body = {"model": MODEL, "prompt": "Once upon a time there was", "max_tokens": 1}
     route = "/v1/completions"
     _, answer = post(

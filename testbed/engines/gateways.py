@@ -1,4 +1,4 @@
-"""The gateways that are compared, each before the same engines for one round."""
+"""The gateways under comparison. Each fronts the same engines for one round."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,7 +14,7 @@ ROUTER_STARTS_S = 120
 
 @contextmanager
 def seam(cluster: Cluster, without: str | None) -> Iterator[str]:
-    """The URL of new agents' gateway, which know of no earlier round."""
+    """Yields the gateway URL of fresh agents, with no state from earlier rounds."""
     agents = cluster.start_agents(without)
     yield cluster.gateway
     end_all(agents)

@@ -1,4 +1,4 @@
-"""The same requests through Seam and vllm-router; half way something becomes slow.
+"""Compares Seam and vllm-router on the same requests, with a slowdown from half way.
 
 engine   real vLLM, one prefill and two decode engines: one runs a fifth of the time
 path     mock engines, two of each: KV takes twenty times as long between one pair
@@ -22,12 +22,12 @@ from engines import MOCK_FETCH_MS, Engine
 from loopback import put
 
 SLOW = "decode-1"
-# What a gateway could reach at best: Seam, which is not given that engine at all.
+# The best case for any gateway: Seam, configured without the slow engine.
 WITHOUT = "without"
 
 
 async def throttle(engine: Engine) -> None:
-    """Lets it run for a fifth of the time, until this is cancelled."""
+    """Lets the engine run only a fifth of the time, until cancelled."""
     try:
         while True:
             engine.process.signal(signal.SIGSTOP)
@@ -39,9 +39,9 @@ async def throttle(engine: Engine) -> None:
 
 
 async def narrow(engine: Engine) -> None:
-    """Makes its path from one prefill engine slow, until this is cancelled.
+    """Slows the engine's path from one prefill engine, until cancelled.
 
-    From the one of its own number: a round robin uses no other pairs.
+    The prefill engine is the one with the same index: round robin uses no other pairs.
     """
     faults = f"{engine.url}/mock/faults"
     try:
@@ -54,7 +54,7 @@ async def narrow(engine: Engine) -> None:
 def play(
     cluster: Cluster, name: str, seed: int, args: argparse.Namespace
 ) -> list[stream.Answer]:
-    """One round through one gateway, which is started for it."""
+    """Starts one gateway and runs one round through it."""
 
     async def fault() -> None:
         if args.slow != "nothing":
@@ -76,7 +76,7 @@ def compare(cluster: Cluster, args: argparse.Namespace) -> None:
     cluster.start_engines()
     rounds: report.Rounds = {name: [] for name in args.gateways}
     for seed in range(args.rounds):
-        # Each round begins with another one, so that a drift of the machine hits all.
+        # Rotate the order each round, so that machine drift affects all gateways.
         first = seed % len(rounds)
         for name in args.gateways[first:] + args.gateways[:first]:
             rounds[name].append(play(cluster, name, seed, args))

@@ -27,7 +27,7 @@ TASK = {
 
 
 def question(words: list[str]) -> dict[str, object]:
-    """A row of words and its beginning. The right choice continues the row."""
+    """Builds a word sequence and its prefix. The right choice continues the prefix."""
     return {
         "text": f"{' '.join(words)}. {' '.join(words[:30])}",
         "choices": [" ".join(words[30:33]), "seven green bottles"],

@@ -1,4 +1,4 @@
-"""A steady load: so many tasks at once, and the next one when one is done."""
+"""Closed-loop load: a fixed number of concurrent tasks."""
 
 import threading
 import time
@@ -18,7 +18,7 @@ class Load(Generic[Task, Result]):
         self._results: list[Result] = []
         self._error: Exception | None = None
         self._lock = threading.Lock()
-        # Nobody waits for them where the run is broken off.
+        # Daemon threads, so that an aborted run does not wait for them.
         self._workers = [
             threading.Thread(target=self._work, daemon=True) for _ in range(at_once)
         ]
@@ -46,12 +46,12 @@ class Load(Generic[Task, Result]):
             return list(self._results)
 
     def stop(self) -> None:
-        """No new tasks from now on."""
+        """Stops starting new tasks."""
         with self._lock:
             self._tasks = iter(())
 
     def wait(self, timeout_s: float) -> list[Result]:
-        """All results, in the order in which they came, once the last task is done."""
+        """Waits for the last task, and returns all results in completion order."""
         end = time.monotonic() + timeout_s
         for worker in self._workers:
             worker.join(max(0, end - time.monotonic()))

@@ -9,17 +9,17 @@ from collections.abc import Mapping
 from typing import Any
 
 HOST = "127.0.0.1"
-# Below the ports that Linux gives to outgoing connections.
+# Below Linux's ephemeral port range.
 PORTS = range(20000, 32000)
 
-# Nothing here lies behind a proxy, whatever the environment says.
+# Ignore proxy settings in the environment.
 _open = urllib.request.build_opener(urllib.request.ProxyHandler({})).open
-# Some are bound only later.
+# Ports already handed out, which may not be bound yet.
 _given: set[int] = set()
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports in a row that nobody uses now, neither for TCP nor for UDP."""
+    """Returns consecutive ports that are free for both TCP and UDP."""
     for first in random.sample(PORTS[:-count], 50):
         ports = list(range(first, first + count))
         if _given.isdisjoint(ports) and all(map(_is_free, ports)):
@@ -39,7 +39,7 @@ def _is_free(port: int) -> bool:
 
 
 def get(url: str, timeout: float = 5) -> str | None:
-    """The body of an answer with status 200, otherwise None."""
+    """Returns the response body if the status is 200, otherwise None."""
     try:
         with _open(url, timeout=timeout) as answer:
             body: bytes = answer.read()
@@ -62,7 +62,7 @@ def metric(url: str, name: str, label: str = "") -> float:
 
 
 def post(url: str, body: Mapping[str, Any], timeout: float = 60) -> tuple[int, Any]:
-    """The status and the JSON of an answer."""
+    """Returns the response's status and JSON body."""
     request = urllib.request.Request(
         url, json.dumps(body).encode(), {"content-type": "application/json"}
     )

@@ -1,4 +1,4 @@
-"""Checks the one command against real engines that get both legs at once.
+"""Tests the one-command gateway with real engines that get both legs at once.
 
 Started by `pairs`, in a network namespace. README.md lists the checks.
 """
@@ -29,7 +29,7 @@ from load import Load
 from processes import wait_until
 from prompts import Request, conversations, requests
 
-# Each of half as many prompts is sent twice, streamed and plain.
+# Each prompt is sent twice, streamed and plain.
 REQUESTS = 16
 AT_ONCE = 4
 LIMIT_S = 300
@@ -47,7 +47,7 @@ class Setup:
     fleet: Fleet
     model: str
     reference: Engine
-    """Serves requests by itself."""
+    """An engine that serves aggregated requests."""
 
     @property
     def served(self) -> list[Engine]:
@@ -63,7 +63,7 @@ class Setup:
 def start_engines(cluster: Cluster, fleet: Fleet) -> Setup:
     is_sglang = fleet == "sglang"
     start = sglang_engines.start if is_sglang else engines.start_mooncake
-    # A decode engine of vLLM also serves by itself. One of SGLang does not.
+    # A vLLM decode engine also serves aggregated requests; an SGLang one does not.
     roles = dict(ROLES)
     if is_sglang:
         roles["reference"] = "both"

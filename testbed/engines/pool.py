@@ -1,8 +1,8 @@
-"""Conversations through Seam and vllm-router, before two ordinary vLLM engines.
+"""Compares Seam and vllm-router on conversations, with two aggregated vLLM engines.
 
-All share a system prompt, and have several turns. Cache hits are the engines' own
-counters. Each gateway gets conversations of the same lengths but with other words, so
-that none finds what another left in the caches.
+All conversations share a system prompt and have several turns. Cache hits come from the
+engines' own counters. Each gateway gets conversations of the same lengths but with
+different words, so that none hits cache entries left by another.
 """
 
 import argparse

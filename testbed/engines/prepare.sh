@@ -3,7 +3,7 @@
 # A script may first set `packages` to another set that `install` knows.
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 programs=${SEAM_BIN:-$here/../../target/debug}
-# Three vLLM engines or four of SGLang, and what the rest of the machine must keep.
+# Memory for three vLLM or four SGLang engines, plus a reserve for the rest of the machine.
 if [ "${packages:=vllm}" = sglang ]; then
     folder=${SEAM_SGLANG_DIR:-$HOME/.cache/seam/sglang} needed_gb=10
 else

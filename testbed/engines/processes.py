@@ -1,4 +1,4 @@
-"""Processes that the run started: each leads a group, and is ended by its id."""
+"""Child processes of a run. Each leads a process group, and is stopped by its ID."""
 
 import os
 import signal
@@ -31,7 +31,7 @@ class Started:
             )
 
     def runs(self) -> bool:
-        # It is not reaped here: until its group has ended, nobody else may get its id.
+        # Do not reap it here: its ID must not be reused until its group has exited.
         if self._leader.returncode is not None:
             return False
         return (
@@ -43,12 +43,12 @@ class Started:
         self.signal(signal.SIGTERM)
 
     def kill(self) -> None:
-        """Ends the whole group at once."""
+        """Kills the whole group."""
         self.signal(signal.SIGKILL)
         self._leader.wait(10)
 
     def signal(self, number: int) -> None:
-        """To the whole group."""
+        """Sends a signal to the whole group."""
         if self._leader.returncode is None:
             os.killpg(self._leader.pid, number)
 
@@ -58,7 +58,7 @@ class Started:
 
 
 def end_all(processes: Sequence[Started], patience_s: float = 15) -> None:
-    """Asks all to end, and kills what is left of them after a while."""
+    """Asks all processes to exit, and kills those that remain after `patience_s`."""
     for process in processes:
         process.ask_to_end()
     end = time.monotonic() + patience_s
@@ -74,7 +74,7 @@ def wait_until(
     what: str,
     needed: Sequence[Started] = (),
 ) -> float:
-    """How many seconds it took. All that are needed for it must go on running."""
+    """Waits for a condition and returns the seconds. Needed processes must not exit."""
     began = time.monotonic()
     while not holds():
         for process in needed:

@@ -1,8 +1,8 @@
-"""The requests: the same in every run, and each prompt with an answer of its own.
+"""Deterministic requests, in which each prompt has a distinct expected response.
 
-A prompt is a row of random words and the beginning of the same row. The model goes on
-with the row, so its answer is made of words that lie far back in the prompt: a wrong KV
-cache gives another one.
+A prompt is a sequence of random words followed by the start of the same sequence. The
+model continues it with words from far back in the prompt, so a wrong KV cache gives a
+different response.
 """
 
 import random
@@ -29,8 +29,8 @@ WORDS = (
     "wilderness"
 )
 MAX_TOKENS = 8
-# One prompt in so many begins with a text that they share. What follows is as long as
-# the other prompts.
+# One prompt in this many starts with a shared prefix. The rest of it is as long as the
+# other prompts.
 SHARE_EVERY = 9
 
 
@@ -38,7 +38,7 @@ SHARE_EVERY = 9
 class Prompt:
     chat: bool
     messages: tuple[str, ...]
-    """What the user and the assistant said in turn; one text for a completion."""
+    """Alternating user and assistant messages, or one text for a completion."""
 
 
 @dataclass(frozen=True)
@@ -48,8 +48,8 @@ class Request:
 
 
 def requests(count: int) -> list[Request]:
-    """Each prompt comes twice, streamed and plain. Of 200 requests so many come in
-    between that no engine still has its KV cache."""
+    """Returns each prompt twice, streamed and plain. With 200 requests the two are far
+    enough apart that no engine still has the prompt's KV cache."""
     prompts = _prompts((count + 1) // 2)
     first = [Request(prompt, number % 4 < 2) for number, prompt in enumerate(prompts)]
     again = [Request(request.prompt, not request.stream) for request in first]
@@ -57,7 +57,7 @@ def requests(count: int) -> list[Request]:
 
 
 def conversations(count: int, words: int, seed: int) -> list[tuple[str, str]]:
-    """An opening of so many tokens and a follow-up. No two share a prefix."""
+    """Returns openings of `words` tokens with follow-ups. No two share a prefix."""
     draw = random.Random(seed)
     return [(f"{seed} {n} {_row(draw, words)}", _row(draw, 10)) for n in range(count)]
 

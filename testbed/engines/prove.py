@@ -25,7 +25,7 @@ from processes import end_all, wait_until
 from prompts import Prompt, Request, requests
 
 AT_ONCE = 8
-# For each of the two gateways. An engine that starts takes one CPU of two.
+# Per gateway. A starting engine uses one of the two CPUs.
 AT_ONCE_MEANWHILE = 3
 # Shorter than the 30 s after which vLLM frees unfetched KV blocks by itself.
 IDLE_S = 15
@@ -35,13 +35,13 @@ REPORTING = "decode-0"
 
 
 def limit_s(answers: int) -> float:
-    """How long so many answers may take."""
+    """Returns the timeout for this many responses."""
     return 60 + 3 * answers
 
 
 def ask_engines(cluster: Cluster, prompts: list[Prompt]) -> dict[Prompt, Alone]:
-    """What one engine alone says to each prompt. Each decode engine is asked for its
-    share of them, one at a time."""
+    """Gets the reference response for each prompt. Each decode engine is queried
+    directly for its share, one prompt at a time."""
 
     def pair(client: openai.OpenAI, prompt: Prompt) -> tuple[Prompt, Alone]:
         return prompt, ask_alone(client, prompt)
@@ -60,7 +60,7 @@ def ask_engines(cluster: Cluster, prompts: list[Prompt]) -> dict[Prompt, Alone]:
 def answer_all(
     cluster: Cluster, gateway: Gateway, wanted: list[Request], expected: Expected
 ) -> Answer:
-    """Every request gets its right answer, almost all from two engines. Returns one."""
+    """Checks that all responses are right and almost all were split. Returns one."""
     before = sum(engine.pulls() for engine in cluster.decode)
     began = time.monotonic()
     load = Load(partial(ask, connect(gateway.url)), wanted, AT_ONCE)

@@ -1,4 +1,4 @@
-"""What the clients of each gateway saw: a table, and a chart over time."""
+"""Reports client-side results for each gateway: a table, and a chart over time."""
 
 import math
 import statistics
@@ -28,7 +28,7 @@ LINES = {
     "round_robin": ("vllm-router, round_robin", "#e69f00", "-."),
     "power_of_two": ("vllm-router, power_of_two", "#cc79a7", "-"),
 }
-# What a gateway is given to notice the fault, and the width of a point of the chart.
+# The time allowed for a gateway to detect the fault, and the chart's bucket width.
 STEP_S = 5
 # Student's t for 95 %, for two to ten rounds.
 STUDENT = [12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26]
@@ -43,7 +43,7 @@ def after(played: Played, seconds: float) -> list[Answer]:
 
 
 def quantile(answers: Sequence[Answer], share: float) -> float:
-    """By nearest rank, in seconds."""
+    """Returns the nearest-rank quantile, in seconds."""
     times = sorted(one.took_s for one in answers)
     return times[math.ceil(share * len(times)) - 1] if times else math.nan
 
@@ -64,7 +64,7 @@ def row(name: str, played: Played, seconds: float) -> str:
 
 
 def first_tokens(rounds: Rounds) -> Rounds:
-    """As if each answer had ended with its first token."""
+    """Replaces each response's duration with its time to first token."""
     return {
         name: [[replace(one, took_s=one.first_s) for one in its] for its in played]
         for name, played in rounds.items()

@@ -1,4 +1,4 @@
-"""Streamed completions that arrive at drawn times, whatever is still under way."""
+"""Open-loop load: streamed completions with random arrival times."""
 
 import asyncio
 import json
@@ -17,18 +17,18 @@ WORDS = ["government", "information", "development", "university", "environment"
 PROMPT_WORDS = 100
 ANSWER_TOKENS = 24
 TIMEOUT_S = 120
-# Before the clock starts, so that engines have met each other.
+# Sent before the clock starts, so that the engines have connected to each other.
 WARM_UP = 4
 
 
 @dataclass
 class Answer:
     sent_s: float
-    """Since the round began."""
+    """Seconds since the round began."""
     took_s: float = 0
-    """The whole timeout where it failed."""
+    """Total duration; the full timeout if the request failed."""
     first_s: float = 0
-    """Until its first token; likewise."""
+    """Time to first token; the full timeout if the request failed."""
     way: str = ""
     """`PREFILL>DECODE`, which mock engines report as their fingerprint."""
     error: str | None = None
@@ -65,7 +65,7 @@ async def play(
 async def ask(
     client: aiohttp.ClientSession, draw: random.Random, after_s: float
 ) -> Answer:
-    # No engine has its beginning cached from the round of another gateway.
+    # A unique first word avoids cache hits from another gateway's round.
     words = [uuid.uuid4().hex[:6], *draw.choices(WORDS, k=PROMPT_WORDS)]
     body = {
         "model": MODEL,

@@ -1,4 +1,4 @@
-//! Journals that lie in folders, judged.
+//! Checks on the journals that agents have written.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::process::Site;
 
-/// The section that keeps a host's journal: small segments, so that they are turned often.
+/// A host's journal configuration, with small segments so that they rotate often.
 pub(crate) fn section(site: &Site, name: &str) -> String {
     format!("[journal]\ndir = \"{}\"\nsegment_size = \"64KiB\"\n", folder(site, name).display())
 }
@@ -19,7 +19,7 @@ pub(crate) fn folder(site: &Site, name: &str) -> PathBuf {
     site.path().join(format!("{name}-journal"))
 }
 
-/// Plays segments of one life again; they must come out identical up to their end.
+/// Replays segments of one incarnation; the outputs must be identical to the end.
 pub(crate) fn verified(segments: &[SegmentFile]) -> LifeReport {
     let files: Vec<&Path> = segments.iter().map(|segment| &*segment.path).collect();
     let mut report = History::open(&files).unwrap().verify(|_| {});
@@ -28,7 +28,7 @@ pub(crate) fn verified(segments: &[SegmentFile]) -> LifeReport {
     report.lives.remove(0)
 }
 
-/// Whoever begins to read at a later segment must find all that is promised too: there, and in the next.
+/// Checks that a replay can start at any later segment, by replaying it together with the next one.
 pub(crate) fn verified_from_each_segment(dir: &Path) -> usize {
     let history = History::open(&[dir]).unwrap();
     let mut begun = 0;
@@ -42,11 +42,11 @@ pub(crate) fn verified_from_each_segment(dir: &Path) -> usize {
     begun
 }
 
-/// What one life says of itself.
+/// A summary of one incarnation's journal.
 pub(crate) struct Told {
     /// When its last entry was written, in milliseconds since the Unix epoch.
     pub(crate) last_ms: u64,
-    /// What it decided.
+    /// The requests that it decided.
     pub(crate) decided: Vec<RequestId>,
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn told(life: &Life) -> Told {
     told
 }
 
-/// `seamctl replay` with `--json`, and what it says.
+/// Runs `seamctl replay` with `--json`, and returns the exit code and output.
 pub(crate) fn seamctl_replay(arguments: &[&str]) -> (Option<i32>, Value) {
     let Output { status, stdout, stderr } =
         Command::new(env!("CARGO_BIN_EXE_seamctl")).arg("replay").args(arguments).arg("--json").output().unwrap();

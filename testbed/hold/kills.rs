@@ -1,4 +1,4 @@
-//! Agents that are killed at random instants, and what their journals have lost.
+//! Kills agents at random times, and checks how much their journals lost.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -17,19 +17,19 @@ use crate::load::{Load, wall_ms};
 use crate::process::{Process, Setup, Site};
 
 pub(crate) const SHORT: u64 = 8;
-/// `journal.fsync`, as nothing else is said: no more than this may be lost.
+/// The default `journal.fsync`, which bounds the loss.
 const FSYNC_MS: u64 = 1_000;
-/// Requests that a life has had a part in before its instant comes, and how long that may take then.
+/// Requests that an incarnation must handle before it is killed, at a random time within `INSTANT_MS` after that.
 const REACHED: usize = 5;
 const INSTANT_MS: u64 = 1_000;
 const TRANSFERS: &str = "[transfer]\nlease_ttl = \"1s\"\nbudget = \"2s\"\nfence_max = \"1s\"\n";
 
-/// The most that was lost so far.
+/// The worst losses so far.
 #[derive(Debug, Default)]
 struct Losses {
     /// From the last entry to the kill, in milliseconds.
     silent_ms: u64,
-    /// Requests that were answered and do not stand in the journal.
+    /// Requests that were answered but are missing from the journal.
     answers: usize,
     /// How long before the kill the first of them was answered, in milliseconds.
     answered_ms: u64,
@@ -58,7 +58,7 @@ pub(crate) async fn run(times: u64, seed: u64) {
             kill(&site, &load, victim, (number, wait_ms), &mut losses).await;
             victim.restart().await;
             if victim.name.starts_with('d') {
-                // Its engine is back as well, without sessions.
+                // Its engine restarts too, with no sessions.
                 let _: Done = victim.client.put("/v1/capacity", &json!({"active_sessions": 0})).await.unwrap();
             }
         }
@@ -100,7 +100,7 @@ async fn host(site: &Site, load: &Load, name: &str, setup: Setup<'_>) -> Process
     host
 }
 
-/// Kills a host that is at work, and judges what it has left.
+/// Kills a busy host, and checks its journal.
 async fn kill(site: &Site, load: &Load, victim: &mut Process, (number, wait_ms): (u64, u64), losses: &mut Losses) {
     load.take_answers();
     until(&format!("{} is at work", victim.name), async || load.reached(&victim.name) >= REACHED).await;

@@ -1,4 +1,4 @@
-//! Requests, as gateways and engines make them.
+//! A load generator that acts as gateways and engines do.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -13,10 +13,10 @@ use tokio::time::sleep;
 use crate::process::{Process, request};
 
 const CLASSES: [&str; 3] = ["batch", "interactive", "release"];
-/// After a host did not answer.
+/// Backoff after a host did not respond.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Where the agents are, and what became of the requests.
+/// The agents' addresses, and the requests' outcomes.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
     /// Name and address of every host.
@@ -25,7 +25,7 @@ pub(crate) struct Load {
     pub(crate) answered: Cell<u64>,
     pub(crate) leased: Cell<u64>,
     pub(crate) delivered: Cell<u64>,
-    /// Who answered which request, and when, newest last.
+    /// The host, request and time of each response, newest last.
     answers: RefCell<Vec<Answer>>,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Load {
 pub(crate) struct Answer {
     pub(crate) by: String,
     pub(crate) record: DecisionRecord,
-    /// When the answer was there, in milliseconds since the Unix epoch.
+    /// When the response arrived, in milliseconds since the Unix epoch.
     pub(crate) at_ms: u64,
 }
 
@@ -44,24 +44,24 @@ pub(crate) fn wall_ms() -> u64 {
 }
 
 impl Load {
-    /// A host takes part.
+    /// Registers a host.
     pub(crate) fn joined(&self, host: &Process) {
         self.hosts.borrow_mut().push((host.name.clone(), host.api.to_string()));
     }
 
-    /// What was answered since this was asked last.
+    /// Takes the responses recorded since the last call.
     pub(crate) fn take_answers(&self) -> Vec<Answer> {
         self.answers.take()
     }
 
-    /// How many answers of `host` there are that nobody has taken; of a decode host, how many chose it.
+    /// Counts the untaken responses from `host`; for a decode host, those that chose it.
     pub(crate) fn reached(&self, host: &str) -> usize {
         let chose = |answer: &Answer| answer.record.lease.as_ref().is_some_and(|lease| lease.id.node.as_str() == host);
         self.answers.borrow().iter().filter(|answer| answer.by == host || chose(answer)).count()
     }
 
-    /// One caller of a prefill host: route, move, release, until `goes_on` says no. A host that is
-    /// away is asked again.
+    /// Runs one caller of a prefill host: route, transfer and release until `goes_on` returns false. Retries while the
+    /// host is down.
     pub(crate) async fn call(&self, host: &str, goes_on: impl Fn(u64) -> bool) {
         let client = self.client(host);
         while goes_on(self.sent.get()) {
@@ -90,7 +90,7 @@ impl Load {
         }
     }
 
-    /// What the decode engine does with a session at its end.
+    /// Releases a lease, as a decode engine does when a session ends.
     async fn release(&self, lease: &LeaseId) {
         let _ = self.client(lease.node.as_str()).delete::<Done>(&format!("/v1/leases/{lease}")).await;
     }

@@ -1,13 +1,12 @@
-//! Runs in which the journals of real agents must hold.
+//! Long-running checks of real agents' journals.
 //!
 //! `cargo bench --profile dev --bench hold -- mesh [REQUESTS] | kills [TIMES [SEED]]`
 //!
-//! - `mesh`: 2,000 requests through two prefill and two decode hosts while a path is gray, a decode
-//!   host is killed and another joins. Every node's journal must come out identical when it is played
-//!   again, and where one threshold is changed, each choice that differs must name its rule.
-//! - `kills`: agents are killed at random instants under load, 8 times unless said; 50 is the full
-//!   form. After each, what the killed life has left must be readable, come out identical up to its
-//!   end, and have lost no more than `journal.fsync` allows.
+//! - `mesh`: sends 2,000 requests through two prefill and two decode hosts while a path is gray, a decode host is
+//!   killed and another joins. Every node's journal must replay identically. With one threshold changed, each choice
+//!   that differs must name its rule.
+//! - `kills`: kills agents at random times under load (default: 8 times; the full run is 50). After each kill the
+//!   journal must be readable, replay identically to its end, and have lost no more than `journal.fsync` allows.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

@@ -1,4 +1,4 @@
-//! A mesh with everything that can happen to one, and its journals afterwards.
+//! Runs a mesh through faults and membership changes, then checks its journals.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::load::Load;
 use crate::process::{Process, Setup, Site};
 
 pub(crate) const REQUESTS: u64 = 2_000;
-/// Callers of each prefill host.
+/// Callers per prefill host.
 const CALLERS: usize = 2;
 const TRANSFERS: &str = "[transfer]\nlease_ttl = \"1s\"\nbudget = \"2s\"\nfence_max = \"1s\"\n";
-/// A threshold, and a value by which jitter hardly counts.
+/// A threshold override so high that jitter hardly matters.
 const CHANGED: &str = "[policy.thresholds]\njitter_restricted_ms = 800.0\n";
 
 pub(crate) async fn run(requests: u64) {
@@ -77,7 +77,7 @@ async fn reached(load: &Load, requests: u64) {
     }
 }
 
-/// Every output of every core must come out as it was.
+/// Every core's outputs must replay identically.
 fn verify(site: &Site, name: &str, closed: bool) {
     let dir = folder(site, name);
     let (status, found) = seamctl_replay(&[dir.to_str().unwrap(), "--verify"]);
@@ -99,7 +99,7 @@ fn verify(site: &Site, name: &str, closed: bool) {
     println!("{name}: as well from each of {begun} later segments on");
 }
 
-/// One threshold is changed: what is chosen otherwise is listed, each with the rule that explains it.
+/// Replays with one threshold changed. Each choice that differs must be listed with the rule that explains it.
 fn change(dir: &Path, config: &Path) {
     let changed = config.with_extension("changed.toml");
     std::fs::write(&changed, format!("{}\n{CHANGED}", std::fs::read_to_string(config).unwrap())).unwrap();

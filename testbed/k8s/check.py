@@ -1,6 +1,6 @@
-"""What a schema cannot say of seam.yaml: that its names meet, and that its configurations are good.
+"""Checks what a schema cannot: that seam.yaml's references resolve and its configurations are valid.
 
-Run by testbed/k8s/check, with PyYAML, and the agent that is to read them.
+Run by testbed/k8s/check. Needs PyYAML, and seam-agent to validate the configurations.
 """
 
 import os
@@ -16,14 +16,14 @@ from manifests import faults_of, is_writable, port_of, ports_of, volume_of
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 AGENT = os.path.abspath(sys.argv[1])
-# A node, and the name that its certificate is issued under: nodes of clouds often have more than 64 characters.
+# A node name, and the name on its certificate. Cloud node names often exceed 64 characters.
 NODE = "gpu-decode-worker-01a346cae00e2fcda.inference.region-2.cloud.example.org"
 NAME = "gpu-decode-worker-01a346cae00e2fcda.inference.r-39257cd482b9a616"
 
 with open(f"{HERE}/seam.yaml", encoding="utf-8") as file:
     text = file.read()
 objects = list(yaml.safe_load_all(text))
-# What the commands at its head make, in the words of the file.
+# The secrets that the commands in the file's header create.
 made = set(re.findall(r"^#   kubectl -n seam create secret generic (\S+)", text, re.MULTILINE))
 with open(f"{HERE}/podmonitor.yaml", encoding="utf-8") as file:
     monitor = yaml.safe_load(file)
@@ -53,7 +53,7 @@ def selected(selector):
 
 
 def agent_of(daemons, ips=("192.0.2.1",)):
-    """The agent's container, and the configuration that its pod writes where it has these addresses."""
+    """Returns the agent's container, and the configuration that its pod writes given these addresses."""
     pod = daemons["spec"]["template"]["spec"]
     (render,) = pod["initContainers"]
     given = {"spec.nodeName": NODE, "status.podIP": ips[0], "status.podIPs": ",".join(ips)}
@@ -99,7 +99,7 @@ for policy in of_kind["NetworkPolicy"]:
         return {(port["port"], port["protocol"]) for rule in rules for port in rule["ports"]}
 
     among_agents = [rule for rule in policy["spec"]["egress"] if "to" in rule]
-    # A name server on the node is no pod: no selector lets it through.
+    # A DNS server on the node is not a pod, so no selector matches it.
     if not {(53, "UDP"), (53, "TCP")} <= opened(rule for rule in policy["spec"]["egress"] if "to" not in rule):
         wrong.append("NetworkPolicy: keeps agents from name servers that are no pods, as NodeLocal DNSCache")
     for daemons in targets:
@@ -138,7 +138,7 @@ for daemons in of_kind["DaemonSet"]:
     if not monitor["spec"]["selector"]["matchLabels"].items() <= labels.items():
         wrong.append(f"PodMonitor: does not select {name}")
 
-    # Clusters have addresses of one family, of the other, or of both.
+    # Clusters may be IPv4, IPv6 or dual-stack.
     for ips in (("192.0.2.1",), ("2001:db8::1",), ("192.0.2.1", "2001:db8::1"), ("2001:db8::1", "192.0.2.1")):
         text = agent_of(daemons, ips)[1]
         toml = tomllib.loads(text)

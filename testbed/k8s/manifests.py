@@ -1,4 +1,4 @@
-"""Objects of Kubernetes as files have them, and the rules by which it reads them."""
+"""Helpers that interpret Kubernetes manifests by Kubernetes' rules."""
 
 from collections.abc import Iterator, Mapping
 from pathlib import PurePosixPath
@@ -22,7 +22,7 @@ def parse(text: str) -> list[Object]:
 
 
 def selects(selector: Object, labels: Labels) -> bool:
-    """Whether a label selector does; of its operators, `In` is known."""
+    """Whether a label selector matches. Supports only the operator `In`."""
     return selector.get("matchLabels", {}).items() <= labels.items() and all(
         term["operator"] == "In" and labels.get(term["key"]) in term["values"]
         for term in selector.get("matchExpressions", [])
@@ -34,7 +34,7 @@ def port_of(address: str) -> int:
 
 
 def ports_of(container: Object) -> dict[str, Port]:
-    """Those that it declares, by their names."""
+    """Returns the container's declared ports, by name."""
     return {
         port["name"]: (port["containerPort"], port.get("protocol", "TCP"))
         for port in container.get("ports", [])
@@ -46,7 +46,7 @@ def containers_of(pod: Object) -> list[Object]:
 
 
 def volume_of(path: str, container: Object) -> Object | None:
-    """The deepest mount on which a path lies; none if it lies in the image."""
+    """Returns the deepest mount that contains a path, or None if it is in the image."""
     mounts: list[Object] = [
         mount
         for mount in container["volumeMounts"]
@@ -61,7 +61,7 @@ def is_writable(path: str, container: Object) -> bool:
 
 
 def faults_of(pod: Object) -> Iterator[str]:
-    """What keeps a pod from starting, or leaves Seam more rights than it needs."""
+    """Yields problems that stop a pod from starting or give Seam excess privileges."""
     yield from (f"Pod Security forbids {what}" for what in _forbidden(pod))
     volumes = {volume["name"] for volume in pod["volumes"]}
     for container in containers_of(pod):
@@ -79,7 +79,7 @@ def faults_of(pod: Object) -> Iterator[str]:
 
 
 def _forbidden(pod: Object) -> Iterator[str]:
-    """By the Pod Security level restricted."""
+    """Yields violations of the `restricted` Pod Security level."""
     for volume in pod["volumes"]:
         for kind in volume.keys() - {"name"} - RESTRICTED_VOLUMES:
             yield f"a volume of the kind {kind}"

@@ -14,7 +14,7 @@ NAMESPACE = "seam"
 
 @dataclass(frozen=True)
 class End:
-    """A pod; without a namespace, whatever else has an address."""
+    """One end of a connection: a pod, or any other address if there is no namespace."""
 
     namespace: str | None
     labels: Labels
@@ -26,7 +26,7 @@ def connects(policies: list[Object], source: End, target: End, port: Port) -> bo
 
 
 def _allows(policies: list[Object], way: str, own: End, other: End, port: Port) -> bool:
-    """A pod that no policy selects is open; otherwise one rule must fit."""
+    """A pod that no policy selects is open; otherwise one rule must match."""
     specs = [
         policy["spec"]
         for policy in policies

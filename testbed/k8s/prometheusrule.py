@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Writes prometheusrule.yaml: `testbed/k8s/prometheusrule.py > testbed/k8s/prometheusrule.yaml`.
 
-The rules and alerts of ../prometheus, for clusters with the Prometheus operator. Only the standard library.
+The rules and alerts of ../prometheus, for clusters with the Prometheus operator. Uses only the standard library.
 """
 
 import os
@@ -21,7 +21,7 @@ spec:
 
 
 def groups(name):
-    """What a file of rules holds, without its head."""
+    """Returns a rule file's groups, without its header."""
     with open(f"{HERE}/../prometheus/{name}", encoding="utf-8") as file:
         return file.read().split("groups:\n", 1)[1]
 

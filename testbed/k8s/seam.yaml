@@ -2,26 +2,25 @@
 #
 #   seamctl certs init ca --cluster prod                     (once; ca-key.pem stays with you)
 #   for node in …; do seamctl certs issue ca "$node" --out certs; done
-#   kubectl apply -f seam.yaml                               (after a look at the two configurations;
+#   kubectl apply -f seam.yaml                               (after reviewing the two configurations;
 #                                                             pods wait for the two secrets)
 #   kubectl -n seam create secret generic seam-certificates --from-file=certs
 #   kubectl -n seam create secret generic seam-token --from-literal=token="$(openssl rand -hex 24)"
 #
-# The image seam:latest stands for yours: one with both programs, a shell and busybox, as testbed/packages/image
-# makes it, from a registry that the nodes can pull from.
+# Replace the image seam:latest with your own, in a registry that the nodes can pull from. It needs both programs, a
+# shell and busybox, as built by testbed/packages/image.
 #
-# A certificate that is renewed: issue it into the folder certs, make the secret anew
+# To renew a certificate: issue it into the directory certs, recreate the secret
 # (kubectl -n seam create secret generic seam-certificates --from-file=certs --dry-run=client -o yaml |
-# kubectl apply -f -), and delete the node's pod. A pod copies its own certificate once, when it starts, so
-# that SIGHUP alone finds the old one. Drain a decode host before, as for an update.
+# kubectl apply -f -), and delete the node's pod. A pod copies its certificate only at startup, so SIGHUP alone reloads
+# the old one. Drain a decode host first, as for an update.
 #
-# The pods pass the Pod Security level restricted. An engine is a container of the agent's pod, or see the volume shm.
+# The pods meet the restricted Pod Security level. Run an engine in the agent's pod, or see the volume shm.
 #
-# Rails here are the pods' own addresses. Where a rail is a network card of the node, set hostNetwork
-# and dnsPolicy: ClusterFirstWithHostNet (the seeds are a service's name), and bind the rail to the card's address;
-# network policies then no longer reach the agent. Rails over NIXL, UCX or verbs need an image with a build that
-# has them and their libraries, their devices, and the right to lock memory; policies must let in what their
-# transports use.
+# Rails here use the pods' own addresses. To use a NIC of the node as a rail, set hostNetwork and dnsPolicy:
+# ClusterFirstWithHostNet (the seeds are a Service name), and bind the rail to the NIC's address. Network policies then
+# do not apply to the agent. Rails over NIXL, UCX or verbs need an image built with that backend and its libraries,
+# access to the devices, and permission to lock memory. Policies must allow their traffic.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -92,12 +91,12 @@ data:
     size = "4GiB"
   render: |
     set -eu
-    # [::] is every address of both families, but not to be had where there is no IPv6.
+    # [::] covers all addresses of both families, but is unavailable without IPv6.
     case "$IPS" in *:*) any='[::]' ;; *) any=0.0.0.0 ;; esac
     cat "/config/$ROLE.toml" /config/common.toml |
       sed -e "s/@NODE@/$NODE/g" -e "s/@IP@/$IP/g" -e "s/@ANY@/$any/g" >/etc/seam/agent.toml
-    # Of all certificates, which lie in one secret, the agent sees its own. It has the node's name, or what becomes of
-    # one with more than 64 characters.
+    # One secret holds all certificates; the agent gets only its own. It is named after the node, in shortened form if
+    # the node's name exceeds 64 characters.
     name=$(seam-agent --config /etc/seam/agent.toml --check | sed -n '/^\[node\]/,/^name/s/^name = "\(.*\)"/\1/p')
     cp /certificates/ca.pem /etc/seam/ca.pem
     cp "/certificates/$name.pem" /etc/seam/node.pem
@@ -118,7 +117,7 @@ spec:
   ports:
     - {name: mesh, port: 7981, protocol: UDP}
 ---
-# Where a gateway asks a prefill host of its own node.
+# The Service through which a gateway reaches the prefill agent on its own node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -151,7 +150,7 @@ spec:
       automountServiceAccountToken: false
       nodeSelector:
         seam.role: prefill
-      # It drains, gives transfers 5 s, hands back leases and leaves.
+      # On shutdown the agent drains, gives transfers 5 s, releases leases and leaves the mesh.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -159,8 +158,8 @@ spec:
         runAsGroup: 10001
         fsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
-      # Nodes with accelerators are often tainted: add the tolerations that yours need here. Without them no pod
-      # appears there, and nothing says why.
+      # Accelerator nodes are often tainted: add the tolerations that yours need here. Without them, pods are silently
+      # not scheduled there.
       initContainers:
         - name: render
           image: seam:latest
@@ -206,7 +205,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 3
           securityContext: *confined
-          # An agent that gets no processor in time measures no latency. The arena counts as its memory.
+          # An agent that is starved of CPU cannot measure latency. The arena counts towards its memory.
           resources:
             requests: {cpu: 500m, memory: 4608Mi}
             limits: {memory: 5Gi}
@@ -224,13 +223,13 @@ spec:
           secret: {secretName: seam-token, defaultMode: 0440}
         - name: etc
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
-        # The journal, of journal.retain at most. It goes with the pod: a claim for a volume keeps it.
+        # The journal, limited by journal.retain. It is deleted with the pod; use a PersistentVolumeClaim to keep it.
         - name: journal
           emptyDir: {sizeLimit: 1Gi}
-        # The arena, and beside it what must live as long: a decode host that was killed reads there for how long its
-        # earlier life's leases may last. The engine's container mounts it too, and runs as user 10001, for the
-        # arena's file is its owner's alone. An engine in a pod of its own shares the node's memory instead: write
-        # hostPath: {path: /dev/shm, type: Directory} in both pods. No Pod Security level but privileged allows that
+        # The arena, and the state that must live as long: after a kill, a decode host reads there how long its previous
+        # incarnation's leases may last. The engine's container mounts it too, and must run as user 10001, because only
+        # the owner can access the arena file. For an engine in a separate pod, share the node's memory with hostPath:
+        # {path: /dev/shm, type: Directory} in both pods. That needs the privileged Pod Security level
         # (kubectl label namespace seam pod-security.kubernetes.io/enforce=privileged).
         - name: shm
           emptyDir: {medium: Memory, sizeLimit: 4608Mi}
@@ -243,8 +242,8 @@ metadata:
 spec:
   selector:
     matchLabels: {app: seam, seam.role: decode}
-  # A decode host's sessions last longer than its pod would be given to end: whoever updates it has it drained
-  # (seamctl drain), waits until it has no lease any more (seamctl lease list), and then deletes its pod.
+  # A decode host's sessions outlast its pod's grace period. To update it, drain it (seamctl drain), wait until it has
+  # no leases (seamctl lease list), then delete its pod.
   updateStrategy:
     type: OnDelete
   template:
@@ -255,7 +254,7 @@ spec:
       automountServiceAccountToken: false
       nodeSelector:
         seam.role: decode
-      # It drains, gives transfers 5 s, hands back leases and leaves.
+      # On shutdown the agent drains, gives transfers 5 s, releases leases and leaves the mesh.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -263,8 +262,8 @@ spec:
         runAsGroup: 10001
         fsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
-      # Nodes with accelerators are often tainted: add the tolerations that yours need here. Without them no pod
-      # appears there, and nothing says why.
+      # Accelerator nodes are often tainted: add the tolerations that yours need here. Without them, pods are silently
+      # not scheduled there.
       initContainers:
         - name: render
           image: seam:latest
@@ -310,7 +309,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 3
           securityContext: *confined
-          # An agent that gets no processor in time measures no latency. The arena counts as its memory.
+          # An agent that is starved of CPU cannot measure latency. The arena counts towards its memory.
           resources:
             requests: {cpu: 500m, memory: 4608Mi}
             limits: {memory: 5Gi}
@@ -328,18 +327,18 @@ spec:
           secret: {secretName: seam-token, defaultMode: 0440}
         - name: etc
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
-        # The journal, of journal.retain at most. It goes with the pod: a claim for a volume keeps it.
+        # The journal, limited by journal.retain. It is deleted with the pod; use a PersistentVolumeClaim to keep it.
         - name: journal
           emptyDir: {sizeLimit: 1Gi}
-        # The arena, and beside it what must live as long: a decode host that was killed reads there for how long its
-        # earlier life's leases may last. The engine's container mounts it too, and runs as user 10001, for the
-        # arena's file is its owner's alone. An engine in a pod of its own shares the node's memory instead: write
-        # hostPath: {path: /dev/shm, type: Directory} in both pods. No Pod Security level but privileged allows that
+        # The arena, and the state that must live as long: after a kill, a decode host reads there how long its previous
+        # incarnation's leases may last. The engine's container mounts it too, and must run as user 10001, because only
+        # the owner can access the arena file. For an engine in a separate pod, share the node's memory with hostPath:
+        # {path: /dev/shm, type: Directory} in both pods. That needs the privileged Pod Security level
         # (kubectl label namespace seam pod-security.kubernetes.io/enforce=privileged).
         - name: shm
           emptyDir: {medium: Memory, sizeLimit: 4608Mi}
 ---
-# Agents talk to agents, over UDP; whoever asks the API says so with a label. Nothing else comes in.
+# Allows UDP between agents, and API access from labelled pods. All other ingress is denied.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -374,8 +373,8 @@ spec:
       ports:
         - {port: 7981, protocol: UDP}
         - {port: 7982, protocol: UDP}
-    # Names, from whatever server the pods are given: it may be a cache on the node (NodeLocal DNSCache), which is no
-    # pod that a selector finds. OpenShift's servers listen on 5353.
+    # DNS to any address: the server may be a cache on the node (NodeLocal DNSCache), which no pod selector matches.
+    # OpenShift's servers listen on 5353.
     - ports:
         - {port: 53, protocol: UDP}
         - {port: 53, protocol: TCP}

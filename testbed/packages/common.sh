@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034
-# What the scripts that make packages share: the programs, their version, and where the results go.
+# Shared by the packaging scripts: the programs, their version, and the output directory.
 
 packages=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 top=$(cd "$packages/../.." && pwd)
@@ -13,7 +13,7 @@ else
     FEATURES=(--features "${SEAM_FEATURES:-default}")
 fi
 
-# A package must not depend on who makes it.
+# A package must not depend on the builder's umask.
 umask 022
 export LC_ALL=C.UTF-8
 
@@ -27,13 +27,13 @@ need() {
     command -v "$1" >/dev/null || fail "$1 is not installed; Debian has it in the package $2"
 }
 
-# Sets `work` to a folder that is removed when the script ends.
+# Sets `work` to a directory that is removed when the script ends.
 make_work() {
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
 }
 
-# Puts both programs into a folder, stripped, and sets `version` to theirs.
+# Puts both programs into a directory, stripped, and sets `version` to theirs.
 take_programs() {
     local into=$1 from=${SEAM_BIN:-} profile=${SEAM_PROFILE:-release} program
     need strip binutils
@@ -51,14 +51,14 @@ take_programs() {
     [ "$(version_of "$into/seam-agent")" = "$version" ] || fail "the programs in $from are of two versions"
 }
 
-# Writes the licence texts of what the programs link statically into a folder.
+# Writes the licence texts of what the programs link statically into a directory.
 take_licences() {
     need python3 python3
     command -v cargo >/dev/null || fail "cargo is not installed; it is needed to find the licences of the crates"
     python3 -B "$packages/licences.py" "$1" "${FEATURES[@]}" || fail "cannot collect the licence texts"
 }
 
-# 0.2.0 of "seamctl 0.2.0+bf8f689b4abb".
+# Extracts 0.2.0 from "seamctl 0.2.0+bf8f689b4abb".
 version_of() {
     "$1" --version | sed 's/^[^ ]* //; s/+.*//'
 }

@@ -99,7 +99,7 @@ def describe(package: Package, standard: Path) -> Component:
     facts = [f"Licence: {licence or declared}", f"Source: https://crates.io/crates/{name}/{version}"]
     if package["authors"]:
         facts.append(f"Authors: {', '.join(package['authors'])}")
-    # The licence of vendored code, in a subfolder, is not the crate's own.
+    # The licence of vendored code, in a subdirectory, is not the crate's own.
     if not declared and not any(LICENCE_NAME.match(file) for file in texts):
         texts |= standard_texts(title, licence, standard)
         facts.append("This crate ships no licence file. The standard text follows; its authors hold the copyright.")

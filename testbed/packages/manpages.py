@@ -1,4 +1,4 @@
-"""Man pages of seam-agent, seamctl and each of its commands, made of their --help.
+"""Generates man pages for seam-agent, seamctl and each subcommand from their --help.
 
 Usage: manpages.py FOLDER_OF_PROGRAMS FOLDER_OF_PAGES VERSION
 """
@@ -17,7 +17,7 @@ from pathlib import Path
 PROGRAMS = ("seam-agent", "seamctl")
 COLUMNS = 100
 HEADING = re.compile(r"([A-Z][\w ]*):")
-# Long help has what an entry means below it, indented further than any entry.
+# In long help, an entry's description follows below it, indented further than any entry.
 ENTRY = re.compile(r" {2,6}(\S.*?)(?: {2,}(.*))?")
 FILES = {
     "/etc/seam/agent.toml": "The configuration that the unit seam-agent.service uses.",
@@ -27,7 +27,7 @@ FILES = {
 
 @dataclass
 class Help:
-    """What --help says: paragraphs, and lists of terms with their paragraphs."""
+    """Parsed --help output: paragraphs, and lists of terms with their paragraphs."""
 
     about: list[str] = field(default_factory=list)
     usage: list[str] = field(default_factory=list)
@@ -46,10 +46,10 @@ def main(programs: Path, pages: Path, version: str) -> None:
 
 
 def helps(programs: Path, command: list[str]) -> Iterator[tuple[list[str], Help]]:
-    """The help of a command, and of all below it."""
+    """Yields the help of a command and of all its subcommands."""
     text = subprocess.check_output(
         [str(programs / command[0]), *command[1:], "--help"],
-        # Nothing else, since the help shows the values of variables.
+        # No other variables, because the help shows their values.
         env={"COLUMNS": str(COLUMNS)},
         encoding="utf-8",
     )
@@ -89,7 +89,7 @@ def parse(text: str) -> Help:
 
 
 def is_wrapped(before: str, line: str) -> bool:
-    """Whether a line begins only because its first word had no room in the one before."""
+    """Whether a line break is only due to wrapping: the line's first word did not fit on the previous line."""
     words = line.split()
     if not words or words[0] == "-":
         return False
@@ -99,7 +99,7 @@ def is_wrapped(before: str, line: str) -> bool:
 def page(command: list[str], said: Help, footer: str) -> Iterator[str]:
     name = "-".join(command)
     yield f".TH {name.upper()} 1 {footer}"
-    # Options and paths are copied from the page: none is hyphenated.
+    # Disable hyphenation, since readers copy options and paths from the page.
     yield from (".nh", ".ad l")
     yield from (".SH NAME", f"{name} \\- {escape(said.about[0].rstrip('.'))}")
     yield ".SH SYNOPSIS"
@@ -123,7 +123,7 @@ def page(command: list[str], said: Help, footer: str) -> Iterator[str]:
 
 
 def closing(paragraphs: list[str]) -> Iterator[str]:
-    """What stands below the options. "Exit status: …" begins a section of that name."""
+    """Renders the text after the options. "Exit status: …" starts a section of that name."""
     for number, text in enumerate(paragraphs):
         if titled := re.match(r"(Exit status|Examples?):[ \n]", text):
             yield f".SH {titled[1].upper()}"
@@ -134,7 +134,7 @@ def closing(paragraphs: list[str]) -> Iterator[str]:
 
 
 def paragraph(text: str) -> str:
-    """Where the help itself breaks a line, so does the page."""
+    """Renders a paragraph, keeping the help's explicit line breaks."""
     return ".PP\n" + "\n.br\n".join(map(prose, textwrap.dedent(text).splitlines()))
 
 
@@ -144,7 +144,7 @@ def prose(text: str) -> str:
 
 
 def syntax(text: str) -> str:
-    """What is typed as it stands in bold, what stands for a value in italics."""
+    """Renders literal text in bold, and placeholders in italics."""
 
     def font(word: re.Match[str]) -> str:
         value = word[1] or word[2]

@@ -1,9 +1,9 @@
 # shellcheck shell=bash disable=SC2154
-# Container images made of files, without a registry or a base image. Sourced after common.sh.
+# Builds container images from files, without a registry or a base image. Sourced after common.sh.
 
 IMAGE_USER=10001
 
-# The files of Seam's image as an archive, whose path is the argument. Sets `version`.
+# Writes the files of Seam's image to the archive named by the argument. Sets `version`.
 seam_rootfs() {
     local root=$work/seam program
     take_programs "$work/programs"
@@ -19,7 +19,7 @@ seam_rootfs() {
     archive "$root" "$1" etc/seam var/lib/seam
 }
 
-# Copies a program and the libraries that it is linked with into a folder that becomes an image.
+# Copies a program and its shared libraries into an image's root directory.
 with_libraries() {
     local root=$1 program=$2 library
     install -D "$program" "$root/usr/bin/${program##*/}"
@@ -29,11 +29,11 @@ with_libraries() {
 }
 
 libraries() {
-    # It fails for a program that is linked with none.
+    # ldd fails for a statically linked program.
     ldd "$1" | grep -o '/[^ ]*' || true
 }
 
-# Before 2.34 the C library loads what reads /etc/hosts and asks DNS when it runs, so that ldd does not name it.
+# Before 2.34, glibc loads its /etc/hosts and DNS modules at run time, so ldd does not list them.
 with_name_lookup() {
     local root=$1 libc library
     libc=$(libraries "$root/usr/bin/seamctl" | grep '/libc\.so') || fail "the programs are not linked with glibc"
@@ -44,7 +44,7 @@ with_name_lookup() {
     printf '%s\n' 'passwd: files' 'group: files' 'hosts: files dns' >"$root/etc/nsswitch.conf"
 }
 
-# The public authorities, and not this machine's list, which may hold its owner's private ones.
+# Adds the public CAs. This machine's own list is not used, as it may include private CAs.
 with_authorities() {
     local root=$1
     unpack ca-certificates
@@ -96,8 +96,8 @@ package_of() {
         sed -n '/^diversion /!s/: .*//p' | grep .
 }
 
-# Unpacks the newest Debian package of a name into $work/NAME; nothing is installed. Lists of packages that are
-# missing are fetched, which only root may.
+# Unpacks the newest version of a Debian package into $work/NAME, without installing it. Fetches missing package lists,
+# which requires root.
 unpack() {
     local name=$1
     (cd "$work" &&
@@ -106,7 +106,7 @@ unpack() {
         fail "cannot get Debian's package $name (apt-get update, apt-get download $name)"
 }
 
-# Arguments: a folder, the archive to make of it, and the folders in it that are the user's. All else is root's.
+# Arguments: a directory, the archive to create, and the subdirectories that the user owns. Root owns the rest.
 archive() {
     local root=$1 tar=$2
     shift 2

@@ -1,4 +1,4 @@
-"""Agents on 127.0.0.1, of any release, as the scripts here start, ask and end them."""
+"""Helpers to start, query and stop agents of any release on 127.0.0.1."""
 
 import json
 import os
@@ -17,17 +17,17 @@ from typing import Any, Self
 
 PATIENCE_S = 60
 MAX_SEEDS = 8
-# Below those that systems give to outgoing connections, so that a port is still free after a restart.
+# Below the ephemeral port range, so that a port is still free after a restart.
 PORTS = range(12_000, 32_768)
 unused = random.sample(PORTS, len(PORTS))
 
-# Nothing here lies behind a proxy, whatever the environment says.
+# Ignore proxy settings in the environment.
 open_url = urllib.request.build_opener(urllib.request.ProxyHandler({})).open
 
 
 def free_port(kind: socket.SocketKind) -> int:
     while True:
-        # None is given twice: whoever has it may not be listening yet.
+        # Never hand out a port twice: its owner may not be listening yet.
         port = unused.pop()
         with socket.socket(socket.AF_INET, kind) as taken:
             try:
@@ -40,7 +40,7 @@ def free_port(kind: socket.SocketKind) -> int:
 def call(
     url: str, body: dict[str, Any] | None = None, method: str | None = None
 ) -> Any:
-    """What a JSON API answers: to a GET, or to a POST where there is a body."""
+    """Returns a JSON API's response to a GET, or to a POST if there is a body."""
     data = None if body is None else json.dumps(body).encode()
     headers = {"content-type": "application/json"}
     request = urllib.request.Request(url, data, headers, method=method)
@@ -49,7 +49,7 @@ def call(
 
 
 def reached(holds: Callable[[], object], patience_s: float = PATIENCE_S) -> bool:
-    """Whether this becomes true in time; an agent that does not answer yet is asked again."""
+    """Whether the condition becomes true in time. Retries while an agent does not respond yet."""
     end = time.monotonic() + patience_s
     while True:
         try:
@@ -69,10 +69,9 @@ def until(what: str, holds: Callable[[], object]) -> None:
 
 
 class Mesh:
-    """Agents that know each other's ports from the start, and keep them when they are started again.
+    """Agents with preassigned ports, which they keep across restarts.
 
-    All that they write is in a folder of their own. Leaving the mesh ends them, and shows the end of each
-    log if something has failed.
+    They write only to their own directory. Leaving the context stops them, and on failure prints the end of each log.
     """
 
     def __init__(self, names: Iterable[str], size: str = "local") -> None:
@@ -100,7 +99,7 @@ class Mesh:
         self.folder.cleanup()
 
     def configure(self, name: str, role: str, more: str) -> None:
-        """Writes an agent's configuration; `more` are further tables of it."""
+        """Writes an agent's configuration; `more` holds extra TOML tables."""
         (self.state / f"{name}.toml").write_text(f"""
             [node]
             name = "{name}"
@@ -153,7 +152,7 @@ class Mesh:
 
 
 def seamctl(programs: Path, *arguments: str | Path) -> bytes:
-    """What `seamctl` prints; its status must be 0."""
+    """Returns the output of `seamctl`, which must exit with status 0."""
     command = [programs / "seamctl", *arguments]
     done = subprocess.run(command, capture_output=True, check=False, timeout=300)
     if done.returncode != 0:
@@ -164,7 +163,7 @@ def seamctl(programs: Path, *arguments: str | Path) -> bytes:
 
 
 def earlier(folder: Path, into: Path) -> Path:
-    """The folder with the programs of a release, which may lie packed in `folder`."""
+    """Returns the directory of a release's programs, unpacking them if `folder` holds an archive."""
     archive = folder / "programs.tar.xz"
     if not archive.exists():
         return folder

@@ -1,10 +1,10 @@
-"""NIXL with nothing around it: one process writes into another's memory, each size so many times.
+"""Baseline for bare NIXL: one process writes into another's memory, TIMES times for each size.
 
-usage: nixl.py SITE TIMES BYTES...   (SITE: the folder that the wheel nixl-cu12 was installed into)
+usage: nixl.py SITE TIMES BYTES...   (SITE: the directory that the wheel nixl-cu12 was installed into)
 
-Prints "BYTES GB/S" a line, each the median of TIMES writes after one that is not counted. Uses the bindings
-of the wheel alone, on host memory, with the plugin UCX, whose transports UCX_TLS chooses. Only the target runs
-a progress thread: the initiator looks for the end of its write by itself, without a pause.
+Prints one line "BYTES GB/S" per size: the median of TIMES writes after one warm-up write. Uses only the wheel's
+bindings, on host memory, with the UCX plugin (UCX_TLS selects its transports). Only the target runs a progress thread;
+the initiator busy-polls for completion.
 """
 
 import ctypes
@@ -27,14 +27,14 @@ def bindings(site):
 
 
 def descriptors(nixl, kind, one):
-    # A list given at once would need numpy.
+    # Passing a list to the constructor would need numpy.
     made = kind(nixl.DRAM_SEG)
     made.addDesc(one)
     return made
 
 
 def agent(nixl, name, progress, size):
-    """An agent with `size` bytes registered; the memory must stay with it."""
+    """Returns an agent with `size` bytes registered. The memory must live as long as the agent."""
     made = nixl.nixlAgent(name, nixl.nixlAgentConfig(progress))
     params, _ = made.getPluginParams("UCX")
     backend = made.createBackend("UCX", params)
@@ -49,7 +49,7 @@ def agent(nixl, name, progress, size):
 def target(nixl, size):
     made, _, memory, start = agent(nixl, "target", True, size)
     print(made.getLocalMD().hex(), start, flush=True)
-    # The initiator closes its end once it is through.
+    # The initiator closes its end when it has finished.
     sys.stdin.read()
     print(memory[:1].decode(), memory[size - 1 : size].decode(), flush=True)
 

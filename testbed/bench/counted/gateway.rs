@@ -1,4 +1,4 @@
-//! A chat through the router, from its body to its end: parsed, both endpoints chosen, both legs written.
+//! One chat request through the gateway: parse the body, choose both endpoints, and write both legs.
 
 use std::hint::black_box;
 
@@ -12,20 +12,20 @@ use seam::unstable::routing::{
 use super::Work;
 
 const NOW: Now = Now { mono: Mono(1), wall_ms: 1 };
-/// Tokens of one of the blocks by which a short prompt is remembered.
+/// Tokens per prefix-index block, for a short prompt.
 const BLOCK_TOKENS: usize = 64;
 const SENTENCE: &str = r#"Say in one \"short\" line what this page is about, and nothing else.\n"#;
 
 pub struct Sizes {
-    /// Half of them compute prompts.
+    /// Number of engines; half are prefill engines.
     pub engines: usize,
-    /// Of each engine.
+    /// Ranks per engine.
     pub ranks: u32,
-    /// If not, the router chooses the decode endpoint too.
+    /// Without agents, the gateway also chooses the decode endpoint.
     pub has_agents: bool,
     pub under_way: usize,
     pub prompt_bytes: usize,
-    /// Those that each engine's cache holds; it is full.
+    /// Blocks in each engine's cache, which is full.
     pub blocks: usize,
 }
 

@@ -1,5 +1,5 @@
-//! Work of the cores, for `testbed/bench/instructions` to count. Arguments: a subject and its size. Prints how often
-//! the work was done within [`counted`], and the KiB that the subject's state takes.
+//! Workloads of the cores whose instructions `testbed/bench/instructions` counts. Arguments: a subject and its size.
+//! Prints the number of iterations inside [`counted`], and the size of the subject's state in KiB.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::panic, reason = "a program, not a library")]
 
 #[path = "../fabric.rs"]
@@ -16,7 +16,7 @@ use seam::policy::record::DecisionRecord;
 
 const ROUNDS: usize = 100;
 
-/// One piece of work; it is told its number.
+/// One iteration, which receives its index.
 type Work = Box<dyn FnMut(usize)>;
 
 fn main() {
@@ -44,7 +44,7 @@ fn main() {
         other => panic!("found the subject {other:?}, allowed those of testbed/bench/instructions"),
     };
     let kib = anonymous_kib().saturating_sub(before_kib);
-    // What is done once in a life is done by then.
+    // Warm up, so that one-time initialisation is not counted.
     (0..ROUNDS / 10).for_each(&mut work);
     let started = std::time::Instant::now();
     counted(&mut work);
@@ -57,7 +57,7 @@ fn counted(work: &mut Work) {
     (ROUNDS..2 * ROUNDS).for_each(work);
 }
 
-/// A decision among so many candidates, with its record.
+/// A decision among `count` candidates, including its record.
 fn decisions(profile: Profile, count: usize) -> Work {
     let (thresholds, workload) = (Thresholds::of(profile), fabric::interactive());
     let (context, candidates) = (fabric::context(&workload), fabric::candidates(count));

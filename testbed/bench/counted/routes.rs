@@ -1,5 +1,5 @@
 //! One prefill host's policy and the ledgers of its decode hosts, in a mesh of which half are prefill hosts. Every
-//! tenth decode host is degraded from here, and the first for everybody.
+//! tenth decode host is degraded as seen from this host, and the first is degraded for all hosts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use super::Work;
 
 const NOW: Now = Now { mono: Mono(1), wall_ms: 1_700_000_000_000 };
 
-/// A route, its lease and its release among so many members, while so many other leases are held. Before each somebody
-/// complains anew, so that blame is placed anew too.
+/// A route, lease and release in a mesh of `members` hosts while `held` other leases are active. Each iteration starts
+/// with a new complaint, so blame is recomputed too.
 pub fn among(members: usize, held: usize) -> Work {
     let mut hosts = Hosts::new(members);
     (0..held).for_each(|number| _ = hosts.route(&format!("held-{number}")));
@@ -31,7 +31,7 @@ pub fn among(members: usize, held: usize) -> Work {
     })
 }
 
-/// Another host's word on its paths, among so many members.
+/// Another host's report on its paths, in a mesh of `members` hosts.
 pub fn complaints(members: usize) -> Work {
     let mut hosts = Hosts::new(members);
     Box::new(move |round| hosts.complain(round))
@@ -96,7 +96,7 @@ impl Hosts {
         self.tell(Input::Route { key: 0, request_id: name.parse().unwrap(), request, traceparent: None }).unwrap()
     }
 
-    /// Tells the policy, and does what follows; the lease that a caller is then told of.
+    /// Feeds `input` to the policy and executes its outputs. Returns the lease reported to the caller, if any.
     fn tell(&mut self, input: Input) -> Option<LeaseId> {
         let (mut said, mut leased) = (Vec::new(), None);
         self.policy.step(NOW, input, &mut said);

@@ -1,5 +1,5 @@
-//! A load generator: keep-alive HTTP/1.1 connections on loopback, each with one request under way,
-//! until the time is over.
+//! A closed-loop load generator: keep-alive HTTP/1.1 connections on loopback, each with one request in flight, for a
+//! fixed time.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -7,22 +7,22 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Bytes of one answer at most.
+/// Maximum response size in bytes.
 const MAX_ANSWER: usize = 1 << 20;
 
-/// How long each measured request took, over what time, and how many leases were wanted in vain.
+/// The result of a run: request latencies, duration, and the number of requests that got no lease.
 pub struct Load {
     pub latencies_us: Vec<u32>,
     pub elapsed: Duration,
     pub unleased: u64,
 }
 
-/// What one connection does again and again.
+/// The sequence that each connection repeats.
 #[derive(Clone)]
 pub struct Script {
     /// The request that is measured.
     pub request: Vec<u8>,
-    /// Whether the lease that came with the answer is handed back before the next request.
+    /// Whether the response's lease is released before the next request.
     pub releases: bool,
 }
 
@@ -72,7 +72,7 @@ async fn worker(server: SocketAddr, script: Script, end: Instant) -> (Vec<u32>, 
     }
 }
 
-/// The name of the lease in a decision record, if there is one.
+/// The lease ID in a decision record, if there is one.
 fn lease_of(answer: &[u8]) -> Option<&str> {
     const BEFORE: &[u8] = br#""lease":{"id":""#;
     let rest = &answer[find(answer, BEFORE)? + BEFORE.len()..];
@@ -91,7 +91,7 @@ impl Connection {
         Self { stream, buffer: Vec::with_capacity(64 * 1024) }
     }
 
-    /// Sends a request and waits for its answer, which must be a 200 of known length.
+    /// Sends a request and waits for the response, which must be a 200 with a content length.
     async fn call(&mut self, request: &[u8]) -> &[u8] {
         self.stream.write_all(request).await.unwrap();
         self.buffer.clear();
@@ -108,7 +108,7 @@ impl Connection {
     }
 }
 
-/// Where the body of an answer starts and ends, once its head is there.
+/// The byte range of the response body, once the headers are complete.
 fn body_range(answer: &[u8]) -> Option<(usize, usize)> {
     let head = find(answer, b"\r\n\r\n")?;
     let text = std::str::from_utf8(&answer[..head]).unwrap();

@@ -1,4 +1,4 @@
-//! The two ends of what is measured: the sender here, the receiver in a process of its own.
+//! The two ends of a measured transfer: the sender in this process, and the receiver in a child process.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::tcp::{self, Tcp};
 
-/// The word that makes this program the receiver.
+/// The argument that makes this program the receiver.
 pub(crate) const RECEIVER: &str = "receiver";
 /// The node that receives.
 const RECEIVES: &str = "d";
@@ -33,7 +33,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Those that this build has and this host can.
+    /// The backends that this build includes and this host supports.
     pub(crate) fn here() -> Vec<Self> {
         #[allow(unused_mut, reason = "a build may have no more")]
         let mut here = vec![Self::Quic];
@@ -60,8 +60,8 @@ impl Kind {
         }
     }
 
-    /// The library with the arena registered; none where QUIC moves the bytes. As in an agent, only a decode
-    /// host `receives`.
+    /// The backend library with the arena registered, or `None` for QUIC. As in an agent, only a decode host
+    /// `receives`.
     fn fabric(self, node: &NodeName, receives: bool, arena: &Arc<Arena>) -> Option<Arc<dyn Fabric>> {
         let _ = (node, receives, arena);
         match self {
@@ -82,7 +82,7 @@ impl Kind {
     }
 }
 
-/// Lets everything land at the arena's start.
+/// Accepts every write, at the start of the arena.
 struct Anything(u64);
 
 impl Landing for Anything {
@@ -130,7 +130,7 @@ impl End {
     }
 }
 
-/// The receiver: says its address, then answers greetings of links that no session has, until its input ends.
+/// Runs the receiver: prints its address, then answers handshakes of standalone links until stdin closes.
 pub(crate) fn receive(words: &[String]) {
     let (kind, dir, bytes) = (&words[0], &words[1], &words[2]);
     let kind = Kind::here().into_iter().find(|known| known.name() == kind).unwrap();
@@ -151,7 +151,7 @@ pub(crate) fn receive(words: &[String]) {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    // A dot first, so that no bytes are a line too.
+    // Start with a dot, so that empty input still produces a line.
     std::iter::once(".".to_owned()).chain(bytes.iter().map(|byte| format!("{byte:02x}"))).collect()
 }
 
@@ -163,7 +163,7 @@ fn from_hex(line: &str) -> Vec<u8> {
 /// The sender, and the process that it sends to.
 pub(crate) struct Sender {
     pub(crate) kind: Kind,
-    /// To the same process, where QUIC is measured.
+    /// A plain TCP connection to the same process, when QUIC is measured.
     pub(crate) tcp: Option<Tcp>,
     end: End,
     peer: Peer,
@@ -201,12 +201,12 @@ impl Sender {
         Ok(Self { kind, tcp, end, peer, link, receiver: Mutex::new((child, Some(input), output)) })
     }
 
-    /// Puts by the library alone, `at_once` of them under way, without a lease or a hash; none where there is
-    /// no library. GB/s.
+    /// Measures raw library puts in GB/s, with `at_once` in flight and no lease or hash. Returns `None` without a
+    /// library.
     pub(crate) fn put(&self, bytes: u64, at_once: u64) -> Option<f64> {
         let link = self.link.as_ref()?;
         let (runtime, begun) = (&self.end.runtime, Instant::now());
-        // As many as `ucx_perftest` is told to make, where more than one is under way.
+        // With several in flight, use the same count as `ucx_perftest`.
         let each = if at_once == 1 { 1 } else { super::plain::puts(bytes) / at_once };
         let puts: Vec<_> = (0..at_once)
             .map(|_| {
@@ -223,7 +223,7 @@ impl Sender {
         Some(gb_per_s(bytes * at_once * each, begun.elapsed()))
     }
 
-    /// A write into a lease, hashed at both ends. GB/s.
+    /// Measures a write into a lease, hashed at both ends, in GB/s.
     pub(crate) fn write(&self, bytes: u64) -> f64 {
         let lease = LeaseId { node: self.peer.node.clone(), generation: 1, number: 1 };
         let blocks = vec![Extent { offset: 0, bytes }].into();
@@ -240,7 +240,7 @@ impl Sender {
 impl Drop for Sender {
     fn drop(&mut self) {
         let (child, input, _) = &mut *self.receiver.lock().unwrap();
-        // The receiver ends with its input.
+        // The receiver exits when its stdin closes.
         input.take();
         child.wait().unwrap();
     }

@@ -1,9 +1,9 @@
-//! How fast each backend moves bytes on loopback from one process to another, beside plain TCP, a copy, a hash and a cipher alone, and what each library does with nothing around it. In every round each takes its turn; printed are
-//! medians over the rounds, with the least and the most, as a table and as one line of JSON.
+//! Measures each backend's throughput between two processes on loopback. The baselines are plain TCP, a memory copy, a
+//! hash, a cipher, and each bare library. Every round runs all of them. Prints the median, minimum and maximum over the
+//! rounds, as a table and as one line of JSON.
 //!
-//! `cargo bench --features nixl,ucx --bench transfer [-- ROUNDS [BYTES...]]`. NIXL is measured where
-//! `SEAM_NIXL_LIBRARY` names the libraries of its wheel, UCX where its library is found, `ucx_perftest` where it
-//! is installed.
+//! `cargo bench --features nixl,ucx --bench transfer [-- ROUNDS [BYTES...]]`. NIXL is measured if `SEAM_NIXL_LIBRARY`
+//! points to its wheel's libraries, UCX if its library is found, and `ucx_perftest` if it is installed.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs)]
 
 mod ends;
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use ends::{Kind, Sender};
 
-/// The agent's.
+/// The same allocator as the agent.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -23,7 +23,7 @@ const SIZES: [u64; 4] = [MIB / 16, MIB, 16 * MIB, 64 * MIB];
 const ROUNDS: usize = 5;
 const PROBES: usize = 400;
 
-/// What was measured, by name and size, in gigabytes per second.
+/// Results by name and size, in GB/s.
 #[derive(Default)]
 struct Table(BTreeMap<(String, u64), Vec<f64>>);
 
@@ -43,7 +43,7 @@ fn median(values: &[f64]) -> f64 {
     sorted[sorted.len() / 2]
 }
 
-/// The other way to move as many bytes that a backend is set beside.
+/// The baseline that a backend is compared with.
 fn beside(name: &str) -> Option<&'static str> {
     Some(match name {
         "quic write" | tcp::HASHED => tcp::BARE,

@@ -1,4 +1,4 @@
-//! What the backends are set beside.
+//! Baselines for the transfer backends.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -12,23 +12,23 @@ use crate::ends::gb_per_s;
 pub(crate) const NIXL: &str = "NIXL alone";
 pub(crate) const UCX: &str = "ucx_perftest put";
 pub(crate) const UCX_AT_ONCE: &str = "ucx_perftest put, 8 at once";
-/// Puts under way at once where it is more than one.
+/// Puts in flight in the concurrent measurements.
 pub(crate) const AT_ONCE: u64 = 8;
-/// Writes of each size by a library alone, in each round.
+/// Writes per size and round for a bare library.
 const TIMES: &str = "5";
 
-/// The load of this machine over the last minute.
+/// The one-minute load average.
 pub(crate) fn load() -> f64 {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap();
     text.split(' ').next().unwrap().parse().unwrap()
 }
 
-/// The libraries of NIXL's wheel, if they are said.
+/// The location of the NIXL wheel's libraries, if configured.
 pub(crate) fn nixl_library() -> Option<PathBuf> {
     std::env::var_os("SEAM_NIXL_LIBRARY").map(Into::into)
 }
 
-/// One turn of what needs no library.
+/// One round of the baselines that need no library.
 pub(crate) fn round(bytes: u64) -> Vec<(&'static str, f64)> {
     let payload = vec![7; usize::try_from(bytes).unwrap()];
     let mut sink = vec![1; payload.len()];
@@ -42,7 +42,7 @@ pub(crate) fn round(bytes: u64) -> Vec<(&'static str, f64)> {
     vec![("memcpy", copy), ("BLAKE3, one thread", hash), ("AES-128-GCM, one thread", cipher(&mut sink))]
 }
 
-/// In packets of the size that QUIC has on loopback.
+/// Encrypts in packets of the size that QUIC uses on loopback.
 fn cipher(bytes: &mut [u8]) -> f64 {
     let key = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &[7; 16]).unwrap());
     let begun = Instant::now();
@@ -53,7 +53,7 @@ fn cipher(bytes: &mut [u8]) -> f64 {
     gb_per_s(bytes.len() as u64, begun.elapsed())
 }
 
-/// One turn of each library with nothing around it, for every size.
+/// One round of each bare library, for every size.
 pub(crate) fn libraries(sizes: &[u64]) -> Vec<(&'static str, u64, f64)> {
     let mut found = Vec::new();
     if cfg!(feature = "nixl")
@@ -61,7 +61,7 @@ pub(crate) fn libraries(sizes: &[u64]) -> Vec<(&'static str, u64, f64)> {
     {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/testbed/bench/bare/nixl.py");
         let sizes = sizes.iter().map(u64::to_string);
-        // The plugins of Debian's libibverbs crash it at its exit.
+        // The plugins of Debian's libibverbs crash the process on exit.
         let run =
             Command::new("python3").arg(script).arg(site).arg(TIMES).args(sizes).env("UCX_MODULES", "^ib").output();
         let run = run.unwrap();
@@ -77,12 +77,12 @@ pub(crate) fn libraries(sizes: &[u64]) -> Vec<(&'static str, u64, f64)> {
     found
 }
 
-/// A server that ends with this value.
+/// A server that is killed on drop.
 struct Server(Child);
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Fails only if it has ended by itself.
+        // Fails only if the server has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -93,7 +93,7 @@ pub(crate) fn puts(bytes: u64) -> u64 {
     (128 * 1024 * 1024 / bytes).clamp(8, 1_000) / AT_ONCE * AT_ONCE
 }
 
-/// `ucx_perftest`'s puts of one size, so many under way; none where there is no such program. GB/s.
+/// Measures `ucx_perftest` puts of one size in GB/s, with `at_once` in flight. Returns `None` if it is not installed.
 fn perftest(bytes: u64, at_once: u64) -> Option<f64> {
     let port = TcpListener::bind("127.0.0.1:0").ok()?.local_addr().ok()?.port().to_string();
     let start = |more: &[&str]| {
@@ -104,7 +104,7 @@ fn perftest(bytes: u64, at_once: u64) -> Option<f64> {
     let _server = Server(start(&[]).ok()?);
     let (size, times, at_once) = (bytes.to_string(), puts(bytes).to_string(), at_once.to_string());
     let until = Instant::now() + Duration::from_secs(10);
-    // It says nowhere that it listens.
+    // The server does not report when it is listening, so retry.
     while Instant::now() < until {
         let client = ["-t", "ucp_put_bw", "-s", &size, "-n", &times, "-w", "2", "-O", &at_once, "-f", "127.0.0.1"];
         let run = start(&client).unwrap().wait_with_output().unwrap();

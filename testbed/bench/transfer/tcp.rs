@@ -1,5 +1,5 @@
-//! One TCP connection between the two processes, kept as a rail's is: bare, and with BLAKE3 at both ends, which is the
-//! most that anything can do which verifies what it moves.
+//! The TCP baseline: one connection between the two processes, kept open like a rail's. It runs bare, and with BLAKE3
+//! at both ends, which is the upper bound for any backend that verifies its data.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -9,10 +9,10 @@ use crate::ends::gb_per_s;
 
 pub(crate) const BARE: &str = "TCP, one stream";
 pub(crate) const HASHED: &str = "TCP, hashed at both ends";
-/// Bytes that are hashed and moved at a time: they stay in the cache between the two.
+/// Bytes hashed and sent at a time: small enough to stay in the CPU cache between the two.
 const PIECE: usize = 256 * 1024;
 
-/// Receives into memory of so many bytes, on a thread of its own, until the sender is gone.
+/// Receives into a buffer of `most` bytes, on its own thread, until the sender disconnects.
 pub(crate) fn receive(most: usize) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -47,7 +47,7 @@ impl Tcp {
         Ok(Self { stream, memory: vec![7; most] })
     }
 
-    /// Until the receiver has confirmed them. GB/s.
+    /// Writes `bytes` and waits for the receiver's acknowledgement. Returns GB/s.
     pub(crate) fn write(&self, bytes: u64, is_hashed: bool) -> f64 {
         let (mut stream, length, begun) = (&self.stream, usize::try_from(bytes).unwrap(), Instant::now());
         stream.write_all(&[&[u8::from(is_hashed)][..], &length.to_le_bytes()].concat()).unwrap();

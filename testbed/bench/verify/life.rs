@@ -1,4 +1,4 @@
-//! A long life of a node, as its agent would have written it: always the same.
+//! Generates the deterministic journal of one long-running incarnation of a node.
 
 use std::fs::File;
 use std::io::BufWriter;
@@ -19,12 +19,12 @@ const PREFILL: usize = 2;
 const DECODE: usize = 4;
 const GENERATION: u64 = START_MS;
 const SEGMENT_BYTES: u64 = 64 << 20;
-/// So much of the life is simulated at once.
+/// Simulated time per chunk.
 const STEP_MS: u64 = 10_000;
-/// A path is gray for the second half of each of these.
+/// A path is gray for the second half of each episode.
 const EPISODE_MS: u64 = 60_000;
 
-/// Writes a life of so many turns, and says in words what that is.
+/// Writes a journal of `turns` steps, and returns a description of it.
 pub(crate) fn write(dir: &Path, turns: usize) -> String {
     let settings = settings();
     let fresh = World::new(settings.clone()).unwrap();
@@ -58,7 +58,7 @@ struct Cores {
 }
 
 impl Cores {
-    /// As they are before they are told anything.
+    /// The cores in their initial state.
     fn of(fresh: &World) -> Self {
         Self {
             health: HealthCore::default(),
@@ -100,7 +100,7 @@ fn begin(dir: &Path, segment: u64, opened: Now, cores: &Cores) -> Writer<BufWrit
     writer
 }
 
-/// What the cores are told, in the order of time: from two runs of one seed, since no host is both.
+/// The cores' inputs in time order. They come from two runs of one seed, because no host is both prefill and decode.
 fn tape(settings: &Settings, turns: usize) -> Vec<(Now, Input)> {
     let world = |taped: &str| World::new(Settings { taped: Some(taped.to_owned()), ..settings.clone() }).unwrap();
     let (mut source, mut target) = (world("p0"), world("d0"));
@@ -148,7 +148,7 @@ fn settings() -> Settings {
     Settings { arrivals: Some(arrivals), ledger, session_ms: 1_000.0, gossip: gossip(), ..base }
 }
 
-/// The real mesh, with certificates of one authority.
+/// The real gossip core, with certificates from one CA.
 fn gossip() -> Gossip {
     let cluster = "bench".to_owned();
     let mut params = CertificateParams::default();
@@ -168,7 +168,7 @@ fn gossip() -> Gossip {
     Gossip::Cores { size: MeshSize::Local, keys: keys.collect(), cluster, ca_der }
 }
 
-/// A key that is always the same: PKCS #8 of Ed25519 (RFC 8410) around 32 equal bytes.
+/// A deterministic key: PKCS #8 of Ed25519 (RFC 8410) around 32 equal bytes.
 fn key(number: u8) -> KeyPair {
     const HEAD: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
     let der = [HEAD.as_slice(), &[number; 32]].concat();

@@ -1,13 +1,13 @@
-"""vLLM's NixlConnector, which also tells the agent beside it how each fetch of KV went.
+"""vLLM's NixlConnector, extended to report each KV fetch to the local agent.
 
-For decode engines of vLLM 0.32, with this folder on PYTHONPATH:
+For decode engines of vLLM 0.32, with this directory on PYTHONPATH:
 
     {"kv_connector": "NixlConnector", "kv_connector_module_path": "seam_connector", ...}
 
 The `engine_id` of every engine begins with its agent's `node.name` and an @.
-SEAM_AGENT is the agent's URL, SEAM_TOKEN or SEAM_TOKEN_FILE its token where it has one.
-`seam` in this folder is a link to Seam's Python client: copy the folder with `cp -rL`,
-or install the wheel.
+SEAM_AGENT is the agent's URL; SEAM_TOKEN or SEAM_TOKEN_FILE gives its token, if any.
+`seam` in this directory is a symlink to Seam's Python client: copy the directory with
+`cp -rL`, or install the wheel.
 """
 
 import json
@@ -29,7 +29,7 @@ log = logging.getLogger("vllm.seam")
 
 
 class Agent:
-    """Takes samples without holding up a step of the engine."""
+    """Sends samples to the agent without blocking an engine step."""
 
     def __init__(self) -> None:
         self._url = os.environ.get("SEAM_AGENT", seam.DEFAULT_AGENT).rstrip("/")
@@ -49,7 +49,7 @@ class Agent:
         while True:
             sample = self._unsent.get()
             try:
-                # Made here, where a wrong URL or token costs samples and not the engine.
+                # Created here, so a bad URL or token loses samples, not the engine.
                 client = client or seam.Client(self._url, timeout_s=TIMEOUT_S)
                 [verdict] = client.samples([sample])
                 if not verdict["accepted"]:
@@ -63,13 +63,13 @@ class Agent:
 
     def _lose(self, why: str) -> None:
         self._lost += 1
-        # Ever more seldom.
+        # Log at exponentially growing intervals.
         if self._lost.bit_count() == 1:
             log.warning("%s has not taken %d samples: %s", self._url, self._lost, why)
 
 
 class Watch:
-    """Stands before the step in which a worker looks after its transfers."""
+    """Wraps the step in which a worker polls its transfers."""
 
     def __init__(self, worker: Any) -> None:
         self._worker = worker
@@ -79,7 +79,7 @@ class Watch:
     def __call__(self, transfers: dict[str, list[int]]) -> tuple[set[str], set[str]]:
         done: set[str] = set()
         failed: set[str] = set()
-        # NIXL's figures name no request, so each is looked after by itself.
+        # NIXL's statistics do not name the request, so poll each request separately.
         for request, handles in list(transfers.items()):
             figures = self._worker.xfer_stats.data
             known, left = len(figures["transfer_duration"]), {request: handles}
@@ -98,7 +98,7 @@ class Watch:
                         "destination": self._worker.engine_id.partition("@")[0],
                         "duration_ms": max(seconds, default=0) * 1e3,
                         "bytes": size,
-                        # Only their number is known before they end.
+                        # Only their count is known until they complete.
                         "inflight_bytes": size * (len(transfers) + len(done) - 1),
                         "outcome": "error" if has_failed else "ok",
                     }
@@ -107,11 +107,11 @@ class Watch:
 
 
 class NixlConnector(NixlPullConnector):  # type: ignore[misc]
-    """Under vLLM's own name, by which it chooses the layout of its KV."""
+    """Keeps vLLM's class name, which vLLM uses to choose the KV layout."""
 
     def __init__(self, vllm_config: Any, role: Any, kv_cache_config: Any) -> None:
         super().__init__(vllm_config, role, kv_cache_config)
         worker = self.connector_worker
-        # All ranks fetch at once: what holds up one would be said by each.
+        # All ranks fetch at once, so each would report the same delay.
         if worker is not None and worker.tp_rank == 0:
             worker._pop_done_transfers = Watch(worker)

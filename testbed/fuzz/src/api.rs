@@ -1,4 +1,4 @@
-//! Bodies of the HTTP API, and what members report to a console.
+//! Fuzzes HTTP API bodies, and members' reports to the console.
 
 use seam::api::{CapacityReport, RouteRequest, SampleReport, TransferRequest};
 use seam::console::{Book, Heard, OrderLine, OrderRequest, Overview, Report, Taken};
@@ -7,7 +7,7 @@ use seam::transport::mock::Faults;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The first byte says which body the rest is.
+/// The first byte selects the body type; the rest is the body.
 pub fn run(data: &[u8]) {
     let Some((choice, body)) = data.split_first() else { return };
     match choice % 7 {
@@ -25,7 +25,7 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// An order that is accepted can be ended by what its line says.
+/// An accepted order can be ended by the `end` request in its listing.
 fn order(request: &OrderRequest) {
     let (by, now) = ("g0".parse().expect("a name"), Now { mono: Mono(0), wall_ms: 1 });
     let mut book = Book::default();
@@ -36,7 +36,7 @@ fn order(request: &OrderRequest) {
     }
 }
 
-/// Whatever two members report, there is something to say.
+/// Any report from two members yields an overview.
 fn overview(report: Report) {
     let member = |node: &str| {
         let roles = ["prefill", "decode"];
@@ -51,7 +51,7 @@ fn read<T: Serialize + DeserializeOwned>(body: &[u8]) {
     let _ = accepted::<T>(body);
 }
 
-/// What is accepted can be written, and reads back as the same.
+/// An accepted body survives a serialisation round trip.
 fn accepted<T: Serialize + DeserializeOwned>(body: &[u8]) -> Option<T> {
     let value: T = serde_json::from_slice(body).ok()?;
     let written = serde_json::to_string(&value).expect("what was read can be written");

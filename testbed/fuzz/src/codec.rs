@@ -1,19 +1,19 @@
-//! The messages of the mesh and of leases.
+//! Fuzzes mesh and lease messages.
 
 use std::net::SocketAddr;
 
-// `rail` compiles a source file of Seam, which finds this name here.
+// `rail` includes a source file of Seam, which imports this name from here.
 pub(crate) use seam::codec::Wire;
 use seam::codec::{self, Blob};
 use seam::mesh::{Aged, Envelope, Form, OriginDigest, RecordKind, SyncAsk, SyncPush, SyncReply, first};
 use seam::model::{Generation, HostRecord, LeaseAsk, LoadRecord, NodeName, NodeRecord, Role};
 use serde::{Deserialize, Serialize};
 
-/// Has the form of what a node that starts asks; Seam keeps the type itself to itself.
+/// Mirrors the request that a starting node sends; Seam's own type is private.
 #[derive(Serialize, Deserialize)]
 struct Hello(NodeName);
 
-/// The form of its answer.
+/// Mirrors the response to that request.
 #[derive(Serialize, Deserialize)]
 struct HelloReply(Option<(Generation, SocketAddr)>, u64);
 
@@ -27,7 +27,7 @@ impl Wire for HelloReply {
     const LIMIT: usize = 128;
 }
 
-/// The first byte says which message the rest is.
+/// The first byte selects the message type; the rest is the message.
 pub fn run(data: &[u8]) {
     let Some((choice, bytes)) = data.split_first() else { return };
     match choice % 16 {
@@ -50,7 +50,7 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// The same of messages with names, which may hold fields that are not known here.
+/// Checks the round trip of messages with named fields, which may include unknown ones.
 fn named<T: Wire>(bytes: &[u8]) {
     if Form::of(bytes) == Form::First {
         return;
@@ -61,7 +61,7 @@ fn named<T: Wire>(bytes: &[u8]) {
     assert_eq!(Form::Named.encode(&again).expect("and sent again"), sent);
 }
 
-/// What is accepted can be sent again, in no more bytes, and means the same.
+/// An accepted message re-encodes to no more bytes, with the same meaning.
 fn decode<T: Wire>(bytes: &[u8]) {
     let Ok(value) = codec::decode::<T>(bytes) else { return };
     let sent = codec::encode(&value).expect("what was received can be sent");

@@ -1,8 +1,8 @@
-//! The agent's configuration.
+//! Fuzzes the agent's configuration.
 
 use seam::config::Config;
 
-/// What is accepted is written as a file that reads back as the same.
+/// An accepted configuration survives a round trip through a file.
 pub fn run(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     match Config::from_toml(text, "fuzz") {

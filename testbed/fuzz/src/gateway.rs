@@ -1,4 +1,4 @@
-//! What clients ask of a gateway, and what engines say of themselves.
+//! Fuzzes client requests to a gateway, and engines' status pages.
 #![allow(deprecated, reason = "the released functions are the public way to the parsers")]
 
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use seam::gateway::{Ask, Fleet, Join, Route, Span};
 use seam::unstable::routing::{self, Additions, Leg, Request};
 use serde_json::value::RawValue;
 
-/// A body that is taken makes legs that are JSON, and none lets a client name KV of others.
+/// An accepted body yields legs that are valid JSON, and never lets a client refer to another client's KV.
 pub fn run(data: &[u8]) {
     let Some((&choice, rest)) = data.split_first() else { return };
     match choice {
@@ -43,7 +43,7 @@ pub fn run(data: &[u8]) {
         choice => {
             let route = Route::SPLIT[usize::from(choice) % Route::SPLIT.len()];
             let Ok(ask) = Ask::read(route, rest.to_vec().into()) else { return };
-            // The outermost fields, since what is below may be nested deeper than a value can be.
+            // Parse only the top-level fields: the nesting below may exceed the depth limit of a JSON value.
             let object = |leg: &[u8]| {
                 serde_json::from_slice::<BTreeMap<String, Box<RawValue>>>(leg).expect("a leg is a JSON object")
             };
@@ -61,7 +61,7 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// Whole answers that are taken make one that is JSON.
+/// Merging accepted complete responses yields valid JSON.
 fn joined(answer: &[u8], is_stream: bool) {
     let mut join = Join::new(2, is_stream);
     if (0..2).all(|index| answer.chunks(7).all(|bytes| join.more(index, bytes).is_ok()) && join.end(index).is_ok()) {

@@ -1,4 +1,4 @@
-//! Journals: bytes that claim to be a segment, and entries in sound frames whose contents are anything.
+//! Fuzzes journals: arbitrary bytes as a segment, and arbitrary entries in valid frames.
 
 use std::path::Path;
 use std::sync::Once;
@@ -15,12 +15,12 @@ use seam::policy::view::Own;
 use seam::policy::{self, Policy};
 use seam::replay::journal::{Verifier, in_step, segment_items};
 
-/// Items of one segment at most.
+/// Maximum items per segment.
 const MAX_ITEMS: usize = 4_096;
 
-/// The first byte says whether the rest is a segment as it stands, or entries, each with its length in
-/// two bytes, to be put into sound frames; and of these, whether this build wrote them. Nothing but a core's turn may panic, every turn is counted
-/// once, and what is said of differences is bounded.
+/// The first byte selects whether the rest is a raw segment or a list of entries to wrap in valid frames (each with a
+/// two-byte length), and whether this build wrote those entries. Only a core's step may panic, every step is counted
+/// once, and the report of differences is bounded.
 pub fn run(data: &[u8]) {
     hush();
     let Some((&choice, rest)) = data.split_first() else { return };
@@ -41,7 +41,7 @@ fn verify(bytes: &[u8]) {
     let life = verifier.finish();
     assert!(items > 0, "not even the head is spoken of");
     for core in &life.cores {
-        // A snapshot may differ as well as a turn.
+        // A snapshot can differ too, not only a step.
         assert!(core.verified + core.unverifiable() <= core.turns, "{core:?}");
         let known = core.verified + core.unverifiable() + core.differences + core.departures;
         assert!(known >= core.turns, "{core:?}");
@@ -66,7 +66,7 @@ fn framed(build: &str, mut rest: &[u8]) -> Vec<u8> {
     writer.into_inner()
 }
 
-/// A panic of a core that was restored from an impossible state is caught and reported: it is no finding.
+/// Silences panics of cores restored from an impossible state. Replay catches and reports them, so they are not bugs.
 fn hush() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -79,7 +79,7 @@ fn hush() {
     });
 }
 
-/// A short life of all four cores: as a segment, and as entries.
+/// A short run of all four cores, both as a segment and as entries.
 pub fn seeds() -> Vec<Vec<u8>> {
     let entries = life();
     let mut writer = Writer::begin(Vec::new(), &header("0")).expect("a head");

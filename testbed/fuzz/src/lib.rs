@@ -1,8 +1,8 @@
-//! What Seam does with bytes that others wrote, one module a target.
+//! Fuzz targets for Seam's untrusted input, one module per target.
 //!
-//! A target takes any bytes and must not panic, hang or grow. Beyond that each one states what
-//! holds of everything that was accepted. `fuzz_targets/` gives them to libFuzzer; the program
-//! `smoke` runs them all for a while with seeded mutations, on any machine that builds Seam.
+//! A target accepts any bytes and must not panic, hang or use unbounded memory. Each also asserts invariants of the
+//! input that Seam accepts. `fuzz_targets/` connects the targets to libFuzzer; the `smoke` program runs them with
+//! seeded mutations on any machine that builds Seam.
 
 pub mod api;
 pub mod codec;
@@ -16,16 +16,16 @@ pub mod replay;
 pub mod trace;
 pub mod whatif;
 
-// `rail` compiles a source file of Seam, which finds its names here.
+// `rail` includes a source file of Seam, which imports these names from here.
 use seam::model;
 
-/// One target.
+/// A fuzz target.
 pub struct Target {
-    /// Its name, also that of its program.
+    /// The name of the target and of its program.
     pub name: &'static str,
-    /// Takes any bytes.
+    /// Runs the target on arbitrary bytes.
     pub run: fn(&[u8]),
-    /// Bytes worth starting from.
+    /// Returns the seed corpus.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
@@ -44,7 +44,7 @@ pub const TARGETS: [Target; 11] = [
     Target { name: "whatif", run: whatif::run, seeds: whatif::seeds },
 ];
 
-/// `choice` before each of `bodies`: targets with several forms are told which by the first byte.
+/// Prefixes each of `bodies` with `choice`, the byte that selects a target's input format.
 fn chosen(choice: u8, bodies: &[&[u8]]) -> Vec<Vec<u8>> {
     bodies.iter().map(|body| [&[choice], *body].concat()).collect()
 }

@@ -1,4 +1,4 @@
-//! Packets, exchanges and records, given to a node that is a member of a mesh.
+//! Fuzzes the packets, exchanges and records that a mesh member receives.
 
 use std::net::SocketAddr;
 use std::sync::LazyLock;
@@ -16,9 +16,8 @@ const CLUSTER: &str = "fuzz";
 const BORN: Generation = 1_800_000_000_000;
 const MAX_STEPS: usize = 32;
 
-/// The bytes are steps, each an operation, an argument, a length in two bytes and so many bytes.
-/// Whatever arrives, the node sends no packet that is too long, keeps within its bounds and goes
-/// on saying what it said of itself.
+/// The input is a list of steps: an operation, an argument, a two-byte length and that many bytes. For any input, the
+/// node must send no oversized packet, stay within its limits, and keep its own records unchanged.
 pub fn run(data: &[u8]) {
     let mut pair = Pair::new();
     pair.meet();
@@ -29,7 +28,7 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// What a healthy member sends in its first moments, each as one step.
+/// The first messages of a healthy member, each as one step.
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut pair = Pair::new();
     pair.meet();
@@ -64,7 +63,7 @@ fn step(operation: u8, argument: u8, bytes: &[u8]) -> Vec<u8> {
 struct Pair {
     nodes: [MeshCore; 2],
     now: Now,
-    /// What the peer told the node, as steps.
+    /// The peer's messages to the node, as steps.
     heard: Vec<Vec<u8>>,
     last_packet: Vec<u8>,
 }
@@ -86,7 +85,7 @@ impl Pair {
         Self { nodes, now, heard: Vec::new(), last_packet: Vec::new() }
     }
 
-    /// Both say who they are, meet, and talk for a while.
+    /// Both nodes announce themselves, join, and gossip for a while.
     fn meet(&mut self) {
         for index in [0, 1] {
             let certificate = WORLD.members[index].0.clone();
@@ -107,7 +106,7 @@ impl Pair {
         }
     }
 
-    /// One turn of a node, and all that follows between the two.
+    /// Runs one step of a node, and delivers all resulting messages between the two.
     fn give(&mut self, index: usize, input: Input) {
         let mut queue = vec![(index, input)];
         for _ in 0..64 {
@@ -209,7 +208,7 @@ impl Pair {
     }
 }
 
-/// A push of a record that the peer has signed: what it says is the attacker's choice.
+/// A push of a record that the peer has signed, with attacker-chosen content.
 fn signed(kind: u8, bytes: &[u8]) -> Option<Blob> {
     let (&seq, body) = bytes.split_first()?;
     let kind = match kind % 4 {
@@ -230,7 +229,7 @@ fn signed(kind: u8, bytes: &[u8]) -> Option<Blob> {
     codec::encode(&SyncPush { records: vec![Aged { age_ms: 0, envelope }] }).ok().map(Blob)
 }
 
-/// Who may speak: made once, for making keys is slow.
+/// The nodes' identities, created once because key generation is slow.
 struct World {
     authority: Vec<u8>,
     members: [(Vec<u8>, RecordSigner); 2],

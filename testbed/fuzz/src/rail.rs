@@ -1,4 +1,4 @@
-//! The messages on a rail's streams.
+//! Fuzzes the messages on a rail's streams.
 
 use seam::codec;
 
@@ -7,7 +7,7 @@ use seam::codec;
 #[allow(dead_code)]
 mod wire;
 
-/// A question or an answer, whichever the bytes are.
+/// Decodes the bytes as a request and as a response.
 pub fn run(data: &[u8]) {
     if let Ok(request) = codec::decode::<wire::Request>(data) {
         let sent = codec::encode(&request).expect("what was received can be sent");

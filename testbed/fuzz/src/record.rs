@@ -1,4 +1,4 @@
-//! Decision records, as `seamctl explain` and `decisions` read them from an agent.
+//! Fuzzes decision records, as `seamctl explain` and `decisions` read them from an agent.
 
 use seam::model::Profile;
 use seam::policy::explain::{MAX_COLUMNS, explain};
@@ -9,7 +9,7 @@ pub fn run(data: &[u8]) {
     let _ = check(data);
 }
 
-/// A record that is accepted can be explained in lines that fit, and written as it was read.
+/// An accepted record can be explained within the line width, and survives a round trip.
 pub(crate) fn check(data: &[u8]) -> Result<(), serde_json::Error> {
     let record: DecisionRecord = serde_json::from_slice(data)?;
     for line in explain(&record).lines() {

@@ -1,4 +1,4 @@
-//! Traces to be decided again, plain and compressed.
+//! Fuzzes replay traces, plain and compressed.
 
 use std::io::Cursor;
 
@@ -6,10 +6,10 @@ use seam::model::{Outcome, Profile};
 use seam::replay::{MAX_CANDIDATES, Metrics, Placed, Settings, Sink, replay};
 use seam::rivals::Choosable;
 
-/// Requests of one input at most: a small compressed file may hold a long trace.
+/// Maximum requests per input: a small compressed file may hold a long trace.
 const MAX_REQUESTS: u64 = 2_000;
 
-/// What holds of each request: as many choices as policies, and none where nothing is admissible.
+/// Checks each request: one choice per policy, and none if nothing is admissible.
 struct Checked {
     requests: u64,
     rows: u64,
@@ -30,7 +30,7 @@ impl Sink for Checked {
     }
 }
 
-/// What was decided is counted, and what was refused is said in a bounded text.
+/// Every decision is counted, and error messages have a bounded length.
 pub fn run(data: &[u8]) {
     for profile in [Profile::Reference, Profile::Mesh] {
         let settings = Settings { rivals_see: Choosable::AdmissibleOnly, ..Settings::of(profile) };

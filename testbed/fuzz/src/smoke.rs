@@ -43,7 +43,7 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(failed))
 }
 
-/// Whether nothing was found.
+/// Returns true if no input failed.
 fn run(target: &Target, time: Duration, seed: u64) -> bool {
     let seeds = (target.seeds)();
     let mut rng = ChaCha8Rng::seed_from_u64(seed);

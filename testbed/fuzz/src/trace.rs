@@ -1,4 +1,4 @@
-//! Request traces, plain and compressed.
+//! Fuzzes request traces, plain and compressed.
 
 use std::io::Cursor;
 
@@ -31,7 +31,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// A gzip file that holds `bytes` uncompressed; its checksum is left to be wrong.
+/// A gzip file that holds `bytes` uncompressed; its checksum is not computed, so it is wrong.
 pub(crate) fn stored_gzip(bytes: &[u8]) -> Vec<u8> {
     let length = u16::try_from(bytes.len()).expect("short");
     let mut file = vec![0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 255, 1];

@@ -1,9 +1,9 @@
-//! What-if lines.
+//! Fuzzes what-if input lines.
 
 use seam::model::Profile;
 use seam::whatif::decide_line;
 
-/// A line that is decided makes a record that reads back as it was written.
+/// A decided line yields a record that survives a round trip.
 pub fn run(data: &[u8]) {
     let Ok(line) = std::str::from_utf8(data) else { return };
     match decide_line(line, Profile::Reference, 1) {

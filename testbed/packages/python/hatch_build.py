@@ -1,4 +1,4 @@
-"""Adds the programs in SEAM_BIN to the wheel, which is then for one platform."""
+"""Adds the programs in SEAM_BIN to the wheel, which makes it platform-specific."""
 
 import os
 import platform
@@ -13,5 +13,5 @@ class Programs(BuildHookInterface):
         for name in ("seam-agent", "seamctl"):
             build_data["shared_scripts"][str(Path(os.environ["SEAM_BIN"], name))] = name
         build_data["pure_python"] = False
-        # Nothing in it is linked with Python: any version will do.
+        # Nothing links against Python, so any version works.
         build_data["tag"] = f"py3-none-linux_{platform.machine()}"

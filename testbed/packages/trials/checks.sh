@@ -1,8 +1,8 @@
 # shellcheck shell=sh
-# What the trials share. They run in containers, some with no other shell than busybox's.
+# Helpers for the trials. They run in containers, some of which have only busybox's shell.
 set -eu
 
-# Arguments: what must hold, and the command that tells. What that says is shown only if it fails.
+# Arguments: a description, and the command that checks it. The command's output is shown only on failure.
 check() {
     what=$1
     shift
@@ -22,7 +22,7 @@ prints() {
     [ "$found" = "$wanted" ] || { printf 'wanted: %s\nfound: %s\n' "$wanted" "$found" && false; }
 }
 
-# Succeeds if a folder has the licence texts of the standard library and of every crate in /crates.
+# Succeeds if a directory has the licence texts of the standard library and of every crate in /crates.
 has_licences() {
     [ -s /crates ] && [ -s "$1/RUST-STD-COPYRIGHT.html" ] || return
     # The image has these tools only inside busybox.
@@ -44,7 +44,7 @@ leftovers() {
     getent group seam || true
 }
 
-# Starts the agent with this command, and waits until it answers.
+# Starts the agent with this command, and waits until it responds.
 start_agent() {
     "$@" &
     agent=$!

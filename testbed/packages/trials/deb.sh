@@ -1,12 +1,12 @@
 # shellcheck shell=sh disable=SC2154
-# The contents of /seam.deb, on a minimal system without systemd. systemd.sh tries the service.
+# Tests the contents of /seam.deb on a minimal system without systemd. systemd.sh tests the service.
 . /trials/checks.sh
 export DEBIAN_FRONTEND=noninteractive LC_ALL=C.UTF-8
 
 has_man_pages() {
     for page in seam-agent seamctl seamctl-certs-issue $(seamctl --help | sed -n 's/^  \([a-z][a-z-]*\) .*/seamctl-\1/p'); do
         [ "$page" != seamctl-help ] || continue
-        # Of another width than 80 man keeps no copy, which would outlive the package.
+        # At a width other than 80, man keeps no cached copy, which would outlive the package.
         MANWIDTH=100 man --warnings "$page" 2>/tmp/warnings | grep -c SYNOPSIS || { echo "no $page" && return 1; }
         prints '' cat /tmp/warnings || return
     done

@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Inside the image, whose root cannot be written. The argument is the image's own command.
+# Runs inside the image, with a read-only root. The argument is the image's default command.
 . /trials/checks.sh
 
 has_system_licences() {

@@ -53,7 +53,7 @@ config_hash() {
     seamctl status --json | python3 -c 'import json, sys; print(json.load(sys.stdin)["config_hash"])'
 }
 
-# Succeeds if the agent runs as another process than this one.
+# Succeeds if the agent's process ID differs from the given one.
 has_replaced() {
     systemctl is-active seam-agent && [ "$(property MainPID)" != "$1" ]
 }

@@ -1,4 +1,4 @@
-"""A client of a Seam agent's HTTP API.
+"""A client for a Seam agent's HTTP API.
 
 >>> agent = seam.Client()
 >>> decision = agent.route("interactive", kv_bytes=64 << 20)

@@ -1,4 +1,4 @@
-"""The calls of the API."""
+"""The API client."""
 
 import os
 from collections.abc import Iterable, Sequence
@@ -14,9 +14,9 @@ DEFAULT_AGENT = "http://127.0.0.1:7980"
 
 
 class Client:
-    """Asks one agent. Each call has its own connection, so threads may share a client.
+    """A client for one agent. Thread-safe: each call uses its own connection.
 
-    A call that fails raises an `Error`, and is not tried again.
+    A failed call raises an `Error`, and is not retried.
     """
 
     def __init__(
@@ -28,13 +28,13 @@ class Client:
         ca: File | None = None,
         timeout_s: float = 10,
     ) -> None:
-        """Raises `ValueError` or `OSError` for what cannot be used; nothing is sent yet.
+        """Raises `ValueError` or `OSError` for invalid arguments. Does not connect.
 
-        `agent` is http://HOST:PORT, https://HOST:PORT or unix:///PATH; if absent
-        SEAM_AGENT, or else `DEFAULT_AGENT`. The token is the first there is of `token`,
-        `token_file`, SEAM_TOKEN and SEAM_TOKEN_FILE. `ca`, or SEAM_CA, is a PEM file of
-        authorities to trust in place of the system's. A call fails when the agent has
-        been silent for `timeout_s`.
+        `agent` is http://HOST:PORT, https://HOST:PORT or unix:///PATH, and defaults to
+        SEAM_AGENT, then `DEFAULT_AGENT`. The token comes from the first that is set of
+        `token`, `token_file`, SEAM_TOKEN and SEAM_TOKEN_FILE. `ca`, or SEAM_CA, is a
+        PEM file of CAs to trust instead of the system's. A call times out when the
+        agent has sent nothing for `timeout_s`.
         """
         if agent is None:
             agent = _variable("SEAM_AGENT") or DEFAULT_AGENT
@@ -59,12 +59,12 @@ class Client:
         dry_run: bool = False,
         candidates: bool = True,
     ) -> Decision:
-        """Decides where a request of the class `workload` goes, and leases its place.
+        """Chooses a decode host for a request of class `workload`, and takes a lease.
 
-        That nothing is admissible is no error: the decision's `outcome` says so. The
-        same `request_id` gets the same lease while that is held. `exclude` names decode
-        hosts not to be used; a `dry_run` leases nothing. Without `candidates` the
-        answer's list of them is empty, which is cheaper.
+        Finding no admissible host is not an error: check the decision's `outcome`.
+        Repeating a `request_id` returns the same lease while it is held. `exclude`
+        lists decode hosts to avoid, and `dry_run` takes no lease. With `candidates`
+        false the response's candidate list is empty, which is cheaper.
         """
         if isinstance(exclude, str):
             raise TypeError("exclude is a list of hosts, not one host")
@@ -82,11 +82,11 @@ class Client:
         return cast(Decision, self._call("POST", path, body))
 
     def release(self, lease_id: str) -> Done:
-        """Gives a lease back. That it has ended already is no error."""
+        """Releases a lease. Succeeds even if the lease has already ended."""
         return cast(Done, self._call("DELETE", f"/v1/leases/{_segment(lease_id)}"))
 
     def renew(self, lease_id: str, ttl_ms: int | None = None) -> Done:
-        """Keeps a lease for `ttl_ms` from now, or for the agent's configured time."""
+        """Renews a lease for `ttl_ms` from now, or for the agent's configured TTL."""
         path = f"/v1/leases/{_segment(lease_id)}/renew"
         return cast(Done, self._call("POST", path, _given(ttl_ms=ttl_ms)))
 
@@ -95,11 +95,11 @@ class Client:
         return cast(Done, self._call("DELETE", f"/v1/requests/{_segment(request_id)}"))
 
     def samples(self, samples: Iterable[Sample]) -> list[Verdict]:
-        """Reports up to 10,000 transfers of an engine; a verdict for each, in order."""
+        """Reports up to 10,000 engine transfers. Returns their verdicts, in order."""
         return cast(list[Verdict], self._call("POST", "/v1/samples", list(samples)))
 
     def events(self) -> Events:
-        """What happens on the agent after this call has returned."""
+        """Subscribes to the agent's events, starting when this call returns."""
         return Events(self._endpoint)
 
     def _call(self, method: str, path: str, body: object = None) -> Any:

@@ -1,27 +1,27 @@
-"""How a call can fail."""
+"""The client's exceptions."""
 
 from dataclasses import dataclass
 
 
 class Error(Exception):
-    """A call has failed."""
+    """Base class for failed calls."""
 
 
 class NoAnswer(Error):
-    """The agent was not reached, or did not answer to the end.
+    """The agent was unreachable, or its response was incomplete.
 
-    It may have done what was asked. `release`, `renew`, `cancel`, and `route` with a
-    `request_id` can be called again.
+    The call may have taken effect. It is safe to retry `release`, `renew`, `cancel`,
+    and `route` with a `request_id`.
     """
 
 
 class BadAnswer(Error):
-    """What answered is no agent: a proxy, say, or another program on that port."""
+    """The response came from something other than an agent, such as a proxy."""
 
 
 @dataclass(eq=False)
 class Problem(Error):
-    """The agent has refused, with a problem detail (RFC 9457)."""
+    """The agent rejected the call with a problem detail (RFC 9457)."""
 
     status: int
     """The HTTP status."""
@@ -31,9 +31,9 @@ class Problem(Error):
     detail: str
     """What was found, and what is allowed."""
     field: str | None
-    """The field at fault, where one is."""
+    """The invalid field, if any."""
     retry_after_s: int | None
-    """When to try again, where that may help."""
+    """Seconds to wait before a retry, if a retry may help."""
 
     def __str__(self) -> str:
         return f"{self.status} {self.title}: {self.detail}"

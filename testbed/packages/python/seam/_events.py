@@ -8,29 +8,29 @@ from ._errors import BadAnswer
 from ._http import MAX_BYTES, Endpoint
 from ._types import Event
 
-# An agent that has nothing to tell sends a comment every 15 s.
+# An idle agent sends a keep-alive comment every 15 s.
 SILENCE_S = 45
 PIECE_BYTES = 64 << 10
 
 
 @final
 class Events(Iterator[Event]):
-    """What happens from now on. It ends when the agent shuts down.
+    """A stream of the agent's events. It ends when the agent shuts down.
 
-    Raises `NoAnswer` if the agent dies or falls silent. An agent serves few streams at
-    once: close it, or use it in a `with`. It is for one thread.
+    Raises `NoAnswer` if the agent dies or the stream times out. An agent serves only a
+    few streams at once, so close it or use it in a `with`. Not thread-safe.
     """
 
     def __init__(self, endpoint: Endpoint) -> None:
         self._events = _follow(endpoint)
-        # Subscribed before the caller goes on to do what it wants to hear of.
+        # Subscribe before returning, so that the caller misses no event that it causes.
         next(self._events)
 
     def __next__(self) -> Event:
         return next(self._events)
 
     def close(self) -> None:
-        """Hangs up."""
+        """Closes the stream."""
         self._events.close()
 
     def __enter__(self) -> "Events":
@@ -41,7 +41,7 @@ class Events(Iterator[Event]):
 
 
 def _follow(endpoint: Endpoint) -> Generator[Event, None, None]:
-    """An empty event once the stream is open, then the agent's."""
+    """Yields an empty event once the stream is open, then the agent's events."""
     with endpoint.open("GET", "/v1/events", None, SILENCE_S) as answer:
         if answer.headers.get_content_type() != "text/event-stream":
             raise BadAnswer(f"{endpoint.url} sent no stream of events")
@@ -50,9 +50,9 @@ def _follow(endpoint: Endpoint) -> Generator[Event, None, None]:
 
 
 def _data(answer: HTTPResponse, url: str) -> Iterator[bytes]:
-    """The data of each event. Its name is not needed: the data has a `kind`."""
+    """Yields each event's data. The event name is redundant: the data has a `kind`."""
     data, unread = bytearray(), bytearray()
-    # Unlike readline, read1 tells a connection that breaks from a stream that ends.
+    # Unlike readline, read1 distinguishes a broken connection from the stream's end.
     while piece := answer.read1(PIECE_BYTES):
         unread += piece
         if len(data) + len(unread) > MAX_BYTES:

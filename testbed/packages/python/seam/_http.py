@@ -1,7 +1,7 @@
 """HTTP to one agent, over TCP, TLS or a Unix socket.
 
-`http.client` knows no proxies and follows no redirections: the token goes to the agent
-alone.
+`http.client` uses no proxies and follows no redirects, so the token is sent only to the
+agent.
 """
 
 import json
@@ -18,12 +18,12 @@ from ._errors import BadAnswer, Error, NoAnswer, Problem
 
 File = str | PathLike[str]
 
-# Of an answer or an event. A decision takes about a kilobyte for each candidate.
+# Size limit of a response or event. A decision takes about 1 KB per candidate.
 MAX_BYTES = 64 << 20
 
 
 class Endpoint:
-    """Where an agent is, and what it takes to be let in."""
+    """An agent's address and credentials."""
 
     def __init__(self, url: str, token: str | None, ca: File | None) -> None:
         parts = urlsplit(url)
@@ -35,7 +35,7 @@ class Endpoint:
             raise ValueError(
                 f"{url!r} is not http://HOST:PORT, https://HOST:PORT or unix:///PATH"
             )
-        # Refused here, since the error of http.client would show the token.
+        # Reject it here, because http.client's error would reveal the token.
         if token and not (token.isascii() and token.isprintable()):
             raise ValueError("a token is one line of printable ASCII")
         self.url = url
@@ -47,7 +47,7 @@ class Endpoint:
         self._headers = {"authorization": f"Bearer {token}"} if token else {}
 
     def call(self, method: str, path: str, body: object, timeout_s: float) -> Any:
-        """The JSON of a successful answer."""
+        """Sends a request and returns the JSON of a successful response."""
         with self.open(method, path, body, timeout_s) as answer:
             return self.parse(self._read(answer))
 
@@ -55,7 +55,7 @@ class Endpoint:
     def open(
         self, method: str, path: str, body: object, timeout_s: float
     ) -> Iterator[HTTPResponse]:
-        """A successful answer whose body is still to be read."""
+        """Sends a request and yields a successful response with its body unread."""
         headers, sent = self._headers, None
         if body is not None:
             headers = headers | {"content-type": "application/json"}
@@ -89,7 +89,7 @@ class Endpoint:
         text = answer.read(MAX_BYTES + 1)
         if len(text) > MAX_BYTES:
             raise BadAnswer(f"{self.url} sent more than {MAX_BYTES} bytes")
-        # Reading with a limit does not fail where the connection ends early.
+        # A read with a limit does not fail if the connection closes early.
         if answer.length:
             raise NoAnswer(f"the answer from {self.url} broke off")
         return text
@@ -123,13 +123,13 @@ class _UnixConnection(HTTPConnection):
 
 
 def _trusting(ca: File | None) -> ssl.SSLContext:
-    """It checks the certificate and its name, as seamctl does."""
+    """Returns a TLS context that verifies certificate and host name, like seamctl."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     if ca is None:
         context.load_default_certs()
     else:
-        # Read here, since the errors of ssl do not name the file.
+        # Read it here, because ssl's errors do not name the file.
         with open(ca, encoding="utf-8") as file:
             authorities = file.read()
         try:

@@ -1,6 +1,6 @@
 """The JSON of the API, as the agent's /v1/openapi.json describes it.
 
-These are plain dictionaries, so that what a newer agent adds is passed on.
+These are plain dictionaries, so fields added by a newer agent are preserved.
 """
 
 from typing import Any, Literal, TypedDict
@@ -14,8 +14,8 @@ Outcome = Literal[
 ]
 
 Event = dict[str, Any]
-"""Its `kind` says what else it has: `decision` a `record`, `lagged` how many were
-`missed`; further kinds are `transition`, `lease`, `member`, `override`, `transfer`."""
+"""An event, whose fields depend on `kind`: `decision` has a `record`, and `lagged` a
+`missed` count. Other kinds: `transition`, `lease`, `member`, `override`, `transfer`."""
 
 
 class Chosen(TypedDict):
@@ -43,7 +43,7 @@ class Lease(TypedDict):
 
 
 class Decision(TypedDict):
-    """A decision record. Where nothing was admissible, `chosen` and `lease` are None."""
+    """A decision record. If nothing was admissible, `chosen` and `lease` are None."""
 
     schema: str
     id: str
@@ -67,7 +67,7 @@ class Decision(TypedDict):
 
 
 class Done(TypedDict):
-    """The answer to a change that may be asked for twice."""
+    """The response to an idempotent change."""
 
     changed: bool
     detail: str
@@ -81,7 +81,7 @@ class _Measured(TypedDict):
 
 
 class Sample(_Measured, total=False):
-    """What an engine measured as it moved bytes itself."""
+    """An engine's measurement of a transfer that it performed itself."""
 
     source: str
     rail: str
@@ -95,6 +95,6 @@ class _Judged(TypedDict):
 
 
 class Verdict(_Judged, total=False):
-    """Whether a sample counts, and if not why."""
+    """Whether a sample was accepted, and the reason if not."""
 
     reason: str | None

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Literal
 
 TOKEN = "a-token-for-tests-alone"
-# Only so that a test that would never end says what it waits for.
+# Only turns a hung test into a failure that says what it was waiting for.
 PATIENCE_S = 60
 
 CONFIG = """\
@@ -68,7 +68,7 @@ engine.kind = "static"
 
 
 class Agent:
-    """An agent that answers. `api` is further keys of that table."""
+    """A running agent. `api` holds extra keys for its `[api]` table."""
 
     def __init__(
         self,

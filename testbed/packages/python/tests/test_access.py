@@ -1,4 +1,4 @@
-"""The ways to an agent, and what is left of them when it goes."""
+"""Tests of the ways to connect to an agent, and of losing the agent."""
 
 import os
 import tempfile

@@ -1,4 +1,4 @@
-"""Answers that no agent gives, from a stand-in on 127.0.0.1."""
+"""Tests of responses that no agent sends, from a mock on 127.0.0.1."""
 
 import os
 import threading
@@ -14,7 +14,7 @@ STREAM = OK + b"content-type: text/event-stream\r\n\r\n"
 
 class Answers(unittest.TestCase):
     def serve(self, answer: bytes) -> str:
-        """The URL of a server that gives this answer to every request."""
+        """Starts a server that always sends this response, and returns its URL."""
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:

@@ -106,7 +106,7 @@ class Calls(unittest.TestCase):
         self.assertEqual((problem.status, problem.type), (400, "/problems/bad-input"))
         self.assertEqual(problem.field, "workload")
         self.assertIn("no-such-class", str(problem))
-        # As it is when it comes out of another process.
+        # The exception must survive pickling, as between processes.
         self.assertEqual(vars(pickle.loads(pickle.dumps(problem))), vars(problem))
 
     def test_too_many_streams_is_a_problem_that_says_when_to_try_again(self) -> None:
