@@ -5,10 +5,10 @@
 //!                                         └─ Fleet: engines, their ranks, load and cached prefixes (fleet.rs)
 //! ```
 //!
-//! The unit of routing is the endpoint: one data-parallel rank of one engine. Every choice among endpoints goes by one
-//! cost (cost.rs). There is no I/O here: `agent/serve/gateway` performs each step and reports its result. If a prefill
-//! engine has an agent, that agent chooses the decode host, because only it knows its network paths; the router tells it
-//! each host's cost, and then chooses among that host's endpoints.
+//! The unit of routing is the endpoint: one data-parallel rank of one engine. Every choice among endpoints uses one
+//! cost function (cost.rs). There is no I/O here: `agent/serve/gateway` performs each step and reports its result. If a
+//! prefill engine has an agent, that agent chooses the decode host, because only the agent knows its network paths; the
+//! router sends it each host's cost, and then chooses among the chosen host's endpoints.
 #![cfg_attr(not(feature = "agent"), allow(dead_code, unused_imports, reason = "only the agent runs a gateway"))]
 
 mod address;

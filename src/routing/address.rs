@@ -1,10 +1,10 @@
-//! Whether two URLs name the same engine.
+//! Decides whether two URLs name the same engine.
 
 use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-/// Where an engine listens. An operator and an agent may spell that differently.
+/// The address that an engine listens on. An operator and an agent may spell the same address differently.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Address {
     /// A name in lower case, or an IP address without brackets. Empty if unknown.
@@ -13,7 +13,7 @@ pub struct Address {
     pub port: u16,
     /// The path prefix, for an engine behind a proxy.
     pub path: String,
-    /// What `host` resolved to; empty if it has not been resolved.
+    /// The addresses that `host` resolved to; empty if it has not been resolved.
     pub ips: Vec<IpAddr>,
 }
 

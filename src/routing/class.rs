@@ -1,4 +1,4 @@
-//! What a workload class means to a gateway.
+//! Turns a request's class into its queue priority and its share of decode capacity.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ use crate::model::{STRICT_FROM, Workload, WorkloadName};
 /// The priority of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Class {
-    /// Its effective criticality in hundredths, 0 to 100. Higher values are served first.
+    /// The class's effective criticality in hundredths, 0 to 100. Higher values are served first.
     pub urgency: u8,
-    /// The share of decode capacity that it leaves free for more urgent classes, in [0, 1).
+    /// The share of decode capacity that the class must leave free for more urgent classes, in [0, 1).
     pub leaves: f64,
 }
 

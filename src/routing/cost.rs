@@ -1,31 +1,32 @@
 //! The cost of serving a request on one endpoint. Every choice takes the endpoint with the lowest.
 //!
-//! The weights were chosen on the parts of Mooncake's conversation trace that the published race does not use. They are
-//! not sensitive: in a queueing model of that race, half or twice any one changed the mean first token by under 3 %.
+//! The weights were tuned on the parts of Mooncake's conversation trace that the published comparison does not use.
+//! They are not sensitive: in a queueing model of that comparison, halving or doubling any one changed the mean time to
+//! first token by under 3 %.
 
 use std::fmt;
 
-/// How much more a computed token costs than its own time: it also delays later prompts, and evicts cached ones.
+/// The extra cost of a computed token, as a multiple of its time: it delays later prompts and evicts cached ones.
 const CACHE_WEIGHT: u64 = 4;
-/// What each response in the batch costs, in microseconds.
+/// The cost of each response in the batch, in microseconds.
 const RESPONSE_US: f64 = 20_000.0;
 /// An engine computes this many prompt tokens beside a decode step without making the step much longer.
 const UNNOTICED_TOKENS: u64 = 256;
-/// What leaving the endpoint of a session costs, in microseconds. It is the bound on a session's extra load.
+/// The cost of moving a session to another endpoint, in microseconds. Bounds the extra load that affinity accepts.
 const SESSION_US: u64 = 300_000;
 /// The fixed time of a second call and a KV transfer, in microseconds.
 pub(super) const SPLIT_US: u64 = 20_000;
 
-/// What an endpoint would do for a request.
+/// The work that an endpoint would do for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Work {
     /// Compute the prompt.
     Prefill,
     /// Fetch the KV cache over a path that takes this long per token, and generate the response.
     Decode { transfer_us: u64 },
-    /// Both, on an engine that is meant for that.
+    /// Prefill and decode, on an aggregated engine.
     Whole,
-    /// Both, on a decode engine, whose streams disaggregation is meant to protect.
+    /// Prefill and decode, on a decode engine, whose streams disaggregation is meant to protect.
     Local,
 }
 
@@ -40,19 +41,19 @@ impl Work {
     }
 }
 
-/// All that the cost on one endpoint depends on, apart from the prompt.
+/// The inputs of the cost function for one endpoint, apart from the prompt.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Quote {
     pub(super) work: Work,
-    /// The time until it has computed the prompts that it already has, in microseconds.
+    /// The time until the endpoint has computed its queued prompts, in microseconds.
     pub(super) queue_us: u64,
-    /// Its time per prompt token, in microseconds.
+    /// The endpoint's time per prompt token, in microseconds.
     pub(super) pace_us: u64,
-    /// The same of a typical endpoint with its model.
+    /// The median time per prompt token of all endpoints with the same model, in microseconds.
     pub(super) usual_pace_us: u64,
-    /// The responses that it would generate, this one included.
+    /// The responses that the endpoint would be generating, this one included.
     pub(super) responses: u64,
-    /// Its time per output token, divided by that of a typical endpoint.
+    /// The endpoint's time per output token, divided by the median of its peers.
     pub(super) slowdown: f64,
     /// The request belongs to a session on another endpoint.
     pub(super) leaves_session: bool,
@@ -67,7 +68,7 @@ pub(super) struct Cost {
     compute: u64,
     /// See [`CACHE_WEIGHT`].
     cache: u64,
-    /// Holding up the running responses meanwhile.
+    /// Stalling the running responses while the prompt is computed.
     stall: u64,
     /// Fetching the KV cache of the tokens that are not cached.
     transfer: u64,
@@ -78,8 +79,8 @@ pub(super) struct Cost {
 }
 
 impl Quote {
-    /// The cost of a prompt of which the endpoint lacks this many tokens. No product overflows: a body has at most
-    /// 2^35 tokens, and a pace is at most a second.
+    /// The cost of a prompt with this many uncached tokens. No product overflows: a body has at most 2^35 tokens, and a
+    /// pace is at most a second per token.
     #[inline]
     pub(super) fn cost(&self, uncached_tokens: u64) -> Cost {
         let session = if self.leaves_session { SESSION_US } else { 0 };

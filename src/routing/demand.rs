@@ -1,4 +1,4 @@
-//! What the router knows about a request. It holds no text of the prompt, so it can be recorded.
+//! The router's summary of a parsed request. It holds no prompt text, so it can be recorded.
 
 use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
@@ -12,37 +12,37 @@ use crate::engines::{Feature, Features};
 /// The properties of a request that routing depends on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Demand {
-    /// The route that it calls.
+    /// The route that the client called.
     pub route: Route,
-    /// The model that it names.
+    /// The requested model.
     pub model: Option<Arc<str>>,
-    /// Which engines may have that model without listing it.
+    /// Selects the engines that may have the model, including those that do not list it.
     pub lookup: Lookup,
-    /// The estimated tokens of its prompt; 0 on auxiliary routes.
+    /// The estimated prompt tokens; 0 on auxiliary routes.
     pub tokens: u64,
-    /// The same as prefix indexes count them, by the length of its text alone.
+    /// The prompt tokens as prefix indexes count them, from the length of the text alone.
     pub block_tokens: u64,
-    /// The engine's count of its prompt will be that of this text, and of nothing else.
+    /// The prompt is only text, so the engine's token count can calibrate the estimate.
     pub is_text: bool,
-    /// Its limit on output tokens.
+    /// The client's limit on output tokens.
     pub max_output_tokens: Option<u64>,
-    /// An engine has found it too long, so it needs a context of at least this many tokens.
+    /// The minimum context length, in tokens. Raised when an engine rejects the request as too long.
     pub min_context: u64,
-    /// The first byte of its response comes with the first token, not with the last.
+    /// The first byte of the response comes with the first token, not with the last.
     pub is_streamed: bool,
-    /// Why it needs a single engine, if it does.
+    /// The reason why the request needs a single engine, if any.
     pub unsplittable: Option<Unsplittable>,
-    /// What only some engines can split.
+    /// The request's features that only some engines can split.
     pub features: Features,
-    /// A hash of all that engines compute from, which stays the same when a client repeats the request.
+    /// A hash of all fields that affect what engines compute. Stays the same when a client retries the request.
     pub fingerprint: u64,
-    /// Its prompt, as prefix indexes know it.
+    /// The block hashes of the prompt, for prefix indexes.
     pub blocks: Blocks,
-    /// A hash that stands for its client. Clients take turns in the queue.
+    /// A hash that identifies the client, for fair queueing.
     pub client: u64,
-    /// A hash of its session key.
+    /// A hash of the session key.
     pub session: Option<u64>,
-    /// A hash of the id of the stored response that it continues.
+    /// A hash of the id of the stored response that the request continues.
     pub previous_response: Option<u64>,
 }
 
@@ -69,25 +69,26 @@ impl Demand {
         }
     }
 
-    /// Adds what the headers say. A session key there replaces that of the body, and is private to its client and model.
+    /// Sets the client and the session from the headers. A session header overrides the key in the body. Sessions are
+    /// scoped to their client and model.
     pub(crate) fn identify(&mut self, client: u64, session: Option<&[u8]>) {
         let session = session.map(key_of).or(self.session);
         self.session = session.map(|key| FixedState::default().hash_one((key, client, self.model.as_deref())));
         self.client = client;
     }
 
-    /// Whether all engines that serve it have the same model loaded.
+    /// Whether all engines that can serve the request have the same model loaded.
     pub(super) fn names_one_model(&self) -> bool {
         self.model.is_some() && self.lookup != Lookup::Unknown
     }
 
-    /// The tokens in the first `count` of its blocks.
+    /// The prompt tokens in the first `count` blocks.
     #[inline]
     pub(super) fn tokens_of_blocks(&self, count: usize) -> u64 {
         (prefix::tokens_of(count) * self.tokens / self.block_tokens.max(1)).min(self.tokens)
     }
 
-    /// The least that an index has to match for this many of its tokens to be cached. At least 1.
+    /// The minimum match in a prefix index for this many prompt tokens to be cached. At least 1.
     #[inline]
     pub(super) fn block_tokens_of(&self, tokens: u64) -> u64 {
         (tokens * self.block_tokens / self.tokens.max(1)).max(1)
@@ -103,25 +104,25 @@ pub(super) fn hash_of(value: impl Hash) -> u64 {
     FixedState::default().hash_one(value)
 }
 
-/// Which engines may have a request's model.
+/// Selects the engines that may have a request's model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lookup {
-    /// Those that list it.
+    /// The engines that list the model.
     Listed,
-    /// No engine lists it, but one may load it when it is asked to.
+    /// No engine lists the model, but any may load it on demand.
     Unknown,
-    /// An engine has done that. So may all whose base model has this key.
+    /// An engine has loaded the model on demand. So can all engines whose base model has this key.
     OnDemand(u64),
 }
 
-/// Why one transferred KV cache cannot serve a request.
+/// The reason why one transferred KV cache cannot serve a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unsplittable {
     /// The route has no decode phase, or engines do not split it.
     Route,
     /// The engine runs tools itself, and prefills again after each.
     BuiltInTools,
-    /// No pair of its engines supports this.
+    /// No pair of engines for the request supports this feature.
     Feature(Feature),
     /// The prompt is given as embeddings.
     Embeddings,
@@ -129,9 +130,9 @@ pub enum Unsplittable {
     PromptList,
     /// `n` is above 1.
     SeveralChoices,
-    /// It asks for a beam search.
+    /// The request uses beam search.
     BeamSearch,
-    /// It continues a response that one engine has stored.
+    /// The request continues a response that one engine has stored.
     PreviousResponse,
 }
 

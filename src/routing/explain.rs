@@ -32,7 +32,7 @@ pub fn explain(request: &RequestRecord) -> String {
     page.text()
 }
 
-/// Describes `request` in one line. The reason for its decode engine is left out if an agent's decision has it.
+/// Describes `request` in one line. Omits the reason for the decode engine if an agent's decision records it.
 pub(crate) fn summarize(request: &RequestRecord) -> String {
     let Some(last) = request.tries.last() else { return headline(request) };
     let failed =

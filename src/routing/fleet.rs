@@ -67,12 +67,12 @@ pub use view::{EngineRole, EngineView, RankView};
 /// All engines are expected to have reported this long after the first, in milliseconds.
 const STARTUP_MS: u64 = 10_000;
 
-/// Why no endpoint was chosen.
+/// The reason why no endpoint was chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoEndpoint {
-    /// None that is up serves the request.
+    /// No endpoint that is up can serve the request.
     None,
-    /// All that do are full, backing off or ejected, which passes.
+    /// All endpoints that can are temporarily full, backing off or ejected.
     Busy,
 }
 
@@ -84,7 +84,7 @@ pub struct Fleet {
     last_id: u32,
     /// The engines that agents report, by the names that those give them.
     by_agent_name: BTreeMap<NodeName, EngineId>,
-    /// The engines that the gateway was told to watch itself, by their configured names.
+    /// The engines that the gateway polls directly, by their configured names.
     by_direct_name: BTreeMap<NodeName, EngineId>,
     decode_hosts: BTreeSet<NodeName>,
     /// The part of `decode_hosts` that has reported no engine yet.
@@ -95,13 +95,14 @@ pub struct Fleet {
     unready_pods: BTreeSet<SocketAddr>,
     slowness: Slowness,
     affinity: Affinity,
-    /// The tokens that each model's engines count for one of the gateway's.
+    /// For each model, the ratio of the engines' token count to the gateway's estimate.
     token_ratios: BTreeMap<String, f64>,
     recent_prompts: RecentPrompts,
     pub(super) catalog: Catalog,
     pub(super) poison: Poison,
     pub(super) retry_budget: RetryBudget,
-    /// Until then a server error is presumed to be its request's fault, and its retry comes from `suspect_retry_budget`.
+    /// Until this time, server errors are presumed to be the request's fault, and their retries use
+    /// `suspect_retry_budget`.
     faulty_requests_until: Mono,
     pub(super) suspect_retry_budget: RetryBudget,
     pub(super) queues: Queues,
@@ -109,7 +110,7 @@ pub struct Fleet {
     /// Counts choices. It orders endpoints by their last use, and drives the policy `random` with `seed`.
     choices: u64,
     seed: u64,
-    /// The time of the last input, for the released methods that are given none.
+    /// The time of the last input, for public methods that take no time argument.
     pub(super) now: Mono,
     last_upkeep: Mono,
 }
@@ -159,7 +160,8 @@ impl Fleet {
         self.engine(self.id_of(name)?)
     }
 
-    /// Every model of every engine, once each and with its longest context. Base models come before adapters, because clients take the first.
+    /// Every model of every engine, once each and with its longest context. Base models come before adapters, because
+    /// clients take the first.
     pub(crate) fn models(&self) -> Vec<Model> {
         let (mut models, mut positions) = (Vec::<Model>::new(), BTreeMap::new());
         let engines = self.engines.iter().filter(|it| it.is_watched() || it.is_available() || it.is_awaited(self.now));
@@ -191,17 +193,17 @@ impl Fleet {
         self.named(name).map_or(State::Unknown, |engine| engine.status.state)
     }
 
-    /// The total load of the engine with this name, while somebody watches it.
+    /// The total load of the engine with this name, while the gateway or an agent polls it.
     pub(crate) fn load(&self, name: &NodeName) -> Option<&Load> {
         self.named(name).filter(|engine| engine.is_watched()).map(|engine| &engine.status.load)
     }
 
-    /// How to reach the engine with this name.
+    /// The contact details of the engine with this name.
     pub(crate) fn contact(&self, name: &NodeName) -> Option<&Contact> {
         self.named(name).map(|engine| &*engine.contact)
     }
 
-    /// Whether no request of this gateway holds anything.
+    /// Whether this gateway has no request queued or in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.queues.is_empty() && self.engines.iter().all(Engine::is_idle)

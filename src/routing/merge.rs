@@ -11,7 +11,7 @@ const COMMON_FIELDS: [&str; 2] = ["id", "created"];
 
 type Object = Map<String, Value>;
 
-/// Why responses cannot be merged.
+/// An error in merging responses.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MergeError {
     /// The response for this choice is invalid.
@@ -28,7 +28,7 @@ pub enum MergeError {
     TooLarge,
 }
 
-/// Takes the bytes of all parts as they arrive.
+/// Merges the responses of all parts as their bytes arrive.
 #[derive(Debug, Default)]
 pub struct ResponseMerger {
     /// Choices per prompt.
@@ -57,7 +57,7 @@ impl ResponseMerger {
         Self { choices: choices.max(1), is_stream, ..Self::default() }
     }
 
-    /// Adds bytes of the choice `index`, and returns what can be sent to the client now.
+    /// Adds bytes of the choice `index`, and returns the text that can be sent to the client at once.
     ///
     /// # Errors
     /// The merged response cannot be completed.
@@ -78,7 +78,7 @@ impl ResponseMerger {
     /// Ends the choice `index`.
     ///
     /// # Errors
-    /// Its response is incomplete or invalid.
+    /// The choice's response is incomplete or invalid.
     pub fn end(&mut self, index: usize) -> Result<(), MergeError> {
         let part = self.parts.entry(index).or_default();
         if self.is_stream {
@@ -92,7 +92,7 @@ impl ResponseMerger {
         Ok(())
     }
 
-    /// What the client gets after all choices have ended: the whole response, or a stream's last events.
+    /// Returns the remaining text after all choices have ended: the whole response, or a stream's last events.
     #[must_use]
     pub fn finish(self) -> String {
         if self.is_stream {
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_answers_stand_in_order_and_each_prompt_counts_once() {
+    fn choices_are_merged_in_order_and_each_prompt_counts_once() {
         let mut merger = ResponseMerger::new(2, false);
         for index in [3, 0, 2, 1] {
             let response = json!({"id": index, "choices": [{"index": 0, "text": index}], "usage": usage(1, 1)});

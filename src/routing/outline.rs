@@ -1,5 +1,5 @@
-//! JSON without its bulk. A prompt is a few long strings, and a prefill response has long lists of token ids. Both are
-//! validated here with SIMD, and cut out of the text that the parser sees.
+//! Speeds up JSON parsing of bodies. A prompt is a few long strings, and a prefill response has long lists of token
+//! ids. Both are validated here with SIMD, and cut out of the text that the parser sees.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -10,17 +10,17 @@ use wide::u8x16;
 
 /// A shorter text is parsed directly, because two passes would cost more.
 const MIN_TEXT_BYTES: usize = 1_024;
-/// Shorter strings stay in. All values that the gateway interprets are shorter.
+/// Shorter strings are not cut. All values that the gateway interprets are shorter.
 const LONG: usize = 64;
-/// Bytes of a vector.
+/// The bytes in a SIMD vector.
 const LANES: usize = 16;
 /// Bytes of a string that are checked at a time.
 const STRETCH: usize = 4 * LANES;
 /// Bytes of a list of numbers that are checked at a time.
 const CHUNK: usize = 2 * LANES;
 
-/// A text whose long strings, other than names, are empty, and whose long lists of whole numbers are short. It is valid
-/// JSON exactly if the whole text is.
+/// A JSON text with its long strings, other than keys, emptied and its long lists of integers shortened. The outline is
+/// valid JSON if and only if the whole text is.
 pub(crate) struct Outline<'a> {
     whole: &'a str,
     short: Cow<'a, str>,
@@ -43,7 +43,8 @@ impl<'a> Outline<'a> {
         Self { whole, short: if cuts.is_empty() { rest.into() } else { (short + rest).into() }, cuts }
     }
 
-    /// Parses the outline. Read any value that may be long as a `&RawValue`, and pass it to [`original`](Self::original).
+    /// Parses the outline. Read any value that may be long as a `&RawValue`, and pass it to
+    /// [`original`](Self::original).
     ///
     /// # Errors
     /// The parser's error for the whole text.
@@ -121,7 +122,8 @@ fn odd(bytes: &[u8], at: usize) -> u8x16 {
     at_most(bytes, 0x1f) | (is(bytes, b'"') ^ is_escaped ^ (is_escaped & is_letter))
 }
 
-/// Whole numbers, each after its comma, of a list whose first number begins at `start`; a comma follows them.
+/// The range to cut from an integer list whose first number begins at `start`. The range begins with a comma, and a
+/// comma follows it.
 fn numbers(text: &[u8], start: usize) -> Option<Range<usize>> {
     let first = start + text.get(start..)?.iter().position(|byte| !byte.is_ascii_digit())?;
     if first == start || text.get(first) != Some(&b',') {
@@ -135,7 +137,7 @@ fn numbers(text: &[u8], start: usize) -> Option<Range<usize>> {
     (last >= LONG).then_some(first..first + last)
 }
 
-/// Whether these are digits and commas alone, and a number follows each comma but for those among the last two bytes.
+/// Whether the chunk has only digits and commas, with a number after each comma outside its last two bytes.
 fn are_numbers(chunk: &[u8; CHUNK + 2]) -> bool {
     let is_digit = |bytes: u8x16| at_most(bytes - u8x16::splat(b'0'), 9);
     let valid = |at: usize| {
@@ -158,7 +160,7 @@ fn is(bytes: u8x16, byte: u8) -> u8x16 {
     bytes.cmp_eq(u8x16::splat(byte))
 }
 
-/// The same of the lanes that are at most `byte`.
+/// All bits set in the lanes that are at most `byte`, and none in the others.
 #[inline(always)]
 fn at_most(bytes: u8x16, byte: u8) -> u8x16 {
     bytes.cmp_eq(bytes.min(u8x16::splat(byte)))

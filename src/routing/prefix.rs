@@ -1,7 +1,7 @@
-//! An estimate of what an endpoint has cached: the prompts that gateways sent there recently.
+//! Estimates an endpoint's prefix cache from the prompts that gateways sent there recently.
 //!
-//! A prompt is known by hashes of its text in blocks, each of which also covers all blocks before it, so that no text is
-//! kept and no tokenizer is needed.
+//! A prompt is identified by chained hashes of its text in blocks: each hash also covers all blocks before it. No text
+//! is kept, and no tokenizer is needed.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -41,7 +41,7 @@ pub(super) fn tokens_of(count: usize) -> u64 {
         + (count % BLOCKS_PER_SIZE) as u64 * block_tokens(count)
 }
 
-/// The blocks of a prompt. `context` is all that separates an engine's caches.
+/// The block hashes of a prompt. `context` holds the values that keep an engine's caches apart, such as the model.
 pub(super) fn blocks<'a>(context: impl IntoIterator<Item = &'a str>, prompt: &[u8]) -> Blocks {
     let hash = |seed: u64, bytes: &[u8]| {
         let mut hasher = FixedState::with_seed(seed).build_hasher();
@@ -130,7 +130,7 @@ impl PrefixIndex {
         current.map(|one| (one.block, one.tokens))
     }
 
-    /// Adds the [`entries`](Self::entries) of another gateway, as older than all that is here.
+    /// Adds the [`entries`](Self::entries) of another gateway, as older than all existing entries.
     pub(super) fn merge_older(&mut self, older: &[(u64, u64)], capacity: u64) {
         let newer = std::mem::take(self);
         let older = older.iter().map(|&(block, tokens)| (block, tokens.min(block_tokens(MAX_BLOCKS))));
@@ -153,8 +153,8 @@ impl PrefixIndex {
         }
     }
 
-    /// Removes the blocks of the `count` uses after the one with this number, unless they were used again. Those are the
-    /// end of the prompt that was inserted then.
+    /// Removes the blocks of the `count` uses after use `number`, unless they were used again. Those blocks are the end
+    /// of the prompt that was inserted then.
     pub(super) fn undo(&mut self, number: u64, count: u64) {
         let first = self.uses.partition_point(|one| one.number <= number);
         for one in self.uses.range(first..).take_while(|one| one.number <= number + count) {
@@ -182,7 +182,7 @@ impl PrefixIndex {
         }
     }
 
-    /// Uses go on counting, because requests in flight refer to earlier ones.
+    /// Empties the index. Keeps the use count, because requests in flight refer to earlier uses.
     pub(super) fn clear(&mut self) {
         *self = Self { use_count: self.use_count, ..Self::default() };
     }

@@ -1,4 +1,4 @@
-//! A bounded map that forgets what was not written for the longest time.
+//! A bounded map that evicts the least recently written entries.
 
 use std::collections::HashMap;
 

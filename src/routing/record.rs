@@ -5,39 +5,39 @@ use serde::{Deserialize, Serialize};
 use crate::model::{DecisionId, LeaseId, NodeName, WorkloadName, coded};
 
 coded!(
-    /// How a request was served.
+    /// The mode in which a request was served.
     ServingMode {
         /// One engine computed the prompt, and another generated the response.
         Split = "split",
         /// Aggregated: one engine did both.
         Local = "local",
-        /// Its route is never split.
+        /// Aggregated by design: the route is never split, or all the request's engines are aggregated engines.
         Whole = "whole",
     }
 );
 
 coded!(
-    /// Why a request was not split.
+    /// The reason why a request was not split.
     NotSplit {
-        /// Its prompt is short, or little of it is new to a decode engine, so a transfer would not pay off.
+        /// The prompt is short, or mostly cached on a decode engine, so a transfer would not pay off.
         Short = "short",
         /// No prefill engine was available.
         NoPrefill = "no_prefill",
         /// No decode engine with capacity could be reached from a prefill engine.
         NoPath = "no_path",
-        /// One KV cache cannot serve all that it asks for.
+        /// One transferred KV cache cannot serve the request.
         CannotSplit = "cannot_split",
     }
 );
 
 coded!(
-    /// What a request in flight is doing.
+    /// The phase of a request in flight.
     Phase {
-        /// Its prompt is being computed.
+        /// The prompt is being computed.
         Prefill = "prefill",
-        /// Its response is being generated.
+        /// The response is being generated.
         Answering = "answering",
-        /// It waits for capacity.
+        /// The request is queued for capacity.
         Waiting = "waiting",
     }
 );
@@ -47,41 +47,41 @@ coded!(
 pub struct RequestRecord {
     /// The client's `x-request-id`, or a generated one.
     pub request_id: String,
-    /// When it arrived, in milliseconds since the Unix epoch.
+    /// The arrival time, in milliseconds since the Unix epoch.
     pub ts: u64,
-    /// The gateway that served it.
+    /// The gateway that served the request.
     pub gateway: NodeName,
     /// The name of the client's key, if the gateway has keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
-    /// The path that it called.
+    /// The request's URL path.
     pub route: String,
-    /// Its class.
+    /// The request's class.
     pub workload: WorkloadName,
-    /// The model that it named.
+    /// The requested model.
     #[serde(default)]
     pub model: Option<String>,
-    /// The estimated tokens of its prompt.
+    /// The estimated prompt tokens.
     pub tokens: u64,
-    /// The status of its response; 0 until that begins.
+    /// The HTTP status; 0 until the response begins.
     #[serde(default)]
     pub status: u16,
-    /// How it was served.
+    /// The mode in which the request was served.
     #[serde(default)]
     pub way: Option<ServingMode>,
-    /// Why it was not split.
+    /// The reason why the request was not split.
     #[serde(default)]
     pub why: Option<NotSplit>,
-    /// How it ended; `None` while it is in flight.
+    /// The outcome; `None` while the request is in flight.
     #[serde(default)]
     pub ended: Option<String>,
-    /// From its arrival to the first byte of its response, in milliseconds.
+    /// The time from arrival to the first byte of the response, in milliseconds.
     #[serde(default)]
     pub first_byte_ms: Option<f64>,
-    /// From its arrival to the last byte, in milliseconds.
+    /// The time from arrival to the last byte, in milliseconds.
     #[serde(default)]
     pub total_ms: Option<f64>,
-    /// Its attempts, in order.
+    /// The attempts, in order.
     #[serde(default)]
     pub tries: Vec<Attempt>,
 }
@@ -90,12 +90,12 @@ pub struct RequestRecord {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Attempt {
-    /// Its id in engines, leases and decisions.
+    /// The attempt's id in engines, leases and decisions.
     pub name: String,
-    /// The index of its choice, if the request was served in parts.
+    /// The index of the attempt's choice, if the request was served in parts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub choice: Option<usize>,
-    /// The engine of its prefill leg.
+    /// The engine of the prefill leg.
     pub prefill: Option<NodeName>,
     /// The rank, if there are several, and why it was chosen; or why the request was not split.
     pub prefill_why: String,
@@ -105,8 +105,8 @@ pub struct Attempt {
     pub decode_why: String,
     /// The decision of the prefill host's agent.
     pub decision: Option<DecisionId>,
-    /// The lease that it held.
+    /// The lease that the attempt held.
     pub lease: Option<LeaseId>,
-    /// Why it failed.
+    /// The error, if the attempt failed.
     pub failed: Option<String>,
 }

@@ -45,13 +45,13 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// Holds the options of a native route.
 const SAMPLING_PARAMS: &str = "sampling_params";
 
-/// Why a request body cannot be served.
+/// The reason why a request body cannot be served.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadBody {
-    /// It is not a JSON object; with the parser's error.
+    /// The body is not a JSON object; holds the parser's error.
     #[error("the body is not a JSON object: {0}")]
     NotJson(String),
-    /// It has too many top-level fields.
+    /// The body has too many top-level fields.
     #[error("the body has {0} fields, allowed at most {MAX_FIELDS}")]
     Many(usize),
     /// A required field is missing.
@@ -62,7 +62,7 @@ pub enum BadBody {
     Field {
         /// The field's name.
         field: &'static str,
-        /// The start of its value.
+        /// The start of the field's value.
         found: String,
         /// The valid values.
         allowed: &'static str,
@@ -99,13 +99,13 @@ pub struct Request {
     fields: Vec<Field>,
     /// `fields` differ from `body`.
     is_modified: bool,
-    /// What the router needs to know.
+    /// The summary that the router decides by.
     pub demand: Demand,
     /// The engine downloads media before it counts the request as running.
     pub fetches_media: bool,
     /// The response has the logprobs of the prompt, in a place from which they can be copied into another.
     pub(crate) needs_prompt_logprobs: bool,
-    /// The prompt's token ids can stand for it. Engines that are given them skip its media, and do not render its text.
+    /// The prompt's token ids can replace it. Engines that are given token ids skip the prompt's media and text.
     is_only_tokens: bool,
 }
 
@@ -113,7 +113,7 @@ impl Request {
     /// Parses a body.
     ///
     /// # Errors
-    /// It is not a JSON object, or has no prompt.
+    /// The body is not a JSON object, has no prompt, or has a field that the gateway cannot serve.
     pub fn parse(route: Route, mut body: Bytes) -> Result<Self, BadBody> {
         if body.starts_with(BYTE_ORDER_MARK) {
             // Engines skip it too.
@@ -205,12 +205,12 @@ impl Request {
         }
     }
 
-    /// Whether fields can be added to its body.
+    /// Whether fields can be added to the body.
     pub(crate) fn is_json(&self) -> bool {
         !self.fields.is_empty()
     }
 
-    /// The size of its body in bytes.
+    /// The size of the body in bytes.
     pub(crate) fn len(&self) -> usize {
         self.body.len()
     }

@@ -66,12 +66,12 @@ impl Route {
         matches!(self, Self::Auxiliary(_))
     }
 
-    /// Whether it only tokenizes, which an engine does in any mode.
+    /// Whether the route only tokenizes, which an engine does in any mode.
     pub(crate) fn only_tokenizes(self) -> bool {
         matches!(self, Self::Auxiliary("/tokenize" | "/detokenize" | "/v1/messages/count_tokens"))
     }
 
-    /// Whether only one kind of engine serves it. Such a route has its options in `sampling_params`.
+    /// Whether only one kind of engine serves the route. Such a route has its options in `sampling_params`.
     pub(crate) fn is_native(self) -> bool {
         matches!(self, Self::Generate | Self::GenerateTokens)
     }

@@ -5,16 +5,16 @@ use serde::{Deserialize, Serialize};
 use super::{Demand, Fleet, Parts};
 use crate::engines::{Feature, Features};
 
-/// How an endpoint is chosen among those that can serve a request.
+/// The load-balancing policy among the endpoints that can serve a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Policy {
     /// By load, cached prefixes, and the speed of engines and paths.
     #[default]
     Seam,
-    /// The one that was chosen longest ago.
+    /// The endpoint that was chosen longest ago.
     RoundRobin,
-    /// Any, with equal probability.
+    /// Any endpoint, with equal probability.
     Random,
 }
 
@@ -28,17 +28,17 @@ pub struct Rules {
     /// Whether cost decides if a request is split, instead of `local_below_tokens`.
     #[serde(default)]
     pub splits_by_cost: bool,
-    /// How long a request waits for capacity, in milliseconds.
+    /// The maximum time that a request waits for capacity, in milliseconds.
     pub wait_ms: u64,
-    /// How often a request is sent again after an engine failed it.
+    /// The maximum number of retries after engines failed a request.
     pub retries: u32,
-    /// How long a request that has crashed two engines is refused, in milliseconds.
+    /// The time for which a request that has crashed two engines is refused, in milliseconds.
     pub poison_ttl_ms: u64,
-    /// For aggregated requests.
+    /// The policy for aggregated requests.
     pub policy: Policy,
-    /// For prefill legs.
+    /// The policy for prefill legs.
     pub prefill_policy: Policy,
-    /// For decode legs.
+    /// The policy for decode legs.
     pub decode_policy: Policy,
 }
 

@@ -1,4 +1,4 @@
-//! A request as one span of a trace: W3C's `traceparent` in and out, and the JSON form of OTLP.
+//! Traces a request as one span: reads and propagates W3C `traceparent`, and exports OTLP JSON.
 
 use serde_json::{Value, json};
 
@@ -38,7 +38,7 @@ impl Span {
         Self { has_failed, ..self }
     }
 
-    /// The header that makes the spans of engines and agents its children.
+    /// The `traceparent` header that makes the spans of engines and agents children of this span.
     #[must_use]
     pub fn traceparent(&self) -> String {
         format!("00-{:032x}-{:016x}-01", self.trace, self.id)

@@ -49,34 +49,34 @@ pub(crate) struct RequestState {
     attempt_count: u32,
     is_traced: bool,
     not_split: Option<NotSplit>,
-    /// The costs of serving it locally and of splitting it, in milliseconds, while the first is why it is not split.
+    /// The local and the split cost, in milliseconds, while a lower local cost is the reason for not splitting.
     local_costs: Option<(u64, u64)>,
-    /// None of its engines is meant for split requests.
+    /// All the request's engines are aggregated engines.
     is_pooled: bool,
-    /// Where its prefill leg has failed.
+    /// The endpoints on which the prefill leg has failed.
     failed_prefill: Exclusions,
-    /// Where its decode leg, or the whole request, has failed.
+    /// The endpoints on which the decode leg, or the aggregated request, has failed.
     failed_decode: Exclusions,
-    /// The prefill and decode engines that failed it together, where either may be at fault.
+    /// The prefill/decode pairs that have failed the request, where either engine may be at fault.
     failed_pairs: Vec<(EngineId, EngineId)>,
     failures: u32,
-    /// The failures that count against engines until it turns out whose fault they were.
+    /// The failures that count against engines until the fault is attributed.
     suspicions: Vec<Suspicion>,
-    /// How often an engine has said that it is overloaded.
+    /// The number of overload responses from engines.
     overloads: u32,
-    /// An engine has said that it does not have the model.
+    /// An engine has responded that it does not have the model.
     is_model_missing: bool,
     outcome: Outcome,
     /// No attempt starts before this time.
     not_before: Mono,
-    /// How often in a row it got no decode endpoint although not all were full.
+    /// The consecutive times that the request got no decode endpoint although not all were full.
     unplaced: u32,
     ticket: Ticket,
     waiting_since: Option<Mono>,
-    /// Since when its next attempt has waited for the retry budget.
+    /// The time since which the next attempt has waited for the retry budget.
     throttled_since: Option<Mono>,
     has_queued: bool,
-    /// Its client has been charged a turn in the queue.
+    /// The client has been charged for this request in the fair queue.
     is_charged: bool,
 }
 
@@ -92,33 +92,33 @@ enum Stage {
     Done,
 }
 
-/// What has become of a request so far.
+/// The outcome of a request so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Outcome {
     Pending,
-    /// An engine has found it invalid.
+    /// An engine has rejected the request as invalid.
     Invalid,
     Responding,
-    /// Its response has failed after it began.
+    /// The response has failed after it began.
     Broken,
 }
 
-/// Who chooses the decode endpoint of a request that is being prefilled.
+/// The source of the decode endpoint for a request that is being prefilled.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum DecodePlan {
     /// The prefill host's agent has chosen the host.
     Placed(Placement),
-    /// It is being asked.
+    /// The placement query to that agent is in flight.
     Agent,
     /// The router chooses when the prompt is done, by the load at that time.
     Router,
 }
 
-/// How a request continues.
+/// The next attempt of a request, once it may start.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Resume {
     split: bool,
-    /// It needs a token of the retry budget.
+    /// The attempt needs a token from the retry budget.
     is_retry: bool,
 }
 
@@ -236,7 +236,7 @@ impl RequestState {
         }
     }
 
-    /// The first bytes of the response have arrived.
+    /// Records that the first bytes of the response have arrived.
     pub(crate) fn start_response(&mut self, fleet: &mut Fleet) {
         match &self.stage {
             Stage::Decoding { prefill, decode } => fleet.record_success(decode, Some(prefill)),
@@ -259,13 +259,13 @@ impl RequestState {
         self.demand.blocks = Blocks::default();
     }
 
-    /// An engine has found the request invalid.
+    /// Records that an engine has rejected the request as invalid.
     pub(super) fn mark_invalid(&mut self, fleet: &mut Fleet) {
         self.outcome = Outcome::Invalid;
         self.discard_prompt(fleet);
     }
 
-    /// The endpoint that was to compute the prompt has not, so it has not cached it either.
+    /// Removes the prompt from the queue and the prefix index of an endpoint that did not compute it.
     fn discard_prompt(&self, fleet: &mut Fleet) {
         match &self.stage {
             Stage::Prefilling { prefill: target, .. }
@@ -275,7 +275,7 @@ impl RequestState {
         }
     }
 
-    /// The engine of the current leg has counted the prompt.
+    /// Records the prompt usage that the engine of the current leg reported.
     pub(super) fn record_usage(&self, fleet: &mut Fleet, usage: Usage) {
         let computed_on = match &self.stage {
             Stage::Prefilling { prefill: target, .. } | Stage::Aggregated { target } => Some(target),
@@ -306,7 +306,7 @@ impl RequestState {
         self.demand.model.as_deref()
     }
 
-    /// What engines and agents call the current attempt.
+    /// The id of the current attempt in engines and agents.
     pub(crate) fn attempt_name(&self) -> &str {
         self.attempts.last().map_or("", |attempt| &attempt.name)
     }
@@ -320,7 +320,7 @@ impl RequestState {
         match self.not_split {
             _ if self.is_pooled || self.demand.route.is_auxiliary() => (ServingMode::Whole, None),
             None => (ServingMode::Split, None),
-            // It was to be aggregated after its last attempt had failed, and no engine took it.
+            // A split attempt failed, and no engine took the aggregated fallback.
             Some(_) if self.failures > 0 && self.attempts.last().is_some_and(|last| last.prefill.is_some()) => {
                 (ServingMode::Split, None)
             }
@@ -397,7 +397,7 @@ impl RequestState {
         Step::Aggregated { target }
     }
 
-    /// Whether an engine that it has not tried is only late with its status, and so may soon serve again.
+    /// Whether nothing has failed yet and an engine is only late with its status, so that it may soon serve again.
     fn may_outwait(&self, now: Mono, fleet: &Fleet) -> bool {
         self.failures == 0 && !self.is_model_missing && fleet.has_late_engine(now, &self.demand)
     }

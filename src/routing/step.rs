@@ -8,21 +8,21 @@ use super::{Attempt, NotSplit, ServingMode, Target};
 use crate::core::Mono;
 use crate::model::{DecisionId, LeaseId, NodeName};
 
-/// What the gateway does next for a request.
+/// The gateway's next action for a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
     /// Ask the prefill host's agent for a decode host, before anything is computed.
     Place {
         /// The endpoint that will compute the prompt.
         prefill: Target,
-        /// What to ask.
+        /// The query for the agent.
         query: PlacementQuery,
     },
     /// Send the prefill leg.
     Prefill {
         /// The endpoint that computes the prompt.
         prefill: Target,
-        /// What to ask its agent meanwhile. `None` if the decode host is known, or the router chooses it.
+        /// A query to send to the agent meanwhile. `None` if the decode host is known, or the router chooses it.
         query: Option<PlacementQuery>,
     },
     /// Send the decode leg.
@@ -45,7 +45,7 @@ pub enum Step {
     },
     /// Send the whole request to one endpoint, with a lease if it has an agent.
     Aggregated {
-        /// That endpoint.
+        /// The endpoint that serves the request.
         target: Target,
     },
     /// Wait for a change in the fleet, but not beyond this time.
@@ -75,28 +75,28 @@ impl Step {
 /// The result of a step. A response that has begun is [`Input::FirstByte`](super::Input::FirstByte) instead.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum StepResult {
-    /// Of [`Step::Place`].
+    /// The agent's response to [`Step::Place`].
     Placed(Result<Placement, NoPlacement>),
-    /// Of [`Step::Prefill`], with the agent's response if the step had a query.
+    /// [`Step::Prefill`] succeeded. Holds the agent's response if the step had a query.
     Prefilled(Option<Result<Placement, NoPlacement>>),
     /// The prefill leg of [`Step::Prefill`] or [`Step::Concurrent`] failed.
     PrefillFailed(Failure),
     /// The leg that generates the response failed before its first byte.
     Failed(Failure),
-    /// Of [`Step::Aggregated`]: the agent refused a lease, with this message.
+    /// The agent refused a lease for [`Step::Aggregated`], with this message.
     LeaseRefused(String),
-    /// Of [`Step::Wait`].
+    /// [`Step::Wait`] has ended.
     Waited,
 }
 
-/// What a prefill host's agent needs to choose a decode host.
+/// The input that a prefill host's agent needs to choose a decode host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementQuery {
     /// The size of the request's KV cache.
     pub kv_bytes: u64,
     /// The hosts that have no suitable endpoint, sorted.
     pub exclude: Vec<NodeName>,
-    /// What the request costs on each decode host's best endpoint, in milliseconds. Sorted by host; at most 1,000.
+    /// The request's cost on each decode host's best endpoint, in milliseconds. Sorted by host; at most 1,000.
     pub costs: Vec<(NodeName, u32)>,
 }
 
@@ -113,23 +113,23 @@ pub struct Placement {
     pub why: String,
 }
 
-/// Why an agent chose no decode host.
+/// The reason why an agent chose no decode host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NoPlacement {
-    /// It found none; with its message.
+    /// The agent found no host; holds its message.
     Refused(String),
-    /// It did not respond.
+    /// The agent did not respond.
     Silent,
 }
 
-/// Why a leg produced no response.
+/// The failure of a leg that produced no response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     /// Decides what is retried, and what is avoided afterwards.
     pub cause: Cause,
     /// For logs and `explain`.
     pub detail: String,
-    /// Equal for errors that are alike. `None` unless the request itself may have caused it.
+    /// Equal for similar errors. `None` unless the request itself may have caused the failure.
     pub signature: Option<u64>,
 }
 
@@ -140,7 +140,7 @@ pub enum Cause {
     Connect,
     /// The connection broke, or the engine said that it has crashed.
     Disconnected,
-    /// A kept connection was found closed, and the leg could not simply be sent again.
+    /// A pooled connection was found closed, and the leg could not simply be sent again.
     StaleConnection,
     /// The engine returned a server error or an invalid response.
     ServerError,
@@ -199,7 +199,7 @@ impl fmt::Display for Failure {
 pub struct Rejection {
     /// Decides the status and the error code.
     pub reason: RejectReason,
-    /// What happened, and what to do.
+    /// The cause and the next step, for the client.
     pub message: String,
 }
 
@@ -208,29 +208,29 @@ pub struct Rejection {
 pub enum RejectReason {
     /// The prompt exceeds every engine's limit.
     PromptTooLong,
-    /// It needs an aggregated engine, and there is none.
+    /// The request needs an aggregated engine, and there is none.
     CannotSplit,
     /// No engine has the model.
     UnknownModel,
     /// No engine of the kind that serves the route has the model.
     UnknownRoute,
-    /// Its model has no engine at present.
+    /// The model has no engine at present.
     ModelUnavailable,
     /// The same request has crashed two engines.
     Poison,
     /// A step's result did not match the step.
     Internal,
-    /// Its retries are used up.
+    /// The request's retries are used up.
     EnginesFailed,
     /// No suitable engine is up.
     NoEngine,
-    /// It cannot be split now, and may not be aggregated.
+    /// The request cannot be split at present, and may not be aggregated.
     NoPair,
-    /// It waited for capacity for too long.
+    /// The request timed out waiting for capacity.
     WaitTimeout,
     /// Too many requests are waiting.
     QueueFull,
-    /// Its own deadline cannot be met.
+    /// The request's deadline cannot be met.
     Deadline,
 }
 
@@ -255,13 +255,13 @@ impl RejectReason {
     }
 }
 
-/// How a request was routed, once it will have no further attempt.
+/// The routing history of a request that will have no further attempt.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Trace {
-    /// The mode of its last attempt.
+    /// The mode of the last attempt.
     pub mode: ServingMode,
-    /// Why that attempt was not split.
+    /// The reason why the last attempt was not split.
     pub not_split: Option<NotSplit>,
-    /// Its attempts, in order.
+    /// The attempts, in order.
     pub attempts: Vec<Attempt>,
 }

@@ -1,7 +1,7 @@
 //! Estimates the network time of each KV transfer between two engines.
 //!
-//! An engine knows how long its transfers take, but not from whom. The gateway knows both engines, but only the time
-//! until the response began. Together these separate the path's share from the engine's own queueing and decoding.
+//! An engine knows how long its transfers take, but not their source. The gateway knows both engines, but only the time
+//! until the response began. Together these separate the path's share from the engine's queueing and decoding.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,7 +10,7 @@ use crate::engines::Load;
 use crate::health::Handover;
 use crate::model::NodeName;
 
-/// By then the decode engine's status includes a finished transfer, in milliseconds.
+/// The decode engine's status includes a finished transfer after this many milliseconds.
 const POLLED_AFTER_MS: u64 = 1_000;
 /// The unreported transfers kept per pair: as many as a path's state depends on.
 const MAX_UNREPORTED: usize = crate::health::live::BULK_SAMPLES;
@@ -54,7 +54,7 @@ pub struct TransferTimer {
 }
 
 impl TransferTimer {
-    /// A decode leg is being sent.
+    /// Starts timing a transfer when its decode leg is sent.
     pub fn begin(&mut self, now: Mono, transfer: Transfer) -> PendingTransfer {
         let beside_bytes = self.beside(&transfer);
         for host in [&transfer.prefill, &transfer.decode] {
@@ -64,7 +64,8 @@ impl TransferTimer {
         PendingTransfer { transfer, since: now, beside_bytes }
     }
 
-    /// Its response has begun with this many tokens; `None` if it failed, or the count is unknown.
+    /// Stops timing when the response begins. `tokens` is the output so far; `None` if the leg failed or that is
+    /// unknown.
     pub fn end(&mut self, now: Mono, mut pending: PendingTransfer, tokens: Option<u64>) {
         let transfer = &pending.transfer;
         for host in [&transfer.prefill, &transfer.decode] {
@@ -111,7 +112,7 @@ impl Finished {
         let (shortest_ms, longest_ms) = load.fetch_ms?;
         let elapsed_ms = self.at.ms_since(since) as f64;
         let without = |step_ms: f64| {
-            // The step in which the engine finds the KV arrived is part of its own figure too.
+            // The decode step in which the engine notices the KV cache's arrival is part of its reported time too.
             let fetch_ms = (elapsed_ms - step_ms * self.tokens as f64).max(shortest_ms).min(longest_ms).min(elapsed_ms);
             (fetch_ms - step_ms).max(0.0)
         };

@@ -1,5 +1,5 @@
-//! What a response says about its request. The body is searched and not parsed: inside a JSON string, the quotes of a
-//! field's name would be escaped.
+//! Extracts the token usage and the id from a response. The body is searched, not parsed: a field name cannot match
+//! inside a JSON string, where its quotes would be escaped.
 
 use std::sync::LazyLock;
 
@@ -12,9 +12,9 @@ use super::demand::key_of;
 /// An engine's own count of a prompt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
-    /// All its tokens.
+    /// The total prompt tokens.
     pub prompt_tokens: u64,
-    /// Those that came from the prefix cache. vLLM reports them only with `--enable-prompt-tokens-details`.
+    /// The tokens that came from the prefix cache. vLLM reports them only with `--enable-prompt-tokens-details`.
     pub cached_tokens: Option<u64>,
 }
 

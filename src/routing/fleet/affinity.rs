@@ -1,5 +1,5 @@
-//! What draws a request to an endpoint besides its prompt: its session and its previous response. And what frees it
-//! from one: a prefix that is too popular for the endpoints that have it.
+//! Session affinity, affinity to the engine that stored a previous response, and detection of hot prefixes, which are
+//! too popular for the endpoints that have them cached. The search for an endpoint consults all three.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ pub(super) struct Affinity {
     sessions: Recent<Session>,
     /// The engine that has stored each response.
     responses: Recent<EngineId>,
-    /// By the last block of a prefix: how much longer its requests have waited than they would have on the least loaded
+    /// For each prefix, by its last block: the total extra wait of its requests, compared with the least loaded
     /// endpoint, in microseconds.
     waited_us: Recent<u64>,
 }
@@ -44,8 +44,8 @@ impl Affinity {
         self.responses.get(demand.previous_response?)
     }
 
-    /// Whether waiting for a prefix has cost as much as computing it once more. This is the rule of ski rental: whatever
-    /// requests follow, it costs at most twice what the best choice would have.
+    /// Whether waiting for a prefix has cost as much as computing it once more. This is the ski-rental rule: whatever
+    /// requests follow, the total cost is at most twice the optimum.
     pub(super) fn is_hot(&self, last_block: u64, compute_us: u64) -> bool {
         self.waited_us.get(last_block).is_some_and(|waited_us| waited_us >= compute_us)
     }
@@ -61,17 +61,17 @@ impl Affinity {
     }
 }
 
-/// What a choice means for the popularity of the request's cached prefix.
+/// The effect of a routing choice on the hot-prefix counter of the request's cached prefix.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum PrefixUse {
-    /// The request took an endpoint with more load, to have it.
+    /// The request accepted a more loaded endpoint to reuse the prefix.
     Waited { last_block: u64, us: u64 },
-    /// Another endpoint computes it.
+    /// The prefix was hot, so another endpoint computes it too.
     Spread { last_block: u64 },
 }
 
 impl Fleet {
-    /// `target` has generated, and perhaps stored, the response with this key.
+    /// Records that `target` has generated, and perhaps stored, the response with this key.
     pub(in crate::routing) fn record_response(&mut self, now: Mono, key: u64, target: &Target) {
         self.affinity.responses.insert(now, key, target.endpoint.engine);
     }

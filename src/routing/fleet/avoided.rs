@@ -1,4 +1,4 @@
-//! Names the endpoints that a choice has passed over because something is wrong with them.
+//! Lists the unhealthy endpoints that a choice skipped, for `explain`.
 
 use std::fmt::Write as _;
 
@@ -8,7 +8,7 @@ use crate::core::Mono;
 use crate::model::Role;
 use crate::routing::Demand;
 
-/// The most that one explanation names.
+/// The maximum number of endpoints that one explanation names.
 const MAX_NAMED: usize = 3;
 
 impl Fleet {

@@ -1,4 +1,4 @@
-//! Circuit breakers for engines, ranks and pairs. An open one lets one trial request through when its time is up.
+//! Circuit breakers for engines, ranks and pairs. When its open period ends, a breaker admits one trial request.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 use super::{EndpointId, EngineId, Target};
 use crate::core::Mono;
 
-/// How long a breaker stays open the first time, in milliseconds. It doubles with each failed trial.
+/// The first open period of a breaker, in milliseconds. Doubles with each failed trial.
 const OPEN_MS: u64 = 1_000;
 const MAX_OPEN_MS: u64 = 30_000;
 /// This many error responses in a row open a breaker.
 pub(super) const MAX_ERRORS: u32 = 3;
-/// Beyond this many breakers, those that are due first are forgotten.
+/// Beyond this many breakers, the one whose open period ends first is evicted.
 const MAX_BREAKERS: usize = 4_096;
 
-/// What a breaker protects.
+/// The engine, rank or pair that a breaker protects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Key {
     Engine(EngineId),
@@ -33,7 +33,7 @@ impl Key {
         Self::Pair { prefill: prefill.endpoint.engine, decode: decode.endpoint.engine }
     }
 
-    /// All that a leg on `target` passes; `source` is the prefill endpoint of a decode leg.
+    /// The keys of all breakers that apply to a leg on `target`; `source` is the prefill endpoint of a decode leg.
     pub(super) fn all(target: &Target, source: Option<&Target>) -> impl Iterator<Item = Self> {
         let own = [Self::Engine(target.endpoint.engine), Self::Rank(target.endpoint)];
         own.into_iter().chain(source.map(|prefill| Self::pair(prefill, target)))
@@ -45,7 +45,7 @@ impl Key {
     }
 }
 
-/// The breakers of all that has failed and not succeeded since.
+/// One breaker for each key that has failed and not succeeded since.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Breakers(BTreeMap<Key, Breaker>);
 
@@ -89,7 +89,8 @@ impl Breakers {
         })
     }
 
-    /// If this is the first request since the breaker opened, others wait for its outcome.
+    /// Starts a trial if the breaker has opened before: other requests are blocked until the outcome, for up to
+    /// `OPEN_MS`.
     pub(super) fn start_request(&mut self, now: Mono, key: Key) {
         if let Some(breaker) = self.0.get_mut(&key).filter(|breaker| breaker.times_opened > 0) {
             (breaker.open_until, breaker.has_trial) = (now.plus_ms(OPEN_MS), true);
@@ -119,7 +120,8 @@ impl Breakers {
         }
     }
 
-    /// Counts errors that may be a request's fault. Unless earlier ones were not, they open it only if `may_open`.
+    /// Counts errors that may be a request's fault. They open the breaker only if `may_open`, or if earlier errors were
+    /// confirmed.
     pub(super) fn count_errors(&mut self, now: Mono, key: Key, count: u32, may_open: bool) {
         let breaker = self.entry(now, key);
         breaker.errors = breaker.errors.saturating_add(count);
@@ -128,7 +130,7 @@ impl Breakers {
         }
     }
 
-    /// Counted errors were not the request's fault.
+    /// Confirms that the counted errors were not the request's fault.
     pub(super) fn confirm(&mut self, now: Mono, key: Key) {
         let Some(breaker) = self.0.get_mut(&key) else { return };
         breaker.is_confirmed = true;
@@ -139,14 +141,15 @@ impl Breakers {
         }
     }
 
-    /// They were. The entry stays until a success, so that retries prefer other endpoints.
+    /// Withdraws errors that may have been the request's fault. The entry stays until a success, so that retries prefer
+    /// other endpoints.
     pub(super) fn withdraw(&mut self, now: Mono, key: Key, count: u32) {
         let Some(breaker) = self.0.get_mut(&key) else { return };
         breaker.errors = breaker.errors.saturating_sub(count);
         if breaker.errors < MAX_ERRORS {
             (breaker.times_opened, breaker.open_until, breaker.has_trial) = (0, now, false);
         } else if breaker.is_confirmed && breaker.times_opened > 1 {
-            // The request was a trial that could not succeed, so the next one is due.
+            // The trial request was itself faulty, so allow the next trial at once.
             (breaker.times_opened, breaker.open_until) = (breaker.times_opened - 1, now);
         }
     }

@@ -11,7 +11,7 @@ use crate::routing::{Demand, Usage};
 const MIN_SIZE_TOKENS: u64 = 256;
 /// The weight of a new sample in the moving average.
 const WEIGHT: f64 = 0.125;
-/// No tokenizer has fewer or more tokens in four bytes, so such a count is of something that the gateway does not see.
+/// The plausible tokens per four bytes. A count outside this range includes input that the gateway does not see.
 const RATIOS: RangeInclusive<f64> = 0.1..=4.0;
 /// A shorter prefix may be missing only because the engine's blocks are larger.
 const MIN_MISS_TOKENS: u64 = 512;
@@ -19,12 +19,12 @@ const MIN_MISS_TOKENS: u64 = 512;
 /// One miss may be due to its request, such as one for the logprobs of its prompt.
 const MIN_MISSES: u8 = 3;
 
-/// The prefixes that an engine should have had and did not. It evicts in the same order as the index, so it has nothing
-/// older either.
+/// Prefixes that an engine was expected to have cached but did not. The engine evicts in the same order as the index,
+/// so it has nothing older either.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Misses {
     count: u8,
-    /// The last use of the oldest one.
+    /// The last use of the oldest missed prefix.
     oldest: u64,
 }
 
@@ -51,7 +51,8 @@ impl Fleet {
         }
     }
 
-    /// `computed_on` is the endpoint that reported it, unless that has fetched the prompt from another.
+    /// Learns from reported usage. `computed_on` is the reporting endpoint, unless it fetched the KV cache from
+    /// another.
     pub(in crate::routing) fn record_usage(&mut self, demand: &Demand, usage: Usage, computed_on: Option<&Target>) {
         let sample = usage.prompt_tokens as f64 / demand.block_tokens.max(1) as f64;
         if demand.is_text && demand.block_tokens >= MIN_SIZE_TOKENS && RATIOS.contains(&sample) {
@@ -62,7 +63,7 @@ impl Fleet {
             }
         }
         let Some((target, cached)) = computed_on.zip(usage.cached_tokens) else { return };
-        // As a share of the prompt, so that an error in its size is no miss.
+        // Scale to the engine's count, so that an error in the size estimate does not count as a miss.
         let expected =
             demand.tokens.saturating_sub(target.uncached_tokens) * usage.prompt_tokens / demand.tokens.max(1);
         if expected >= MIN_MISS_TOKENS

@@ -1,4 +1,4 @@
-//! Whether the decode endpoints have capacity for a request, and whether that capacity is owed to others.
+//! Admission checks: whether the decode endpoints have capacity for a request, and whether others have priority for it.
 
 use super::queue::Kind;
 use super::{Endpoint, Engine, Exclusions, Fleet, Ticket, Waiter};
@@ -7,7 +7,7 @@ use crate::routing::{Class, Demand, Lookup};
 
 /// For this long, smaller requests may overtake one whose prompt fits no KV cache yet, in milliseconds.
 const BACKFILL_MS: u64 = 1_000;
-/// How many of the requests ahead are checked for that.
+/// The number of requests ahead in the queue that are checked for such starvation.
 const MAX_BACKFILL_CHECKS: usize = 8;
 
 impl Fleet {
@@ -70,7 +70,7 @@ impl Fleet {
             return !ranks.is_empty();
         }
         let competes = |kind: &Kind| {
-            // Those that can use only some of the engines are owed nothing while these are full.
+            // Requests restricted to some engines have no claim on capacity while those engines are full.
             let is_restricted = kind.min_model_len.is_some() || kind.engine.is_some();
             engines.iter().any(|engine| {
                 engine.has_model(kind.model.as_deref())

@@ -9,7 +9,7 @@ use crate::core::Mono;
 use crate::routing::demand::key_of;
 use crate::routing::{Demand, Lookup};
 
-/// How long a model is expected back after its last engine was removed, in milliseconds: over a weekend.
+/// The time for which a model is expected back after its last engine was removed, in milliseconds. Covers a weekend.
 const DEPARTED_MS: u64 = 72 * 3_600_000;
 const MAX_DEPARTED: usize = 1_024;
 const MAX_ADAPTERS: usize = 16_384;
@@ -18,7 +18,7 @@ const MAX_ADAPTERS: usize = 16_384;
 pub(in crate::routing) struct Catalog {
     pub(in crate::routing) configured: BTreeSet<String>,
     pub(in crate::routing) of_members: BTreeSet<String>,
-    /// When an engine with each model was last removed.
+    /// The time at which an engine with each model was last removed.
     departed: BTreeMap<String, Mono>,
     /// The key of the base model of each adapter that was loaded on demand.
     adapters: BTreeMap<String, u64>,
@@ -27,7 +27,7 @@ pub(in crate::routing) struct Catalog {
 }
 
 impl Catalog {
-    /// Whether engines with this model are to come.
+    /// Whether engines with this model are expected to appear.
     pub(in crate::routing) fn expects(&self, model: &str) -> bool {
         self.configured.contains(model) || self.of_members.contains(model) || self.departed.contains_key(model)
     }
@@ -40,7 +40,7 @@ impl Catalog {
         }
     }
 
-    /// No engine could load it any more.
+    /// Forgets the request's adapter, after no engine could load it.
     pub(in crate::routing) fn forget_adapter(&mut self, demand: &Demand) {
         demand.model.as_deref().and_then(|model| self.adapters.remove(model));
     }
@@ -51,21 +51,21 @@ impl Catalog {
 }
 
 impl Fleet {
-    /// Completes a new request with what the fleet knows about its model. Returns whether that is a known one.
+    /// Calibrates a new request and sets its model lookup. Returns whether the model is known.
     pub(crate) fn prepare(&self, demand: &mut Demand) -> bool {
         self.calibrate(demand);
         let Some(model) = demand.model.as_deref() else { return false };
         demand.lookup = match self.catalog.adapters.get(model) {
             Some(base) => Lookup::OnDemand(*base),
             None if self.has_model(model) || self.catalog.expects(model) => Lookup::Listed,
-            // The engine that has it may not have reported yet.
+            // The engine with this model may not have reported yet.
             None if self.is_starting(self.now) => return false,
             None => Lookup::Unknown,
         };
         demand.lookup != Lookup::Unknown
     }
 
-    /// `target` has begun to serve the request, so it has its model.
+    /// Records that `target` has loaded an unlisted model on demand, because it has begun to serve the request.
     pub(in crate::routing) fn record_model(&mut self, demand: &Demand, target: &Target) {
         if demand.lookup != Lookup::Unknown {
             return;

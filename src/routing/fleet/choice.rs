@@ -1,4 +1,4 @@
-//! The candidates for a prefill leg, a decode leg or an aggregated request, and whether to split.
+//! Selects the candidates for a prefill leg, a decode leg or an aggregated request, and decides whether to split.
 
 use super::affinity::PrefixUse;
 use super::breaker::Key;
@@ -10,13 +10,13 @@ use crate::model::{NodeName, Role};
 use crate::routing::cost::SPLIT_US;
 use crate::routing::{Demand, Policy};
 
-/// The long prompts that a decode endpoint computes at once beside its decoding, in a fleet with prefill engines.
+/// The limit on concurrent long prompts per decode endpoint, in a fleet with prefill engines.
 const MAX_LONG_PREFILLS: u32 = 2;
-/// A turn with more new tokens stays local only if that is cheaper by [`LOCAL_MARGIN_US`]. Costs are estimates, and in
-/// doubt the streams are protected.
+/// A turn with more new tokens stays local only if that is cheaper by [`LOCAL_MARGIN_US`]. Costs are estimates, so the
+/// margin favours the running streams.
 const SMALL_TURN_TOKENS: u64 = 512;
 const LOCAL_MARGIN_US: u64 = 50_000;
-/// The most hosts whose costs a placement query has.
+/// The maximum number of host costs in a placement query.
 const MAX_COSTED_HOSTS: usize = 1_000;
 
 /// The search for a decode endpoint.
@@ -28,13 +28,13 @@ pub(in crate::routing) struct DecodeSearch<'a> {
     pub(in crate::routing) scope: Scope<'a>,
 }
 
-/// Which decode engines the router may choose from.
+/// The decode engines that the router may choose from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::routing) enum Scope<'a> {
     Any,
-    /// Those that no agent has already refused.
+    /// The engines without a live agent, which an agent's refusal does not cover.
     WithoutAgent,
-    /// Those of the host that an agent chose.
+    /// The engines on the host that an agent chose.
     Host(&'a NodeName),
 }
 
@@ -44,7 +44,7 @@ impl Fleet {
         !excluded.covers_engine(engine.id) && !self.breakers.is_open(now, Key::Engine(engine.id))
     }
 
-    /// Whether a rank of an admitted engine can.
+    /// Whether a rank of an admitted engine can be sent this request now.
     pub(super) fn admits_rank(&self, now: Mono, (id, rank): (EndpointId, &Endpoint), excluded: &Exclusions) -> bool {
         !rank.state.is_down()
             && !rank.is_backing_off(now)
@@ -89,7 +89,7 @@ impl Fleet {
     pub(in crate::routing) fn choose_decode(&self, now: Mono, search: &DecodeSearch<'_>) -> Option<Pick<'_>> {
         let &DecodeSearch { demand, prefill, policy, excluded, scope } = search;
         let (source, context) = (self.engine(prefill)?, self.needed_context(demand));
-        // An agent's choice holds a lease, and so stands even if the router has since become doubtful.
+        // An agent's choice holds a lease, so it stands even if the router has since ejected the endpoint.
         let is_leased = matches!(scope, Scope::Host(_));
         let candidates = self.engines.iter().filter_map(|engine| {
             let is_in_scope = match scope {
@@ -123,8 +123,8 @@ impl Fleet {
         )
     }
 
-    /// Whether the agent of the prefill engine chooses the decode host. It knows only hosts with agents, so it does not
-    /// if the best decode endpoint is one that the gateway watches.
+    /// Whether the agent of the prefill engine chooses the decode host. An agent knows only hosts with agents, so the
+    /// router chooses if the best decode endpoint is one that the gateway polls directly.
     pub(in crate::routing) fn defers_to_agent(&self, now: Mono, search: &DecodeSearch<'_>) -> bool {
         let agent = self.engine(search.prefill).and_then(|engine| engine.agent.as_ref());
         let is_responsive = agent.is_some_and(|it| it.orphan.is_none() && it.silent_until.is_none_or(|at| at <= now));
@@ -132,8 +132,8 @@ impl Fleet {
         is_responsive && (self.by_direct_name.is_empty() || !self.choose_decode(now, search).is_some_and(is_direct))
     }
 
-    /// The engine with the request's previous response is the only candidate. Prefill engines are candidates only if no
-    /// decode engine is left.
+    /// Chooses an endpoint for an aggregated request. The engine with the request's previous response, if usable, is
+    /// the only candidate. Prefill engines are candidates only if no decode engine is left.
     pub(super) fn choose_aggregated(
         &self,
         now: Mono,
@@ -171,10 +171,10 @@ impl Fleet {
 
     /// The cost of serving a request locally and that of splitting it, in milliseconds, if the first is lower.
     ///
-    /// Only a decode endpoint that has most of the prompt cached is considered. A cold prompt stays with the prefill
-    /// engines however busy they are: keeping it away from the streams is what the operator runs them for. For the same
-    /// reason, the wait that a local request avoids still counts toward spreading its prefix among them, which is
-    /// recorded here.
+    /// Only a decode endpoint that has most of the prompt cached is considered. A cold prompt goes to the prefill
+    /// engines however busy they are, because their purpose is to keep such prompts away from the streams. For the same
+    /// reason, this records the wait that a local request avoids, which still counts toward spreading its prefix among
+    /// the prefill engines.
     pub(in crate::routing) fn try_locally(&mut self, now: Mono, demand: &Demand) -> Option<(u64, u64)> {
         let (policy, excluded, half) = (Policy::Seam, &Exclusions::default(), demand.block_tokens.div_ceil(2).max(1));
         let decodes = self.engines.iter().filter(|engine| engine.has_role(Role::Decode));

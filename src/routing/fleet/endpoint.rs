@@ -20,17 +20,17 @@ use crate::routing::{Blocks, Demand};
 /// Keeps sums of costs far from overflowing.
 const MAX_QUEUE_US: u64 = 1 << 50;
 
-/// What one gateway has in flight on an endpoint. The serialized names are those of 0.2's mesh.
+/// The work that one gateway has in flight on an endpoint. The serialized names are those of the 0.2 mesh protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Work {
-    /// Uncached prompt tokens that it has yet to compute.
+    /// Uncached prompt tokens that the endpoint has yet to compute.
     #[serde(rename = "tokens")]
     pub(super) prefill_tokens: u32,
     /// Prefill legs whose requests are not counted on a decode endpoint yet.
     #[serde(rename = "computing")]
     pub(super) prefills: u32,
-    /// Responses that it is generating.
+    /// Responses that the endpoint is generating.
     #[serde(rename = "answering")]
     pub(super) responses: u32,
     /// Slots that cancelled requests still hold.
@@ -50,48 +50,48 @@ impl Work {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Endpoint {
-    /// Its rank in the whole deployment; `None` if the engine reports no ranks.
+    /// The rank in the whole deployment; `None` if the engine reports no ranks.
     pub(super) global_rank: Option<u32>,
     pub(super) state: State,
     pub(super) load: Load,
-    /// An agent grants its leases, and learns that a response has ended only by polling.
+    /// An agent grants the endpoint's leases, and learns that a response has ended only by polling.
     pub(super) has_agent: bool,
     pub(super) token_time: TokenTime,
-    /// Its token time divided by the median of its peers; `None` if either is unknown.
+    /// The token time divided by the median of the endpoint's peers; `None` if either is unknown.
     pub(super) slowdown: Option<f64>,
-    /// Since when `slowdown` has been above the threshold.
+    /// The time at which `slowdown` rose above the threshold.
     pub(super) slow_since: Option<Mono>,
     pub(super) is_slow: bool,
-    /// It has just generated tokens, or does not say.
+    /// The endpoint has just generated tokens, or does not report whether it has.
     pub(super) is_generating: bool,
     pub(super) silence: Silence,
-    /// Since when it has reported no requests.
+    /// The time since which the endpoint has reported no requests.
     pub(super) idle_since: Option<Mono>,
-    /// It gets no requests until then, because it said that it is overloaded.
+    /// The end of the backoff after an overload response or a refused lease.
     pub(super) backoff_until: Option<Mono>,
-    /// How often it has said so since its last success.
+    /// The number of overload backoffs since the last success.
     pub(super) backoffs: u32,
     pub(super) prompts: Prompts,
     /// See [`Work`].
     pub(super) prefills: u32,
     pub(super) responses: u32,
-    /// Responses that began after its last report.
+    /// Responses that began after the last load report.
     pub(super) unreported_responses: u32,
-    /// `responses` at the time of its last report.
+    /// `responses` at the time of the last load report.
     pub(super) reported_responses: u32,
-    /// Responses that have ended since.
+    /// Responses that have ended since the last load report.
     pub(super) ended_responses: u32,
-    /// When each cancelled request was cancelled, and the prefill engine that may still write to its slot.
+    /// For each cancelled request: the time of cancellation, and the prefill engine that may still write to its slot.
     pub(super) cancelled: Vec<(Mono, EngineId)>,
     peers: BTreeMap<NodeName, Work>,
     /// The sum of `peers`.
     peer_work: Work,
     pub(super) prefixes: PrefixIndex,
     pub(super) misses: Misses,
-    /// The tokens that its model counts for one of the index; `None` until that is measured.
+    /// Model tokens per token of the prefix index; `None` until measured.
     pub(super) token_ratio: Option<f64>,
     pub(super) pace: Pace,
-    /// The number of the last choice that fell on it.
+    /// The sequence number of the last choice that selected this endpoint.
     pub(super) last_chosen: u64,
 }
 
@@ -122,12 +122,12 @@ impl Endpoint {
         }
     }
 
-    /// The uncached prompt tokens that all gateways have queued there.
+    /// The uncached prompt tokens that all gateways have queued on this endpoint.
     pub(super) fn queued_tokens(&self) -> u64 {
         self.work().prefill_tokens.into()
     }
 
-    /// The part of those that other gateways have queued.
+    /// The uncached prompt tokens that other gateways have queued on this endpoint.
     pub(super) fn peer_tokens(&self) -> u64 {
         self.peer_work.prefill_tokens.into()
     }
@@ -152,7 +152,8 @@ impl Endpoint {
         }
     }
 
-    /// The sessions in use. Its own count may be half a second old, so the gateways' counts apply where they are higher.
+    /// The sessions in use. The engine's count may be half a second old, so the gateways' count applies if it is
+    /// higher.
     pub(super) fn requests(&self) -> u32 {
         if !self.has_agent {
             return self.batch_size();
@@ -161,8 +162,8 @@ impl Endpoint {
         self.load.requests().max(work.responses).saturating_add(work.cancelled)
     }
 
-    /// The requests that a new one would share the batch with. It leaves out those that have ended since the last report:
-    /// a conversation's own last turn must not drive it away from its cache.
+    /// The requests that a new one would share the batch with. Excludes those that have ended since the last report: a
+    /// conversation's own last turn must not drive it away from its cache.
     pub(super) fn batch_size(&self) -> u32 {
         let (work, ended) = (self.work(), self.ended_responses.min(self.reported_responses));
         self.load.requests().saturating_sub(ended).max(work.responses).saturating_add(work.cancelled)
@@ -172,7 +173,7 @@ impl Endpoint {
         if self.load.max_sessions == 0 { u32::MAX } else { self.load.max_sessions.saturating_sub(self.requests()) }
     }
 
-    /// The free sessions that its agent, if it has one, counts as free too.
+    /// The free sessions that the endpoint's agent, if any, also counts as free.
     pub(super) fn confirmed_free_sessions(&self, tokens: u64) -> u32 {
         if self.is_full(tokens) {
             return 0;
@@ -184,7 +185,7 @@ impl Endpoint {
         self.free_sessions().saturating_sub(agents_count.saturating_sub(self.requests()))
     }
 
-    /// Whether a prompt with this many tokens would have to wait there.
+    /// Whether a prompt with this many tokens would have to wait on this endpoint.
     pub(super) fn is_full(&self, tokens: u64) -> bool {
         let (load, requests) = (&self.load, self.requests());
         // A prompt that can never fit is for the engine to reject, and an idle engine will not free anything.
@@ -192,12 +193,12 @@ impl Endpoint {
         (load.max_sessions > 0 && requests >= load.max_sessions) || lacks_kv
     }
 
-    /// Whether it is full only as far as the gateways know: agents do not see the slots of cancelled requests.
+    /// Whether the endpoint is full while cancelled requests hold slots, which only gateways see and agents do not.
     pub(super) fn is_blocked_by_cancelled(&self) -> bool {
         self.work().cancelled > 0 && self.free_sessions() == 0
     }
 
-    /// The size of its KV cache, as the prefix index counts.
+    /// The size of the KV cache, in tokens of the prefix index.
     pub(super) fn kv_capacity(&self) -> u64 {
         if self.load.kv_tokens == 0 {
             u64::MAX
@@ -210,14 +211,14 @@ impl Endpoint {
         self.prefixes.insert(blocks, self.kv_capacity());
     }
 
-    /// Its engine is a new process, or has lost its state.
+    /// Clears what was learned about the endpoint, after its engine has restarted or lost its state.
     pub(super) fn reset(&mut self) {
         self.prefixes.clear();
         self.pace = Pace::default();
         self.silence.clear();
     }
 
-    /// Whether no request of this gateway is in flight there.
+    /// Whether this gateway has no request in flight on this endpoint.
     pub(super) fn is_idle(&self) -> bool {
         self.prompts.is_empty() && (self.prefills, self.responses) == (0, 0)
     }

@@ -8,7 +8,7 @@ use super::{EndpointId, EngineId, Target};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Exclusions {
     failed: Vec<(EngineId, Option<u16>)>,
-    /// An attempt has failed, so the next one also avoids what has just failed others.
+    /// An attempt has failed, so the next one also avoids endpoints that have just failed other requests.
     pub(crate) is_retry: bool,
 }
 
@@ -31,7 +31,7 @@ impl Exclusions {
         self.failed.contains(&(endpoint.engine, Some(endpoint.rank)))
     }
 
-    /// How often the engine or one of its ranks was excluded.
+    /// The number of times that the engine or one of its ranks was excluded.
     pub(super) fn count(&self, engine: EngineId) -> usize {
         self.failed.iter().filter(|(excluded, _)| *excluded == engine).count()
     }

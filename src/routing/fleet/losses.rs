@@ -1,14 +1,14 @@
-//! When the gateway gives up a request that an engine has accepted. All times follow that engine's `stuck_after`.
+//! Decides when to give up on a request that an engine has accepted. Timeouts scale with the engine's `stuck_after`.
 //!
-//! An engine that dies closes its connections, which needs no verdict here. While a connection is open, a failed or late
-//! health check is no proof of death: the engine may be stopping gracefully, or its server may be busy.
+//! An engine that dies closes its connections, which needs no check here. While a connection is open, a failed or late
+//! health check does not prove a crash: the engine may be stopping gracefully, or its server may be busy.
 
 use super::{Endpoint, EndpointId, Engine, Fleet, Target};
 use crate::core::Mono;
 use crate::engines::State;
 use crate::routing::Demand;
 
-/// A request that another engine could take waits for a dead one for this fraction of its `stuck_after`.
+/// A request that another engine could take waits on a dead engine for only `stuck_after` divided by this.
 const IMPATIENCE: u64 = 3;
 /// An engine may download media for this many times its `stuck_after`. vLLM allows 30 s for each item.
 const MEDIA_PATIENCE: u64 = 4;
@@ -20,8 +20,8 @@ impl Fleet {
         self.engine(endpoint.engine).filter(|engine| engine.is_watched() || engine.is_removed())
     }
 
-    /// Why a request that was sent to `endpoint` at `since` will get no response, if that is known. `is_pinned` says
-    /// whether the request selected its rank, and `fetches_media` whether the engine has to download something first.
+    /// The reason why a request sent to `endpoint` at `since` will get no response, if known. `is_pinned` says whether
+    /// the request selected its rank, and `fetches_media` whether the engine has to download media first.
     pub(crate) fn loss(
         &self,
         now: Mono,
@@ -51,8 +51,8 @@ impl Fleet {
             .then(|| format!("the engine has counted no request for {} s", idle_ms / 1_000))
     }
 
-    /// Why a response that has begun, and has had no byte for `silent_ms`, will not continue, if that is known. A sleeping
-    /// engine continues when it wakes.
+    /// The reason why a response that has begun, and has had no byte for `silent_ms`, will not continue, if known. A
+    /// sleeping engine continues when it wakes.
     pub(crate) fn death(&self, endpoint: EndpointId, is_pinned: bool, silent_ms: u64) -> Option<String> {
         let engine = self.watched(endpoint).filter(|engine| silent_ms >= engine.status.patience_ms())?;
         let rank = engine.endpoints.get(usize::from(endpoint.rank)).filter(|_| is_pinned);
@@ -70,7 +70,8 @@ impl Fleet {
         engine.status.is_late || engine.endpoints.get(usize::from(target.endpoint.rank)).is_some_and(has_stopped)
     }
 
-    /// Whether an engine for the request may serve again at any moment: its status or its proof is late.
+    /// Whether an engine for the request may serve again at any moment: only its status or its proof of identity is
+    /// late.
     pub(in crate::routing) fn has_late_engine(&self, now: Mono, demand: &Demand) -> bool {
         self.engines.iter().any(|it| (it.is_only_late(now) || it.is_awaited(now)) && it.serves(demand))
     }

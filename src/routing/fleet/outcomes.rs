@@ -1,4 +1,4 @@
-//! What the outcome of a request says about its endpoint, its engine or its pair.
+//! Updates the circuit breakers and backoffs of endpoints, engines and pairs from the outcome of each leg.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,15 +10,15 @@ use crate::routing::{Cause, Demand};
 
 /// The first backoff of an overloaded endpoint, in milliseconds.
 const BACKOFF_MS: u64 = 250;
-/// It doubles this often at most, to 4 s.
+/// The backoff doubles at most this many times, to 4 s.
 const MAX_DOUBLINGS: u32 = 4;
-/// How long an engine that returned no KV cache gets no prefill legs, in milliseconds. The cause is usually its flags.
+/// The time without prefill legs after an engine returned no KV cache, in milliseconds. Usually its flags are wrong.
 const NO_KV_MS: u64 = 30_000;
-/// The same for one route, which only another version of the engine would change.
+/// As `NO_KV_MS`, for a route without KV transfer, which only another version of the engine would fix.
 const NO_KV_ON_ROUTE_MS: u64 = 600_000;
-/// How long more faulty requests are expected after one, in milliseconds. Longer than the retry budget's window.
+/// The time after a faulty request during which more are expected, in milliseconds. Exceeds the retry budget's window.
 const FAULTY_REQUESTS_MS: u64 = 30_000;
-/// How long an agent that timed out is not asked for placements, in milliseconds.
+/// The time for which an agent that timed out is not asked for placements, in milliseconds.
 const SILENT_AGENT_MS: u64 = 3_000;
 
 /// A breaker, and the errors that one failure has added to it.
@@ -26,7 +26,7 @@ const SILENT_AGENT_MS: u64 = 3_000;
 pub(in crate::routing) struct Charge(Key, u32);
 
 impl Fleet {
-    /// A leg has succeeded; `source` is the prefill endpoint of a decode leg.
+    /// Records that a leg has succeeded; `source` is the prefill endpoint of a decode leg.
     pub(in crate::routing) fn record_success(&mut self, target: &Target, source: Option<&Target>) {
         let now = self.now;
         if let Some(endpoint) = self.endpoint_mut(target.endpoint) {
@@ -64,8 +64,8 @@ impl Fleet {
         charges
     }
 
-    /// Another engine has served the request, so `engine` was at fault. `was_doubted`: its error could have been a faulty
-    /// request's.
+    /// Confirms that `engine` was at fault, because another engine has served the request. `was_doubted` means that a
+    /// faulty request could have caused the same error.
     pub(in crate::routing) fn confirm(&mut self, charges: &[Charge], engine: EngineId, was_doubted: bool) {
         charges.iter().for_each(|Charge(key, _)| self.breakers.confirm(self.now, *key));
         self.abandon_if_orphan(engine);
@@ -78,17 +78,17 @@ impl Fleet {
         charges.iter().for_each(|Charge(key, count)| self.breakers.withdraw(self.now, *key, *count));
     }
 
-    /// Whether it has failed a request that was served elsewhere, and has served none since.
+    /// Whether the target or its pair has failed a request that was served elsewhere, and has served none since.
     pub(in crate::routing) fn is_known_broken(&self, target: &Target, source: Option<&Target>) -> bool {
         Key::all(target, source).any(|key| self.breakers.is_confirmed(key))
     }
 
-    /// Whether it is ejected, and one request has been let through to test it.
+    /// Whether the target or its pair is ejected, and a trial request has been admitted.
     pub(in crate::routing) fn is_on_trial(&self, target: &Target, source: Option<&Target>) -> bool {
         Key::all(target, source).any(|key| self.breakers.has_trial(key))
     }
 
-    /// A request has failed alike on two engines.
+    /// Records that a request has failed with the same error on two engines.
     pub(in crate::routing) fn note_faulty_request(&mut self, now: Mono) {
         self.faulty_requests_until = now.plus_ms(FAULTY_REQUESTS_MS);
     }
@@ -98,7 +98,7 @@ impl Fleet {
         self.faulty_requests_until > now
     }
 
-    /// Whether something else could do the work of `key`. Mere suspicions never eject the last one.
+    /// Whether another engine, rank or pair could do the work of `key`. Unconfirmed errors never eject the last one.
     fn has_substitute(&self, now: Mono, key: Key) -> bool {
         let is_closed = |key| !self.breakers.is_open(now, key);
         let peers = |id| self.engine(id).into_iter().flat_map(|engine| self.peers_of(engine)).map(|peer| peer.id);
@@ -124,7 +124,7 @@ impl Fleet {
         self.abandon_if_orphan(target.endpoint.engine);
     }
 
-    /// An agent has no lease left for its engine, so other engines are tried first for a moment.
+    /// Backs off briefly from an engine whose agent has no lease left.
     pub(in crate::routing) fn mark_lease_refused(&mut self, now: Mono, target: &Target) {
         let endpoints = self.engine_mut(target.endpoint.engine).into_iter().flat_map(|engine| &mut engine.endpoints);
         for endpoint in endpoints.filter(|endpoint| !endpoint.is_backing_off(now)) {
@@ -132,7 +132,8 @@ impl Fleet {
         }
     }
 
-    /// Backs off exponentially from an endpoint that returned 429 or 503, or from all ranks if the request selected none.
+    /// Backs off exponentially from an endpoint that returned 429 or 503, or from all ranks if the request selected
+    /// none.
     pub(in crate::routing) fn mark_overloaded(&mut self, now: Mono, target: &Target) {
         let Some(engine) = self.engine_mut(target.endpoint.engine) else { return };
         for (rank, endpoint) in (0..).zip(&mut engine.endpoints) {
@@ -143,7 +144,8 @@ impl Fleet {
         }
     }
 
-    /// `demand` is set if its route may be the cause: engines got KV transfers on some routes later than on others.
+    /// Suspends prefill legs on an engine that returned no usable KV cache. `demand` is set if the request's route may
+    /// be the cause: engines added KV transfer to some routes later than to others.
     pub(in crate::routing) fn mark_no_kv(&mut self, now: Mono, prefill: &Target, demand: Option<&Demand>) {
         let Some(engine) = self.engine_mut(prefill.endpoint.engine) else { return };
         match demand.map(|demand| demand.features.intersection(Features::ROUTES)).filter(|it| it.first().is_some()) {

@@ -1,4 +1,4 @@
-//! How fast an endpoint computes prompts, from the time that recent ones took.
+//! Estimates each endpoint's prefill speed (its pace) from recent prompts, for the cost function.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,13 +12,13 @@ use crate::engines::Priority;
 use crate::model::Role;
 use crate::routing::Demand;
 
-/// Until anything is measured: 10,000 tokens a second.
+/// The pace before any measurement, in microseconds per token: 10,000 tokens a second.
 const DEFAULT_US: u64 = 100;
 const MAX_US: f64 = 1e6;
 const MAX_SAMPLES: usize = 16;
 /// Fewer samples say nothing about the best rate, because an engine's first prompts are slow.
 const MIN_SAMPLES: usize = 3;
-/// An endpoint's own pace expires after this many milliseconds. One that gets no requests could not show a better one.
+/// Samples expire after this many milliseconds. A slow endpoint gets no requests, so it could not otherwise recover.
 const SAMPLE_EXPIRY_MS: u64 = 30_000;
 /// The time of fewer tokens is mostly the fixed cost of a request.
 const MIN_TOKENS: u64 = 256;
@@ -26,7 +26,7 @@ const MIN_TOKENS: u64 = 256;
 const COMPARABLE_TOKENS: u64 = 2_048;
 /// A smaller ratio between two endpoints is noise: attention makes the tokens of long prompts slower.
 const MIN_RATIO: f64 = 1.5;
-/// The prompts that a new endpoint computes before its queue counts as others do.
+/// The length of slow start: the prompts that a new endpoint computes before its queue counts at the normal weight.
 const WARM_UP_PROMPTS: u8 = 4;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -47,9 +47,9 @@ pub(super) struct Pace {
     /// Newest first.
     samples: VecDeque<Sample>,
     prompts: u8,
-    /// Its time per token, in microseconds.
+    /// The endpoint's time per prompt token, in microseconds.
     pub(super) own_us: u64,
-    /// The median of all endpoints with its model.
+    /// The median of all endpoints with the same model, in microseconds per token.
     pub(super) usual_us: u64,
 }
 
@@ -60,7 +60,7 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// A prompt is computed; `run` is known if the gateway saw when.
+    /// Records a computed prompt; `run` is set if the gateway could time it.
     pub(super) fn record(&mut self, now: Mono, run: Option<Run>) {
         self.prompts = self.prompts.saturating_add(1);
         if let Some(Run { since, tokens }) = run.filter(|run| run.tokens >= MIN_TOKENS && run.since < now) {
@@ -83,7 +83,7 @@ impl Pace {
         (tokens > 0).then(|| ms as f64 * 1e3 / tokens as f64)
     }
 
-    /// The median of the newest three comparable samples: one alone may be a prompt that was taken for cached.
+    /// The median of the newest three comparable samples: a single one may be a prompt wrongly assumed to be cached.
     fn current_us(&self, now: Mono) -> Option<f64> {
         let mut long = self.fresh(now).filter(|it| it.tokens >= COMPARABLE_TOKENS).map(Sample::us_per_token);
         let (first, second) = (long.next()?, long.next()?);

@@ -1,4 +1,4 @@
-//! Which engines can serve a request together, and which alone.
+//! Determines which engines can serve a request as a prefill/decode pair, and which can serve it aggregated.
 
 use super::breaker::Key;
 use super::{DecodeSearch, Engine, EngineId, Exclusions, Fleet, Scope, Target};
@@ -7,9 +7,9 @@ use crate::engines::{Feature, Features};
 use crate::model::{NodeName, Role};
 use crate::routing::{Demand, Policy, Transfer};
 
-/// The most engines that are reported as having no partner.
+/// The maximum number of engines reported as having no compatible partner.
 const MAX_MISMATCHES: usize = 5;
-/// The most hosts that a placement query excludes.
+/// The maximum number of hosts that a placement query excludes.
 const MAX_EXCLUDED_HOSTS: usize = 1_000;
 
 impl Fleet {
@@ -90,7 +90,7 @@ impl Fleet {
         self.paired_decodes(demand).next().is_some()
     }
 
-    /// Why a request is not split over any of its prefill engines, if that is a feature of it.
+    /// The request feature that none of its prefill engines can split, if any.
     pub(in crate::routing) fn unsplittable_feature(
         &self,
         demand: &Demand,
@@ -99,7 +99,7 @@ impl Fleet {
         if demand.features == Features::default() {
             return None;
         }
-        // Some pairs can put them together, but one engine's own are exact.
+        // Some pairs can merge prompt logprobs, but those of a single engine are exact.
         if demand.features.contains(Feature::PromptLogprobs) && may_aggregate() {
             return Some(Feature::PromptLogprobs);
         }
@@ -113,7 +113,7 @@ impl Fleet {
         self.choose_prefill(now, demand, Policy::RoundRobin, excluded).is_ok()
     }
 
-    /// Whether a decode engine is left for it, full or not.
+    /// Whether a decode engine is left for the request, full or not.
     pub(in crate::routing) fn has_decode(&self, demand: &Demand, excluded: &Exclusions) -> bool {
         let has_rank = |engine: &Engine| engine.ranks().any(|(id, _)| !excluded.covers_rank(id));
         self.paired_decodes(demand).any(|engine| !excluded.covers_engine(engine.id) && has_rank(engine))
@@ -128,7 +128,7 @@ impl Fleet {
         self.slowness.is_slow_pair(prefill, decode) || self.breakers.is_open(now, Key::Pair { prefill, decode })
     }
 
-    /// The prefill engines with concurrent legs all of whose pairs are ejected, or have failed this request.
+    /// The prefill engines with concurrent legs whose pairs are all ejected or have failed this request.
     pub(in crate::routing) fn cut_off_prefills<'a>(
         &'a self,
         now: Mono,
@@ -148,7 +148,7 @@ impl Fleet {
     }
 
     /// The decode hosts with no endpoint that could continue from `prefill`, sorted. An agent decides by paths and
-    /// leases alone, so it has to be told.
+    /// leases alone, so the placement query must exclude these.
     pub(in crate::routing) fn unsuitable_hosts(
         &self,
         now: Mono,
@@ -199,14 +199,14 @@ impl Fleet {
         }
     }
 
-    /// A decode endpoint that can fetch, and so free, a KV cache that nobody needs any more.
+    /// A decode endpoint that can fetch, and so free, an abandoned KV cache.
     pub(crate) fn discarder(&self, now: Mono, demand: &Demand, prefill: EngineId) -> Option<Target> {
         let (policy, excluded) = (Policy::Seam, &Exclusions::default());
         let pick = self.choose_decode(now, &DecodeSearch { demand, prefill, policy, excluded, scope: Scope::Any })?;
         Some(pick.target(demand))
     }
 
-    /// Whether all the request's engines are meant to serve whole requests, so that there is nothing to split.
+    /// Whether all the request's engines are aggregated engines, so that there is nothing to split.
     pub(in crate::routing) fn is_pool(&self, demand: &Demand) -> bool {
         self.engines.iter().all(|engine| engine.status.is_pooled || !engine.serves(demand))
     }

@@ -1,4 +1,4 @@
-//! What gateways share so that several route as one: where prompts went, and what is in flight.
+//! State that gateways exchange so that several route as one: where prompts were sent, and the work in flight.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,7 +10,7 @@ use super::{Endpoint, EndpointId, Fleet, Target};
 use crate::model::{NodeName, Role};
 use crate::routing::Blocks;
 
-/// The blocks of recent prompts that are kept for peers, and so the most in one update: at least 4 million tokens.
+/// The limit on prompt blocks kept for peers, and so on those in one update: at least 4 million tokens.
 const MAX_BLOCKS: usize = 65_536;
 const MAX_PROMPTS: usize = 4_096;
 
@@ -23,12 +23,12 @@ pub struct PeerUpdate {
     /// The rank of each entry of `sent`. Gateways of 0.2 know no ranks, and send none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sent_ranks: Vec<u16>,
-    /// All that is in flight on each engine. It is not a delta, so a lost update leaves nothing behind.
+    /// The work in flight on each engine. A total, not a delta, so a lost update causes no drift.
     work: BTreeMap<NodeName, Work>,
-    /// The same by rank, for engines with several.
+    /// The work in flight by rank, for engines with several.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     rank_work: BTreeMap<NodeName, Vec<Work>>,
-    /// What waits in the gateway itself.
+    /// The requests queued in the gateway itself.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     backlogs: Backlogs,
 }
@@ -90,7 +90,7 @@ impl Fleet {
             }
         }
         for engine in &mut self.engines {
-            // A peer that has not heard of the engine's agent still uses the configured name.
+            // A peer that does not know the engine's agent yet still uses the configured name.
             let direct_name = engine.direct_name.as_ref().filter(|name| update.work.contains_key(*name));
             let (name, count) = (direct_name.unwrap_or(&engine.contact.name), engine.endpoints.len());
             let by_rank = update.rank_work.get(name).filter(|ranks| ranks.len() == count);

@@ -49,7 +49,7 @@ impl Pick<'_> {
         self.candidates > 1 || self.engine.endpoints.len() > 1
     }
 
-    /// Why this endpoint, for `explain`.
+    /// The reason for choosing this endpoint, for `explain`.
     pub(in crate::routing) fn explain(&self, demand: &Demand) -> String {
         let (endpoint, of, mut text) = (self.endpoint, self.candidates, String::with_capacity(160));
         // Writing to a string cannot fail.

@@ -1,4 +1,4 @@
-//! What Kubernetes knows about an engine, and neither the engine nor its agent does.
+//! Applies Kubernetes pod state, which neither an engine nor its agent knows, to the fleet.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use crate::model::NodeName;
 use crate::routing::Address;
 
 impl Fleet {
-    /// An engine that leaves this set gets requests again after its next status.
+    /// Drains the engines at these addresses. An engine that leaves the set gets requests again after its next status.
     pub(crate) fn set_unready_pods(&mut self, sockets: BTreeSet<SocketAddr>) {
         for engine in &mut self.engines {
             engine.status.draining |= engine.address.sockets().any(|socket| sockets.contains(&socket));
@@ -26,8 +26,8 @@ impl Fleet {
         Some(&self.engine(*self.by_direct_name.get(name)?)?.status)
     }
 
-    /// Lets the engine at `socket` finish its requests, and keeps the next one there from inheriting its state. An agent
-    /// that still reports that address reports a new engine.
+    /// Lets the engine at `socket` finish its requests, and keeps the next pod at that address from inheriting its
+    /// state. If an agent still reports the address, it counts as a new engine.
     pub(crate) fn retire_pod(&mut self, socket: SocketAddr) {
         let unlisted = self.engines.iter_mut().filter(|engine| engine.direct_name.is_none());
         for engine in unlisted.filter(|engine| engine.address.sockets().any(|own| own == socket)) {

@@ -1,7 +1,7 @@
-//! Poison requests: those that crash the engines that get them, known by their fingerprints.
+//! Detects poison requests, which crash the engines that receive them, by their fingerprints.
 //!
-//! A crash takes all of an engine's requests with it, so one crash proves nothing. A request that is sent again
-//! afterwards, and is there when a second engine crashes, is refused for a while.
+//! A crash fails all of an engine's requests, so one crash proves nothing. A request that is sent again, and is in
+//! flight when a second engine crashes, is refused for `gateway.poison_ttl`.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ struct Failure {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(in crate::routing) struct Poison {
     by_fingerprint: BTreeMap<u64, Vec<Failure>>,
-    /// The failures that found no space, since the start.
+    /// The failures dropped because the table was full, since the start.
     dropped: u64,
 }
 
@@ -44,7 +44,7 @@ impl Poison {
         crashes.clone().nth(MAX_CRASHES - 1).and(crashes.map(|crash| crash.until).max())
     }
 
-    /// An engine has served the request to its end.
+    /// Clears a fingerprint after an engine has served the request to completion.
     pub(in crate::routing) fn acquit(&mut self, fingerprint: u64) {
         self.by_fingerprint.remove(&fingerprint);
     }
@@ -63,8 +63,8 @@ impl Poison {
 }
 
 impl Fleet {
-    /// The request with this fingerprint has failed on `target`, which has crashed if `is_crash`. `partner` had the
-    /// request at the same time. All this is remembered until `until`.
+    /// Records that the request with this fingerprint has failed on `target`, which has crashed if `is_crash`.
+    /// `partner` had the request in flight at the same time. The record expires at `until`.
     pub(in crate::routing) fn record_crash(
         &mut self,
         now: Mono,
@@ -73,7 +73,7 @@ impl Fleet {
         partner: Option<&Target>,
     ) {
         let known = self.poison.by_fingerprint.get(&fingerprint);
-        // Equal requests that were in flight together have seen one outage, however many engines it took.
+        // Identical requests that were in flight together count as one outage, however many engines failed.
         if known.is_some_and(|known| known.iter().any(|it| it.is_crash && it.choices >= target.choice)) {
             return;
         }

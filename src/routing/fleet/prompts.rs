@@ -8,42 +8,42 @@ use crate::core::Mono;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Prompt {
-    /// The number of the choice that sent it there.
+    /// The sequence number of the choice that sent the prompt to this endpoint.
     pub(super) id: u64,
-    /// Its uncached tokens.
+    /// The prompt's uncached tokens.
     pub(super) tokens: u64,
-    /// It counts against a decode engine's limit on long prompts.
+    /// The prompt counts against a decode engine's limit on long prompts.
     pub(super) is_long: bool,
-    /// The gateway will see when it is computed. It does not if the response is not streamed.
+    /// The gateway will see when the prompt is computed. False for an aggregated request that is not streamed.
     pub(super) is_observed: bool,
-    /// The uses of the prefix index before it was added there.
+    /// The use count of the prefix index before the prompt was added.
     pub(super) index_uses: u64,
-    /// The blocks that it added there.
+    /// The number of blocks that the prompt added to the prefix index.
     pub(super) new_blocks: u64,
 }
 
-/// The time that an endpoint took for some tokens, without a pause.
+/// An uninterrupted period in which an endpoint computes this many tokens.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Run {
     pub(super) since: Mono,
     pub(super) tokens: u64,
 }
 
-/// Bounded by the requests in flight.
+/// One endpoint's queue of prompts. Bounded by the requests in flight.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Prompts {
-    /// Each with the run that ends when it does.
+    /// Each prompt, with the run that ends when it is computed.
     queue: VecDeque<(Prompt, Run)>,
     tokens: u64,
     long: u32,
-    /// When the endpoint began on the first one.
+    /// The time at which the endpoint began the first prompt.
     since: Mono,
-    /// The runs of prompts up to this one measure nothing, because the queue was not served in order.
+    /// The runs of prompts up to this id are not valid samples, because the queue was not served in order.
     last_unmeasured: u64,
 }
 
 impl Prompts {
-    /// `other_tokens` are those that other gateways have queued there.
+    /// Appends a prompt. `other_tokens` are the tokens that other gateways have queued on the endpoint.
     pub(super) fn push(&mut self, now: Mono, prompt: Prompt, other_tokens: u64) {
         if self.queue.is_empty() {
             self.since = now;
@@ -53,12 +53,12 @@ impl Prompts {
         self.queue.push_back((prompt, Run { since: self.since, tokens: self.tokens + other_tokens }));
     }
 
-    /// A prompt is computed. Returns its run, if that measures the endpoint's pace.
+    /// Removes a computed prompt. Returns its run, if that is a valid sample of the endpoint's pace.
     pub(super) fn finish(&mut self, now: Mono, id: u64) -> Option<Run> {
         let at = self.position(id).filter(|at| self.queue.get(*at).is_some_and(|(prompt, _)| prompt.is_observed));
         let Some(at) = at else { return self.cancel(now, id).and(None) };
         if at > 0 {
-            // Those that it overtook wait for something else, such as a download, so their end tells nothing.
+            // Overtaken prompts wait for something else, such as a download, so their times are not valid samples.
             self.queue.range_mut(..at).for_each(|(prompt, _)| prompt.is_observed = false);
             self.spoil_runs();
         }
@@ -66,7 +66,7 @@ impl Prompts {
         self.take(at).map(|(_, run)| run).filter(|_| id > self.last_unmeasured)
     }
 
-    /// A prompt will not be computed. Returns it if it was still there.
+    /// Removes a prompt that will not be computed. Returns it if it was still queued.
     pub(super) fn cancel(&mut self, now: Mono, id: u64) -> Option<Prompt> {
         let at = self.position(id)?;
         self.spoil_runs();
@@ -103,8 +103,8 @@ impl Prompts {
         }
     }
 
-    /// The expected time until all are computed, in microseconds. The longer they are overdue, the longer they are
-    /// expected to take: that shows a slow endpoint before it has finished anything.
+    /// The expected time until all prompts are computed, in microseconds. The estimate grows while they are overdue,
+    /// which reveals a slow endpoint before it has finished anything.
     #[inline]
     pub(super) fn remaining_us(&self, now: Mono, pace_us: u64) -> u64 {
         let Some((first, _)) = self.queue.front() else { return 0 };

@@ -1,8 +1,9 @@
 //! The requests that wait for capacity: one fair queue for each urgency.
 //!
-//! Clients take turns by tokens. Each has a counter of the tokens that it was served while others waited, and the one
-//! with the lowest is next, with its oldest request. A client that returns starts from where the others are, so it cannot
-//! save up turns. This is the virtual token counter of Sheng et al., "Fairness in Serving Large Language Models".
+//! Clients take turns by tokens. Each has a counter of the tokens that it was served while others waited, and the
+//! client with the lowest is next, with its oldest request. A returning client starts level with the others, so it
+//! cannot save up turns. This is the virtual token counter of Sheng et al., "Fairness in Serving Large Language
+//! Models".
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,35 +17,36 @@ use crate::routing::{Demand, Route};
 
 /// The limit on waiting requests of one urgency. Each has its own, so that batch work cannot crowd out others.
 const MAX_WAITING: usize = 8_192;
-/// A client with fewer requests than this in a full queue still gets in, so that another's backlog does not shut it out.
+/// A client with fewer queued requests than this may join a full queue, so that another's backlog cannot block it.
 const GUARANTEED_WAITING: usize = 8;
-/// The clients that take turns of their own. Further ones share [`SHARED_TURNS`], because each look visits all clients.
+/// The limit on clients with their own turn. Further ones share [`SHARED_TURNS`], because each check visits all
+/// clients.
 const MAX_CLIENTS: usize = 256;
 const SHARED_TURNS: u64 = 64;
-/// Only this many at the head of a queue look for capacity, because each look scans all endpoints.
+/// Only this many requests at the head of a queue poll for capacity, because each poll scans all endpoints.
 const MAX_POLLING: usize = 256;
-/// How long a queue counts as overloaded after a request timed out in it, in milliseconds.
+/// The time for which a queue counts as overloaded after a request timed out in it, in milliseconds.
 const OVERLOADED_MS: u64 = 3_000;
-/// The most output tokens that a request is charged in advance. Clients set limits far above what they get.
+/// The limit on output tokens charged to a request in advance. Clients set limits far above what they get.
 const MAX_CHARGED_OUTPUT: u64 = 1_024;
 /// A queue's rate of service is known after this many milliseconds, and this many requests.
 const MIN_BACKLOG: (u64, u64) = (5_000, 16);
-/// Older service counts half, in milliseconds.
+/// The service-rate window is halved when it reaches this many milliseconds.
 const RATE_WINDOW_MS: u64 = 20_000;
 
-/// What decides which engines can serve a request.
+/// The request properties that determine which engines can serve it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Kind {
     pub(super) model: Option<Arc<str>>,
-    /// Its route, if only some kinds of engines have that.
+    /// The route, if only some kinds of engine serve it.
     pub(super) native_route: Option<Route>,
-    /// The shortest context length that is enough for it, if some engine with its model has less.
+    /// The shortest sufficient context length, if some engine with the model has too short a context.
     pub(super) min_model_len: Option<u64>,
-    /// The only engine that can serve it, if there is one.
+    /// The only engine that can serve the request, if any.
     pub(super) engine: Option<EngineId>,
 }
 
-/// A request's position in its queue. It keeps that position each time that it leaves to look for capacity.
+/// A request's position in its queue. The request keeps it each time that it leaves to poll for capacity.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(in crate::routing) struct Ticket {
     urgency: u8,
@@ -73,7 +75,7 @@ struct Queue {
     len: usize,
     /// The clients that wait, and those that have been served more than `floor`.
     turns: BTreeMap<u64, Turn>,
-    /// The counter of the last client that was served, before it was.
+    /// The counter of the most recently served client, before it was charged.
     floor: u64,
     /// The requests that were served since `served_since`.
     served: u64,
@@ -129,7 +131,7 @@ impl Queues {
         Ticket { urgency, kind, client: if is_crowded { client % SHARED_TURNS } else { client }, number: self.tickets }
     }
 
-    /// Whether a request that has not waited yet is turned away.
+    /// Whether the queue is too long to admit a new request.
     pub(in crate::routing) fn is_full(&self, ticket: &Ticket) -> bool {
         self.by_urgency.get(&ticket.urgency).is_some_and(|queue| {
             let own = queue.waiting.values().filter_map(|clients| clients.get(&ticket.client)).map(BTreeMap::len);
@@ -158,7 +160,7 @@ impl Queues {
         }
     }
 
-    /// A request is served. That costs its client a turn only while others wait for its model.
+    /// Charges a served request to its client, but only while others wait for the same model.
     pub(in crate::routing) fn charge(&mut self, ticket: &Ticket, demand: &Demand) {
         let Some(queue) = self.by_urgency.get_mut(&ticket.urgency) else { return };
         let mut kinds = queue.waiting.iter().filter(|(kind, _)| kind.model == ticket.kind.model);
@@ -189,7 +191,7 @@ impl Queues {
         }
     }
 
-    /// A request has waited for as long as it may, so the overload is not a passing burst.
+    /// Marks the queue as overloaded after a request timed out in it, which shows that this is not a brief burst.
     pub(in crate::routing) fn record_timeout(&mut self, now: Mono, ticket: &Ticket) {
         self.overloaded_until.insert((ticket.urgency, ticket.kind.clone()), now.plus_ms(OVERLOADED_MS));
     }
@@ -198,7 +200,8 @@ impl Queues {
         self.overloaded_until.get(&(ticket.urgency, ticket.kind.clone())).is_some_and(|until| *until > now)
     }
 
-    /// How long a request would wait at the queue's recent rate, in milliseconds; `None` unless the backlog has lasted.
+    /// The expected wait at the queue's recent rate, in milliseconds; `None` until the backlog has lasted
+    /// `MIN_BACKLOG`.
     pub(in crate::routing) fn expected_wait_ms(&self, now: Mono, ticket: &Ticket) -> Option<u64> {
         let queue = self.by_urgency.get(&ticket.urgency)?;
         let elapsed_ms = now.ms_since(queue.served_since);
@@ -208,12 +211,12 @@ impl Queues {
         is_known.then(|| ahead() * elapsed_ms / queue.served)
     }
 
-    /// Whether at least `count` requests of its kind are ahead of it.
+    /// Whether at least `count` requests of the same kind are ahead of `ticket`.
     pub(in crate::routing) fn is_behind(&self, ticket: &Ticket, count: usize) -> bool {
         self.ahead(ticket, |kind| *kind == ticket.kind, count).count() == count
     }
 
-    /// Whether so many are ahead of it that it need not look for capacity.
+    /// Whether so many requests are ahead of `ticket` that it need not poll for capacity.
     pub(in crate::routing) fn is_far_back(&self, ticket: &Ticket) -> bool {
         self.is_behind(ticket, MAX_POLLING + 1)
     }
@@ -240,7 +243,7 @@ impl Queues {
         self.by_urgency.range(urgency..).map(|(_, queue)| queue.len).sum()
     }
 
-    /// Up to `limit` of the requests that are served before it, of the kinds that compete for its engines.
+    /// Up to `limit` of the requests that are served before `ticket`, of the kinds that compete for its engines.
     pub(super) fn ahead<'a>(
         &'a self,
         ticket: &'a Ticket,

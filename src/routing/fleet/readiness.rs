@@ -1,4 +1,4 @@
-//! Whether the gateway can route any request at all.
+//! The gateway's readiness check: whether it can route any request at all.
 
 use super::{Engine, Fleet};
 use crate::model::Role;
@@ -6,8 +6,8 @@ use crate::model::Role;
 impl Fleet {
     /// Whether some request would be routed, now or after waiting for capacity. `is_local_allowed` is `gateway.local`.
     ///
-    /// Engines that are full, ejected or late with their status count, because all gateways would fail their readiness
-    /// checks at once under load, and the requests that end these conditions would stop coming.
+    /// Engines that are full, ejected or late with their status count as able to serve. Otherwise all gateways would
+    /// fail their readiness checks at once under load, and the requests that end these conditions would stop coming.
     pub(crate) fn can_serve(&self, is_local_allowed: bool) -> bool {
         let is_serving = |engine: &&Engine| engine.is_available() || engine.is_only_late(self.now);
         let serving = || self.engines.iter().filter(is_serving).filter(|engine| !engine.status.models.is_empty());

@@ -28,7 +28,8 @@ impl Pick<'_> {
 }
 
 impl Fleet {
-    /// Chooses a prefill endpoint, and returns it with the reason. Undo with [`release_prefill`](Self::release_prefill).
+    /// Chooses a prefill endpoint, and returns it with the reason. Undo with
+    /// [`release_prefill`](Self::release_prefill).
     pub(in crate::routing) fn reserve_prefill(
         &mut self,
         now: Mono,
@@ -42,7 +43,7 @@ impl Fleet {
         Ok((choice.target, why))
     }
 
-    /// Chooses an endpoint for a whole request, and returns it with the reason. Undo with
+    /// Chooses an endpoint for an aggregated request, and returns it with the reason. Undo with
     /// [`release_prompt`](Self::release_prompt) and [`release_response`](Self::release_response).
     pub(in crate::routing) fn reserve_aggregated(
         &mut self,
@@ -58,7 +59,7 @@ impl Fleet {
         Ok((choice.target, why))
     }
 
-    /// Undo with [`release_response`](Self::release_response).
+    /// Counts a decode leg on its endpoint. Undo with [`release_response`](Self::release_response).
     pub(in crate::routing) fn reserve_decode(&mut self, now: Mono, demand: &Demand, prefill: &Target, decode: &Choice) {
         self.breakers.start_request(now, Key::pair(prefill, &decode.target));
         if let Some(endpoint) = self.reserve(now, decode, demand, false) {
@@ -101,13 +102,13 @@ impl Fleet {
         Some(endpoint)
     }
 
-    /// A prefill leg is over, or will not be sent.
+    /// Releases a prefill leg that has ended, or will not be sent.
     pub(in crate::routing) fn release_prefill(&mut self, prefill: &Target) {
         self.release_prompt(prefill);
         self.release_decode_claim(prefill);
     }
 
-    /// A prompt has been computed, which also measures the endpoint's pace.
+    /// Records that a prompt has been computed, and samples the endpoint's pace.
     pub(in crate::routing) fn finish_prompt(&mut self, target: &Target) {
         self.record_success(target, None);
         let now = self.now;
@@ -118,7 +119,7 @@ impl Fleet {
         }
     }
 
-    /// Nobody waits for a prompt any more. Has no effect if it already was.
+    /// Releases a prompt that is not awaited any more. Calling it again has no effect.
     pub(in crate::routing) fn release_prompt(&mut self, target: &Target) {
         let now = self.now;
         if let Some(endpoint) = self.endpoint_mut(target.endpoint) {
@@ -128,7 +129,7 @@ impl Fleet {
         }
     }
 
-    /// The same if the engine has not begun on it. What it added to the prefix index is taken back.
+    /// Releases a prompt that the engine has not begun, and removes its new blocks from the prefix index.
     pub(in crate::routing) fn discard_prompt(&mut self, target: &Target) {
         let now = self.now;
         if let Some(endpoint) = self.endpoint_mut(target.endpoint)
@@ -140,7 +141,7 @@ impl Fleet {
         }
     }
 
-    /// The request of a prefill leg no longer counts as one that will need a decode endpoint.
+    /// Stops counting a prefill leg's request as one that will need a decode endpoint.
     pub(in crate::routing) fn release_decode_claim(&mut self, prefill: &Target) {
         if let Some(endpoint) = self.endpoint_mut(prefill.endpoint) {
             endpoint.prefills = endpoint.prefills.saturating_sub(1);
@@ -155,7 +156,8 @@ impl Fleet {
         }
     }
 
-    /// A request was cancelled while its KV cache may have been in transit. With some connectors its slot stays taken.
+    /// Records a request cancelled while its KV cache may have been in transit. With some connectors its slot stays
+    /// taken.
     pub(in crate::routing) fn hold_cancelled_slot(&mut self, now: Mono, prefill: &Target, decode: &Target) {
         if prefill.engine.pairing.connector.protocol().holds_cancelled_slots
             && let Some(endpoint) = self.endpoint_mut(decode.endpoint)

@@ -1,4 +1,4 @@
-//! The retry budget: retries may add a tenth to the load, so that failing engines meet no retry storm.
+//! The retry budget: retries may add at most 10 % to the load, which protects failing engines from a retry storm.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +32,7 @@ impl RetryBudget {
         }
     }
 
-    /// Takes one retry, or returns when to ask again.
+    /// Takes one retry from the budget, or returns the time at which to try again.
     pub(in crate::routing) fn withdraw(&mut self, now: Mono) -> Result<(), Mono> {
         let number = second_number(now);
         let window = || self.seconds.iter().filter(|second| second.number + WINDOW_S as u64 > number);

@@ -1,6 +1,6 @@
-//! How many engines of each model and role the load would fill: the gauge `seam_gateway_demand`.
+//! The autoscaling gauge `seam_gateway_demand`: the number of engines of each model and role that the load would fill.
 //!
-//! It is sampled from the state that routing keeps anyway, so a request that is served pays nothing for it.
+//! The gauge is sampled from state that routing keeps anyway, so it adds no work to a served request.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,11 @@ use crate::model::NodeName;
 const SMOOTHING_MS: f64 = 15_000.0;
 /// A demand that has decayed below this is zero, so that an autoscaler can scale to zero.
 const NEGLIGIBLE: f64 = 0.005;
-/// Queued prompts ask for the engines that would compute them in this many microseconds.
+/// Queued prompts count as the number of engines that would compute them in this many microseconds.
 const BACKLOG_HORIZON_US: f64 = 5e6;
-/// The demand for a role without engines. It gives one replica at any usual target.
+/// The demand for a role without engines. Yields one replica at any usual autoscaler target.
 const FIRST_ENGINE: f64 = 0.5;
-/// How long a rejected request counts as demand, in milliseconds.
+/// The time for which a rejected request counts as demand, in milliseconds.
 const REJECTED_MS: u64 = 30_000;
 /// A batch that keeps its size for this many milliseconds while requests wait is at the engine's limit.
 const PLATEAU_MS: u64 = 2_000;
@@ -43,16 +43,16 @@ impl Backlog {
     }
 }
 
-/// By base model. An entry without requests says that one was rejected lately.
+/// Backlogs by base model. An empty entry means that a request was recently rejected.
 pub(super) type Backlogs = BTreeMap<String, Backlog>;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct DemandMeter {
     sampled_at: Option<Mono>,
     averages: BTreeMap<(String, EngineRole), f64>,
-    /// When a request for each known model was last rejected.
+    /// The time of the last rejection for each known model.
     rejected: BTreeMap<String, Mono>,
-    /// This gateway's, at the last sample.
+    /// This gateway's backlogs at the last sample.
     pub(super) backlogs: Backlogs,
     peer_backlogs: BTreeMap<NodeName, Backlogs>,
     /// The size at which each rank's batch has stayed while requests waited, and since when.
@@ -89,7 +89,7 @@ impl Fleet {
         self.demand.averages.iter().map(|((model, role), engines)| (model.as_str(), *role, *engines))
     }
 
-    /// A request was rejected on arrival. It counts as demand unless its client has made up the model.
+    /// Counts a request that was rejected on arrival as demand, unless its model is unknown.
     #[cold]
     pub(in crate::routing) fn record_rejection(&mut self, now: Mono, model: Option<&str>) {
         let expected = model.filter(|model| self.catalog.expects(model));
@@ -98,7 +98,7 @@ impl Fleet {
         }
     }
 
-    /// Call it a few times a second, at times that do not depend on requests.
+    /// Samples the demand. Call this a few times a second, at times that do not depend on requests.
     pub(in crate::routing) fn sample_demand(&mut self, now: Mono) {
         // Upkeep may have run a quarter of a second ago, which is many times as long as a short prompt takes.
         for Endpoint { prompts, pace, .. } in self.engines.iter_mut().flat_map(|engine| &mut engine.endpoints) {
@@ -148,7 +148,7 @@ impl Fleet {
             let lasts = |&(size, since): &(u32, Mono)| {
                 // A report may fall between the end of one request and the start of the next.
                 let slack = (size / 32).max(1);
-                // A limit outlives the queue that showed it, or an autoscaler would undo each step up.
+                // Keep a detected limit after its queue has drained, or an autoscaler would undo each scale-up.
                 match now.ms_since(since) >= PLATEAU_MS {
                     true => running <= size + slack,
                     false => is_queueing && size.abs_diff(running) <= slack,
@@ -161,7 +161,7 @@ impl Fleet {
     }
 }
 
-/// The engines of one base model, and what all gateways have queued for them.
+/// The engines of one base model, and the requests that all gateways have queued for them.
 #[derive(Default)]
 struct Deployment<'a> {
     engines: Vec<&'a Engine>,
@@ -265,13 +265,13 @@ impl Deployment<'_> {
 }
 
 impl Endpoint {
-    /// Over time, the first term is the share of it that the rank computes.
+    /// The rank's prefill utilisation. Averaged over time, the first term is the share of time spent computing prompts.
     fn prefill_use(&self) -> f64 {
         let tokens = self.queued_tokens();
         f64::from(u8::from(tokens > 0)) + tokens as f64 * self.pace.own_us as f64 / BACKLOG_HORIZON_US
     }
 
-    /// `held` is the share of its requests that count for prefill.
+    /// The rank's decode utilisation. `held` is the share of its requests that count for prefill instead.
     fn decode_use(&self, sessions: f64, held: f64) -> f64 {
         let (load, requests) = (&self.load, f64::from(self.batch_size()));
         // Some versions of vLLM leave their KV gauge above zero when they are idle.
@@ -284,7 +284,7 @@ impl Endpoint {
     }
 }
 
-/// 0 if the capacity is unknown.
+/// Divides `amount` by `capacity`; 0 if the capacity is unknown.
 fn ratio(amount: f64, capacity: f64) -> f64 {
     if capacity > 0.0 { amount / capacity } else { 0.0 }
 }

@@ -15,20 +15,20 @@ use crate::routing::{Demand, Policy};
 /// Reasons to take an endpoint only if no other is left. The order of the fields is their priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Tier {
-    /// Its circuit breaker is open. Only a candidate on a host that an agent has already chosen can be.
+    /// The endpoint's circuit breaker is open. Such an endpoint is a candidate only on a host that an agent has chosen.
     pub(super) is_ejected: bool,
-    /// All decode endpoints that could continue from it are full.
+    /// All decode endpoints that could continue from this prefill endpoint are full.
     pub(super) is_stranded: bool,
-    /// Nobody watches its engine any more.
+    /// The engine is not polled any more, by an agent or by the gateway.
     pub(super) is_orphaned: bool,
     pub(super) is_full: bool,
-    /// Several ranks of its engine have just failed this request, so the fault is probably the engine's.
+    /// Several ranks of the engine have just failed this request, so the fault is probably the engine's.
     pub(super) has_failed_siblings: bool,
-    /// It is slow, or its path is, or the request may land on a rank that is down.
+    /// The endpoint or its path is slow, or the request may land on a rank that is down.
     pub(super) is_degraded: bool,
-    /// The request is being retried, and the last one here has failed too.
+    /// The request is being retried, and the endpoint's last request has failed too.
     pub(super) has_failed_others: bool,
-    /// Another rank of its engine has just failed this request.
+    /// Another rank of the engine has just failed this request.
     pub(super) has_failed_sibling: bool,
 }
 
@@ -39,7 +39,7 @@ pub(super) enum Purpose {
     Aggregated,
 }
 
-/// What is being chosen.
+/// The parameters of one search.
 #[derive(Clone, Copy)]
 pub(super) struct Search<'a> {
     pub(super) purpose: Purpose,
@@ -55,9 +55,9 @@ struct Leader<'a> {
     endpoint: &'a Endpoint,
     id: EndpointId,
     tier: Tier,
-    /// Its cost, or a number that stands for it under another policy.
+    /// The endpoint's cost, or its substitute under another policy. Lowest wins.
     score: u64,
-    /// The least load of any endpoint in its tier.
+    /// The lowest load of any endpoint in the same tier.
     least_load_us: u64,
 }
 
@@ -84,7 +84,8 @@ impl Fleet {
         Some(pick)
     }
 
-    /// The best endpoint if the prompt's first `free_tokens` count as cached everywhere, and the least load in its tier.
+    /// The best endpoint if the prompt's first `free_tokens` count as cached everywhere, and the lowest load in its
+    /// tier.
     fn scan<'a>(
         &'a self,
         now: Mono,
@@ -191,8 +192,8 @@ impl Fleet {
     }
 }
 
-/// The request's cost on `endpoint` if that is below `to_beat`, and otherwise some number that is not. `cold` is its
-/// cost with only `free_tokens` cached.
+/// The request's cost on `endpoint` if it is below `to_beat`, and otherwise some value of at least `to_beat`. `cold` is
+/// the cost with only `free_tokens` cached.
 ///
 /// This is branch and bound: one lookup rules out an endpoint that cannot win, where finding its longest prefix takes
 /// several.

@@ -1,4 +1,4 @@
-//! Endpoints that accept requests and do not answer them, while their peers do.
+//! Detects silent endpoints, which accept requests but do not respond while their peers do.
 //!
 //! Their status may look healthy, so the evidence is the time that this gateway's requests have waited there.
 
@@ -16,9 +16,9 @@ const MIN_SILENCE_MS: u64 = 2_000;
 const PEER_FACTOR: f64 = 4.0;
 /// A request is overdue after this many times the expected time of the prompts up to its own.
 pub(super) const PROMPT_FACTOR: u64 = 3;
-/// After this many clients in a row gave up, it is no excuse that the endpoint generates tokens.
+/// After this many clients in a row gave up, the endpoint can count as silent even while it generates tokens.
 const MAX_ABANDONED: u8 = 2;
-/// Unless a trial request decides first, a client's request tests it again after this many milliseconds.
+/// Unless a trial request decides first, a silent endpoint gets client requests again after this many milliseconds.
 const RETEST_MS: u64 = 30_000;
 /// The weight of a new sample in the moving average.
 const WEIGHT: f64 = 0.25;
@@ -34,15 +34,15 @@ struct Awaited {
 pub(super) struct Silence {
     /// The requests without a first byte, by ascending choice.
     awaited: VecDeque<Awaited>,
-    /// Since its last answer: how long some request was overdue, the first that was, and how many clients gave up.
+    /// Since the last response: the time with an overdue request, the first such request, and the clients that gave up.
     overdue_ms: u64,
     first_overdue: Option<u64>,
     abandoned: u8,
-    /// The latest choice that it has answered.
+    /// The newest choice that the endpoint has responded to.
     last_answered: u64,
-    /// The moving average of its time to the first byte.
+    /// The EWMA of the endpoint's time to first byte, in milliseconds.
     answer_ms: Option<f64>,
-    /// It gets no requests until then.
+    /// The endpoint gets no requests until this time.
     until: Option<Mono>,
 }
 
@@ -56,7 +56,7 @@ impl Silence {
         self.awaited.push_back(Awaited { choice, sent: now, due: now.plus_ms(within_ms) });
     }
 
-    /// Nobody waits for the request any more.
+    /// Stops waiting for the request of this choice.
     pub(super) fn release(&mut self, choice: u64) {
         self.position(choice).and_then(|at| self.awaited.remove(at));
     }
@@ -92,7 +92,7 @@ impl Silence {
 }
 
 impl Fleet {
-    /// `since` is the time of the last call.
+    /// Updates which endpoints are silent. `since` is the time of the last call.
     pub(super) fn refresh_silence(&mut self, now: Mono, since: Mono) {
         for rank in self.engines.iter_mut().flat_map(|engine| &mut engine.endpoints) {
             rank.silence.advance(now, since, rank.is_generating);
@@ -108,7 +108,7 @@ impl Fleet {
         }
     }
 
-    /// Compares an endpoint with the peers that have answered a later request than the one that it has not.
+    /// Compares an endpoint with the peers that have responded to a request newer than its first overdue one.
     fn is_silent(&self, engine: &Engine, own: &Silence) -> bool {
         let peers = self.peers_of(engine).chain([engine]).flat_map(|peer| &peer.endpoints).map(|rank| &rank.silence);
         let is_ahead = |peer: &&Silence| {
@@ -118,7 +118,7 @@ impl Fleet {
         usual_ms.is_some_and(|usual_ms| own.is_silent() || own.overdue_ms as f64 >= PEER_FACTOR * usual_ms)
     }
 
-    /// A client has left. That counts against the endpoint if its request was overdue.
+    /// Counts a client disconnect against the endpoint, if the request was overdue.
     pub(in crate::routing) fn record_abandoned(&mut self, now: Mono, target: &Target) {
         let Some(silence) = self.endpoint_mut(target.endpoint).map(|rank| &mut rank.silence) else { return };
         if silence.position(target.choice).and_then(|at| silence.awaited.get(at)).is_some_and(|it| it.due < now) {

@@ -14,20 +14,20 @@ use crate::model::{NodeName, Role};
 
 /// A token time must exceed the median by at least this to count as slow, in milliseconds. Less is timer noise.
 const MIN_EXCESS_MS: f64 = 5.0;
-/// A moderate slowdown counts once it has been measured for this many milliseconds. A larger batch, or prompts that take
-/// longer than expected, cause shorter ones.
+/// A moderate slowdown counts once it has lasted this many milliseconds. A larger batch, or prompts that take longer
+/// than expected, cause shorter slowdowns.
 const MIN_SLOW_MS: u64 = 3_000;
-/// One of this many times the threshold counts at once.
+/// A slowdown of this many times the threshold counts at once.
 const SEVERE_FACTOR: f64 = 1.5;
 /// Up to this many engines, slowdowns are recomputed on every status. Larger fleets wait for the next upkeep.
 const MAX_ENGINES_FOR_EAGER_REFRESH: usize = 32;
-/// The most pairs that are tracked. Transfers of further ones are not judged.
+/// The maximum number of tracked pairs. Transfers of further pairs are not evaluated.
 const MAX_PAIRS: usize = 16_384;
 /// The least time to transfer the KV cache of one token, in microseconds: 128 KiB at 250 Gbit/s.
 const MIN_TRANSFER_US: u64 = 4;
 /// The time of a transfer with fewer tokens is mostly latency.
 const MIN_TRANSFER_TOKENS: u64 = 1_024;
-/// How long a pair's measured transfer time counts, in milliseconds. A pair that is avoided gets no new samples.
+/// A pair's measured transfer time expires after this many milliseconds, because an avoided pair gets no new samples.
 const TRANSFER_EXPIRY_MS: u64 = 30_000;
 
 /// The lower median, if it is positive: if half of the endpoints are fast, the others could be too.
@@ -44,7 +44,7 @@ pub(super) struct Slowness {
     /// By prefill and decode engine. All ranks of two engines share their path.
     pairs: BTreeMap<(EngineId, EngineId), MeshTrack>,
     slow_pairs: BTreeSet<(EngineId, EngineId)>,
-    /// When each pair last had a transfer, and the moving average of its microseconds per token.
+    /// For each pair: the time of its last transfer, and the EWMA of its microseconds per token.
     transfer_us: BTreeMap<(EngineId, EngineId), (Mono, f64)>,
 }
 
@@ -132,7 +132,7 @@ impl Fleet {
         let Slowness { thresholds, pairs, slow_pairs, transfer_us, .. } = &mut self.slowness;
         if pairs.len() < MAX_PAIRS || pairs.contains_key(&pair) {
             if tokens >= MIN_TRANSFER_TOKENS {
-                // A lower bound: the least that the path took, over all tokens, whether they had to move or not.
+                // A lower bound: the path's minimum time, divided by all tokens, whether transferred or already cached.
                 let us = sample.least_ms * 1e3 / tokens as f64;
                 let before = transfer_us.get(&pair).filter(|(at, _)| now.ms_since(*at) < TRANSFER_EXPIRY_MS);
                 transfer_us.insert(pair, (now, before.map_or(us, |(_, before)| before.midpoint(us))));

@@ -19,14 +19,14 @@ const MARK_INTERVAL_MS: u64 = 100;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct TokenTime {
-    /// The expected time of all prompts that were sent there, in milliseconds.
+    /// The expected time of all prompts sent to the endpoint, in milliseconds.
     prompt_ms: u64,
-    /// When the last of them is expected to be done.
+    /// The time at which the last of those prompts is expected to be done.
     prompts_until: Mono,
     /// The part of `prompt_ms` that had passed at each recent report, oldest first.
     marks: VecDeque<(Mono, u64)>,
     reported_ms: Option<f64>,
-    /// The result, and when it was measured.
+    /// The time of the last measurement, and the corrected token time in milliseconds.
     measured: Option<(Mono, f64)>,
 }
 
@@ -39,7 +39,7 @@ impl TokenTime {
         self.measured.map(|(at, _)| at)
     }
 
-    /// A prompt that should take this long has been sent to the endpoint.
+    /// Records that a prompt expected to take `ms` has been sent to the endpoint.
     pub(super) fn add_prompt(&mut self, now: Mono, ms: u64) {
         if self.marks.is_empty() {
             self.marks.push_back((now, self.prompt_ms));
@@ -48,7 +48,7 @@ impl TokenTime {
         self.prompts_until = self.prompts_until.max(now).plus_ms(ms);
     }
 
-    /// The endpoint has no prompts left, whatever was expected.
+    /// Records that the endpoint has no prompts left, whatever was expected.
     pub(super) fn end_prompts(&mut self, now: Mono) {
         self.prompt_ms = self.prompt_ms.saturating_sub(self.prompts_until.ms_since(now));
         self.prompts_until = self.prompts_until.min(now);

@@ -13,11 +13,11 @@ use crate::model::{NodeName, coded};
 coded!(
     /// The legs that an engine serves.
     EngineRole {
-        /// It computes prompts for decode engines.
+        /// Computes prompts for decode engines.
         Prefill = "prefill",
-        /// It continues from prefill engines.
+        /// Generates responses from the KV caches of prefill engines.
         Decode = "decode",
-        /// It serves whole requests.
+        /// Serves aggregated requests.
         Both = "both",
     }
 );
@@ -25,40 +25,40 @@ coded!(
 /// One engine that a gateway routes to.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EngineView {
-    /// Its name in records, logs and commands.
+    /// The engine's name in records, logs and commands.
     pub name: NodeName,
-    /// Its base URL.
+    /// The engine's base URL.
     pub url: String,
-    /// The legs that it serves.
+    /// The legs that the engine serves.
     pub role: EngineRole,
-    /// Such as `vllm`; empty until it is detected.
+    /// The kind of engine, such as `vllm`; empty until detected.
     pub kind: String,
-    /// `unknown` while its agent is gone and it has not proved to be the same process.
+    /// The engine's health; `unknown` while its agent is gone and it has not proved to be the same process.
     pub state: State,
-    /// Since when, in milliseconds since the Unix epoch.
+    /// The start of this state, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// What is wrong with it; empty if nothing is.
+    /// The engine's problem; empty if it has none.
     pub detail: String,
-    /// An operator has taken it out of service.
+    /// The engine is out of service for new requests: an operator has drained it, or its pod is not ready.
     pub draining: bool,
-    /// The host whose agent reports it, or last did. `None` if the gateway watches it.
+    /// The host whose agent reports the engine, or last did. `None` if the gateway polls the engine directly.
     pub agent: Option<NodeName>,
-    /// The names of its models and adapters.
+    /// The names of the engine's models and adapters.
     pub models: Vec<String>,
-    /// At least one.
+    /// The engine's endpoints; at least one.
     pub ranks: Vec<RankView>,
 }
 
 /// One endpoint of an [`EngineView`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RankView {
-    /// Its data-parallel rank in the whole deployment.
+    /// The data-parallel rank in the whole deployment.
     pub rank: u32,
-    /// Its health.
+    /// The rank's health.
     pub state: State,
-    /// Its circuit breaker or its engine's is open, or it leaves requests unanswered.
+    /// The circuit breaker of the rank or its engine is open, or the rank does not respond to requests.
     pub ejected: bool,
-    /// Its token time divided by the median of its model, if that counts as slow.
+    /// The token time divided by the model's median, if the rank counts as slow.
     pub slow: Option<f64>,
     /// Running and waiting requests.
     pub requests: u32,
@@ -66,16 +66,16 @@ pub struct RankView {
     pub waiting: u32,
     /// The limit on `requests`; 0 means none.
     pub max_sessions: u32,
-    /// Capacity of its KV cache in tokens; 0 if unknown.
+    /// The capacity of the KV cache in tokens; 0 if unknown.
     pub kv_tokens: u64,
     /// The free part of `kv_tokens`.
     pub kv_tokens_free: u64,
-    /// Its recent time per output token, in milliseconds.
+    /// The recent time per output token, in milliseconds.
     pub token_time_ms: Option<f64>,
 }
 
 impl EngineView {
-    /// The requests of all its ranks.
+    /// The running and waiting requests of all ranks.
     #[must_use]
     pub fn requests(&self) -> u32 {
         self.ranks.iter().map(|rank| rank.requests).fold(0, u32::saturating_add)
@@ -86,7 +86,7 @@ impl RankView {
     /// The values of [`condition`](Self::condition).
     pub(crate) const CONDITIONS: [&str; 4] = ["up", "slow", "ejected", "down"];
 
-    /// How routing treats it.
+    /// The rank's condition for routing: `up`, `slow`, `ejected` or `down`.
     #[must_use]
     pub fn condition(&self) -> &'static str {
         match self.state {

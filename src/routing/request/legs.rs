@@ -1,4 +1,4 @@
-//! The bodies that engines receive: the client's, without reserved fields, and with what each leg needs.
+//! Builds the bodies that engines receive: the client's body without reserved fields, plus the fields of each leg.
 
 use std::borrow::Cow;
 use std::io::Write as _;
@@ -26,7 +26,7 @@ const STOP_FIELDS: [&str; 4] = ["ignore_eos", "stop", "stop_token_ids", "stop_se
 /// A value of at least this size is shared with the client's body. A shorter one is faster to copy.
 const MIN_SHARED_BYTES: usize = 4_096;
 
-/// What an engine is asked to do with a request.
+/// The part of a request that one engine is asked to perform.
 #[derive(Clone, Copy, Debug)]
 pub enum Leg<'a> {
     /// Compute the prompt, and return where a decode engine finds its KV cache.
@@ -40,7 +40,7 @@ pub enum Leg<'a> {
         /// The prompt's token ids, so that both legs agree even if their templates differ.
         tokens: Option<&'a str>,
     },
-    /// Fetch a KV cache that is no longer needed, because only that frees it on the prefill engine.
+    /// Fetch an abandoned KV cache, because only a fetch frees it on the prefill engine.
     Discard {
         /// As for `Decode`.
         parameters: &'a str,
@@ -62,7 +62,7 @@ pub struct Additions<'a> {
     pub rank: Option<(&'static str, u32)>,
     /// The field with the id that the engine logs, and its value.
     pub request_id: Option<(&'static str, &'a str)>,
-    /// A leg for one output token ends by that limit, whatever the token is.
+    /// Disables stop conditions, so that a one-token leg always ends by its token limit.
     pub ignores_stops: bool,
 }
 

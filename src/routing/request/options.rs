@@ -1,6 +1,6 @@
 //! The options of a request that decide whether it can be split.
 //!
-//! Engines also accept numbers and booleans as strings, so whatever is not certainly off counts as on.
+//! Engines also accept numbers and booleans as strings, so an option counts as on unless it is certainly off.
 
 use std::borrow::Cow;
 
@@ -11,10 +11,10 @@ use super::{member, string};
 use crate::engines::{Feature, Features, MAX_TRANSFERRED_LOGPROBS};
 use crate::routing::{Route, Unsplittable};
 
-/// The starts of the types of tools that an engine runs itself. The client runs all others.
+/// The type prefixes of tools that an engine runs itself. The client runs all others.
 const BUILT_IN_TOOLS: [&str; 6] = ["web_search", "browser", "code_interpreter", "python", "container", "mcp"];
 
-/// Ask for something of each token of the prompt that no KV transfer carries.
+/// Options that request per-token prompt outputs, which no KV transfer carries.
 const PROMPT_OUTPUTS: [&str; 3] = ["return_hidden_states", "return_routed_experts", "return_indexer_topk"];
 
 pub(super) struct Options<'a, F> {
@@ -26,7 +26,7 @@ pub(super) struct Options<'a, F> {
 }
 
 impl<'a, F: Fn(&str) -> Option<&'a str>> Options<'a, F> {
-    /// Why no engines can split the request.
+    /// The reason why no engines can split the request, if any.
     pub(super) fn unsplittable(&self) -> Option<Unsplittable> {
         if self.route == Route::Responses && (self.field)("tools").is_some_and(has_built_in_tools) {
             return Some(Unsplittable::BuiltInTools);
@@ -40,7 +40,7 @@ impl<'a, F: Fn(&str) -> Option<&'a str>> Options<'a, F> {
         self.exceeds("beam_width", 1.0).then_some(Unsplittable::BeamSearch)
     }
 
-    /// What only some engines can split.
+    /// The request's features that only some engines can split.
     pub(super) fn features(&self) -> Features {
         let (route, mut features) = (self.route, Features::default());
         if route.is_auxiliary() {
@@ -52,7 +52,7 @@ impl<'a, F: Fn(&str) -> Option<&'a str>> Options<'a, F> {
         features.add_if(Feature::BestOf, self.exceeds("best_of", 1.0));
         features.add_if(Feature::BeamSearch, self.is_on("use_beam_search"));
         let starts_in_prompt = self.exceeds("logprob_start_len", -1.0) && self.is_on("return_logprob");
-        // A chat with `echo` has them even without `logprobs`.
+        // A chat with `echo` returns prompt logprobs even without `logprobs`.
         let echoes = self.is_on("echo") && (route == Route::Chat || self.value("logprobs").is_some());
         features.add_if(Feature::PromptLogprobs, echoes || starts_in_prompt || self.value("prompt_logprobs").is_some());
         let is_repeated = (starts_in_prompt || self.value("token_ids_logprob").is_some()) && self.is_on("stream");
@@ -79,7 +79,7 @@ impl<'a, F: Fn(&str) -> Option<&'a str>> Options<'a, F> {
         }
     }
 
-    /// Without quotes, and without the brackets of a batch of one.
+    /// An option's value, without quotes, and without the brackets of a batch of one.
     fn value(&self, name: &str) -> Option<&'a str> {
         let param = || self.params.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.get());
         let text = param().filter(|text| *text != "null").or_else(|| (self.field)(name))?;

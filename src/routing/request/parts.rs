@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 use super::{Additions, BadBody, Leg, Prompt, Request, is_prompt_list};
 use crate::routing::Route;
 
-/// The most prompts times choices. A larger request goes to one engine.
+/// The limit on prompts times choices. A larger request goes to one engine.
 const MAX_PARTS: usize = 4_096;
 
 /// The choices of a request, in the order in which engines number them: those of the first prompt come first.
@@ -20,12 +20,12 @@ pub(crate) struct Parts {
     seed: Option<i64>,
     /// The estimated tokens of the longest prompt.
     pub(crate) longest: u64,
-    /// It asks for several choices at temperature 0, which vLLM rejects.
+    /// The request has several choices at temperature 0, which vLLM rejects.
     pub(crate) repeats_greedy: bool,
 }
 
 impl Request {
-    /// Its parts, if it has several and each of them can be split.
+    /// The request's parts, if it has several and each of them can be split.
     pub(crate) fn parts(&self) -> Option<Parts> {
         self.demand.unsplittable.filter(|_| matches!(self.demand.route, Route::Chat | Route::Completions))?;
         // Engines also accept numbers as strings.

@@ -1,4 +1,4 @@
-//! A prompt as the model reads it, as far as that is known without its chat template and tokenizer.
+//! Approximates a prompt as the model reads it, without the model's chat template and tokenizer.
 //!
 //! The text does not depend on how the JSON was written: on escapes, whitespace, the order of a message's fields, or
 //! whether content is a string or a list of parts. Its length estimates the tokens, and its hashes are the prefix.
@@ -18,7 +18,7 @@ use crate::routing::demand::key_of;
 /// The estimate for an image, a sound or a file. Vision models use some hundreds to some thousands of tokens.
 const MEDIA_TOKENS: u64 = 1_000;
 const VIDEO_TOKENS: u64 = 8 * MEDIA_TOKENS;
-/// Media take their size in the text up to this total, so that a small body cannot make it huge.
+/// Media are padded to their estimated size only up to this total, so that a small body cannot make the text huge.
 const MAX_MEDIA_BYTES: usize = 1 << 20;
 /// Objects below this depth keep the order of their fields, because sorting copies their text at each level.
 const MAX_SORTED_DEPTH: u8 = 4;
@@ -37,9 +37,9 @@ pub(super) struct Prompt {
     /// The part of `text` that stands for media or token ids, and the tokens of those.
     opaque_bytes: usize,
     opaque_tokens: u64,
-    /// The engine has to download some of its media.
+    /// The engine has to download some of the prompt's media.
     pub(super) has_urls: bool,
-    /// It has a part of a type that is not known to be text.
+    /// The prompt has a part whose type is not known to be text.
     has_other_parts: bool,
 }
 
@@ -57,12 +57,12 @@ impl Prompt {
         (self.text.len().saturating_sub(self.opaque_bytes) as u64).div_ceil(BYTES_PER_TOKEN) + self.opaque_tokens
     }
 
-    /// Whether it has neither media nor token ids.
+    /// Whether the prompt has neither media nor token ids.
     pub(super) fn is_text(&self) -> bool {
         self.opaque_tokens == 0
     }
 
-    /// Whether it certainly has no media.
+    /// Whether the prompt certainly has no media.
     pub(super) fn has_only_text(&self) -> bool {
         !self.has_other_parts
     }
@@ -117,7 +117,7 @@ impl Prompt {
         }
     }
 
-    /// Anthropic's `source` is a medium, or the text of a document.
+    /// Adds Anthropic's `source`, which is either media or the text of a document.
     fn add_source(&mut self, json: &str) {
         match member(json, "type").filter(|kind| *kind == "\"text\"").and_then(|_| member(json, "data")) {
             Some(data) => self.text.extend_from_slice(string(data).as_bytes()),
@@ -125,7 +125,7 @@ impl Prompt {
         }
     }
 
-    /// Media stand in the text as their hash, padded to their estimated size.
+    /// Adds a media item as its hash, padded to its estimated size.
     fn add_media(&mut self, json: &str, tokens: u64) {
         self.has_other_parts = true;
         if json == "null" {
@@ -142,7 +142,7 @@ impl Prompt {
     }
 }
 
-/// How a template renders a value.
+/// The form in which a template renders a value.
 #[derive(Clone, Copy)]
 enum Form {
     /// Only its strings, as for messages. `depth` counts the objects around it.
@@ -197,7 +197,7 @@ impl Walk<'_> {
                     let kind = map.next_value::<&RawValue>()?.get().trim_matches('"');
                     self.prompt.has_other_parts |= !TEXT_TYPES.contains(&kind);
                 }
-                // A part needs no type. With a `uuid`, it stands for a medium that the engine has cached.
+                // A part needs no type. A `uuid` refers to a media item that the engine has cached.
                 "uuid" | "image_pil" | "audio_embeds" | "video_embeds" | "prompt_embeds" => {
                     self.prompt.add_media(map.next_value::<&RawValue>()?.get(), MEDIA_TOKENS)
                 }

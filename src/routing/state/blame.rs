@@ -1,7 +1,7 @@
-//! Whose fault a failure is: the engine's, or the request's.
+//! Attributes a failure to the engine or to the request.
 //!
-//! One failure cannot tell. It counts against its endpoint at once, so that others avoid a broken engine, but only as a
-//! *suspicion*. That is confirmed when another engine serves the request, and withdrawn when none does.
+//! One failure is ambiguous. It counts against its endpoint at once, so that other requests avoid a broken engine, but
+//! only as a *suspicion*, which is confirmed when another engine serves the request, and withdrawn when none does.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,8 +11,8 @@ use crate::core::Mono;
 use crate::routing::fleet::{Charge, EngineId};
 use crate::routing::{Cause, Failure, Fleet, RejectReason, Step};
 
-/// After one of two concurrent legs has broken, the next poll shows whether the other engine has crashed too. In
-/// milliseconds.
+/// The wait after one of two concurrent legs has broken, in milliseconds, so that the next poll can show whether the
+/// other engine has crashed too.
 const NEXT_POLL_MS: u64 = 750;
 
 /// One failure of a request.
@@ -22,7 +22,8 @@ pub(super) struct Suspicion {
     engine: EngineId,
     /// The prefill engine of a decode leg.
     source: Option<EngineId>,
-    /// That of its error; `None` if the endpoint was known to be broken, so that its error says nothing of the request.
+    /// The error's signature; `None` if the endpoint was known to be broken, so the error says nothing about the
+    /// request.
     signature: Option<u64>,
 }
 
@@ -43,7 +44,7 @@ impl RequestState {
         });
     }
 
-    /// The earlier failure on another engine that was like this one.
+    /// An earlier failure with the same signature on another engine, if any.
     pub(super) fn repeats_error(&self, fleet: &Fleet, leg: FailedLeg<'_>, failure: &Failure) -> Option<Suspicion> {
         let signature = failure.signature.filter(|_| !fleet.is_known_broken(leg.target(), leg.source()))?;
         let is_alike = |it: &&Suspicion| it.signature == Some(signature) && it.engine != leg.target().endpoint.engine;
@@ -96,7 +97,7 @@ impl RequestState {
         )
     }
 
-    /// The response has failed after it began.
+    /// Records that the response has failed after it began.
     pub(in crate::routing) fn mark_broken(&mut self, now: Mono, fleet: &mut Fleet, cause: Cause) {
         self.outcome = Outcome::Broken;
         if let Some(target) = self.responder().cloned() {
@@ -104,7 +105,7 @@ impl RequestState {
         }
     }
 
-    /// The request is over, and its client has not left. If it was served, it crashes no engine.
+    /// Finishes a request whose client is still connected. A served request is cleared of suspected crashes.
     pub(in crate::routing) fn complete(&self, fleet: &mut Fleet) {
         if self.outcome == Outcome::Responding {
             fleet.poison.acquit(self.demand.fingerprint);

@@ -1,4 +1,4 @@
-//! Where a retry is decided, and where it may go.
+//! Handles a failed leg: decides whether to retry, and which endpoints the retry must avoid.
 
 use super::{RequestState, Resume};
 use crate::core::Mono;
@@ -37,7 +37,7 @@ impl<'a> FailedLeg<'a> {
         }
     }
 
-    /// The other endpoint, if that had the request at the same time.
+    /// The other leg's endpoint, if both legs were in flight.
     pub(super) fn partner(self) -> Option<&'a Target> {
         match self {
             Self::Prefill { decode, .. } => decode,
@@ -62,7 +62,7 @@ impl RequestState {
         self.note(|attempt| attempt.failed = Some(format!("{target}: {failure}")));
         (self.failed_prefill.is_retry, self.failed_decode.is_retry) = (true, true);
         let was_trial = fleet.is_on_trial(target, source);
-        // The ranks of an engine share its server, its routes and its connector, so only some causes concern one rank.
+        // An engine's ranks share its server, routes and connector, so only some causes concern a single rank.
         let (is_retry, is_rank_fault) = match failure.cause {
             Cause::Overloaded => {
                 fleet.mark_overloaded(now, target);
@@ -77,7 +77,7 @@ impl RequestState {
                 self.suspect_crash(now, fleet, leg, failure.cause);
                 return self.resume(now, fleet, Resume { split, is_retry: false });
             }
-            // Every other prefill engine would say the same.
+            // Every other prefill engine would return the same error.
             Cause::Unsupported if is_prefill && !self.rules.allows_aggregated(fleet, &self.demand) => {
                 let message = format!("the request failed on {target}, and no engine may serve it alone: {failure}");
                 return self.reject(RejectReason::EnginesFailed, message);
@@ -86,7 +86,7 @@ impl RequestState {
             Cause::Unsupported => (false, false),
             Cause::NoModel => {
                 self.is_model_missing = true;
-                // An unknown name is usually a typo, so one engine speaks for all that have its base model.
+                // An unknown name is usually a typo, so exclude all engines with the same base model.
                 if self.demand.lookup == Lookup::Unknown {
                     let failed = if is_prefill { &mut self.failed_prefill } else { &mut self.failed_decode };
                     fleet.engines_like(target).for_each(|engine| failed.add_engine(engine));
@@ -138,11 +138,11 @@ impl RequestState {
             };
             return self.reject(RejectReason::EnginesFailed, message);
         }
-        // The circuit breaker already limits trials, and their clients should not wait for the gateway's experiment.
+        // Trials skip the retry budget: the circuit breaker already limits them, and their clients should not wait.
         self.resume(now, fleet, Resume { split, is_retry: is_retry && !was_trial })
     }
 
-    /// Keeps later attempts away from what has failed.
+    /// Excludes the failed endpoints or pair from later attempts.
     fn exclude(&mut self, now: Mono, fleet: &Fleet, leg: FailedLeg<'_>, cause: Cause, is_rank_fault: bool) {
         match leg {
             FailedLeg::Prefill { prefill, .. } => self.failed_prefill.add(prefill, is_rank_fault),
@@ -171,7 +171,7 @@ impl RequestState {
         excluded
     }
 
-    /// A decode engine that was never reached has not fetched the KV cache, so another one still can.
+    /// Sends the KV cache to another decode engine after a connect failure, which leaves the cache unfetched.
     pub(super) fn redirect_kv(
         &mut self,
         now: Mono,

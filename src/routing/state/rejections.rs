@@ -5,7 +5,7 @@ use crate::core::Mono;
 use crate::routing::{Fleet, NotSplit, RejectReason, Step};
 
 impl RequestState {
-    /// No known engine has both the model and the route.
+    /// Rejects a request for which no known engine has both the model and the route.
     pub(super) fn reject_unknown(&mut self, now: Mono, fleet: &Fleet) -> Step {
         if let Some(model) = self.demand.model.as_ref().filter(|it| fleet.catalog.expects(it) && !fleet.has_model(it)) {
             let message = format!("the model `{model}` is still loading, or has no engine at present; retry later");
@@ -41,7 +41,7 @@ impl RequestState {
         self.reject(RejectReason::NoEngine, message)
     }
 
-    /// The request could not be split for `reason`, and may not be aggregated.
+    /// Rejects a request that could not be split for `reason`, and may not be aggregated.
     pub(super) fn reject_aggregated(&mut self, fleet: &Fleet, reason: NotSplit) -> Step {
         if self.is_model_missing {
             return self.reject_model(fleet);

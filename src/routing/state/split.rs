@@ -7,10 +7,10 @@ use crate::routing::{
     Cause, Exclusions, Failure, Fleet, NoPlacement, NotSplit, Placement, PlacementQuery, Policy, Rules, Step, Target,
 };
 
-/// How often a request that may not be aggregated asks again for a decode endpoint that should be there. One late
-/// response, or a load report from half a second ago, is no reason to reject it.
+/// The limit on repeated placements of a request that may not be aggregated, while decode capacity appears to be free.
+/// One late response, or a load report from half a second ago, is no reason to reject the request.
 pub(in crate::routing) const MAX_UNPLACED: u32 = 30;
-/// The longest pause between those, in milliseconds.
+/// The longest pause between those placements, in milliseconds.
 const UNPLACED_PAUSE_MS: u64 = 50;
 
 const NO_DECODE: &str = "no compatible decode engine has capacity";
@@ -61,7 +61,7 @@ impl RequestState {
         self.prefill(prefill, DecodePlan::Agent, Some(query))
     }
 
-    /// Whether costs decide between splitting and serving locally. After an attempt of either kind, it is split.
+    /// Whether costs decide between splitting and serving locally. They do only for a request's first attempt.
     fn may_stay_local(&self, fleet: &Fleet) -> bool {
         let Rules { splits_by_cost, policy, prefill_policy, decode_policy, .. } = self.rules;
         splits_by_cost
@@ -70,7 +70,7 @@ impl RequestState {
             && self.rules.allows_aggregated(fleet, &self.demand)
     }
 
-    /// What the agent of `prefill` has to know.
+    /// The placement query for the agent of `prefill`.
     pub(crate) fn placement_query(&self, now: Mono, fleet: &Fleet, prefill: EngineId) -> PlacementQuery {
         let (demand, excluded) = (&self.demand, &self.excluded_decodes(prefill));
         let search = DecodeSearch { demand, prefill, policy: Policy::Seam, excluded, scope: Scope::Any };
@@ -125,7 +125,7 @@ impl RequestState {
         }
     }
 
-    /// The prefill leg of a concurrent attempt has succeeded.
+    /// Records that the prefill leg of a concurrent attempt has succeeded.
     pub(crate) fn finish_concurrent_prefill(&mut self, now: Mono, fleet: &mut Fleet) {
         if let Stage::Concurrent { prefill, decode } = &self.stage {
             fleet.now = now;
@@ -134,7 +134,7 @@ impl RequestState {
         }
     }
 
-    /// The client has disconnected. Call it before [`end`](Self::end).
+    /// Records that the client has disconnected. Call this before [`end`](Self::end).
     pub(crate) fn cancel(&self, now: Mono, fleet: &mut Fleet) {
         match &self.stage {
             Stage::Concurrent { prefill, decode } => {
@@ -160,7 +160,7 @@ impl RequestState {
     ) -> Step {
         if !is_full && !prefill.engine.pairing.connector.is_concurrent() {
             let excluded = self.excluded_decodes(prefill.endpoint.engine);
-            // It only matters that there is one, and round robin computes no costs.
+            // Only existence matters here, and round robin computes no costs.
             let any = DecodeSearch { policy: Policy::RoundRobin, ..self.decode_search(&prefill, &excluded, scope) };
             if fleet.choose_decode(now, &any).is_some() {
                 return self.prefill(prefill, DecodePlan::Router, None);
@@ -267,7 +267,7 @@ impl RequestState {
         DecodeSearch { demand: &self.demand, prefill, policy, excluded, scope }
     }
 
-    /// No endpoint can take the KV cache: because all are full, which passes, or because none can be reached.
+    /// Waits or falls back to aggregated serving when the decode endpoints are all full, or none can be reached.
     fn on_no_decode(&mut self, now: Mono, fleet: &mut Fleet, message: String) -> Step {
         self.note(|attempt| attempt.failed = Some(message));
         self.unplaced = if fleet.is_decode_full(now, &self.demand) { 0 } else { self.unplaced + 1 };
@@ -279,7 +279,7 @@ impl RequestState {
     }
 }
 
-/// Where the router may choose after an agent did not, and why it did not.
+/// The decode engines that the router may choose from after an agent chose none, and the reason.
 fn fallback(now: Mono, fleet: &mut Fleet, prefill: &Target, refusal: NoPlacement) -> (Scope<'static>, String) {
     match refusal {
         NoPlacement::Refused(message) => (Scope::WithoutAgent, message),
@@ -290,7 +290,7 @@ fn fallback(now: Mono, fleet: &mut Fleet, prefill: &Target, refusal: NoPlacement
     }
 }
 
-/// One of two concurrent legs has failed, and the gateway has closed the other.
+/// Releases both concurrent legs after one has failed and the gateway has closed the other.
 pub(super) fn abort_concurrent(now: Mono, fleet: &mut Fleet, prefill: &Target, decode: &Target, failure: &Failure) {
     fleet.release_prompt(prefill);
     fleet.release_response(decode);

@@ -1,4 +1,4 @@
-//! Admission: when a request may start an attempt, how long it queues for that, and when its deadline rejects it.
+//! Admission control: decides when a request starts an attempt, queues, is shed, or misses its deadline.
 
 use super::{RequestState, Resume, Stage};
 use crate::core::Mono;
@@ -7,28 +7,28 @@ use crate::routing::{Fleet, NotSplit, RejectReason, Step};
 
 /// The time to try every engine once, however short `gateway.wait` is, in milliseconds.
 const ROUND_MS: u64 = 1_000;
-/// How long a request of a patient class waits in a queue where others have just timed out, in milliseconds. A longer
-/// queue would complete no more requests, and would outlast the overload.
+/// The maximum wait of a patient class in a queue where others have just timed out, in milliseconds. A longer queue
+/// would complete no more requests, and would outlast the overload.
 const OVERLOAD_WAIT_MS: u64 = 2_000;
 
-/// A request is shed on arrival if its expected wait is at least this percentage of what it may wait. The margin is for
-/// the error of the estimate.
+/// A request is shed on arrival if its expected wait is at least this percentage of its maximum wait. The margin allows
+/// for error in the estimate.
 const SHED_FROM_PERCENT: u64 = 110;
 
-/// Between two looks for capacity, in milliseconds, so that a long queue does not scan the fleet on every change.
+/// The pause between polls for capacity, in milliseconds, so that a long queue does not scan the fleet on every change.
 const PAUSE_MS: u64 = 100;
-/// The first few in the queue look more often, because nobody else takes the capacity that is theirs.
+/// This many requests at the head of the queue poll more often, because no other request may take their capacity.
 const FRONT_OF_QUEUE: usize = 8;
 const FRONT_PAUSE_MS: u64 = 10;
 
 pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
 
 impl RequestState {
-    /// The least time between two looks for capacity, in milliseconds.
+    /// The minimum time between two polls for capacity, in milliseconds.
     pub(in crate::routing) fn pause_ms(&self, fleet: &Fleet) -> u64 {
         match self.unplaced {
             0 if !fleet.queues.is_behind(&self.ticket, FRONT_OF_QUEUE) => FRONT_PAUSE_MS,
-            // With this backoff, its queries to an agent last about 10 s in all.
+            // With this backoff, the request's queries to an agent last about 10 s in all.
             unplaced => PAUSE_MS * (1 + u64::from(unplaced) / 6),
         }
     }
@@ -41,7 +41,7 @@ impl RequestState {
 
     /// Starts an attempt if the deadline, the queue and the retry budget allow it.
     pub(super) fn resume(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume) -> Step {
-        // The reason for staying local was one endpoint's cache, and that endpoint has not served it.
+        // The request stayed local for one endpoint's cache, and that endpoint has not served it, so split.
         let resume = Resume { split: self.local_costs.take().is_some() || resume.split, ..resume };
         let needs_estimate = resume.split && self.deadline.is_some();
         let prefill_ms = if needs_estimate { fleet.fastest_prefill_ms(now, &self.demand) } else { 0 };
@@ -56,7 +56,7 @@ impl RequestState {
             return self.wait(now, fleet, resume, None);
         }
         if resume.is_retry && self.may_be_faulty() && fleet.has_faulty_requests(now) {
-            // Such requests must neither use up the retries of others, nor wait for their error.
+            // Likely faulty requests have their own budget, so they neither drain the shared one nor wait to fail.
             if fleet.suspect_retry_budget.withdraw(now).is_err() {
                 self.add_to_failure("not retried, because other requests have just failed on every engine");
                 let last = self.attempts.last().and_then(|attempt| attempt.failed.as_deref()).unwrap_or_default();
