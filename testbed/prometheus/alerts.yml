@@ -1,4 +1,4 @@
-# Each alert has its line in docs/operations.md, where the annotation `runbook` points.
+# Each alert's `runbook` annotation points to its section in docs/operations.md.
 groups:
   - name: seam-alerts
     rules:
@@ -7,9 +7,9 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }} answers no scrape"
+          summary: "{{ $labels.node }}: agent scrape failed"
           runbook: docs/operations.md#seamagentdown
-      # A target that is gone leaves no series, not even one that is down.
+      # A target that service discovery has removed has no `up` series, so `up == 0` cannot detect it.
       - alert: SeamAgentsGone
         expr: >-
           group by (cluster, namespace, role) (last_over_time(up{job="seam"}[1d]))
@@ -18,80 +18,80 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "no {{ with $labels.role }}{{ . }} {{ end }}agent is scraped any more"
+          summary: "no {{ with $labels.role }}{{ . }} {{ end }}agent is among the scrape targets"
           runbook: docs/operations.md#seamagentsgone
       - alert: SeamNoPool
-        # One of few requests is no trend.
+        # Require at least three, so that one refusal at low traffic does not fire the alert.
         expr: >-
           seam:no_pool:ratio5m > 0.05
           and sum by (cluster, namespace, node) (seam:decisions:increase5m{outcome="no_admissible_pool"}) >= 3
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of its decisions find no pool"
+          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of routing decisions find no admissible decode pool"
           runbook: docs/operations.md#seamnopool
       - alert: SeamPathGray
         expr: seam:path_severity:max >= 0.2 < 0.8
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} to {{ $labels.peer }} over {{ $labels.rail }} is gray (severity {{ $value }})"
+          summary: "path from {{ $labels.node }} to {{ $labels.peer }} on rail {{ $labels.rail }} is gray (severity {{ $value }})"
           runbook: docs/operations.md#seampathgray
       - alert: SeamPathQuarantined
         expr: seam:path_severity:max >= 0.8
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }} to {{ $labels.peer }} over {{ $labels.rail }} carries nothing"
+          summary: "path from {{ $labels.node }} to {{ $labels.peer }} on rail {{ $labels.rail }} is quarantined or about to be"
           runbook: docs/operations.md#seampathquarantined
       - alert: SeamNodeGfsHigh
         expr: max by (cluster, namespace, node, perspective) (seam_node_gfs) >= 0.4
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} is slow {{ if eq $labels.perspective `source` }}to{{ else }}for{{ end }} everybody (GFS {{ $value }})"
+          summary: "{{ $labels.node }}: {{ if eq $labels.perspective `source` }}outgoing{{ else }}incoming{{ end }} paths are degraded (gray failure score {{ $value }})"
           runbook: docs/operations.md#seamnodegfshigh
       - alert: SeamHeadroomNearlyGone
-        # A pool without hosts has no series.
+        # A pool without hosts has no series; count it as 0.
         expr: >-
           (seam:headroom_sessions:max or 0 * seam:headroom_sessions:most1d)
           <= 0.1 * seam:headroom_sessions:most1d
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.pool }} has {{ $value }} sessions left"
+          summary: "pool {{ $labels.pool }} is nearly out of capacity (free sessions: {{ $value }})"
           runbook: docs/operations.md#seamheadroomnearlygone
       - alert: SeamLeaseRefusalsRising
         expr: seam:lease_refusals:ratio1m > 0.1
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of the leases that it asks for are refused"
+          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of lease requests are refused"
           runbook: docs/operations.md#seamleaserefusalsrising
       - alert: SeamTransferFailures
         expr: seam:transfer_failures:ratio1m > 0.02
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of its attempts to move bytes fail"
+          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of transfer attempts failed"
           runbook: docs/operations.md#seamtransferfailures
-      # An origin says its records again after two fifths of their life: its load after 24 s, itself after
-      # 120 s. Paths that are healthy again are not said again, and their record expires. A load record is
-      # gone after 60 s: of the 15 s in which it can be too old a scrape may see but one moment.
+      # An agent republishes a record after two fifths of its TTL: 24 s for load, 120 s for node. Path records are
+      # left out: once the paths are healthy again, their record is left to expire. A load record expires after 60 s,
+      # so it is stale for only 15 s and may show in a single scrape: hence `max_over_time` and no `for`.
       - alert: SeamRecordsStale
         expr: >-
           max by (cluster, namespace, node, kind) (max_over_time(seam_record_age_seconds{kind="load"}[1m])) > 45
           or max by (cluster, namespace, node, kind) (max_over_time(seam_record_age_seconds{kind="node"}[1m])) > 200
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }}: its oldest {{ $labels.kind }} record is {{ $value }} s old"
+          summary: "{{ $labels.node }}: oldest {{ $labels.kind }} gossip record is stale ({{ $value }} s old)"
           runbook: docs/operations.md#seamrecordsstale
-      # A suspicion is over within seconds, refuted or confirmed: a scrape sees one moment of it, if any.
+      # A suspicion is refuted or confirmed within seconds, so it shows in one scrape at most.
       - alert: SeamMembersSuspected
         expr: max by (cluster, namespace, node) (max_over_time(seam_members{state="suspect"}[1m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} suspected {{ $value }} members within a minute"
+          summary: "{{ $labels.node }}: mesh members failed a membership probe in the last minute (suspected: {{ $value }})"
           runbook: docs/operations.md#seammemberssuspected
       - alert: SeamMembersLost
         expr: >-
@@ -100,7 +100,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }} sees {{ $value }} members alive, fewer than answer scrapes"
+          summary: "{{ $labels.node }} sees fewer live mesh members ({{ $value }}) than Prometheus can scrape"
           runbook: docs/operations.md#seammemberslost
       - alert: SeamSamplesDiscarded
         expr: >-
@@ -109,57 +109,57 @@ groups:
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} discards {{ $value | humanizePercentage }} of its samples"
+          summary: "{{ $labels.node }} discards {{ $value | humanizePercentage }} of its path samples"
           runbook: docs/operations.md#seamsamplesdiscarded
       - alert: SeamNodeFrozen
         expr: max by (cluster, namespace, node) (seam_node_frozen) == 1
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }} is too late itself to time any path"
+          summary: "{{ $labels.node }}: agent is too short of CPU time to measure paths; path states are frozen"
           runbook: docs/operations.md#seamnodefrozen
       - alert: SeamJournalGaps
-        # A gap is told once the journal is written again; until then its turns are counted as dropped.
+        # A gap is counted only when journal writes resume; until then the lost steps show as queue drops.
         expr: >-
           sum by (cluster, namespace, node) (increase(seam_journal_gaps_total[5m])) > 0
           or sum by (cluster, namespace, node) (seam:queue_dropped:increase5m{queue="journal"}) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }}: turns are missing from its journal"
+          summary: "{{ $labels.node }}: journal entries were dropped"
           runbook: docs/operations.md#seamjournalgaps
       - alert: SeamQueueDropped
         expr: seam:queue_dropped:increase5m{queue!="journal"} > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }}: its queue {{ $labels.queue }} turned work away"
+          summary: "{{ $labels.node }}: queue {{ $labels.queue }} dropped or rejected work"
           runbook: docs/operations.md#seamqueuedropped
       - alert: SeamRecovering
         expr: max by (cluster, namespace, node) (seam_recovering) == 1
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} is recovering: it grants nothing until its engine reports"
+          summary: "{{ $labels.node }} is recovering from a crash and grants no leases"
           runbook: docs/operations.md#seamrecovering
       - alert: SeamEngineDown
         expr: min by (cluster, namespace, node, kind) (seam_engine_up) == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }}: {{ $labels.kind }} engine dead, asleep or stuck"
+          summary: "{{ $labels.node }}: {{ $labels.kind }} engine is dead, asleep or stuck"
           runbook: docs/operations.md#seamenginedown
       - alert: SeamEngineSilent
         expr: max by (cluster, namespace, node) (seam_engine_silent_seconds) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }}: engine silent"
+          summary: "{{ $labels.node }}: engine has stopped reporting its load"
           runbook: docs/operations.md#seamenginesilent
       - alert: SeamGatewayNoEngine
         expr: max by (cluster, namespace, node) (seam_gateway_engines{state="up"}) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }}: its gateway knows no engine that takes requests"
+          summary: "{{ $labels.node }}: gateway has no available engine"
           runbook: docs/operations.md#seamgatewaynoengine
       - alert: SeamGatewayFailures
         expr: >-
@@ -168,7 +168,7 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of its clients' requests get a 5xx"
+          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of gateway requests failed with a 5xx"
           runbook: docs/operations.md#seamgatewayfailures
       - alert: SeamGatewayBroken
         expr: >-
@@ -178,10 +178,10 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of its clients' answers break off"
+          summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of gateway responses were cut off midway"
           runbook: docs/operations.md#seamgatewaybroken
       - alert: SeamGatewaySilent
-        # Where no answer begins there is no series of answers.
+        # `unless` instead of `>`: a gateway that has never responded has no series of responses.
         expr: >-
           sum by (cluster, namespace, node) (seam:gateway_unfinished:increase5m{reason="left"}) >= 3
           unless sum by (cluster, namespace, node) (seam:gateway_unfinished:increase5m{reason="left"})
@@ -189,5 +189,5 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }}: more of its clients leave without an answer than get one"
+          summary: "{{ $labels.node }}: more clients disconnect before a response starts than receive one"
           runbook: docs/operations.md#seamgatewaysilent

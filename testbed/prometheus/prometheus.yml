@@ -1,4 +1,4 @@
-# Every second: the testbed looks at events of seconds. A cluster does with 15 s.
+# Scrape every second, because testbed events last only seconds. 15 s is enough in production.
 global:
   scrape_interval: 1s
   scrape_timeout: 1s
@@ -16,7 +16,7 @@ scrape_configs:
       - targets: ["d0:7980", "d1:7980", "d2:7980", "d3:7980"]
         labels: {role: decode}
     relabel_configs:
-      # The name of the node is what everything else calls it.
+      # The alerts and the dashboard identify an agent by its `node` label.
       - source_labels: [__address__]
         regex: "([^:]+):.*"
         target_label: node

@@ -1,20 +1,20 @@
-# What the dashboard, the alerts and the chaos scripts ask for again and again. Clusters whose targets differ in
-# `cluster` or in `namespace` are kept apart; where there is one alone its targets need neither.
+# Recording rules for the dashboard, the alerts and the chaos scripts. Every rule groups by `cluster` and
+# `namespace` to keep clusters apart; the targets of a single cluster need neither label.
 groups:
   - name: seam-rules
     rules:
-      # How bad each path is: 0 healthy, 0.2 usable, 0.55 restricted, 0.8 about to be quarantined, 1 quarantined.
+      # Path severity: 0 healthy, 0.2 usable, 0.55 restricted, 0.8 about to be quarantined, 1 quarantined.
       - record: seam:path_severity:max
         expr: max by (cluster, namespace, node, peer, pool, rail) (seam_path_severity)
-      # Where trouble lies: the share of a host's paths that are gray, as their source and as their destination.
+      # Share of a host's outgoing and incoming paths that are gray, to locate a fault.
       - record: seam:source_gray:ratio
         expr: avg by (cluster, namespace, node) (seam:path_severity:max >= bool 0.2)
       - record: seam:destination_gray:ratio
         expr: avg by (cluster, namespace, peer) (seam:path_severity:max >= bool 0.2)
       - record: seam:decisions:rate1m
         expr: sum by (cluster, namespace, workload, outcome) (rate(seam_decisions_total[1m]))
-      # A decision that finds no pool is the last of a request whose leases were all refused: each try before it counts
-      # as admitted.
+      # A request whose leases are all refused counts one `admitted` decision per attempt, then one
+      # `no_admissible_pool`.
       - record: seam:decisions:increase5m
         expr: >-
           sum by (cluster, namespace, node, outcome) (
@@ -26,10 +26,10 @@ groups:
           / (sum by (cluster, namespace, node) (seam:decisions:increase5m) > 0)
       - record: seam:rejections:rate1m
         expr: sum by (cluster, namespace, workload, code) (rate(seam_candidate_rejections_total[1m]))
-      # A counter's series is born when it first counts, and `increase` takes what it is born with for old:
-      # of a series that was nowhere in the window before, all that it has counted is new. That window is as
-      # long as the other: a shorter one would take a series for new after a scrape that failed, a longer one
-      # would hide the first count of an agent that was restarted.
+      # A counter's series appears at its first increment, and `increase` ignores that first value. So a series
+      # that was absent from the previous window counts in full. Both windows have the same length: a shorter one
+      # would treat a series as new after a failed scrape, and a longer one would hide the first increments of a
+      # restarted agent.
       - record: seam:lease_requests:increase1m
         expr: >-
           sum by (cluster, namespace, node, result) (
@@ -49,7 +49,7 @@ groups:
         expr: >-
           sum by (cluster, namespace, node) (seam:lease_requests:increase1m{result!="granted"})
           / (sum by (cluster, namespace, node) (seam:lease_requests:increase1m) > 0)
-      # What a caller cancelled, and what this host itself could not do, is no failure of a path or a peer.
+      # Transfers that the caller cancelled or that failed on the sending host are not path or peer failures.
       - record: seam:transfer_failures:ratio1m
         expr: >-
           sum by (cluster, namespace, node) (seam:transfers:increase1m{result!~"delivered|cancelled|local"})
@@ -83,11 +83,11 @@ groups:
         expr: histogram_quantile(0.99, sum by (cluster, namespace, node, le) (rate(seam_transfer_seconds_bucket[1m])))
       - record: seam:route_seconds:p99
         expr: histogram_quantile(0.99, sum by (cluster, namespace, node, le) (rate(seam_route_seconds_bucket[1m])))
-      # Sessions that a decode host has given away; never more than it has.
+      # Sessions leased out by each decode host; never more than its capacity.
       - record: seam:sessions_used:sum
         expr: sum by (cluster, namespace, node) (seam_leases{state=~"granted|delivered|fenced"})
-      # Each agent counts the hosts that it has heard of, a decode host not itself: the best informed
-      # one is right. And the most that has been free in a day.
+      # Each agent counts only the hosts that it knows, and a decode host leaves itself out, so take the maximum
+      # over agents. `most1d` is the peak over the last day.
       - record: seam:headroom_sessions:max
         expr: max by (cluster, namespace, pool) (seam_headroom_sessions)
       - record: seam:headroom_sessions:most1d

@@ -1,10 +1,10 @@
-# Every alert fires on what it is for, and on nothing of a mesh that is well.
+# Unit tests for `promtool test rules`: every alert fires on its condition, and none fires on a healthy mesh.
 rule_files: [rules.yml, alerts.yml]
 evaluation_interval: 5s
 group_eval_order: [seam-rules, seam-alerts]
 
 tests:
-  - name: a mesh that is well is silent
+  - name: no alert fires on a healthy mesh
     interval: 5s
     input_series:
       - {series: 'up{job="seam", node="p0"}', values: "1x60"}
@@ -39,7 +39,7 @@ tests:
     promql_expr_test:
       - {expr: ALERTS, eval_time: 5m, exp_samples: []}
 
-  - name: clusters of one Prometheus whose hosts have the same names are silent, be it their label or their namespace that differs
+  - name: no alert fires when clusters that differ in cluster or namespace share host names
     interval: 15s
     input_series:
       - {series: 'up{job="seam", cluster="east", node="p0", role="prefill"}', values: "1x20"}
@@ -57,7 +57,7 @@ tests:
     promql_expr_test:
       - {expr: ALERTS, eval_time: 5m, exp_samples: []}
 
-  - name: of two clusters the one that fails is named, however well the other is
+  - name: alerts name the failing cluster even when another is healthy
     interval: 15s
     input_series:
       - {series: 'up{job="seam", cluster="east", node="p0"}', values: "1x40"}
@@ -74,15 +74,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: west, node: p0}
             exp_annotations:
-              summary: "p0 sees 1 members alive, fewer than answer scrapes"
+              summary: "p0 sees fewer live mesh members (1) than Prometheus can scrape"
               runbook: docs/operations.md#seammemberslost
       - eval_time: 5m
         alertname: SeamNoPool
         exp_alerts:
           - exp_labels: {severity: critical, cluster: west, node: p0}
-            exp_annotations: {summary: "p0: 100% of its decisions find no pool", runbook: docs/operations.md#seamnopool}
+            exp_annotations: {summary: "p0: 100% of routing decisions find no admissible decode pool", runbook: docs/operations.md#seamnopool}
 
-  - name: the decode hosts are scaled away, with their targets and all that was said of their pool
+  - name: decode hosts are scaled away, and their targets and pool series vanish
     interval: 15s
     input_series:
       - {series: 'up{job="seam", node="p0", role="prefill"}', values: "1x60"}
@@ -98,19 +98,19 @@ tests:
         alertname: SeamNoPool
         exp_alerts:
           - exp_labels: {severity: critical, node: p0}
-            exp_annotations: {summary: "p0: 20% of its decisions find no pool", runbook: docs/operations.md#seamnopool}
+            exp_annotations: {summary: "p0: 20% of routing decisions find no admissible decode pool", runbook: docs/operations.md#seamnopool}
       - eval_time: 12m
         alertname: SeamAgentsGone
         exp_alerts:
           - exp_labels: {severity: critical, role: decode}
-            exp_annotations: {summary: "no decode agent is scraped any more", runbook: docs/operations.md#seamagentsgone}
+            exp_annotations: {summary: "no decode agent is among the scrape targets", runbook: docs/operations.md#seamagentsgone}
       - eval_time: 12m
         alertname: SeamHeadroomNearlyGone
         exp_alerts:
           - exp_labels: {severity: warning, pool: a}
-            exp_annotations: {summary: "a has 0 sessions left", runbook: docs/operations.md#seamheadroomnearlygone}
+            exp_annotations: {summary: "pool a is nearly out of capacity (free sessions: 0)", runbook: docs/operations.md#seamheadroomnearlygone}
 
-  - name: SeamNoPool, where every decode host is tried and refuses
+  - name: SeamNoPool when every decode host refuses the lease
     interval: 15s
     input_series:
       - {series: 'seam_decisions_total{node="p0", workload="batch", outcome="admitted"}', values: "0+8x40"}
@@ -122,16 +122,16 @@ tests:
         alertname: SeamNoPool
         exp_alerts:
           - exp_labels: {severity: critical, node: p0}
-            exp_annotations: {summary: "p0: 11.11% of its decisions find no pool", runbook: docs/operations.md#seamnopool}
+            exp_annotations: {summary: "p0: 11.11% of routing decisions find no admissible decode pool", runbook: docs/operations.md#seamnopool}
       - eval_time: 5m
         alertname: SeamLeaseRefusalsRising
         exp_alerts:
           - exp_labels: {severity: warning, node: p0}
             exp_annotations:
-              summary: "p0: 100% of the leases that it asks for are refused"
+              summary: "p0: 100% of lease requests are refused"
               runbook: docs/operations.md#seamleaserefusalsrising
 
-  - name: SeamAgentsGone, where a whole cluster is
+  - name: SeamAgentsGone when a whole cluster is gone
     interval: 15s
     input_series:
       - {series: 'up{job="seam", cluster="east", node="p0"}', values: "1x8 stale"}
@@ -142,9 +142,9 @@ tests:
         alertname: SeamAgentsGone
         exp_alerts:
           - exp_labels: {severity: critical, cluster: east}
-            exp_annotations: {summary: "no agent is scraped any more", runbook: docs/operations.md#seamagentsgone}
+            exp_annotations: {summary: "no agent is among the scrape targets", runbook: docs/operations.md#seamagentsgone}
 
-  - name: SeamAgentsGone, where none was ever scraped
+  - name: SeamAgentsGone when no agent was ever scraped
     interval: 15s
     input_series:
       - {series: 'up{job="other"}', values: "1x8"}
@@ -153,9 +153,9 @@ tests:
         alertname: SeamAgentsGone
         exp_alerts:
           - exp_labels: {severity: critical}
-            exp_annotations: {summary: "no agent is scraped any more", runbook: docs/operations.md#seamagentsgone}
+            exp_annotations: {summary: "no agent is among the scrape targets", runbook: docs/operations.md#seamagentsgone}
 
-  - name: SeamAgentDown, of an agent whose other series are gone
+  - name: SeamAgentDown when the agent's other series are gone
     interval: 5s
     input_series:
       - {series: 'up{job="seam", node="d3"}', values: "1x5 0x20"}
@@ -167,7 +167,7 @@ tests:
         alertname: SeamAgentDown
         exp_alerts:
           - exp_labels: {severity: critical, job: seam, node: d3}
-            exp_annotations: {summary: "d3 answers no scrape", runbook: docs/operations.md#seamagentdown}
+            exp_annotations: {summary: "d3: agent scrape failed", runbook: docs/operations.md#seamagentdown}
 
   - name: SeamPathGray, then SeamPathQuarantined
     interval: 5s
@@ -180,7 +180,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, node: p0, peer: d1, pool: a, rail: r0}
             exp_annotations:
-              summary: "p0 to d1 over r0 is gray (severity 0.2)"
+              summary: "path from p0 to d1 on rail r0 is gray (severity 0.2)"
               runbook: docs/operations.md#seampathgray
       - {eval_time: 100s, alertname: SeamPathGray, exp_alerts: []}
       - eval_time: 100s
@@ -188,7 +188,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, node: p0, peer: d1, pool: a, rail: r0}
             exp_annotations:
-              summary: "p0 to d1 over r0 carries nothing"
+              summary: "path from p0 to d1 on rail r0 is quarantined or about to be"
               runbook: docs/operations.md#seampathquarantined
 
   - name: SeamNodeGfsHigh
@@ -201,9 +201,9 @@ tests:
         alertname: SeamNodeGfsHigh
         exp_alerts:
           - exp_labels: {severity: warning, node: d1, perspective: destination}
-            exp_annotations: {summary: "d1 is slow for everybody (GFS 0.45)", runbook: docs/operations.md#seamnodegfshigh}
+            exp_annotations: {summary: "d1: incoming paths are degraded (gray failure score 0.45)", runbook: docs/operations.md#seamnodegfshigh}
 
-  - name: SeamHeadroomNearlyGone, by the best informed agent
+  - name: SeamHeadroomNearlyGone uses the highest headroom that any agent reports
     interval: 5s
     input_series:
       - {series: 'seam_headroom_sessions{node="p0", pool="a"}', values: "30x2 3x10"}
@@ -214,7 +214,7 @@ tests:
         alertname: SeamHeadroomNearlyGone
         exp_alerts:
           - exp_labels: {severity: warning, pool: a}
-            exp_annotations: {summary: "a has 3 sessions left", runbook: docs/operations.md#seamheadroomnearlygone}
+            exp_annotations: {summary: "pool a is nearly out of capacity (free sessions: 3)", runbook: docs/operations.md#seamheadroomnearlygone}
 
   - name: SeamLeaseRefusalsRising
     interval: 5s
@@ -228,7 +228,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, node: p0}
             exp_annotations:
-              summary: "p0: 20% of the leases that it asks for are refused"
+              summary: "p0: 20% of lease requests are refused"
               runbook: docs/operations.md#seamleaserefusalsrising
 
   - name: SeamTransferFailures
@@ -243,10 +243,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, node: p0}
             exp_annotations:
-              summary: "p0: 10% of its attempts to move bytes fail"
+              summary: "p0: 10% of transfer attempts failed"
               runbook: docs/operations.md#seamtransferfailures
 
-  - name: SeamTransferFailures, SeamLeaseRefusalsRising, by a first burst
+  - name: SeamTransferFailures and SeamLeaseRefusalsRising on the first burst of a new series
     interval: 15s
     input_series:
       - {series: 'seam_transfers_total{node="p0", backend="quic", result="delivered"}', values: "0+96x30"}
@@ -261,19 +261,19 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, node: p0}
             exp_annotations:
-              summary: "p0: 4% of its attempts to move bytes fail"
+              summary: "p0: 4% of transfer attempts failed"
               runbook: docs/operations.md#seamtransferfailures
       - eval_time: 175s
         alertname: SeamLeaseRefusalsRising
         exp_alerts:
           - exp_labels: {severity: warning, node: p0}
             exp_annotations:
-              summary: "p0: 25% of the leases that it asks for are refused"
+              summary: "p0: 25% of lease requests are refused"
               runbook: docs/operations.md#seamleaserefusalsrising
       - {eval_time: 4m, alertname: SeamTransferFailures, exp_alerts: []}
       - {eval_time: 4m, alertname: SeamLeaseRefusalsRising, exp_alerts: []}
 
-  - name: SeamRecordsStale, by one scrape of a load record that expires 5 s later, and by a node record
+  - name: SeamRecordsStale on one scrape of a load record that expires 5 s later, and on a node record
     interval: 15s
     input_series:
       - {series: 'seam_record_age_seconds{node="p0", kind="load"}', values: "10+15x3 0x20"}
@@ -286,17 +286,17 @@ tests:
         alertname: SeamRecordsStale
         exp_alerts:
           - exp_labels: {severity: warning, node: p0, kind: load}
-            exp_annotations: {summary: "p0: its oldest load record is 55 s old", runbook: docs/operations.md#seamrecordsstale}
+            exp_annotations: {summary: "p0: oldest load gossip record is stale (55 s old)", runbook: docs/operations.md#seamrecordsstale}
           - exp_labels: {severity: warning, node: p1, kind: node}
-            exp_annotations: {summary: "p1: its oldest node record is 210 s old", runbook: docs/operations.md#seamrecordsstale}
+            exp_annotations: {summary: "p1: oldest node gossip record is stale (210 s old)", runbook: docs/operations.md#seamrecordsstale}
       - eval_time: 2m
         alertname: SeamRecordsStale
         exp_alerts:
           - exp_labels: {severity: warning, node: p1, kind: node}
-            exp_annotations: {summary: "p1: its oldest node record is 285 s old", runbook: docs/operations.md#seamrecordsstale}
+            exp_annotations: {summary: "p1: oldest node gossip record is stale (285 s old)", runbook: docs/operations.md#seamrecordsstale}
       - {eval_time: 4m, alertname: SeamRecordsStale, exp_alerts: []}
 
-  - name: SeamMembersSuspected, by one scrape
+  - name: SeamMembersSuspected on a single scrape
     interval: 15s
     input_series:
       - {series: 'seam_members{node="p0", state="suspect"}', values: "0x3 1 0x20"}
@@ -306,7 +306,7 @@ tests:
         alertname: SeamMembersSuspected
         exp_alerts:
           - exp_labels: {severity: warning, node: p0}
-            exp_annotations: {summary: "p0 suspected 1 members within a minute", runbook: docs/operations.md#seammemberssuspected}
+            exp_annotations: {summary: "p0: mesh members failed a membership probe in the last minute (suspected: 1)", runbook: docs/operations.md#seammemberssuspected}
       - {eval_time: 150s, alertname: SeamMembersSuspected, exp_alerts: []}
 
   - name: SeamMembersLost
@@ -322,10 +322,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, node: p0}
             exp_annotations:
-              summary: "p0 sees 1 members alive, fewer than answer scrapes"
+              summary: "p0 sees fewer live mesh members (1) than Prometheus can scrape"
               runbook: docs/operations.md#seammemberslost
 
-  - name: SeamMembersLost is silent of an agent that is down
+  - name: SeamMembersLost does not fire for an agent that is down
     interval: 5s
     input_series:
       - {series: 'up{job="seam", node="p0"}', values: "1x30"}
@@ -348,7 +348,7 @@ tests:
         alertname: SeamSamplesDiscarded
         exp_alerts:
           - exp_labels: {severity: warning, node: p0}
-            exp_annotations: {summary: "p0 discards 50% of its samples", runbook: docs/operations.md#seamsamplesdiscarded}
+            exp_annotations: {summary: "p0 discards 50% of its path samples", runbook: docs/operations.md#seamsamplesdiscarded}
 
   - name: SeamNodeFrozen
     interval: 5s
@@ -360,7 +360,7 @@ tests:
         alertname: SeamNodeFrozen
         exp_alerts:
           - exp_labels: {severity: critical, node: p0}
-            exp_annotations: {summary: "p0 is too late itself to time any path", runbook: docs/operations.md#seamnodefrozen}
+            exp_annotations: {summary: "p0: agent is too short of CPU time to measure paths; path states are frozen", runbook: docs/operations.md#seamnodefrozen}
 
   - name: SeamJournalGaps, SeamQueueDropped
     interval: 5s
@@ -376,18 +376,18 @@ tests:
         alertname: SeamJournalGaps
         exp_alerts:
           - exp_labels: {severity: warning, node: p1}
-            exp_annotations: {summary: "p1: turns are missing from its journal", runbook: docs/operations.md#seamjournalgaps}
+            exp_annotations: {summary: "p1: journal entries were dropped", runbook: docs/operations.md#seamjournalgaps}
           - exp_labels: {severity: warning, node: p0}
-            exp_annotations: {summary: "p0: turns are missing from its journal", runbook: docs/operations.md#seamjournalgaps}
+            exp_annotations: {summary: "p0: journal entries were dropped", runbook: docs/operations.md#seamjournalgaps}
       - eval_time: 30s
         alertname: SeamQueueDropped
         exp_alerts:
           - exp_labels: {severity: warning, node: p1, queue: policy}
-            exp_annotations: {summary: "p1: its queue policy turned work away", runbook: docs/operations.md#seamqueuedropped}
+            exp_annotations: {summary: "p1: queue policy dropped or rejected work", runbook: docs/operations.md#seamqueuedropped}
       - {eval_time: 6m, alertname: SeamJournalGaps, exp_alerts: []}
       - {eval_time: 6m, alertname: SeamQueueDropped, exp_alerts: []}
 
-  - name: What is scraped again after a while has counted nothing new
+  - name: a counter that is unchanged after a scrape gap fires no alert
     interval: 5s
     input_series:
       - {series: 'seam_queue_dropped_total{node="p1", queue="policy"}', values: "7x72 stale _x10 7x100"}
@@ -396,7 +396,7 @@ tests:
       - {eval_time: 8m, alertname: SeamQueueDropped, exp_alerts: []}
       - {eval_time: 11m30s, alertname: SeamQueueDropped, exp_alerts: []}
 
-  - name: What an agent counts after a restart is new, soon after it and later
+  - name: increments after an agent restart count as new, after a short or a long gap
     interval: 5s
     input_series:
       - {series: 'seam_queue_dropped_total{node="p1", queue="policy"}', values: "7x72 stale _x50 3x150"}
@@ -407,12 +407,12 @@ tests:
         alertname: SeamQueueDropped
         exp_alerts:
           - exp_labels: {severity: warning, node: p1, queue: policy}
-            exp_annotations: {summary: "p1: its queue policy turned work away", runbook: docs/operations.md#seamqueuedropped}
+            exp_annotations: {summary: "p1: queue policy dropped or rejected work", runbook: docs/operations.md#seamqueuedropped}
       - eval_time: 17m20s
         alertname: SeamQueueDropped
         exp_alerts:
           - exp_labels: {severity: warning, node: p2, queue: policy}
-            exp_annotations: {summary: "p2: its queue policy turned work away", runbook: docs/operations.md#seamqueuedropped}
+            exp_annotations: {summary: "p2: queue policy dropped or rejected work", runbook: docs/operations.md#seamqueuedropped}
       - {eval_time: 19m, alertname: SeamQueueDropped, exp_alerts: []}
 
   - name: SeamRecovering
@@ -425,7 +425,7 @@ tests:
         alertname: SeamRecovering
         exp_alerts:
           - exp_labels: {severity: warning, node: d1}
-            exp_annotations: {summary: "d1 is recovering: it grants nothing until its engine reports", runbook: docs/operations.md#seamrecovering}
+            exp_annotations: {summary: "d1 is recovering from a crash and grants no leases", runbook: docs/operations.md#seamrecovering}
 
   - name: SeamEngineSilent
     interval: 15s
@@ -438,7 +438,7 @@ tests:
         alertname: SeamEngineSilent
         exp_alerts:
           - exp_labels: {severity: warning, node: d1}
-            exp_annotations: {summary: "d1: engine silent", runbook: docs/operations.md#seamenginesilent}
+            exp_annotations: {summary: "d1: engine has stopped reporting its load", runbook: docs/operations.md#seamenginesilent}
 
   - name: SeamEngineDown
     interval: 15s
@@ -450,7 +450,7 @@ tests:
         alertname: SeamEngineDown
         exp_alerts:
           - exp_labels: {severity: warning, node: d1, kind: vllm}
-            exp_annotations: {summary: "d1: vllm engine dead, asleep or stuck", runbook: docs/operations.md#seamenginedown}
+            exp_annotations: {summary: "d1: vllm engine is dead, asleep or stuck", runbook: docs/operations.md#seamenginedown}
 
   - name: SeamGatewayFailures
     interval: 15s
@@ -464,11 +464,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, node: p0}
             exp_annotations:
-              summary: "p0: 4% of its clients' requests get a 5xx"
+              summary: "p0: 4% of gateway requests failed with a 5xx"
               runbook: docs/operations.md#seamgatewayfailures
       - {eval_time: 8m, alertname: SeamGatewayFailures, exp_alerts: []}
 
-  - name: SeamGatewayFailures, where one request a minute comes and fails, as the first ones of this gateway
+  - name: SeamGatewayFailures when a new gateway gets one request a minute and all fail
     interval: 15s
     input_series:
       - {series: 'seam_gateway_requests_total{node="p0", workload="batch", code="502", way="whole", why=""}', values: "_x4 1x3 2x3 3x3 4x3 5x3 6x30"}
@@ -479,10 +479,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, node: p0}
             exp_annotations:
-              summary: "p0: 100% of its clients' requests get a 5xx"
+              summary: "p0: 100% of gateway requests failed with a 5xx"
               runbook: docs/operations.md#seamgatewayfailures
 
-  - name: SeamGatewayNoEngine, where all are dead, stuck or gone
+  - name: SeamGatewayNoEngine when all engines are dead, stuck or gone
     interval: 15s
     input_series:
       - {series: 'seam_gateway_engines{node="g0", state="up"}', values: "3x4 0x20"}
@@ -495,10 +495,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, node: g0}
             exp_annotations:
-              summary: "g0: its gateway knows no engine that takes requests"
+              summary: "g0: gateway has no available engine"
               runbook: docs/operations.md#seamgatewaynoengine
 
-  - name: SeamGatewayBroken, by engines that die in the middle of answers
+  - name: SeamGatewayBroken when engines die mid-response
     interval: 15s
     input_series:
       - {series: 'seam_gateway_requests_total{node="p0", workload="batch", code="200", way="split", why=""}', values: "0+10x40"}
@@ -510,11 +510,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, node: p0}
             exp_annotations:
-              summary: "p0: 10% of its clients' answers break off"
+              summary: "p0: 10% of gateway responses were cut off midway"
               runbook: docs/operations.md#seamgatewaybroken
       - {eval_time: 9m, alertname: SeamGatewayBroken, exp_alerts: []}
 
-  - name: SeamGatewaySilent, of a gateway that has never answered, and of one that no longer does
+  - name: SeamGatewaySilent when a gateway has never responded, or has stopped responding
     interval: 15s
     input_series:
       - {series: 'seam_gateway_unfinished_total{node="g0", workload="batch", reason="left"}', values: "_x4 1+1x40"}
@@ -527,16 +527,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, node: g0}
             exp_annotations:
-              summary: "g0: more of its clients leave without an answer than get one"
+              summary: "g0: more clients disconnect before a response starts than receive one"
               runbook: docs/operations.md#seamgatewaysilent
       - eval_time: 10m
         alertname: SeamGatewaySilent
         exp_alerts:
           - exp_labels: {severity: critical, node: g0}
             exp_annotations:
-              summary: "g0: more of its clients leave without an answer than get one"
+              summary: "g0: more clients disconnect before a response starts than receive one"
               runbook: docs/operations.md#seamgatewaysilent
           - exp_labels: {severity: critical, node: g1}
             exp_annotations:
-              summary: "g1: more of its clients leave without an answer than get one"
+              summary: "g1: more clients disconnect before a response starts than receive one"
               runbook: docs/operations.md#seamgatewaysilent
