@@ -169,7 +169,7 @@ impl Gateway {
         begun
     }
 
-    /// The same, to the end of the response.
+    /// Like `stream`, but also ends the response.
     fn serve(&mut self, demand: &Demand, ms: u64) -> String {
         let (request, step) = self.stream(demand, ms);
         self.end(request);
@@ -192,7 +192,7 @@ impl Gateway {
         }
     }
 
-    /// What a request's step asks the prefill host's agent.
+    /// The placement query in a request's current step.
     fn query(&self, request: u64) -> Option<&PlacementQuery> {
         match self.step(request) {
             Step::Place { query, .. } => Some(query),
@@ -299,7 +299,7 @@ fn pool() -> Gateway {
     Gateway::direct([("w0", unlimited(worker())), ("w1", unlimited(worker()))])
 }
 
-/// The same with three.
+/// Like `pool`, with three engines.
 fn pool_of_three() -> Gateway {
     Gateway::direct(["w0", "w1", "w2"].map(|engine| (engine, unlimited(worker()))))
 }

@@ -1,4 +1,4 @@
-//! The retry budget: retries may add at most 10 % to the load, which protects failing engines from a retry storm.
+//! The retry budget: retries may add 10 % to the load, which protects failing engines from a retry storm.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The size of prompts, the engines' context lengths, and what their usage corrects.
+//! Prompt sizes, the engines' context lengths, and calibration from reported usage.
 
 use super::*;
 

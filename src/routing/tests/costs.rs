@@ -220,7 +220,7 @@ fn with_agents_slow_transfers_raise_the_cost_and_leave_the_verdict_to_them() {
 }
 
 #[test]
-fn a_shared_prefix_reaches_an_idle_prefill_engine_although_decode_engines_could_serve_it() {
+fn a_shared_prefix_spreads_to_an_idle_prefill_engine_despite_decode_cache_hits() {
     let mut gateway = by_cost(two_pairs());
     first_turn(&mut gateway);
     gateway.send(peer_input(json!({"work": {"p0": {"tokens": 2_000}}})));

@@ -99,7 +99,7 @@ fn under_sustained_overload_a_request_that_would_time_out_is_shed_at_once() {
 }
 
 #[test]
-fn a_session_is_free_as_soon_as_its_response_ends_although_the_last_poll_counted_it() {
+fn a_session_is_free_when_its_response_ends_without_waiting_for_a_poll() {
     let (mut gateway, running) = full();
     gateway.change("w0", |status| status.load.running = 1);
     let waiting = gateway.begin(&short(), "wait");

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// All that a gateway has to tell a new peer, as it crosses the mesh.
+/// A gateway's update for a new peer, in its wire form.
 fn update_of(gateway: &Gateway) -> Value {
     serde_json::to_value(gateway.fleet().peer_update(&mut Some(0)).0).unwrap()
 }

@@ -188,7 +188,7 @@ impl Simulation {
         [prefills.count() as u64, responses.count() as u64]
     }
 
-    /// The same according to the router.
+    /// The prefill legs and the responses in flight, according to the router.
     fn counted_work(&self) -> [u64; 2] {
         let update = serde_json::to_value(self.gateway.fleet().peer_update(&mut None).0).unwrap();
         let engines = update["work"].as_object().unwrap();

@@ -60,7 +60,7 @@ fn an_unreachable_kv_cache_counts_against_the_prefill_engine() {
 }
 
 #[test]
-fn after_a_failed_connect_another_engine_fetches_the_kv_cache_without_the_retry_budget() {
+fn a_failed_connect_redirects_the_kv_cache_without_using_the_retry_budget() {
     let mut gateway = mesh();
     for _ in 0..20 {
         let request = gateway.begin(&long('a'), "prefill p0");

@@ -1,4 +1,4 @@
-//! Engines that do not answer: requests, or only the questions for their status.
+//! Engines that do not respond to requests, or only to status polls.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What each kind and version of engine can split.
+//! The requests that each kind and version of engine can split.
 
 use super::*;
 
