@@ -1,4 +1,4 @@
-//! Inference engines: what each kind reports, how its KV connector is called, and the status that follows.
+//! Inference engines: reads each kind's status routes, derives the engine status, and describes each KV connector.
 //!
 //! ```text
 //! status routes ──▶ adapter ──▶ Poll ──▶ StatusTracker ──▶ EngineStatus ──▶ the router, the host's ledger
@@ -39,5 +39,5 @@ pub use tracker::{Health, Limits};
 pub(crate) use tracker::{Poll, StatusTracker};
 pub(crate) use version::Version;
 
-/// The most data-parallel ranks that one engine may report. The largest published deployments have 64.
+/// The maximum number of data-parallel ranks that one engine may report. The largest published deployments have 64.
 pub(crate) const MAX_RANKS: usize = 1_024;

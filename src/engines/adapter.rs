@@ -25,7 +25,7 @@ pub enum EngineKind {
 }
 
 impl EngineKind {
-    /// In the order of detection: the kinds with the most distinctive routes come first.
+    /// All kinds, in the order of detection: those with the most distinctive routes come first.
     pub(crate) const ALL: &[Self] = &[Self::Sglang, Self::Vllm];
 
     pub(crate) fn adapter(self) -> &'static Adapter {
@@ -45,14 +45,15 @@ impl EngineKind {
     }
 }
 
-/// All that differs between kinds of engines.
+/// The routes, parsers and limits of one kind of engine.
 pub(crate) struct Adapter {
     name: &'static str,
-    /// Older versions are served as far as they can be, with a warning.
+    /// The oldest supported version. Older ones are served as far as possible, with a warning.
     pub(crate) oldest_version: Version,
-    /// The requests that a pair would answer wrongly or not at all, each with the first version that can split it.
+    /// The features that a pair would serve wrongly or not at all, each with the first version that can split it, if
+    /// any.
     split_limits: &'static [(Feature, Option<Version>)],
-    /// Whether a request for a model that the engine does not list may be put to it. If so, the engine either loads that
+    /// Whether the engine may be sent a request for a model that it does not list. If so, the engine either loads that
     /// model or responds with 404, and never serves another in its place.
     pub(crate) may_have_model: fn(&str) -> bool,
     /// The message of the error that all requests get when the engine has crashed, if there is one.
@@ -63,10 +64,10 @@ pub(crate) struct Adapter {
     pub(crate) request_id_field: Option<(&'static str, &'static [&'static str])>,
     /// The connector of a kind that has only one. Such a kind also reports its own priority order.
     pub(crate) fixed_connector: Option<Connector>,
-    /// Its own generation route, if the gateway forwards one that other kinds lack.
+    /// The engine's own generation route, if the gateway forwards one that other kinds lack.
     pub(crate) native_route: Option<&'static str>,
     pub(crate) rank_selector: RankSelector,
-    /// The routes on which it obeys `rank_selector`.
+    /// The routes on which the engine obeys `rank_selector`.
     pub(crate) rank_aware_routes: &'static [&'static str],
     /// The routes that `detect` reads.
     pub(crate) detect_routes: &'static [&'static str],
@@ -81,9 +82,9 @@ pub(crate) struct Adapter {
     pub(crate) read_load: fn(&Responses, &mut Settings) -> RankMetrics,
     /// A metric whose values are fixed when the process starts, and differ between starts.
     pub(crate) start_metric: &'static str,
-    /// The counter of prompt tokens, which stands in where that metric is missing.
+    /// The counter of prompt tokens, used instead where `start_metric` is missing.
     pub(crate) token_counter: &'static str,
-    /// The routes that `read_settings` reads. They change only when the engine restarts.
+    /// The routes that `read_settings` reads. Their responses change only when the engine restarts.
     pub(crate) settings_routes: &'static [&'static str],
     pub(crate) read_settings: fn(&Responses, &mut Settings) -> Result<(), Health>,
     /// Changes an entry of `/v1/models` to the name that requests have to use.
@@ -91,7 +92,7 @@ pub(crate) struct Adapter {
 }
 
 impl Adapter {
-    /// What this version cannot split. An unknown version counts as the newest.
+    /// The features that this version cannot split. An unknown version counts as the newest.
     pub(crate) fn unsplittable(&self, version: Option<Version>) -> Features {
         let mut features = Features::default();
         for (feature, fixed_in) in self.split_limits {
@@ -103,17 +104,17 @@ impl Adapter {
 
 pub(crate) type RankMetrics = Vec<(u32, EngineMetrics)>;
 
-/// Where a request names the data-parallel rank that has to serve it.
+/// The header or body field by which a request selects a data-parallel rank.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RankSelector {
     Header(&'static str),
     BodyField(&'static str),
 }
 
-/// Which requests an engine was started for.
+/// The disaggregation mode that an engine was started in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// It does not say.
+    /// The engine does not report a mode.
     #[default]
     Unreported,
     Aggregated,
@@ -121,7 +122,7 @@ pub(crate) enum Mode {
 }
 
 impl Mode {
-    /// The only leg that it serves, if it serves only one.
+    /// The only leg that the engine serves, if it serves only one.
     pub(crate) fn role(self) -> Option<Role> {
         match self {
             Self::Only(role) => Some(role),
@@ -130,7 +131,7 @@ impl Mode {
     }
 }
 
-/// How an engine was started, as far as it reports that. Kept between polls.
+/// An engine's startup settings, as far as it reports them. Kept between polls.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
     pub(crate) facts: Facts,
@@ -139,7 +140,7 @@ pub(crate) struct Settings {
     pub(crate) bootstrap_port: Option<u16>,
     pub(crate) max_prompt_tokens: Option<u64>,
     pub(crate) lacks_prefix_cache: bool,
-    /// The requests that all its ranks together run at once.
+    /// The limit on concurrent requests over all ranks.
     pub(crate) max_sessions: Option<u32>,
 }
 
@@ -149,7 +150,7 @@ impl Settings {
     }
 }
 
-/// The responses to an adapter's routes: each a body, or what the failure says about the engine.
+/// The responses to an adapter's routes: for each, the body, or the health that its failure implies.
 #[derive(Default)]
 pub(crate) struct Responses {
     pub(crate) base_url: String,

@@ -17,7 +17,7 @@ use super::Pairing;
 
 const PROTOCOLS: &[&Protocol] = &[&nixl::PROTOCOL, &mooncake::PROTOCOL, &shared_cache::PROTOCOL, &sglang::PROTOCOL];
 
-/// What moves the KV cache between two engines.
+/// The KV connector that moves the KV cache between two engines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Connector {
@@ -32,7 +32,7 @@ pub enum Connector {
     SharedCache,
     /// SGLang's disaggregation.
     Sglang,
-    /// One that a later version reported.
+    /// A connector that only a later version of Seam knows.
     #[serde(other)]
     Unknown,
 }
@@ -80,7 +80,7 @@ impl FromStr for Connector {
     }
 }
 
-/// What a gateway needs to know about a connector.
+/// The calling convention and the quirks of one connector.
 pub(crate) struct Protocol {
     pub(crate) calls: Calls,
     /// Request fields that locate KV, name a request inside the engine, or select a rank.
@@ -91,8 +91,8 @@ pub(crate) struct Protocol {
     pub(crate) holds_cancelled_slots: bool,
     /// Whether a decode engine keeps the KV blocks of a cancelled request until its prefill leg has ended by itself.
     pub(crate) prefill_must_finish: bool,
-    /// Set if the logprobs of a prompt can be copied from the prefill response into the decode response. Returns `None`
-    /// if the first does not have them.
+    /// Copies the prompt logprobs from the prefill response into the decode response, if the connector allows that.
+    /// Returns `None` if the prefill response lacks them.
     pub(crate) add_prompt_logprobs: Option<fn(prefill: &Value, decode: &mut Value) -> Option<()>>,
     /// Whether a prefill engine counts a prompt that it is computing as a running request.
     pub(crate) counts_running_prefills: bool,
@@ -115,24 +115,24 @@ pub(crate) enum Calls {
     SequentialWithParameters,
     /// Prefill first. Decode finds the KV in a cache that both engines share.
     SequentialThroughCache,
-    /// Both at once. The function builds them from the prefill engine's pairing, its rank if the router chose one, and
-    /// a random number that no other attempt has. It returns `None` if that engine has not reported where decode
-    /// engines reach it.
+    /// Both legs at once. The function builds them from the prefill engine's pairing, its rank if the router chose one,
+    /// and a random number unique to the attempt. Returns `None` if the prefill engine has not reported its bootstrap
+    /// address.
     Concurrent(fn(&Pairing, Option<Rank>, u64) -> Option<ConcurrentLegs>),
 }
 
 /// One data-parallel rank of an engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rank {
-    /// Its position among the ranks behind the engine's URL. Requests select it by this.
+    /// The position among the ranks behind the engine's URL, by which requests select the rank.
     pub index: u32,
-    /// Its number in the whole deployment.
+    /// The rank's number in the whole deployment.
     pub id: u32,
     /// The number of ranks behind that URL.
     pub count: u32,
 }
 
-/// What the two legs of [`Calls::Concurrent`] add to the client's request.
+/// The fields that the two legs of [`Calls::Concurrent`] add to the client's request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ConcurrentLegs {
     pub(crate) prefill: LegFields,
@@ -157,7 +157,7 @@ pub(crate) fn is_reserved_field(name: &str) -> bool {
     PROTOCOLS.iter().any(|protocol| protocol.reserved_fields.contains(&name))
 }
 
-/// A host as it stands in a URL: an IPv6 address gets brackets.
+/// Formats a host for a URL: an IPv6 address gets brackets.
 fn url_host(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }

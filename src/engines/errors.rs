@@ -1,4 +1,5 @@
-//! Reads an engine's errors: whose fault each is, when its HTTP status is missing or wrong.
+//! Classifies an engine's error bodies, so that the gateway can attribute a failure whose HTTP status is missing or
+//! wrong.
 
 use std::hash::{BuildHasher, Hasher};
 
@@ -23,7 +24,7 @@ pub(crate) fn status_of(body: &Value) -> u16 {
     status.or_else(by_name).unwrap_or(500)
 }
 
-/// Anthropic's error types, and the codes of a failed response.
+/// The HTTP status for one of Anthropic's error types, or for the code of a failed response.
 fn status_of_name(name: &str) -> Option<u16> {
     Some(match name {
         "authentication_error" => 401,
@@ -52,8 +53,8 @@ pub(crate) fn is_about_length(body: &[u8]) -> bool {
     PHRASES.iter().any(|phrase| memchr::memmem::find(body, phrase.as_bytes()).is_some())
 }
 
-/// Whether a request was rejected by its schema, before the engine read its KV transfer parameters. After later
-/// rejections, an engine has the prefill engine free the KV cache, and a second fetch would wait for it in vain.
+/// Whether a request failed schema validation, before the engine read its KV transfer parameters. After any later
+/// rejection the decode engine has the prefill engine free the KV cache, so a second fetch would never complete.
 pub(crate) fn is_schema_error(body: &[u8]) -> bool {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let message = error_object(&body).get("message").and_then(Value::as_str).unwrap_or_default();
@@ -62,7 +63,7 @@ pub(crate) fn is_schema_error(body: &[u8]) -> bool {
         .is_some_and(|(count, rest)| count.parse::<u32>().is_ok() && rest.starts_with("validation error"))
 }
 
-/// A number that is the same for errors that are alike. Words with digits are left out: they are ids, addresses and times.
+/// A hash that is equal for similar errors. Words with digits are skipped, because they are ids, addresses and times.
 pub(crate) fn signature(status: u16, body: &[u8]) -> u64 {
     let mut hasher = FixedState::with_seed(status.into()).build_hasher();
     let start = body.get(..MAX_SIGNED_BYTES).unwrap_or(body);

@@ -1,4 +1,4 @@
-//! What a request may ask for that some engines get wrong when it is split. Each adapter lists those of its kind.
+//! Request features that some engines serve wrongly when the request is split. Each adapter lists those of its kind.
 
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +47,7 @@ impl Feature {
         Self::NativeRoute,
     ];
 
-    /// Why a request with it is not split.
+    /// The reason why a request with this feature is not split.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::PromptLogprobs => "it asks for the logprobs of its prompt",
@@ -69,9 +69,9 @@ impl Feature {
 pub struct Features(u16);
 
 impl Features {
-    /// Those that stand for a route.
+    /// The features that stand for a route.
     pub(crate) const ROUTES: Self = Self::of(&[Feature::MessagesRoute, Feature::ResponsesRoute, Feature::NativeRoute]);
-    /// Those with which an engine may reject a request only because it is limited to one output token.
+    /// The features with which an engine may reject a request only because it is limited to one output token.
     pub(crate) const NEED_OUTPUT: Self = Self::of(&[Feature::RequiredTool, Feature::ThinkingBudget]);
 
     pub(crate) const fn of(mut features: &[Feature]) -> Self {

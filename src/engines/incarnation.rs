@@ -1,19 +1,19 @@
-//! Tells one run of an engine from whatever answers at its address later, by `/metrics`, which needs no key.
+//! Distinguishes an engine process from a later one at the same address, using `/metrics`, which needs no key.
 //!
-//! This guards against accidents, such as a pod that inherits an IP address. It is no authentication: whoever could read
-//! the engine's metrics can repeat them.
+//! This guards against accidents, such as a pod that inherits an IP address. It is not authentication: anyone who can
+//! read the engine's metrics can replay them.
 
 use serde::{Deserialize, Serialize};
 
 use super::{EngineKind, series};
 
-/// What an engine's metrics show of the process behind them.
+/// The identity of an engine process, as its metrics show it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Incarnation {
     /// A digest of values that are fixed when the process starts, and differ between starts; 0 if it has none.
     pub start: u64,
-    /// Without `start`, the prompt tokens that it has served. A successor counts from zero.
+    /// If there is no `start`, the prompt tokens that the process has served. A successor counts from zero.
     pub tokens: u64,
 }
 
@@ -25,13 +25,13 @@ impl Incarnation {
         Self { start, tokens }
     }
 
-    /// Whether nothing tells it from another process.
+    /// Whether nothing distinguishes this process from another.
     pub(crate) fn is_unknown(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Whether `later` was read from the same process. A counter shows that only if it is read often, so that a successor
-    /// has no time to catch up.
+    /// Whether `later` was read from the same process. The token counter shows this only if it is read often, so that a
+    /// successor has no time to catch up.
     pub(crate) fn is_continued_by(self, later: Self) -> bool {
         !self.is_unknown() && later.start == self.start && later.tokens >= self.tokens
     }

@@ -1,4 +1,4 @@
-//! The counters and gauges that every adapter reduces an engine's own to.
+//! The common counters and gauges into which every adapter converts an engine's own metrics.
 
 use super::Histogram;
 

@@ -1,10 +1,10 @@
 //! A mock of vLLM and SGLang: their routes, metrics and KV transfers, with timers in place of a model.
 //!
-//! The mock is as strict as the real engines at their worst. KV that another request may have overwritten by now
-//! always has been, and transfer parameters that crash vLLM crash the mock.
+//! The mock is as strict as the real engines at their worst. KV that another request could have overwritten always has
+//! been, and transfer parameters that crash vLLM crash the mock.
 //!
-//! A request passes through `server`, `request` and `connector` (what it asks for), `generation` (its time on a
-//! `rank`) and `response`. An engine keeps KV for its peers in `store`, and they fetch it through `transfer`.
+//! A request passes through `server`, `request` and `connector` (parsing), `generation` (its time on a `rank`) and
+//! `response`. An engine keeps KV for its peers in `store`, and they fetch it through `transfer`.
 
 mod cache;
 mod connector;
@@ -68,7 +68,7 @@ impl Engine {
         listen().map_err(|source| StartError::Listen { address: requested, source })
     }
 
-    /// The address of its API, which is also its bootstrap port and its NIXL side channel.
+    /// The address of the engine's API, which is also its bootstrap port and its NIXL side channel.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.shared.address
@@ -80,7 +80,7 @@ impl Engine {
         format!("http://{}", self.shared.address)
     }
 
-    /// The name by which [`Faults::slow_fetch_ms`] and `system_fingerprint` refer to it.
+    /// The name by which [`Faults::slow_fetch_ms`] and `system_fingerprint` refer to this engine.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.shared.name
@@ -101,7 +101,7 @@ impl Engine {
         self.set_faults(|faults| *faults = Faults::default());
     }
 
-    /// Like SIGKILL: when this returns, its connections are broken, its KV is gone and its port refuses.
+    /// Kills the engine like SIGKILL: on return, its connections are broken, its KV is gone and its port is closed.
     pub async fn kill(&self) {
         self.shared.process().stop().await;
         self.shared.store.clear();
@@ -118,13 +118,13 @@ impl Engine {
         server::relisten(&self.shared)
     }
 
-    /// False once it was killed or has crashed, until it is restarted.
+    /// False from a kill or a crash until the engine is restarted.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         !self.shared.process().exit.is_cancelled()
     }
 
-    /// Waits until it was killed or has crashed, and its port refuses. `POST /mock/restart` does not count.
+    /// Waits until the engine is killed or has crashed, and its port is closed. `POST /mock/restart` does not count.
     pub async fn exited(&self) {
         // `self` keeps the sender alive.
         _ = self.shared.exited.subscribe().wait_for(|exited| *exited).await;
@@ -136,19 +136,19 @@ impl Engine {
         self.shared.process().counters()
     }
 
-    /// What became of the KV that it computed for other engines, across restarts.
+    /// The counters of the KV that this engine computed for other engines, across restarts.
     #[must_use]
     pub fn kv(&self) -> KvCounters {
         self.shared.store.counters()
     }
 
-    /// How many requests have arrived for this path, whatever their outcome, across restarts.
+    /// The number of requests received for this path, whatever their outcome, across restarts.
     #[must_use]
     pub fn requests(&self, path: &str) -> u64 {
         lock(&self.shared.log).requests(path)
     }
 
-    /// How many generation requests have arrived as this leg, whatever their outcome, across restarts.
+    /// The number of generation requests received as this leg, whatever their outcome, across restarts.
     #[must_use]
     pub fn legs(&self, leg: Leg) -> u64 {
         lock(&self.shared.log).legs(leg)
@@ -166,7 +166,7 @@ impl Engine {
         self.shared.process().in_flight.get()
     }
 
-    /// Open connections to it.
+    /// The number of open connections to the engine.
     #[must_use]
     pub fn connections(&self) -> usize {
         self.shared.process().connections.get()

@@ -1,4 +1,4 @@
-//! Whether a prefill and a decode engine can exchange a KV cache.
+//! Decides whether a prefill and a decode engine can exchange a KV cache.
 
 use std::collections::BTreeMap;
 
@@ -6,18 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use super::Connector;
 
-/// Properties that two engines must share, by name. One that only one of them reports does not separate them.
+/// Properties that two engines must share, by name. A property that only one engine reports is ignored.
 pub type Facts = BTreeMap<String, String>;
 
-/// What a router needs to pair an engine with another.
+/// The properties that the router needs to pair an engine with another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pairing {
-    /// Its KV connector.
+    /// The engine's KV connector.
     pub connector: Connector,
-    /// Such as `version`, `block_size`, `kv_type` and `revision`.
+    /// The properties that a partner must share, such as `version`, `block_size`, `kv_type` and `revision`.
     pub facts: Facts,
-    /// The host (without brackets) and port of its bootstrap server, if its connector has one.
+    /// The host (without brackets) and port of the engine's bootstrap server, if its connector has one.
     pub bootstrap: Option<(String, u16)>,
     /// The ranks that the bootstrap server lists, with the id that decode engines know each by.
     pub ranks: Vec<(u32, String)>,
@@ -33,7 +33,7 @@ impl Pairing {
             && self.conflicting_fact(other).is_none()
     }
 
-    /// Why two engines are not compatible.
+    /// Describes the difference that makes two engines incompatible.
     pub(crate) fn difference(&self, other: &Self) -> String {
         match self.conflicting_fact(other).filter(|_| self.connector == other.connector) {
             Some((name, ours, theirs)) => format!("{name} {ours:?} and {theirs:?}"),

@@ -12,7 +12,7 @@ const MAX_SAMPLES: usize = 10;
 const MIN_TOKENS: f64 = 6.0;
 /// The shortest window, in samples. A single prefill delays all tokens of a shorter one.
 const MIN_SAMPLES: usize = 2;
-/// How long the last token time stays valid without new tokens, in milliseconds. A slow engine gets no requests, and
+/// The last token time expires after this many milliseconds without new tokens. A slow engine gets no requests, and
 /// would otherwise look normal at once.
 pub const TOKEN_TIME_HOLDS_MS: u64 = 30_000;
 
@@ -21,7 +21,7 @@ pub const TOKEN_TIME_HOLDS_MS: u64 = 30_000;
 pub(super) struct RecentRates {
     /// Newest first.
     samples: VecDeque<EngineMetrics>,
-    /// When the token time was last measured, and its value in milliseconds.
+    /// The time of the last measurement, and the token time in milliseconds.
     token_time: Option<(Mono, f64)>,
 }
 
@@ -45,8 +45,8 @@ impl RecentRates {
         }
     }
 
-    /// Whether there are new output tokens since the sample before. Not every engine counts all of them, so progress of
-    /// the same requests stands for that too.
+    /// Whether there are new output tokens since the previous sample. Not every engine counts all of them, so progress
+    /// with unchanged request counts also qualifies.
     pub(super) fn is_generating(&self) -> bool {
         self.samples.front().zip(self.samples.get(1)).is_some_and(|(new, old)| {
             new.token_count > old.token_count

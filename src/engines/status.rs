@@ -1,7 +1,7 @@
-//! The status of an engine, as its watcher reports it to routers.
+//! The status of an engine, which the agent or gateway that polls the engine reports to the router.
 //!
-//! It crosses the mesh as JSON. Later versions may add fields and states: readers skip unknown ones, and use defaults
-//! for missing ones.
+//! The status crosses the mesh as JSON. Later versions may add fields and states: readers skip unknown ones, and use
+//! defaults for missing ones.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use super::{EngineKind, Features, Incarnation, Pairing, Version};
 use crate::api::EngineLine;
 use crate::model::Role;
 
-/// The most models and adapters kept for one engine.
+/// The maximum number of models and adapters kept for one engine.
 const MAX_MODELS: usize = 1_000;
 
 /// The default of `engine.stuck_after`, for agents that do not report theirs. In milliseconds.
@@ -21,74 +21,74 @@ const DEFAULT_STUCK_AFTER_MS: u64 = 30_000;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EngineStatus {
-    /// The name of its [`EngineKind`](super::EngineKind). Empty until detected; a later version may send other names.
+    /// The name of the [`EngineKind`](super::EngineKind). Empty until detected; a later version may send other names.
     pub kind: String,
-    /// The version that it reports; empty if it does not.
+    /// The version that the engine reports; empty if it reports none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub version: String,
-    /// Its base URL for gateways, without a trailing slash.
+    /// The engine's base URL for gateways, without a trailing slash.
     pub url: String,
-    /// Tells its process from a later one at that URL. Unknown without metrics, and from agents of 0.2.
+    /// Distinguishes this process from a later one at the same URL. Unknown without metrics, and from agents of 0.2.
     #[serde(skip_serializing_if = "Incarnation::is_unknown")]
     pub incarnation: Incarnation,
-    /// The legs that it serves. An engine for aggregated requests has the role decode.
+    /// The legs that the engine serves. An engine for aggregated requests has the role decode.
     pub roles: Vec<Role>,
-    /// `Up` if at least one rank is.
+    /// The engine's health; `Up` if at least one rank is up.
     pub state: State,
-    /// When it entered that state, in milliseconds since the Unix epoch.
+    /// The start of this state, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// What is wrong with it; empty if nothing is.
+    /// The engine's problem; empty if it has none.
     pub detail: String,
-    /// It counts as dead only because status requests timed out, which also happens to a very busy engine.
+    /// The engine counts as dead only because status requests timed out, which also happens to a very busy engine.
     pub is_late: bool,
-    /// It counts as dead only because it is not ready for new requests, as during a graceful stop. Those that it has are
-    /// not stuck.
+    /// The engine counts as dead only because it is not ready for new requests, as during a graceful stop. Its requests
+    /// in flight are not stuck.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_finishing: bool,
-    /// Its `engine.stuck_after` in milliseconds; `None` from agents of 0.2.
+    /// The engine's `engine.stuck_after` in milliseconds; `None` from agents of 0.2.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stuck_after_ms: Option<u64>,
-    /// It takes no part in KV transfers.
+    /// The engine takes no part in KV transfers.
     #[serde(rename = "keeps_kv")]
     pub aggregated_only: bool,
-    /// It was listed with the role `both`, so that is intended.
+    /// The engine was configured with the role `both`, so serving only aggregated requests is intended.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_pooled: bool,
-    /// It has said that its prefix cache is off.
+    /// The engine reports that its prefix cache is off.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_prefix_cache: bool,
-    /// How it transfers KV, and what a partner must match.
+    /// The engine's KV connector, and the properties that a partner must match.
     pub pairing: Pairing,
-    /// How it orders requests that have a `priority`.
+    /// The order in which the engine serves requests that have a `priority`.
     pub priority: Priority,
-    /// An operator has taken it out of service.
+    /// The engine is being drained, and gets no new requests.
     pub draining: bool,
-    /// Its models and LoRA adapters.
+    /// The engine's models and LoRA adapters.
     pub models: Vec<Model>,
-    /// The sum over its ranks. Gateways of 0.2 read only this, and so treat the engine as one endpoint.
+    /// The load summed over all ranks. Gateways of 0.2 read only this, and so treat the engine as one endpoint.
     pub load: Load,
-    /// Its data-parallel ranks, in ascending order. Empty without metrics, and from agents of 0.2.
+    /// The data-parallel ranks, in ascending order. Empty without metrics, and from agents of 0.2.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ranks: Vec<RankStatus>,
 }
 
 impl EngineStatus {
-    /// Whether it accepts a request for both prefill and decode.
+    /// Whether the engine accepts aggregated requests.
     pub(crate) fn serves_aggregated(&self) -> bool {
         self.aggregated_only || self.pairing.connector.protocol().serves_aggregated
     }
 
-    /// Whether it has failed its health check, rather than missed it.
+    /// Whether the engine's health check has failed, as opposed to timing out.
     pub(crate) fn is_crashed(&self) -> bool {
         self.state == State::Dead && !self.is_late
     }
 
-    /// How long its requests may go without any sign of progress, in milliseconds.
+    /// The time for which the engine's requests may show no progress, in milliseconds.
     pub(crate) fn patience_ms(&self) -> u64 {
         self.stuck_after_ms.unwrap_or(DEFAULT_STUCK_AFTER_MS)
     }
 
-    /// What its kind and version cannot split.
+    /// The features that the engine's kind and version cannot split.
     pub(crate) fn unsplittable(&self) -> Features {
         // Agents of 0.2 report the version only as a pairing fact.
         let version = Version::parse(&self.version).or_else(|| Version::parse(self.pairing.facts.get("version")?));
@@ -112,41 +112,41 @@ impl From<&EngineStatus> for EngineLine {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RankStatus {
-    /// Its number in the whole deployment. Requests select a rank by its position in [`EngineStatus::ranks`].
+    /// The number in the whole deployment. Requests select a rank by its position in [`EngineStatus::ranks`].
     pub id: u32,
     /// A rank can be stuck or asleep while its siblings are up.
     pub state: State,
-    /// Its own queue, KV cache and share of the engine's sessions.
+    /// The rank's own queue, KV cache and share of the engine's sessions.
     pub load: Load,
-    /// It has generated tokens since the poll before.
+    /// The rank has generated tokens since the previous poll.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_generating: bool,
 }
 
-/// What a client of an engine needs besides the URL. Never logged or recorded.
+/// The API key and CAs for connecting to an engine. Never logged or recorded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Credentials {
     /// The engine's API key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<Secret>,
-    /// The CAs that may have issued its certificate, in PEM form. `None` means the system's trust store.
+    /// The CAs that may have issued the engine's certificate, in PEM form. `None` means the system's trust store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca: Option<Secret>,
-    /// It was added at run time, so it must not receive the keys that clients send for the other engines.
+    /// The engine was added at run time, so it must not receive the keys that clients send for the other engines.
     #[serde(skip)]
     pub is_untrusted: bool,
 }
 
-/// Which `priority` an engine serves first.
+/// The order in which an engine serves values of `priority`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Priority {
-    /// The lowest number.
+    /// The lowest number is served first.
     LowFirst,
-    /// The highest number.
+    /// The highest number is served first.
     HighFirst,
-    /// It serves in order of arrival, and may reject a request that has a priority.
+    /// The engine serves in order of arrival, and may reject a request that has a priority.
     #[default]
     #[serde(other)]
     None,
@@ -179,15 +179,15 @@ impl fmt::Debug for Secret {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
-    /// It serves requests.
+    /// Serves requests.
     Up,
-    /// It does not respond, or fails its own health check.
+    /// Does not respond, or fails its own health check.
     Dead,
-    /// It is in sleep mode: it responds, but computes nothing.
+    /// In sleep mode: responds, but computes nothing.
     Asleep,
-    /// It has requests, and has made no progress for too long.
+    /// Has requests, and has made no progress for too long.
     Stuck,
-    /// It has not been polled yet, or a later version reported a state that this one lacks.
+    /// Not polled yet, or a state that only a later version of Seam knows.
     #[default]
     #[serde(other)]
     Unknown,
@@ -209,7 +209,7 @@ impl State {
         }
     }
 
-    /// Whether it is known not to serve.
+    /// Whether the engine or rank is known not to serve.
     pub(crate) fn is_down(self) -> bool {
         !matches!(self, Self::Up | Self::Unknown)
     }
@@ -221,11 +221,11 @@ impl State {
 pub struct Model {
     /// The name that requests use.
     pub id: String,
-    /// When it was first seen, in seconds since the Unix epoch.
+    /// The time at which the model was first seen, in seconds since the Unix epoch.
     pub created: u64,
     /// The owner that the engine names.
     pub owned_by: String,
-    /// The path or repository that it was loaded from.
+    /// The path or repository that the model was loaded from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub root: Option<String>,
     /// The base model of an adapter.

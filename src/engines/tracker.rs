@@ -12,9 +12,9 @@ const NO_CONNECTOR: &str = "its metrics show no NixlConnector, so no request is 
     --kv-transfer-config, or name another connector in engine.connector";
 /// An engine counts as dead after this many timeouts in a row.
 const MAX_TIMEOUTS: u32 = 3;
-/// After this many polls in a row without metrics, the last ones no longer count.
+/// After this many polls in a row without metrics, the last metrics expire.
 const MAX_MISSED_METRICS: u32 = 3;
-/// How long a request may wait for a KV cache that no longer exists, in milliseconds.
+/// The time for which a request may wait for a KV cache that has expired, in milliseconds.
 const KV_EXPIRY_MS: u64 = 60_000;
 /// The KV size of a token is estimated once this many tokens have been transferred.
 const MIN_TRANSFERRED_TOKENS: f64 = 512.0;
@@ -35,15 +35,15 @@ pub struct Limits {
 /// The result of an engine's health check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// It passed.
+    /// The check passed.
     Well,
-    /// It failed, or the engine was unreachable; with the error.
+    /// The check failed, or the engine was unreachable; holds the error.
     Broken(String),
-    /// It timed out, which also happens to a busy engine; with the error.
+    /// The check timed out, which also happens to a busy engine; holds the error.
     Late(String),
 }
 
-/// What one poll of an engine returned.
+/// The result of one poll of an engine.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Poll {
     pub(crate) health: Health,
@@ -79,14 +79,14 @@ pub(crate) struct StatusTracker {
     missed_metrics: u32,
     /// The total `work` of the last metrics.
     work: f64,
-    /// The engine has answered a request while `work` stayed the same.
+    /// The engine has served a trial request while `work` stayed the same, so its metrics are stale.
     is_stale: bool,
-    /// The position of the rank that has a trial request, and `work` before that.
+    /// The position of the rank that has a trial request, and `work` before the trial.
     trial: Option<(usize, f64)>,
 }
 
 impl StatusTracker {
-    /// `status` has what the configuration says about the engine.
+    /// Starts from a `status` that holds the engine's configured properties.
     pub(crate) fn new(status: EngineStatus) -> Self {
         let total_rates = RecentRates::default();
         Self {
@@ -106,15 +106,15 @@ impl StatusTracker {
         &self.status
     }
 
-    /// The position of a rank that is stuck. It stays so until [`end_trial`](Self::end_trial), because admitting a trial
-    /// request would look like progress.
+    /// Returns the position of a stuck rank to send a trial request to. The rank stays stuck until
+    /// [`end_trial`](Self::end_trial), because admitting the request would look like progress.
     pub(crate) fn begin_trial(&mut self) -> Option<usize> {
         let rank = self.status.ranks.iter().position(|rank| rank.state == State::Stuck)?;
         self.trial = Some((rank, self.work));
         Some(rank)
     }
 
-    /// Metrics that have not changed in spite of an answer are ignored until they do.
+    /// Ends a trial. If the request was served but the metrics did not change, they are ignored until they do.
     pub(crate) fn end_trial(&mut self, is_answered: bool) {
         if self.trial.take().is_some_and(|(_, work)| is_answered && work == self.work) {
             self.is_stale = true;

@@ -1,4 +1,4 @@
-//! The version of an engine, as far as it decides what the engine can do.
+//! Parses engine versions, which determine the features that an engine supports.
 
 use std::fmt;
 
@@ -7,8 +7,8 @@ use std::fmt;
 pub(crate) struct Version(pub(crate) u32, pub(crate) u32, pub(crate) u32);
 
 impl Version {
-    /// Reads the numbers at the start of a version such as `0.11.0rc2+cpu`. A build from sources without tags calls
-    /// itself `0.1.dev…` or `0.0.0`, which says nothing.
+    /// Parses the numbers at the start of a version such as `0.11.0rc2+cpu`. Returns `None` for `0.1.dev…` and `0.0.0`,
+    /// which builds from untagged sources report.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let text = text.trim().trim_start_matches('v');
         let numbers = text.split(|letter: char| !letter.is_ascii_digit() && letter != '.').next()?;

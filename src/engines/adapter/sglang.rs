@@ -1,4 +1,4 @@
-//! SGLang: `/ready`, `/v1/loads`, `/metrics` and `/server_info`.
+//! The SGLang adapter: reads `/ready`, `/v1/loads`, `/metrics` and `/server_info`.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -9,11 +9,11 @@ use crate::model::Role;
 
 pub(super) const ADAPTER: Adapter = Adapter {
     name: "sglang",
-    // The first with `/ready`.
+    // The first version with `/ready`.
     oldest_version: Version(0, 5, 20),
-    // The logprobs of a prompt are not among them, because the connector merges those from the prefill leg.
+    // Prompt logprobs can be split, because the connector merges them from the prefill leg.
     split_limits: &[(Feature::ManyLogprobs, None), (Feature::PromptOutputs, None)],
-    // It serves its model under any name, so only the placeholder of its own documentation is passed on.
+    // SGLang serves its model under any name, so only the placeholder from its documentation is forwarded.
     may_have_model: |name| name == "default",
     crash_message: None,
     priority_header: None,
@@ -29,10 +29,10 @@ pub(super) const ADAPTER: Adapter = Adapter {
     is_health_route_optional: true,
     load_routes: &["/ready", "/v1/loads", "/metrics"],
     read_load,
-    // It has no process metrics, but reports how long each phase of its start took, to a fraction of a microsecond.
+    // SGLang has no process metrics, but reports the duration of each startup phase to a fraction of a microsecond.
     start_metric: "sglang:startup_time_seconds",
     token_counter: "sglang:prompt_tokens_total",
-    // It waits for the running forward pass, which may take many seconds.
+    // This route waits for the running forward pass, which may take many seconds.
     settings_routes: &["/server_info"],
     read_settings,
     normalize_model,
@@ -63,7 +63,7 @@ fn read_settings(responses: &Responses, settings: &mut Settings) -> Result<(), H
     Ok(())
 }
 
-/// Parses `/server_info`. The response also has the engine's API key, so nothing else of it is kept.
+/// Parses `/server_info`. The response also has the engine's API key, so only known fields are kept.
 pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
     let info: Value = serde_json::from_slice(body).ok()?;
     let is_on = |name| info.get(name) == Some(&Value::Bool(true));
@@ -92,8 +92,8 @@ pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
     })
 }
 
-/// Parses `/v1/loads`, which has an entry for each rank, and `/metrics`, which may be empty. Also returns the requests
-/// that all ranks together run at once; 0 if not reported.
+/// Parses `/v1/loads`, which has an entry for each rank, and `/metrics`, which may be empty. Also returns the limit on
+/// concurrent requests over all ranks; 0 if not reported.
 pub(crate) fn parse_loads(loads: &[u8], metrics: &str) -> Option<(RankMetrics, u32)> {
     #[derive(Deserialize)]
     struct Loads {
@@ -105,14 +105,14 @@ pub(crate) fn parse_loads(loads: &[u8], metrics: &str) -> Option<(RankMetrics, u
     loads.sort_by(|one, other| number(one, "/dp_rank").total_cmp(&number(other, "/dp_rank")));
     let rank = |load: &Value| {
         let (capacity, used) = (number(load, "/max_total_num_tokens"), number(load, "/num_used_tokens"));
-        // Its other queues are already counted as waiting.
+        // SGLang's other queues are already counted as waiting.
         let waiting = number(load, "/num_waiting_reqs") + number(load, "/disaggregation/prefill_inflight_queue_reqs");
         EngineMetrics {
             running: number(load, "/num_running_reqs") as u32,
             waiting: waiting as u32,
             kv_tokens: capacity as u64,
             kv_tokens_free: (capacity - used) as u64,
-            // It has no counters without --enable-metrics, but each new token uses KV cache.
+            // SGLang has no counters without --enable-metrics, but each new token uses KV cache.
             work: used + number(load, "/gen_throughput"),
             ..EngineMetrics::default()
         }
@@ -123,7 +123,8 @@ pub(crate) fn parse_loads(loads: &[u8], metrics: &str) -> Option<(RankMetrics, u
     (!ranks.is_empty()).then_some((ranks, max_sessions))
 }
 
-/// Latencies are measured in the tokenizer process, which may not label them by rank. Then all ranks get an equal share.
+/// Adds the latency counters to the ranks. SGLang measures them in the tokenizer process, which may not label them by
+/// rank; all ranks then get an equal share.
 fn add_counters(ranks: &mut RankMetrics, metrics: &str) {
     const TOKEN_SECONDS: &str = "inter_token_latency_seconds_sum";
     const TOKENS: &str = "inter_token_latency_seconds_count";
@@ -138,7 +139,7 @@ fn add_counters(ranks: &mut RankMetrics, metrics: &str) {
                 TOKENS => rank.token_count += value,
                 _ => {}
             }
-            // The progress of its siblings must not hide that a rank is stuck.
+            // The progress of other ranks must not hide that one rank is stuck.
             if series.name != TOKEN_SECONDS && (only.is_some() || count == 1.0) {
                 rank.work += value;
             }
@@ -146,7 +147,7 @@ fn add_counters(ranks: &mut RankMetrics, metrics: &str) {
     }
 }
 
-/// Requests name a LoRA adapter as `model:adapter`.
+/// Renames a LoRA adapter to `model:adapter`, which is the name that requests must use.
 pub(crate) fn normalize_model(model: &mut Model) {
     if let Some(base) = model.parent.as_ref().filter(|_| !model.id.contains(':')) {
         model.id = format!("{base}:{}", model.id);

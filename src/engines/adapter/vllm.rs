@@ -1,4 +1,5 @@
-//! vLLM: `/health`, `/metrics` and `/version`. It reports neither its role nor, except for NIXL, its connector.
+//! The vLLM adapter: reads `/health`, `/metrics` and `/version`. vLLM reports neither its role nor, except for NIXL,
+//! its connector.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use crate::engines::{EngineMetrics, Facts, Feature, Health, MAX_RANKS, Version};
 
 pub(super) const ADAPTER: Adapter = Adapter {
     name: "vllm",
-    // The first with the time per output token under its present name.
+    // The first version that exports the time per output token under its current name.
     oldest_version: Version(0, 11, 0),
     split_limits: &[
         // The decode engine never computes those logits. Some versions crash, and later ones ignore the KV cache.
@@ -90,12 +91,12 @@ struct Rank {
     metrics: EngineMetrics,
     has_request_count: bool,
     kv_usage: f64,
-    /// A connector's series exist from the start, in every version that has the external prefix cache's.
+    /// This version has the external prefix cache's series, so it would also export a connector's series from startup.
     would_show_connector: bool,
     has_nixl: bool,
 }
 
-/// What a series adds to its rank; `None` for series that Seam does not read.
+/// The function that adds a series to its rank; `None` for series that Seam does not read.
 fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
     Some(match name {
         "num_requests_running" => |rank, series| {
@@ -141,8 +142,8 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
     })
 }
 
-/// Parses `/metrics` into the metrics of each rank, the layout of the KV cache, and whether prefix caching is off. There
-/// are no ranks if request counts are missing, as with `--disable-log-stats`.
+/// Parses `/metrics` into the metrics of each rank, the layout of the KV cache, and whether prefix caching is off.
+/// There are no ranks if request counts are missing, as with `--disable-log-stats`.
 pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts, bool) {
     let (mut ranks, mut facts, mut lacks_prefix_cache) = (BTreeMap::<u32, Rank>::new(), Facts::new(), false);
     for series in series::select(text, "vllm:", |name| reader(name).is_some()) {

@@ -30,7 +30,7 @@ fn legs(prefill: &Pairing, rank: Option<Rank>, random: u64) -> Option<Concurrent
     let fields = match rank.filter(|rank| rank.count > 1) {
         None => bootstrap_fields(host, *port, (random >> 1).max(1)),
         // By default the room modulo the number of ranks selects the prefill rank, and a request that names another
-        // one fails. With other load balancing methods only the field counts. So both say the same.
+        // rank fails. With other load balancing methods only the field counts. So both must select the same rank.
         Some(Rank { index, count, .. }) => {
             let room = ((random >> 2) / u64::from(count) + 1) * u64::from(count) + u64::from(index);
             format!(r#"{},"disagg_prefill_dp_rank":{index}"#, bootstrap_fields(host, *port, room))
@@ -43,13 +43,13 @@ fn legs(prefill: &Pairing, rank: Option<Rank>, random: u64) -> Option<Concurrent
     })
 }
 
-/// The JSON members that tell both engines where to meet.
+/// The JSON members that give both engines the bootstrap address and room.
 pub(crate) fn bootstrap_fields(host: &str, port: u16, room: u64) -> String {
     let host = Value::from(url_host(host));
     format!(r#""bootstrap_host":{host},"bootstrap_port":{port},"bootstrap_room":{room}"#)
 }
 
-/// Each of the two is a whole response, or the first event of a stream.
+/// Copies the prompt logprobs into `decode`. Each argument is a whole response, or the first event of a stream.
 fn add_prompt_logprobs(prefill: &Value, decode: &mut Value) -> Option<()> {
     if let Some(meta) = prefill.get("meta_info") {
         let inputs = meta.as_object()?.iter().filter(|(name, _)| name.starts_with("input_"));
@@ -62,7 +62,7 @@ fn add_prompt_logprobs(prefill: &Value, decode: &mut Value) -> Option<()> {
         return Some(());
     }
     const LOGPROBS: &str = "/choices/0/logprobs";
-    // Nothing comes before a prompt's first token, so that has no logprob.
+    // A prompt's first token has no context, and so no logprob.
     let has_prompt = |logprobs: &Value| logprobs.pointer("/token_logprobs/0").is_some_and(Value::is_null);
     let (from, into) = (prefill.pointer(LOGPROBS).filter(|it| has_prompt(it))?, decode.pointer_mut(LOGPROBS)?);
     if has_prompt(into) {
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn the_native_route_has_them_in_fields_of_their_own() {
+    fn the_native_route_has_prompt_logprobs_in_separate_fields() {
         let prefill = json!({"meta_info": {"input_token_logprobs": [[null, 7]], "output_token_logprobs": [1]}});
         let mut decode = json!({"meta_info": {"input_token_logprobs": [], "output_token_logprobs": [1, 2]}});
         add_prompt_logprobs(&prefill, &mut decode).unwrap();

@@ -10,7 +10,7 @@ pub(super) struct PrefixCache {
 }
 
 impl PrefixCache {
-    /// How many of the leading blocks are cached.
+    /// The number of leading blocks that are cached.
     pub(super) fn hits(&self, blocks: &[u64]) -> usize {
         blocks.iter().take_while(|block| self.last_used.contains_key(block)).count()
     }

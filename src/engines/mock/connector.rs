@@ -1,4 +1,4 @@
-//! What a request's routing fields mean to each engine and connector: its leg, its rank and its KV transfer.
+//! Interprets a request's routing fields as each engine and connector does: its leg, its rank and its KV transfer.
 
 use hyper::{HeaderMap, Uri};
 use serde_json::Value;
@@ -14,11 +14,11 @@ use super::{Connector, Kind, Options, Role, field};
 /// A request's part in prefill/decode disaggregation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leg {
-    /// Its KV is for another engine.
+    /// The request computes KV for another engine.
     Prefill,
-    /// It starts from another engine's KV.
+    /// The request starts from another engine's KV.
     Decode,
-    /// It needs no other engine.
+    /// The request needs no other engine.
     Aggregated,
 }
 
@@ -47,10 +47,10 @@ pub(super) fn named_rank(route: Route, headers: &HeaderMap, body: &Value, option
     }
 }
 
-/// What a request does about KV.
+/// The way in which a request obtains or hands over its KV.
 #[derive(Clone)]
 pub(super) enum Plan {
-    /// Computes its own.
+    /// Computes its own KV.
     Aggregated,
     /// NIXL's prefill leg: holds the KV, and responds with where to find it.
     NixlPrefill,

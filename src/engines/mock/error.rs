@@ -1,4 +1,4 @@
-//! Why an engine does not start, and why it fails a request.
+//! The mock's startup errors and error responses.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
-/// Why [`Engine::start`](super::Engine::start) failed.
+/// The error of [`Engine::start`](super::Engine::start).
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// An option is out of range, or contradicts another.
@@ -22,7 +22,7 @@ pub enum StartError {
     },
 }
 
-/// How vLLM starts the message for a request that does not fit its schema.
+/// The prefix of vLLM's message for a request that fails schema validation.
 pub(super) const SCHEMA_ERROR: &str = "1 validation error";
 
 /// An error response.

@@ -19,11 +19,11 @@ use super::{Faults, lock};
 
 /// Prompt tokens that share a step with the decode batch, which waits for them (chunked prefill).
 const PREFILL_CHUNK_TOKENS: usize = 1_024;
-/// How far decoding may catch up after a late timer, so that its average rate is right.
+/// The lag that decoding may catch up after a late timer, so that its average rate is right.
 const MAX_CATCH_UP: Duration = Duration::from_millis(5);
-/// How far the metrics may lag while a stream event of many tokens is being generated.
+/// The maximum lag of the metrics while a stream event of many tokens is being generated.
 const MAX_METRICS_LAG: Duration = Duration::from_millis(500);
-/// How often a request that waits for KV blocks looks for expired KV.
+/// The interval at which a request that waits for KV blocks checks for expired KV.
 const EXPIRY_POLL: Duration = Duration::from_millis(100);
 /// Used only for the transfer metrics.
 const KV_BYTES_PER_TOKEN: usize = 36_864;
@@ -39,13 +39,13 @@ pub(super) struct Generation {
     pub(super) generated: usize,
     /// For each prompt, the tokens that the engine which prefilled it found in its cache.
     pub(super) cached_tokens: Vec<usize>,
-    /// The name of the engine whose KV it fetched.
+    /// The name of the engine whose KV the request fetched.
     pub(super) prefilled_by: Option<String>,
     plan: Plan,
     arrived: Instant,
-    /// When the last token was due.
+    /// The time at which the last token was due.
     due: Instant,
-    /// Counts its sequences as waiting or as running.
+    /// Counts the request's sequences as waiting or as running.
     state: GaugeGuard,
     slots: Option<OwnedSemaphorePermit>,
     blocks: Option<OwnedSemaphorePermit>,
@@ -54,7 +54,7 @@ pub(super) struct Generation {
 }
 
 impl Generation {
-    /// Accepts a request, which counts as waiting from now on. `guards` live as long as it does.
+    /// Accepts a request, which starts as waiting. `guards` live as long as the request.
     pub(super) fn new(
         connection: Arc<Connection>,
         rank: Arc<Rank>,
@@ -188,7 +188,7 @@ impl Generation {
         })
     }
 
-    /// Waits for a place in the batch and for all KV blocks that the request will need.
+    /// Waits for a slot in the batch and for all KV blocks that the request will need.
     async fn admit(&mut self) {
         let (shared, rank) = (&self.connection.shared, &self.rank);
         let acquire = |permits: &Arc<Semaphore>, count: usize| Arc::clone(permits).acquire_many_owned(count as u32);

@@ -18,13 +18,13 @@ const MAX_PATHS: usize = 64;
 pub struct Seen {
     /// The URL's path.
     pub path: String,
-    /// All of its headers.
+    /// All request headers.
     pub headers: HeaderMap,
-    /// The first MiB of its body.
+    /// The first MiB of the body.
     pub body: Bytes,
-    /// The leg that it asked for.
+    /// The requested leg.
     pub leg: Leg,
-    /// The local index of the rank that got it; `None` if it named a rank that does not exist.
+    /// The local index of the rank that received the request; `None` if the request named a rank that does not exist.
     pub rank: Option<usize>,
 }
 

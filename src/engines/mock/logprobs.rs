@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 
 use super::prompt::text_of;
 
-/// The most logprobs for one token that vLLM returns by default.
+/// vLLM's default limit on logprobs per token.
 pub(super) const VLLM_MAX: usize = 20;
-/// The most that fit into SGLang's transfer buffer. More crash a prefill engine.
+/// The logprobs per token that fit into SGLang's transfer buffer. More crash a prefill engine.
 pub(super) const SGLANG_TRANSFER_MAX: usize = 128;
 
 /// The logprobs that a request asks for.

@@ -219,7 +219,7 @@ fn sglang(mut page: Page<'_>, options: &Options, startup_seconds: f64) -> String
 struct Page<'a> {
     text: String,
     prefix: &'static str,
-    /// Each with its labels.
+    /// Each rank's labels and snapshot.
     ranks: &'a [(String, Snapshot)],
 }
 
@@ -273,7 +273,7 @@ impl Page<'_> {
     }
 }
 
-/// As Python's Prometheus client writes it: `1.0`, and from a million on `1.5e+06`.
+/// Formats a number as Python's Prometheus client does: `1.0`, and from a million on `1.5e+06`.
 fn number(value: f64) -> String {
     if value < 1e6 {
         return format!("{value:?}");

@@ -1,4 +1,4 @@
-//! How a mock engine is started.
+//! The startup options of a mock engine.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -44,27 +44,27 @@ pub enum Connector {
 /// The settings of a mock engine. The default times are those of a small model on one GPU.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where it listens; port 0 picks a free one.
+    /// The listen address; port 0 picks a free port.
     pub address: SocketAddr,
-    /// Its name in responses and in its peers' faults; `mock-PORT` if absent.
+    /// The engine's name in responses and in its peers' faults; `mock-PORT` if absent.
     pub name: Option<String>,
-    /// The protocol that it speaks.
+    /// The engine whose protocol the mock speaks.
     pub kind: Kind,
-    /// Its part in disaggregation.
+    /// The engine's role in disaggregation.
     pub role: Role,
     /// Used only by vLLM in the roles `Prefill` and `Decode`.
     pub connector: Connector,
     /// Data-parallel ranks behind this address.
     pub ranks: usize,
-    /// The global number of the first of them, as in vLLM's hybrid and external load balancing modes.
+    /// The global number of the first rank, as in vLLM's hybrid and external load balancing modes.
     pub first_rank: usize,
     /// Served model names. The first is the default, and labels the metrics.
     pub models: Vec<String>,
     /// LoRA adapters of the first model.
     pub adapters: Vec<String>,
-    /// The version that it reports; by default that of the engine which the mock follows.
+    /// The reported version; by default that of the real engine which the mock imitates.
     pub version: Option<String>,
-    /// The bearer token that its API requires.
+    /// The bearer token that the API requires.
     pub api_key: Option<String>,
     /// KV capacity of each rank, which is also the size of its prefix cache.
     pub kv_tokens: usize,
@@ -82,13 +82,13 @@ pub struct Options {
     pub prefill_time: Duration,
     /// Time between output tokens in a batch of one sequence.
     pub token_time: Duration,
-    /// What each further sequence in the batch adds to `token_time`.
+    /// The time that each further sequence in the batch adds to `token_time`.
     pub batch_time: Duration,
     /// Fixed time of a KV fetch.
     pub fetch_latency: Duration,
     /// Time to fetch the KV of 1,000 uncached tokens.
     pub fetch_time: Duration,
-    /// How long KV waits to be fetched, and a concurrent leg waits for the other; the real default if absent.
+    /// The timeout for unfetched KV, and for a concurrent leg that waits for the other; the real default if absent.
     pub kv_timeout: Option<Duration>,
     /// Output tokens in each event of a stream after the first.
     pub stream_interval: usize,

@@ -1,4 +1,4 @@
-//! An engine's state: what survives a restart, what belongs to one incarnation, and what to one connection.
+//! A mock engine's state, by lifetime: across restarts, per incarnation, and per connection.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -15,7 +15,7 @@ use super::rank::{Counters, Gauge, Rank};
 use super::store::KvStore;
 use super::{Faults, Kind, Options, lock, unix_time};
 
-/// How much more than a running request a waiting one weighs when vLLM picks a rank.
+/// The weight of a waiting request, relative to a running one, when vLLM picks a rank.
 const WAITING_WEIGHT: usize = 4;
 
 /// The state that survives a restart.
@@ -91,12 +91,12 @@ impl Shared {
 pub(super) struct Process {
     /// Unique among all incarnations of all engines.
     pub(super) id: String,
-    /// Unix time.
+    /// The start time, since the Unix epoch.
     pub(super) started: Duration,
     pub(super) ranks: Vec<Arc<Rank>>,
     /// Cancelling it ends the listener and every connection.
     pub(super) exit: CancellationToken,
-    /// Cancelled once the port refuses.
+    /// Cancelled once the port refuses connections.
     pub(super) closed: CancellationToken,
     /// Set if another incarnation follows this one's exit.
     pub(super) restarting: AtomicBool,
@@ -181,7 +181,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Makes the process exit, and waits until the port refuses.
+    /// Makes the process exit, and waits until the port refuses connections.
     pub(super) async fn exit_process(&self) {
         self.caused_exit.store(true, Ordering::Relaxed);
         self.process.exit.cancel();

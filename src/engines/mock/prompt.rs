@@ -105,7 +105,7 @@ fn push_json(text: &mut String, value: &Value) {
 pub(super) struct Sequence {
     pub(super) tokens: Vec<u32>,
     hash: u64,
-    /// It continues from KV that is not its prompt's. Its text is in capitals, so it is never right by chance.
+    /// The sequence continues from another prompt's KV. Its text is in capitals, so it is never right by chance.
     corrupt: bool,
 }
 

@@ -13,24 +13,24 @@ use super::metrics::Histograms;
 use super::prompt::Prompt;
 use super::{Options, lock};
 
-/// What a rank has done since its engine started.
+/// A rank's counters since its engine started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Counters {
-    /// Valid requests that it accepted.
+    /// Valid requests that the rank accepted.
     pub requests: u64,
     /// Prompt tokens of the requests that reached their first token, whether computed, cached or fetched.
     pub prompt_tokens: u64,
-    /// Those of them that were in its prefix cache.
+    /// The part of `prompt_tokens` that was in the prefix cache.
     pub cached_tokens: u64,
-    /// Those of them that it fetched from another engine.
+    /// The part of `prompt_tokens` that was fetched from another engine.
     pub fetched_tokens: u64,
-    /// Tokens that it generated.
+    /// Generated tokens.
     pub output_tokens: u64,
     /// Sequences that ran to their end.
     pub finished: u64,
-    /// KV fetches of its own that failed.
+    /// KV fetches by this rank that failed.
     pub failed_fetches: u64,
-    /// Prompts whose KV it held until the timeout.
+    /// Prompts whose KV expired before it was fetched.
     pub expired: u64,
 }
 
@@ -41,11 +41,11 @@ pub(super) struct Stats {
 }
 
 pub(super) struct Rank {
-    /// Its position in this engine, which the rank header names.
+    /// The rank's position in this engine, as in the rank header.
     pub(super) index: usize,
-    /// Its number in the whole deployment, which the metrics name.
+    /// The rank's number in the whole deployment, as in the metrics.
     pub(super) global: usize,
-    /// How decode engines address it. A restart changes it.
+    /// The id by which decode engines address the rank. Changes on restart.
     pub(super) engine_id: String,
     /// One permit for each sequence of the batch.
     pub(super) slots: Arc<Semaphore>,

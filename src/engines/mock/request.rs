@@ -10,7 +10,7 @@ use super::prompt::{Prompt, Sequence, Tokenizer};
 use super::{Kind, Options, Role, field};
 
 const MAX_CHOICES: usize = 64;
-/// Of a model name or a request id, which every event of a stream repeats.
+/// The size limit of a model name or a request id, which every event of a stream repeats.
 pub(super) const MAX_ECHOED_BYTES: usize = 1_024;
 
 /// The text with which a mock engine answers this request body, on whichever route the body belongs to.
@@ -139,7 +139,7 @@ pub(super) struct Request {
     pub(super) return_token_ids: bool,
     /// Whether a completion's text begins with its prompt.
     pub(super) echo: bool,
-    /// Chat responses omit them.
+    /// The requested logprobs. Chat responses omit them.
     pub(super) logprobs: Option<Logprobs>,
     /// Whether SGLang's `/generate` responds with a list.
     pub(super) is_batch: bool,
@@ -203,7 +203,7 @@ impl Request {
         self.prompts.iter().map(|prompt| prompt.tokens.len()).sum()
     }
 
-    /// The KV blocks that it occupies while it runs.
+    /// The KV blocks that the request occupies while it runs.
     pub(super) fn blocks(&self, block_tokens: usize) -> usize {
         self.sequences().map(|prompt| (prompt.tokens.len() + self.output_tokens).div_ceil(block_tokens)).sum()
     }
@@ -223,7 +223,7 @@ impl Request {
         Err(ApiError::bad_request(message))
     }
 
-    /// What the engines reject when they serve a text-only model with default flags.
+    /// Rejects what the real engines reject when they serve a text-only model with default flags.
     fn check_rules(&self, kind: Kind, body: &Value) -> Result<(), ApiError> {
         flag(body, "use_beam_search")?;
         let sampling = self.route.sampling(body);

@@ -36,11 +36,11 @@ const BACKLOG: u32 = 4_096;
 /// Also bounds the requests in flight, and so every queue.
 const MAX_CONNECTIONS: usize = 32_768;
 const MAX_BODY_BYTES: usize = 64 << 20;
-/// Of all requests in flight together.
+/// The limit on the bodies of all requests in flight together.
 const MAX_TOTAL_BODY_BYTES: usize = 1 << 30;
 /// The pause after a failed `accept`, as when the process is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(10);
-/// How long the connection that made the engine exit may take to send its response.
+/// The time allowed for the connection that made the engine exit to send its response.
 const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A socket that does not listen yet. Several can be bound to one address as long as none of them listens.

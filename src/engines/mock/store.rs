@@ -19,7 +19,7 @@ const MAX_OPEN: usize = 65_536;
 /// Keys of ended transfers that are remembered.
 const MAX_ENDED: usize = 65_536;
 
-/// What became of the KV that an engine computed for others, counted in prompts.
+/// The outcomes of the KV that an engine computed for others, counted in prompts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct KvCounters {
     /// Waiting to be fetched now.
@@ -43,7 +43,7 @@ pub(super) struct Kv {
     pub(super) _blocks: Option<OwnedSemaphorePermit>,
 }
 
-/// What has happened to a transfer so far. Its sender is dropped when the transfer ends.
+/// The progress of a transfer. Its sender is dropped when the transfer ends.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Progress {
     pub(super) prefill_arrived: bool,
@@ -106,7 +106,7 @@ impl KvStore {
         KvCounters { held: state.open.values().filter(|open| open.kv.is_some()).count() as u64, ..state.counters }
     }
 
-    /// Frees the KV whose time is up. Expiry is lazy, because a paused clock would jump to a timer.
+    /// Frees expired KV. Expiry is lazy, because a paused clock would jump to a timer.
     pub(super) fn expire(&self) {
         drop(self.state());
     }
@@ -132,7 +132,7 @@ impl KvStore {
         if is_first { Ok(progress.subscribe()) } else { Err(TransferError::Reused) }
     }
 
-    /// Waits until a transfer gets that far; fails if it ends before, or at the timeout.
+    /// Waits until a transfer's progress satisfies `reached`; fails if the transfer ends first, or at the timeout.
     pub(super) async fn wait(
         &self,
         progress: &mut watch::Receiver<Progress>,

@@ -10,7 +10,7 @@ use super::request::Route;
 use super::server::{JSON, Response, error_response, response};
 use super::{Kind, Options, field};
 
-/// `None` if the request is for another route.
+/// Serves a tokenize or render request; `None` if the request is for another route.
 pub(super) fn handle(options: &Options, head: &Parts, body: &[u8]) -> Option<Response> {
     let rendered = match head.uri.path() {
         _ if options.kind != Kind::Vllm || head.method != Method::POST => return None,

@@ -24,7 +24,7 @@ const MAX_RESPONSE_BYTES: u64 = 16 << 10;
 const MAX_RELEASES: usize = 1_024;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where a decode leg finds its KV.
+/// The location of a decode leg's KV.
 #[derive(Clone)]
 pub(super) struct Source {
     pub(super) host: String,
@@ -38,16 +38,16 @@ pub(super) struct Query {
     pub(super) key: u64,
     /// vLLM names the prefill rank by its engine id.
     pub(super) engine_id: Option<String>,
-    /// SGLang names it by its index; the default is the room modulo the number of ranks.
+    /// SGLang names the prefill rank by its index; the default is the room modulo the number of ranks.
     pub(super) rank: Option<usize>,
     /// Whether the prefill leg may still be running, so the fetch waits for it.
     pub(super) concurrent: bool,
     /// Frees the KV in place of fetching it.
     pub(super) release: bool,
     pub(super) time_us: u64,
-    /// The decode rank's fault of this name; the prefill engine looks itself up.
+    /// The decode rank's `slow_fetch_ms` fault; the prefill engine looks up its own name.
     pub(super) slow_fetch_ms: BTreeMap<String, u64>,
-    /// Likewise.
+    /// The decode rank's `slow_link` fault, looked up in the same way.
     #[serde(default)]
     pub(super) slow_link: BTreeMap<String, f64>,
 }
