@@ -177,7 +177,7 @@ impl Look {
                     format!("it is offered at {at}, where no other host can fetch it"),
                     SIDE_CHANNEL,
                 ),
-                _ => Finding::ok(WHAT, "decode engines can be told where to fetch it"),
+                _ => Finding::ok(WHAT, "decode engines can be told where to fetch the KV cache"),
             },
             Ok(Err(failure)) if failure.cause == Cause::NoKv => {
                 Finding::warn(WHAT, failure.to_string(), "without KV handover no request is split: see docs/engines.md")

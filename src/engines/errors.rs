@@ -1,5 +1,5 @@
-//! Classifies an engine's error bodies, so that the gateway can attribute a failure whose HTTP status is missing or
-//! wrong.
+//! Classifies the error bodies of vLLM and SGLang, so that the gateway can attribute a failure whose HTTP status is
+//! missing or wrong. `agent/serve/gateway/call.rs` combines the result with the status.
 
 use std::hash::{BuildHasher, Hasher};
 

@@ -287,7 +287,7 @@ pub enum RouteProblem {
     #[error("request {0} was cancelled")]
     Cancelled(RequestId),
     /// Too many requests are open, or too many callers are waiting for this one.
-    #[error("{limit} requests are in flight or hold leases")]
+    #[error("limit reached: {limit} open requests, or callers that wait for one request id")]
     Full {
         /// The limit that was reached.
         limit: usize,

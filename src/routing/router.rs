@@ -10,7 +10,7 @@ use super::{
     StepResult, Trace, Usage,
 };
 use crate::core::{Core, Mono, Now};
-use crate::engines::EngineStatus;
+use crate::engines::{EngineStatus, Incarnation};
 use crate::health::{Handover, Thresholds};
 use crate::model::NodeName;
 
@@ -36,8 +36,8 @@ pub enum Input {
     AgentLeft(NodeName),
     /// The gateway has checked an engine whose agent is gone.
     Proof(EngineId, Proof),
-    /// The gateway has found the process that a silent agent last reported.
-    SameProcess(EngineId),
+    /// The gateway has read which process has the address of an engine whose agent is silent.
+    ProcessFound(EngineId, Incarnation),
     /// The mesh members with the role decode.
     DecodeHosts(BTreeSet<NodeName>),
     /// The engine addresses of the discovered pods that are not ready, or are terminating.
@@ -192,7 +192,7 @@ impl Core for Router {
             Input::AgentGone(host) => fleet.mark_agent_gone(now, &host),
             Input::AgentLeft(host) => fleet.mark_agent_left(now, &host),
             Input::Proof(engine, proof) => fleet.record_proof(now, engine, proof),
-            Input::SameProcess(engine) => fleet.confirm_process(now, engine),
+            Input::ProcessFound(engine, found) => fleet.record_process(now, engine, found),
             Input::DecodeHosts(hosts) => fleet.set_decode_hosts(hosts),
             Input::UnreadyPods(sockets) => fleet.set_unready_pods(sockets),
             Input::PodGone(socket) => fleet.retire_pod(socket),

@@ -33,6 +33,8 @@ const MAX_UNPROVEN_MS: u64 = 30_000;
 /// How long the abandoned engine of a host that died stays listed, in milliseconds.
 const LISTED_MS: u64 = 600_000;
 
+const REPLACED: &str = "another process answers at its address";
+
 /// The result of one check of an engine whose agent is gone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Proof {
@@ -97,9 +99,17 @@ impl Fleet {
         is_stale.then_some((engine.id, engine.status.incarnation))
     }
 
-    pub(crate) fn confirm_process(&mut self, now: Mono, id: EngineId) {
-        if let Some(agent) = self.engine_mut(id).and_then(|engine| engine.agent.as_mut()) {
+    /// Records what that check found. If it is another process, the engine is dead until an agent reports it again.
+    pub(crate) fn record_process(&mut self, now: Mono, id: EngineId, found: Incarnation) {
+        let Some(engine) = self.engine_mut(id) else { return };
+        let Some(agent) = engine.agent.as_mut() else { return };
+        if engine.status.incarnation.is_continued_by(found) {
             agent.confirmed_at = now;
+        } else if agent.orphan.is_some() {
+            engine.abandon(now, REPLACED);
+        } else {
+            (engine.status.state, engine.status.is_late) = (State::Dead, false);
+            engine.status.detail = format!("its agent is silent, and {REPLACED}");
         }
     }
 
@@ -129,7 +139,7 @@ impl Fleet {
         let Some(engine) = self.engine_mut(id).filter(|engine| engine.is_provable()) else { return };
         match proof {
             Proof::Shown { incarnation, .. } if !engine.status.incarnation.is_continued_by(incarnation) => {
-                engine.abandon(now, "another process answers at its address");
+                engine.abandon(now, REPLACED);
             }
             Proof::Shown { incarnation, models } => {
                 if engine.status.models.iter().all(|model| model.parent.is_some() || models.contains(&model.id)) {

@@ -1,4 +1,4 @@
-//! Attributes a failure to the engine or to the request.
+//! Attributes a failure to the engine or to the request. Network paths are blamed in `policy/blame.rs`.
 //!
 //! One failure is ambiguous. It counts against its endpoint at once, so that other requests avoid a broken engine, but
 //! only as a *suspicion*, which is confirmed when another engine serves the request, and withdrawn when none does.

@@ -41,11 +41,24 @@ fn a_report_or_a_check_confirms_the_process_for_a_second_and_a_half() {
     assert_eq!(unconfirmed(gateway.at(1_500), "d0"), None);
     assert_eq!(unconfirmed(gateway.at(1_501), "d0"), Some((id, PROCESS)));
     assert_eq!(unconfirmed(&gateway, "d1"), None, "nothing identifies its process");
-    gateway.send(Input::SameProcess(id));
+    gateway.send(Input::ProcessFound(id, PROCESS));
     assert_eq!(unconfirmed(gateway.at(3_001), "d0"), None);
     assert_eq!(unconfirmed(gateway.at(3_002), "d0"), Some((id, PROCESS)));
     gateway.report("d0", known(decode()));
     assert_eq!(unconfirmed(&gateway, "d0"), None);
+}
+
+#[test]
+fn an_engine_whose_address_another_process_has_is_out_until_it_is_reported_again() {
+    let mut gateway = Gateway::with_agents([("d0", known(decode()))]);
+    let id = gateway.fleet().id_of(&name("d0")).unwrap();
+    gateway.send(Input::ProcessFound(id, Incarnation { start: 8, tokens: 0 }));
+    assert_eq!(gateway.route(&short()), "503 no_engine");
+    let mut orphaned = gateway.clone();
+    orphaned.send(Input::AgentGone(name("d0")));
+    assert_eq!(orphaned.prove("d0").route(&short()), "503 no_engine");
+    gateway.report("d0", known(decode()));
+    assert_eq!(gateway.route(&short()), "aggregated d0");
 }
 
 #[test]

@@ -198,7 +198,7 @@ impl<'a> Call<'a> {
 
     /// `is_read_here`: the gateway parses the response, so it must not be compressed.
     async fn send(&self, leg: Leg<'_>, is_read_here: bool) -> Result<Response<Answer>, Failure> {
-        identity::confirm(self.gateway, &self.target.engine).await.map_err(|why| Cause::Connect.because(why))?;
+        identity::confirm(self.gateway, &self.target.engine).await?;
         let (pool, ca) = (&self.gateway.pool, self.target.engine.credentials.ca.as_ref());
         let error = match pool.send(self.build(leg, is_read_here, self.needs_new_connection)?, ca).await {
             Ok(response) => return Ok(response),

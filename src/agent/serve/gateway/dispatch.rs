@@ -212,7 +212,7 @@ async fn pass_to_any_engine(gateway: &Gateway, method: Method, path: &str, clien
         return readiness(gateway);
     };
     let response = async {
-        super::identity::confirm(gateway, &engine).await?;
+        super::identity::confirm(gateway, &engine).await.map_err(|failure| failure.to_string())?;
         let request = hyper::Request::builder().method(method).uri(format!("{}{path}", engine.url));
         let mut request = request.body(Full::default()).map_err(|error| error.to_string())?;
         *request.headers_mut() = headers::to_engine(client, "any", &gateway.node, true);

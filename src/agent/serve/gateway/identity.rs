@@ -8,7 +8,7 @@ use super::Gateway;
 use crate::agent::serve::engine::StatusClient;
 use crate::agent::serve::http::Engines;
 use crate::engines::{Credentials, Health, Incarnation};
-use crate::routing::{Contact, Input};
+use crate::routing::{Cause, Contact, Failure, Input};
 
 /// Above the timeout of a connect, because this request stands in for the client's.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -17,26 +17,30 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// Why the engine must get neither the request nor its key.
-pub(super) async fn confirm(gateway: &Gateway, engine: &Contact) -> Result<(), String> {
+pub(super) async fn confirm(gateway: &Gateway, engine: &Contact) -> Result<(), Failure> {
     // The gateway's own agent reports only changes, and cannot die alone.
     if engine.agent.as_ref().is_none_or(|host| *host == gateway.node) {
         return Ok(());
     }
     let router = &gateway.links.router;
-    let unconfirmed = || router.read(|fleet, now| fleet.unconfirmed_process(now, &engine.name));
-    let Some((id, expected)) = unconfirmed() else { return Ok(()) };
-    // Boxed, because few requests get here and the future of each would grow.
-    let why = match Box::pin(read_incarnation(&gateway.pool, engine, TIMEOUT)).await {
-        Ok(found) if expected.is_continued_by(found) => {
-            router.step(Input::SameProcess(id));
-            return Ok(());
-        }
-        Ok(_) => "another process answers at its address".to_owned(),
-        Err(Health::Broken(error) | Health::Late(error)) => format!("reading its metrics failed: {error}"),
-        Err(Health::Well) => "it has no metrics".to_owned(),
+    let Some((id, expected)) = router.read(|fleet, now| fleet.unconfirmed_process(now, &engine.name)) else {
+        return Ok(());
     };
-    // The agent may have reported in the meantime.
-    unconfirmed().map_or(Ok(()), |_| Err(format!("its agent is silent, and {why}")))
+    // Boxed, because few requests get here and the future of each would grow.
+    let (cause, why) = match Box::pin(read_incarnation(&gateway.pool, engine, TIMEOUT)).await {
+        Ok(found) => {
+            router.report(Input::ProcessFound(id, found));
+            if expected.is_continued_by(found) {
+                return Ok(());
+            }
+            (Cause::Connect, "another process answers at its address".to_owned())
+        }
+        // A busy engine is slow to render its metrics, and must not be ejected for that.
+        Err(Health::Late(error)) => (Cause::Overloaded, format!("reading its metrics failed: {error}")),
+        Err(Health::Broken(error)) => (Cause::Connect, format!("reading its metrics failed: {error}")),
+        Err(Health::Well) => (Cause::Connect, "it has no metrics".to_owned()),
+    };
+    Err(cause.because(format!("its agent is silent, and {why}")))
 }
 
 /// Reads which process answers at an engine's address, without sending the engine's key.

@@ -121,7 +121,8 @@ fn bootstrap_ports(pod: &objects::Pod, engines: usize, problem: &mut Option<Stri
         Some((_, ports)) if ports.len() == 1 || ports.len() == engines => ports,
         Some((key, ports)) => {
             let count = ports.len();
-            *problem = Some(format!("has {count} ports in {key}, allowed 1, or one for each engine; ignoring them"));
+            *problem =
+                Some(format!("has {count} ports in {key}, but needs one port, or one for each engine; ignoring them"));
             Vec::new()
         }
         None => Vec::new(),
