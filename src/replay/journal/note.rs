@@ -90,7 +90,7 @@ impl Overview {
             What::Broken(broken) => (Noted::Damaged, broken.fault.to_string()),
             What::Entry(Entry::Gap(gap)) => {
                 let turns = if gap.lost == 1 { "step" } else { "steps" };
-                (Noted::Gap, format!("gap: {} {turns} of the {} core not recorded", gap.lost, gap.part))
+                (Noted::Gap, format!("gap: {} {} {turns} not recorded", gap.lost, gap.part))
             }
             What::Entry(Entry::Panicked(input, _)) => {
                 (Noted::Panicked, format!("the {} core panicked at this input: {}", input.part(), short_input(input)))
