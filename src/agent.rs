@@ -11,20 +11,29 @@
 //!   └────── directory ◀── mesh events
 //! ```
 //!
-//! [`host`](crate::host) decides what passes between these parts, and this module performs it. `cores` owns the cores,
-//! `traffic` runs probes and transfers, and `serve` has the HTTP API and the gateway.
+//! [`host`](crate::cores::host) decides what passes between these parts, and this module performs it. `actors` owns the
+//! cores, `traffic` runs probes and transfers, `api` is the control API, and `gateway` serves clients.
 
+mod actors;
 pub(crate) mod addresses;
+pub mod api;
+mod arrivals;
 mod clock;
-mod cores;
+mod console;
+pub(crate) mod engine;
 mod exit;
 pub(crate) mod folder;
+pub(crate) mod gateway;
+mod gauges;
+pub(crate) mod http;
 pub(crate) mod launch;
 mod links;
+mod questions;
 pub mod reload;
-mod serve;
+pub mod service;
 mod settings;
 mod start;
+mod store;
 mod supervisor;
 mod traffic;
 
@@ -40,30 +49,27 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
-use crate::arena::{Arena, ArenaError};
-use crate::config::{AgentConfig, ArenaConfig, Config};
-use crate::console::Kind;
-use crate::host::directory::Directory;
-use crate::ledger::Stage;
-use crate::metrics::Metrics;
-use crate::model::{NodeName, PAGE_BYTES, Role};
-use crate::net::{NetError, TlsError};
-use crate::transport::mock::InvalidFaults;
+use crate::base::model::{NodeName, PAGE_BYTES, Role};
+use crate::cores::console::Kind;
+use crate::cores::host::directory::Directory;
+use crate::cores::ledger::Stage;
+use crate::io::arena::{Arena, ArenaError};
+use crate::io::config::{AgentConfig, ArenaConfig, Config};
+use crate::io::metrics::Metrics;
+use crate::io::net::{NetError, TlsError};
+use crate::io::transport::mock::InvalidFaults;
+use actors::ledger::Past;
+use actors::mesh::{MeshHandle, MeshStartError};
+use actors::owner::Owner;
+use actors::steps::MAX_EVENTS;
+pub use actors::{journal, mesh};
+use actors::{lease_calls, steps};
 use addresses::{Addresses, NoAddress};
-use cores::ledger::Past;
-use cores::mesh::{MeshHandle, MeshStartError};
-use cores::owner::Owner;
-use cores::steps::MAX_EVENTS;
-pub use cores::{journal, mesh};
-use cores::{lease_calls, steps};
+use api::{ApiError, ApiServer};
 pub use exit::exit;
 use folder::{Folder, FolderError, HeldFile};
 use links::{Answering, Links};
-use serve::api::{ApiError, ApiServer};
-use serve::service::{Agency, Holders, Service};
-pub use serve::{api, service};
-use serve::{console, gauges};
-pub(crate) use serve::{engine, gateway, http};
+use service::{Agency, Holders, Service};
 use start::{
     host_record, identity, keep, moved, node_record, prepare_journal, random, serve_api, start_cores, start_mesh,
 };

@@ -5,3 +5,4 @@
 
 pub mod engine;
 pub mod gateway;
+pub(crate) mod paths;

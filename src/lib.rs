@@ -35,27 +35,19 @@
 //! No central server, no consensus, no batching and no eviction of KV blocks: Seam chooses endpoints and paths,
 //! and leaves the rest to the engine.
 
-pub mod api;
-pub mod causes;
-pub mod codec;
+#[cfg(feature = "agent")]
+pub mod agent;
+mod base;
 mod compat;
-pub mod console;
-pub mod core;
+mod cores;
 mod engines;
-pub mod fault;
-pub mod health;
-pub mod host;
-pub mod ledger;
-pub mod mesh;
-pub mod model;
-mod page;
-pub mod policy;
-pub mod rivals;
-mod routing;
-pub mod sim;
-pub mod whatif;
+#[cfg(feature = "agent")]
+mod io;
+mod lab;
+#[cfg(feature = "agent")]
+mod tools;
 
-pub use compat::{engine, gateway};
+pub use compat::paths::*;
 
 /// Internal items that Seam's own programs, tests and benchmarks need. Not part of the public API.
 #[doc(hidden)]
@@ -66,64 +58,31 @@ pub mod unstable {
     pub use crate::agent::reload::files::FileWatcher;
     #[cfg(feature = "agent")]
     pub use crate::agent::service::engines::NewEngine;
-    #[cfg(feature = "agent")]
-    pub use crate::config::agent::AgentConfig;
-    #[cfg(feature = "agent")]
-    pub use crate::config::source::ConfigSource;
-    pub use crate::console::unknown::{AssumedGbps, known_kv_bytes};
-    #[cfg(feature = "agent")]
-    pub use crate::doctor::configured::examine_secret;
-    #[cfg(feature = "agent")]
-    pub use crate::doctor::engine::examine_all as examine_engines;
+    pub use crate::cores::console::unknown::{AssumedGbps, known_kv_bytes};
     #[cfg(feature = "agent")]
     pub use crate::engines::mock;
     #[cfg(feature = "agent")]
-    pub use crate::net::secret::{InvalidSecret, Secrets};
+    pub use crate::io::config::agent::AgentConfig;
     #[cfg(feature = "agent")]
-    pub use crate::replay::costs::{gateway_costs, retry_item};
+    pub use crate::io::config::source::ConfigSource;
+    #[cfg(feature = "agent")]
+    pub use crate::io::net::secret::{InvalidSecret, Secrets};
+    #[cfg(feature = "agent")]
+    pub use crate::lab::replay::costs::{gateway_costs, retry_item};
+    #[cfg(feature = "agent")]
+    pub use crate::tools::doctor::configured::examine_secret;
+    #[cfg(feature = "agent")]
+    pub use crate::tools::doctor::engine::examine_all as examine_engines;
 
     pub mod engines {
         pub use crate::engines::*;
     }
 
     pub mod routing {
-        pub use crate::routing::*;
+        pub use crate::cores::routing::*;
     }
 }
 
 /// This build's version and commit, such as `0.2.0+57d8bda01234`. Two builds with one name make the same decisions.
 /// Sources that match no commit are named by their hash, as in `0.2.0+src57d8bda01`.
 pub const BUILD: &str = concat!(env!("CARGO_PKG_VERSION"), "+", env!("SEAM_COMMIT"));
-
-#[cfg(feature = "agent")]
-pub mod agent;
-#[cfg(feature = "agent")]
-pub mod arena;
-#[cfg(feature = "agent")]
-pub mod client;
-#[cfg(feature = "agent")]
-pub mod compare;
-#[cfg(feature = "agent")]
-pub mod config;
-#[cfg(feature = "agent")]
-pub mod demo;
-#[cfg(feature = "agent")]
-pub mod doctor;
-#[cfg(feature = "agent")]
-pub mod eval;
-#[cfg(feature = "agent")]
-pub mod journal;
-#[cfg(feature = "agent")]
-pub mod metrics;
-#[cfg(feature = "agent")]
-pub mod net;
-#[cfg(feature = "agent")]
-pub mod replay;
-#[cfg(feature = "agent")]
-pub mod setup;
-#[cfg(feature = "agent")]
-pub mod timeline;
-#[cfg(feature = "agent")]
-pub mod trace;
-#[cfg(feature = "agent")]
-pub mod transport;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::config::Config;
-use crate::model::RailName;
-use crate::net::{Advertised, reaches};
+use crate::base::model::RailName;
+use crate::io::config::Config;
+use crate::io::net::{Advertised, reaches};
 
 /// Timeout of one lookup.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
-use crate::core::{Mono, Now};
+use crate::base::core::{Mono, Now};
 
 /// One monotonic origin for all cores of an agent. Follows tokio's clock, so paused tests pause it.
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-use crate::model::NodeName;
+use crate::base::model::NodeName;
 
 /// The lock file, which names the holder.
 const FILE: &str = "lock";

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::reload::{ReloadError, Reloaded};
 use super::{Agent, StartError};
-use crate::config::AgentConfig;
+use crate::cores::routing::EngineView;
 use crate::engines::State;
-use crate::routing::EngineView;
+use crate::io::config::AgentConfig;
 
 /// As [`Agent::start`].
 ///

@@ -10,11 +10,11 @@ use std::sync::atomic::Ordering;
 use super::mesh::MeshHandle;
 use super::start::load_identity;
 use super::{Agent, engine, gateway, settings};
-use crate::agent::serve::api::{Access, ApiError};
-use crate::config::{AgentConfig, ConfigError, ConfigSource, GatewayConfig, TransferConfig};
-use crate::console::{Kind, names};
-use crate::net::{NodeIdentity, RenewError, TlsError};
-use crate::{health, ledger, policy};
+use crate::agent::api::{Access, ApiError};
+use crate::cores::console::{Kind, names};
+use crate::cores::{health, ledger, policy};
+use crate::io::config::{AgentConfig, ConfigError, ConfigSource, GatewayConfig, TransferConfig};
+use crate::io::net::{NodeIdentity, RenewError, TlsError};
 
 /// The result of a reload. Keys are written as in the file, `section.key`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::{AgentConfig, Config};
-use crate::host::probes::Rates;
-use crate::model::{Mover, Profile, RailRecord, Role};
-use crate::policy::view::Own;
-use crate::{health, ledger, policy};
+use crate::base::model::{Mover, Profile, RailRecord, Role};
+use crate::cores::host::probes::Rates;
+use crate::cores::policy::view::Own;
+use crate::cores::{health, ledger, policy};
+use crate::io::config::{AgentConfig, Config};
 
 /// The longest time to live of a lease, in milliseconds.
 pub(crate) const MAX_LEASE_TTL_MS: u64 = 3_600_000;

@@ -6,28 +6,28 @@ use std::sync::Arc;
 use ractor::ActorRef;
 use tokio::sync::{mpsc, watch};
 
+use super::actors::health::HealthEffects;
+use super::actors::journal::{self, Prepared};
+use super::actors::ledger::{LedgerDoor, LedgerEffects, Past};
+use super::actors::mesh::{Life, MeshHandle, MeshSettings};
+use super::actors::owner::Owner;
+use super::actors::policy::PolicyEffects;
 use super::addresses::Addresses;
-use super::cores::health::HealthEffects;
-use super::cores::journal::{self, Prepared};
-use super::cores::ledger::{LedgerDoor, LedgerEffects, Past};
-use super::cores::mesh::{Life, MeshHandle, MeshSettings};
-use super::cores::owner::Owner;
-use super::cores::policy::PolicyEffects;
+use super::api::{self, ApiError, ApiServer, Limits};
 use super::folder::{Folder, FolderError};
 use super::links::Links;
-use super::serve::api::{self, ApiError, ApiServer, Limits};
-use super::serve::service::Service;
+use super::service::Service;
 use super::traffic::rails;
 use super::{MAX_WAITING, StartError, settings, supervisor};
-use crate::config::{AgentConfig, ApiConfig, Config, Credentials};
-use crate::core::Core as _;
-use crate::health::HealthCore;
-use crate::host::headroom::Headroom;
-use crate::ledger::Ledger;
-use crate::metrics::Metrics;
-use crate::model::{Generation, HostEngine, HostRecord, NodeRecord, RailRecord};
-use crate::net::{NodeIdentity, ResetSecret, TlsError};
-use crate::policy::{CostedPolicy, Policy};
+use crate::base::core::Core as _;
+use crate::base::model::{Generation, HostEngine, HostRecord, NodeRecord, RailRecord};
+use crate::cores::health::HealthCore;
+use crate::cores::host::headroom::Headroom;
+use crate::cores::ledger::Ledger;
+use crate::cores::policy::{CostedPolicy, Policy};
+use crate::io::config::{AgentConfig, ApiConfig, Config, Credentials};
+use crate::io::metrics::Metrics;
+use crate::io::net::{NodeIdentity, ResetSecret, TlsError};
 
 pub(super) fn prepare_journal(
     config: &Config,
@@ -87,7 +87,7 @@ pub(super) async fn start_mesh(
     advertise: Option<SocketAddr>,
     identity: &Arc<NodeIdentity>,
     links: &Arc<Links>,
-    events: mpsc::Sender<crate::mesh::MeshEvent>,
+    events: mpsc::Sender<crate::cores::mesh::MeshEvent>,
     kept: Option<Prepared>,
 ) -> Result<MeshHandle, StartError> {
     let settings = MeshSettings {
@@ -172,7 +172,7 @@ pub(super) async fn start_cores(
     let policy =
         Owner::spawn(cell.clone(), clock, (CostedPolicy(policy), tape), PolicyEffects::new(links.clone()), MAX_WAITING)
             .await?;
-    policy.tell(crate::policy::Input::Peer { generation, record: Arc::new(own.clone()) }.into());
+    policy.tell(crate::cores::policy::Input::Peer { generation, record: Arc::new(own.clone()) }.into());
     let _ = links.policy.set(policy);
     if let Some(terms) = settings::ledger(config, None) {
         let ledger = Ledger::new(config.node.name.clone(), generation, terms);
@@ -185,16 +185,16 @@ pub(super) async fn start_cores(
             tracing::warn!(
                 "the last run did not end cleanly; granting no leases until the engine reports or the old leases expire"
             );
-            ledger.tell(crate::ledger::Input::Recover(longest));
+            ledger.tell(crate::cores::ledger::Input::Recover(longest));
         }
         // The first step publishes the load to the mesh.
-        ledger.tell(crate::ledger::Input::Tick);
+        ledger.tell(crate::cores::ledger::Input::Tick);
         let _ = links.ledger.set(ledger);
         // Drain until the engine reports that it is ready.
         links.doors.engine(config.engine.is_some(), |word| links.tell_own_ledger(word));
     }
     let mut health = HealthCore::default();
-    health.step(links.clock.now(), crate::health::Input::Configure(settings::health(config)), &mut Vec::new());
+    health.step(links.clock.now(), crate::cores::health::Input::Configure(settings::health(config)), &mut Vec::new());
     let health =
         Owner::spawn(cell, clock, (health, links.tape()), HealthEffects::new(links.clone()), MAX_WAITING).await?;
     let _ = links.health.set(health);

@@ -8,10 +8,10 @@ use std::time::Duration;
 use ractor::concurrency::JoinHandle;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 
-use crate::agent::cores::journal;
+use crate::agent::actors::journal;
 use crate::agent::exit::exit;
 use crate::agent::links::Links;
-use crate::transport::BoxFuture;
+use crate::io::transport::BoxFuture;
 
 /// The exit status of a process whose core has failed.
 const CORE_FAILED: i32 = 70;

@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::EngineLine;
-use crate::core::Now;
+use crate::base::api::EngineLine;
+use crate::base::core::Now;
+use crate::base::model::Role;
 use crate::engines::{self, Credentials, EngineStatus, Poll, StatusTracker};
 pub use crate::engines::{
     Facts, Health, Histogram, Limits as Terms, Load, Model as Served, Priority, Secret, State, TOKEN_TIME_HOLDS_MS,
 };
-use crate::model::Role;
 
 pub mod sglang;
 pub mod vllm;

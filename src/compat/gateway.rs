@@ -4,7 +4,7 @@ mod ask;
 mod fleet;
 mod life;
 
-pub use crate::routing::{
+pub use crate::cores::routing::{
     Attempt as Try, BYTES_PER_TOKEN, BadBody, Blocks, Class, MergeError as Unjoined, NoPlacement as NoPlace,
     NotSplit as Why, PeerUpdate as News, PendingTransfer as UnderWay, Phase as Standing, Pieces, Placement as Place,
     RequestRecord, ResponseMerger as Join, ServingMode as Way, Span, Transfer as Moving, TransferTimer as Handovers,
@@ -16,7 +16,7 @@ pub use life::{Failure, Life, Refusal, Rules, Step, Told};
 
 /// The message of a request that found the queue full.
 #[deprecated = "match the error code `engines_full` instead"]
-pub const LINE_FULL: &str = crate::routing::QUEUE_FULL;
+pub const LINE_FULL: &str = crate::cores::routing::QUEUE_FULL;
 
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Connector, EngineMetrics, Facts, Feature, Features, Health, Model, Priority, Version};
-use crate::model::Role;
+use crate::base::model::Role;
 
 /// An inference server that Seam can route to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::EngineMetrics;
-use crate::core::Mono;
+use crate::base::core::Mono;
 
 /// Samples kept: five seconds at the usual poll interval.
 const MAX_SAMPLES: usize = 10;

@@ -8,8 +8,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{EngineKind, Features, Incarnation, Pairing, Version};
-use crate::api::EngineLine;
-use crate::model::Role;
+use crate::base::api::EngineLine;
+use crate::base::model::Role;
 
 /// The maximum number of models and adapters kept for one engine.
 const MAX_MODELS: usize = 1_000;

@@ -2,7 +2,7 @@
 
 use super::rates::RecentRates;
 use super::{EngineMetrics, EngineStatus, Load, Model, RankStatus, State};
-use crate::core::{Mono, Now};
+use crate::base::core::{Mono, Now};
 
 const NO_METRICS: &str = "GET /metrics has no request counts: start the engine without --disable-log-stats, and make \
     sure that the URL names the engine itself, not a proxy";

@@ -242,7 +242,7 @@ impl Episode {
 
 #[test]
 fn every_experiment_episode_matches_the_prototype() {
-    let episodes = lines("src/eval/data/experiments.jsonl.gz");
+    let episodes = lines("src/lab/eval/data/experiments.jsonl.gz");
     assert_eq!(episodes.len(), 326);
     let mut routes = 0;
     for line in &episodes {
@@ -260,7 +260,7 @@ fn hysteresis_avoids_the_published_oscillations() {
     let path = format!("{}/tests/data/experiments_expected.json", env!("CARGO_MANIFEST_DIR"));
     let expected: Value = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
     let expected = &expected["hysteresis_stability"];
-    let episodes = lines("src/eval/data/experiments.jsonl.gz");
+    let episodes = lines("src/lab/eval/data/experiments.jsonl.gz");
     let episodes = episodes.iter().filter(|line| line["experiment"] == "hysteresis_stability");
     let names = ["default", "no_hysteresis_baseline"];
     for (name, line) in names.into_iter().zip(episodes) {

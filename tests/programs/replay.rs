@@ -25,7 +25,7 @@ use seam::rivals::{Choosable, Policy};
 use seam::trace::MAX_LINE_BYTES;
 use serde_json::Value;
 
-const TRACE: &str = include_str!("../../src/eval/data/replay_trace.csv");
+const TRACE: &str = include_str!("../../src/lab/eval/data/replay_trace.csv");
 const EXPECTED: &str = include_str!("../data/replay_expected.json");
 const HEADER: &str = "timestamp,request_id,workload_type,pool_id,latency_ms,jitter_ms,drop_rate,occupancy,max_capacity,\
                       soft_capacity_fraction,criticality,sla_ms,jitter_tolerance,is_release_path,\
@@ -95,4 +95,4 @@ fn err(output: &Output) -> String {
     String::from_utf8(output.stderr.clone()).unwrap()
 }
 
-const PUBLISHED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/eval/data/replay_trace.csv");
+const PUBLISHED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/lab/eval/data/replay_trace.csv");

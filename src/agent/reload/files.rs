@@ -13,12 +13,12 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::{ReloadError, Reloaded, read_files};
+use crate::agent::api::Access;
 use crate::agent::gateway::ClientAccess;
-use crate::agent::serve::api::Access;
 use crate::agent::start::load_identity;
 use crate::agent::{Agent, launch};
-use crate::config::AgentConfig;
-use crate::console::Kind;
+use crate::cores::console::Kind;
+use crate::io::config::AgentConfig;
 
 /// Changes beyond this many bytes of a file go unnoticed.
 const MAX_FILE_BYTES: u64 = 1 << 20;

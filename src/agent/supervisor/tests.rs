@@ -10,15 +10,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::*;
+use crate::agent::actors::journal::{Settings, prepare_with};
+use crate::agent::actors::owner::{Effects, Owner};
 use crate::agent::clock::Clock;
-use crate::agent::cores::journal::{Settings, prepare_with};
-use crate::agent::cores::owner::{Effects, Owner};
-use crate::config::JournalConfig;
-use crate::core::Now;
-use crate::ledger::{self, EngineWord, Input, Ledger, LongestLease, Output};
-use crate::metrics::Metrics;
-use crate::model::{NodeName, PAGE_BYTES};
-use crate::replay::journal::{History, Lost, Noted};
+use crate::base::core::Now;
+use crate::base::model::{NodeName, PAGE_BYTES};
+use crate::cores::ledger::{self, EngineWord, Input, Ledger, LongestLease, Output};
+use crate::io::config::JournalConfig;
+use crate::io::metrics::Metrics;
+use crate::lab::replay::journal::{History, Lost, Noted};
 
 /// The variable that gives the child its journal directory.
 const JOURNAL: &str = "SEAM_TEST_PANICKED_JOURNAL";

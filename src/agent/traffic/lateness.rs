@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::core::Mono;
-use crate::host::stalls::Stalls;
+use crate::base::core::Mono;
+use crate::cores::host::stalls::Stalls;
 
 /// The task's wakeup interval.
 const BEAT: Duration = Duration::from_millis(5);

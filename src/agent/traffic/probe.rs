@@ -1,4 +1,4 @@
-//! The probe actor. It sends the probes that [`host::probes`](crate::host::probes) schedules, each over the backend
+//! The probe actor. It sends the probes that [`host::probes`](crate::cores::host::probes) schedules, each over the backend
 //! that would carry a transfer, and passes the results to the health core.
 
 mod closed;
@@ -14,14 +14,14 @@ use crate::agent::links::Links;
 use crate::agent::settings;
 use crate::agent::supervisor::Starter;
 use crate::agent::traffic::rails::{Rail, peer};
-use crate::config::AgentConfig;
-use crate::health::pace::MIN_DEADLINE_MS;
-use crate::health::{Input, SampleKind, SampleOutcome};
-use crate::host::Heard;
-use crate::host::probes::{Interference, Probe, Prober, Verdict};
-use crate::host::transfers::{Ended, Measured};
-use crate::metrics::ProbeResult;
-use crate::transport::ended;
+use crate::cores::health::pace::MIN_DEADLINE_MS;
+use crate::cores::health::{Input, SampleKind, SampleOutcome};
+use crate::cores::host::Heard;
+use crate::cores::host::probes::{Interference, Probe, Prober, Verdict};
+use crate::cores::host::transfers::{Ended, Measured};
+use crate::io::config::AgentConfig;
+use crate::io::metrics::ProbeResult;
+use crate::io::transport::ended;
 
 pub(crate) use closed::ClosedPorts;
 

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::model::{BackendKind, NodeName, PathSpec, RailName};
-use crate::net::{Endpoint, NodeIdentity, RenewError};
-use crate::transport::mock::FaultSwitch;
-use crate::transport::quic::QuicRail;
-use crate::transport::{Backend, Peer};
+use crate::base::model::{BackendKind, NodeName, PathSpec, RailName};
+use crate::io::net::{Endpoint, NodeIdentity, RenewError};
+use crate::io::transport::mock::FaultSwitch;
+use crate::io::transport::quic::QuicRail;
+use crate::io::transport::{Backend, Peer};
 pub(crate) use start::{records, start};
 
 /// One rail.

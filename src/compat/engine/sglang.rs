@@ -3,8 +3,8 @@
 
 use super::vllm::Figures;
 use super::{Facts, Priority, Served};
+use crate::base::model::Role;
 use crate::engines::adapter::sglang::{normalize_model, parse_loads, parse_server_info};
-use crate::model::Role;
 
 /// The engine's launch settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::{BadBody, Blocks, Pieces, Refusal};
+use crate::cores::routing::{self, Additions, Demand, Leg, Request, Unsplittable};
 use crate::engines::connector::LegFields;
 use crate::engines::connector::sglang::bootstrap_fields;
 use crate::engines::{Feature, Features};
-use crate::routing::{self, Additions, Demand, Leg, Request, Unsplittable};
 
 /// The features that prevent splitting an `Ask`. In 0.2 this cannot depend on the engines.
 const NEVER_SPLIT: Features =

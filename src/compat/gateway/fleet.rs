@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Ask, Class, Moving, News};
+use crate::base::core::Mono;
+use crate::base::model::{NodeName, Role};
 use crate::compat::engine::{Card, Connector, Load, Pairing, Secret, Served, State};
-use crate::core::Mono;
-use crate::model::{NodeName, Role};
-use crate::routing::{self, Address, EndpointId, StatusUpdate, Target};
+use crate::cores::routing::{self, Address, EndpointId, StatusUpdate, Target};
 
 /// An engine that was chosen for a leg.
 #[deprecated = "it names no rank"]

@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::{Ask, Chosen, Class, Fleet, NoPlace, Parts, Place, Try, Way, Why};
-use crate::core::Mono;
-use crate::model::NodeName;
-use crate::routing::{self, Cause, Rejection, RequestState, StepResult, Target};
+use crate::base::core::Mono;
+use crate::base::model::NodeName;
+use crate::cores::routing::{self, Cause, Rejection, RequestState, StepResult, Target};
 
 /// The settings of `[gateway]` that routing follows.
 #[deprecated = "the gateway's internals are no longer public"]

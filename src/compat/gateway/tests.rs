@@ -3,9 +3,9 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::base::core::{Mono, Now};
+use crate::base::model::{NodeName, Role};
 use crate::compat::engine::{Card, Health, Judge, Reading, Served, State, Terms, vllm};
-use crate::core::{Mono, Now};
-use crate::model::{NodeName, Role};
 
 const NOW: Mono = Mono(1);
 

@@ -4,8 +4,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings};
+use crate::base::model::Role;
 use crate::engines::{Connector, EngineMetrics, Feature, Health, MAX_RANKS, Model, Priority, Version, series};
-use crate::model::Role;
 
 pub(super) const ADAPTER: Adapter = Adapter {
     name: "sglang",

@@ -3,7 +3,7 @@
 use seam::codec;
 
 // The messages are private to the backend; this compiles their source as it is.
-#[path = "../../../src/transport/quic/wire.rs"]
+#[path = "../../../src/io/transport/quic/wire.rs"]
 #[allow(dead_code)]
 mod wire;
 

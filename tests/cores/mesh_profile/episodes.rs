@@ -19,7 +19,7 @@ struct Pool {
 #[test]
 fn path_states_match_the_reference_on_the_published_baseline_episodes() {
     let file =
-        std::fs::File::open(format!("{}/src/eval/data/experiments.jsonl.gz", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        std::fs::File::open(format!("{}/src/lab/eval/data/experiments.jsonl.gz", env!("CARGO_MANIFEST_DIR"))).unwrap();
     let lines = BufReader::new(GzDecoder::new(file)).lines();
     let episodes = lines.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
     let mut distribution: BTreeMap<(&str, &str), u32> = BTreeMap::new();

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::agent::cores::mesh::MeshHandle;
-use crate::model::{BackendKind, NodeName, PathSpec};
+use crate::agent::actors::mesh::MeshHandle;
+use crate::base::model::{BackendKind, NodeName, PathSpec};
 
 /// The time for which a port counts as closed after a lost probe.
 const CLOSED_FOR: Duration = Duration::from_secs(60);

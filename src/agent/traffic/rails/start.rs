@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use super::{Rail, Rails};
 use crate::agent::StartError;
+use crate::agent::actors::ledger::LedgerLanding;
 use crate::agent::addresses::Addresses;
-use crate::agent::cores::ledger::LedgerLanding;
 use crate::agent::links::Links;
-use crate::arena::Arena;
-use crate::config::{Config, RailConfig};
-use crate::model::{BackendKind, RailRecord};
-use crate::net::{Endpoint, EndpointOptions, NodeIdentity};
-use crate::transport::Backend;
-use crate::transport::fabric::{Fabric, FabricRail};
-use crate::transport::mock::{FaultSwitch, Faulty};
-use crate::transport::quic::QuicRail;
+use crate::base::model::{BackendKind, RailRecord};
+use crate::io::arena::Arena;
+use crate::io::config::{Config, RailConfig};
+use crate::io::net::{Endpoint, EndpointOptions, NodeIdentity};
+use crate::io::transport::Backend;
+use crate::io::transport::fabric::{Fabric, FabricRail};
+use crate::io::transport::mock::{FaultSwitch, Faulty};
+use crate::io::transport::quic::QuicRail;
 
 /// Starts the configured rails, skipping any whose backend is unavailable on this host.
 ///
@@ -76,26 +76,26 @@ fn fabric(config: &Config, rail: &RailConfig, arena: &Arc<Arena>) -> Result<Opti
         #[cfg(feature = "nixl")]
         BackendKind::Nixl => {
             let options = rail.nixl.clone().unwrap_or_default();
-            let receives = config.has_role(crate::model::Role::Decode);
-            let nixl = crate::transport::nixl::Nixl::start(&config.node.name, &options, receives, arena.clone());
+            let receives = config.has_role(crate::base::model::Role::Decode);
+            let nixl = crate::io::transport::nixl::Nixl::start(&config.node.name, &options, receives, arena.clone());
             nixl.map(|nixl| Some(Arc::new(nixl) as Arc<dyn Fabric>)).map_err(|error| error.to_string())
         }
         #[cfg(feature = "verbs")]
         BackendKind::Verbs => {
             let options = rail.verbs.clone().unwrap_or_default();
-            let receives = config.has_role(crate::model::Role::Decode);
-            let verbs = crate::transport::verbs::Verbs::start(&options, receives, arena.clone());
+            let receives = config.has_role(crate::base::model::Role::Decode);
+            let verbs = crate::io::transport::verbs::Verbs::start(&options, receives, arena.clone());
             verbs.map(|verbs| Some(Arc::new(verbs) as Arc<dyn Fabric>)).map_err(|error| error.to_string())
         }
         #[cfg(feature = "ucx")]
         BackendKind::Ucx => {
             let options = rail.ucx.clone().unwrap_or_default();
-            let receives = config.has_role(crate::model::Role::Decode);
-            let expected = crate::transport::ucx::Expected {
+            let receives = config.has_role(crate::base::model::Role::Decode);
+            let expected = crate::io::transport::ucx::Expected {
                 rail: rail.name.as_str().to_owned(),
                 bandwidth_gbps: rail.bandwidth_gbps,
             };
-            let ucx = crate::transport::ucx::Ucx::start(&options, receives, expected, arena.clone());
+            let ucx = crate::io::transport::ucx::Ucx::start(&options, receives, expected, arena.clone());
             ucx.map(|ucx| Some(Arc::new(ucx) as Arc<dyn Fabric>)).map_err(|error| error.to_string())
         }
         // Config validation has already refused this.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::agent::serve::service::ServiceError;
-use crate::api::{Chunk, ChunkTaken};
-use crate::model::{Extent, LeaseId};
-use crate::transport::Feed;
+use crate::agent::service::ServiceError;
+use crate::base::api::{Chunk, ChunkTaken};
+use crate::base::model::{Extent, LeaseId};
+use crate::io::transport::Feed;
 
 /// Maximum blocks over all chunked transfers in flight, at about 50 bytes each. A prompt of a million tokens has five
 /// million, at 16 tokens per block for each of 80 layers.
@@ -104,7 +104,7 @@ fn end(block: &Extent) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transport::Blocks;
+    use crate::io::transport::Blocks;
 
     fn extents(list: &[(u64, u64)]) -> Vec<Extent> {
         list.iter().map(|&(offset, bytes)| Extent { offset, bytes }).collect()

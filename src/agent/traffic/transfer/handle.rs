@@ -6,10 +6,10 @@ use std::time::Duration;
 use ractor::ActorRef;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::agent::serve::service::ServiceError;
-use crate::api::{Chunk, TransferAnswer, TransferReport, TransferRequest};
-use crate::model::{Extent, Lease, LeaseId};
-use crate::transport::{Blocks, Feed};
+use crate::agent::service::ServiceError;
+use crate::base::api::{Chunk, TransferAnswer, TransferReport, TransferRequest};
+use crate::base::model::{Extent, Lease, LeaseId};
+use crate::io::transport::{Blocks, Feed};
 
 /// Maximum transfers in flight.
 const MAX_RUNNING: usize = 256;

@@ -7,18 +7,18 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::Move;
-use crate::agent::cores::policy::Answer;
+use crate::agent::actors::policy::Answer;
 use crate::agent::links::Links;
-use crate::agent::serve::service::ServiceError;
+use crate::agent::service::ServiceError;
 use crate::agent::traffic::rails::{Rail, peer};
-use crate::api::{TransferAttempt, TransferReport, TransferResult};
-use crate::health;
-use crate::host::Heard;
-use crate::host::transfers::{Ended, Measured, Next, Tried};
-use crate::metrics::{Direction, MoveResult};
-use crate::model::LeaseId;
-use crate::policy::{Input, Plan, TransferProblem};
-use crate::transport::{Blocks, PathError, Write, ended};
+use crate::base::api::{TransferAttempt, TransferReport, TransferResult};
+use crate::base::model::LeaseId;
+use crate::cores::health;
+use crate::cores::host::Heard;
+use crate::cores::host::transfers::{Ended, Measured, Next, Tried};
+use crate::cores::policy::{Input, Plan, TransferProblem};
+use crate::io::metrics::{Direction, MoveResult};
+use crate::io::transport::{Blocks, PathError, Write, ended};
 
 /// Interval for telling the policy that a transfer is waiting for chunks, short enough that no lease expires meanwhile.
 const WAITS_TOLD: Duration = Duration::from_millis(500);

@@ -1,0 +1,232 @@
+//! The agent's journal writer: records every core's steps (`Turn`) and every decision in files.
+//!
+//! ```text
+//! owner of a core ──▶ recorder ──┐
+//! owner of a core ──▶ recorder ──┼──▶ bounded queue ──▶ writer's thread ──┬──▶ segments (tapes)
+//! policy's effects ── decided ───┘                                        └──▶ lines (decisions)
+//! ```
+//!
+//! A core's owner only clones each step's input and outputs. The writer thread does the rest: encoding, digests,
+//! writes, rotation and retention. It polls the queue, because a wakeup would cost each sender some microseconds.
+//! Entries that do not fit the queue or the disk are dropped and counted: routing never waits for the journal.
+
+mod control;
+mod lines;
+mod lost;
+mod outage;
+mod output;
+mod queue;
+mod recorder;
+mod repair;
+mod retention;
+mod segments;
+mod tape;
+#[cfg(test)]
+mod tests;
+mod weight;
+mod writer;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::agent::clock::Clock;
+use crate::agent::folder::{self, Folder};
+use crate::base::core::Now;
+use crate::base::model::{Generation, NodeName};
+use crate::cores::host::Heard;
+use crate::cores::policy::record::DecisionRecord;
+use crate::cores::policy::{CostedPolicy, Costs};
+use crate::io::config::{JournalConfig, RecordsConfig};
+use crate::io::metrics::Metrics;
+use control::Control;
+pub(crate) use control::flush_all;
+use lines::Lines;
+use queue::Sender;
+use recorder::{Recorder, TakeCosts};
+use segments::Segments;
+use writer::Writer;
+
+pub use crate::agent::folder::FolderError;
+pub use tape::{Tape, TapeOf, Turn};
+pub use weight::Recorded;
+
+/// The `queue` label of `seam_queue_dropped_total` for dropped steps.
+const TURNS: &str = "journal";
+/// The same for decision records.
+const RECORDS: &str = "records";
+
+/// The config key of the journal's directory.
+const DIR: &str = "journal.dir";
+
+/// Settings for the journal and the decision records.
+pub struct Settings {
+    /// The node's name.
+    pub node: NodeName,
+    /// `[journal]`; `None` disables the journal.
+    pub journal: Option<JournalConfig>,
+    /// `[records]`; `None` disables decision records.
+    pub records: Option<RecordsConfig>,
+    /// Returns the fingerprint of the current configuration.
+    pub config_hash: Box<dyn Fn() -> String + Send>,
+}
+
+/// A journal that has locked its directory and is waiting for the incarnation's generation.
+pub struct Prepared {
+    settings: Settings,
+    folder: Option<Folder>,
+    metrics: Arc<Metrics>,
+    clock: Clock,
+}
+
+/// A running journal. Clones share it; it stops when the last clone and the last tape are dropped.
+#[derive(Clone)]
+pub struct Journal {
+    sender: Sender,
+    metrics: Arc<Metrics>,
+    tapes: bool,
+    records: bool,
+    /// External events dropped since the last recorded one.
+    missed: Arc<AtomicU64>,
+}
+
+/// Creates and locks the directories, and repairs a torn end of the previous incarnation's newest segment. Returns
+/// `None` if neither the journal nor decision records are configured.
+///
+/// # Errors
+/// A directory cannot be created or locked.
+pub fn prepare(settings: Settings, metrics: Arc<Metrics>) -> Result<Option<Prepared>, FolderError> {
+    prepare_with(settings, metrics, Clock::start(), None)
+}
+
+/// As [`prepare`], with the clock of the agent's cores. `held` is a directory that the agent has already locked, and
+/// may be the journal's own.
+pub(crate) fn prepare_with(
+    settings: Settings,
+    metrics: Arc<Metrics>,
+    clock: Clock,
+    held: Option<&Folder>,
+) -> Result<Option<Prepared>, FolderError> {
+    if settings.journal.is_none() && settings.records.is_none() {
+        return Ok(None);
+    }
+    let hold = |JournalConfig { dir, .. }: &JournalConfig| match held {
+        Some(held) => held.hold_also(DIR, dir),
+        None => Folder::hold(DIR, dir, &settings.node),
+    };
+    let folder = settings.journal.as_ref().map(hold).transpose()?;
+    if let Some(folder) = &folder {
+        repair::repair(folder.path(), &settings.node);
+    }
+    if let Some(records) = &settings.records {
+        let path = &records.dir;
+        folder::make(path).map_err(|source| FolderError::Io { key: "records.dir", path: path.clone(), source })?;
+    }
+    Ok(Some(Prepared { settings, folder, metrics, clock }))
+}
+
+impl Prepared {
+    /// Starts the writer.
+    ///
+    /// # Errors
+    /// The thread cannot be spawned.
+    pub fn begin(self, generation: Generation) -> io::Result<Journal> {
+        let (journal, writer) = self.assemble(generation);
+        journal.sender.control.begun();
+        std::thread::Builder::new().name("seam-journal".to_owned()).spawn(move || writer.run())?;
+        Ok(journal)
+    }
+
+    /// Builds the journal and its writer without starting the writer.
+    fn assemble(self, generation: Generation) -> (Journal, Writer) {
+        let Self { settings: Settings { node, journal, records, config_hash }, folder, metrics, clock } = self;
+        let (sender, queue) = queue::queue(Arc::new(Control::default()));
+        let missed: Arc<AtomicU64> = Arc::default();
+        let (tapes, keeps_records) = (journal.is_some(), records.is_some());
+        let life = segments::Life { node: node.clone(), generation, config_hash, clock };
+        let segments = journal.zip(folder).map(|(journal, folder)| {
+            let epoch = sender.epoch.clone();
+            Segments::new(life, journal, folder, epoch, (metrics.clone(), missed.clone()))
+        });
+        let lines = records.map(|records| Lines::new(node, generation, records, metrics.clone()));
+        let writer = Writer::new(queue, segments, lines, sender.control.clone());
+        (Journal { sender, metrics, tapes, records: keeps_records, missed }, writer)
+    }
+}
+
+impl Journal {
+    /// The input log for one core, or `None` if the journal is disabled. Attach it before the core's first step.
+    #[must_use]
+    pub fn tape<C: Recorded>(&self) -> TapeOf<C> {
+        self.recorder::<C>(|_| Costs::default())
+    }
+
+    /// The policy's tape, which also keeps the gateway's costs.
+    pub(crate) fn policy_tape(&self) -> TapeOf<CostedPolicy> {
+        self.recorder::<CostedPolicy>(|input| std::mem::take(&mut input.costs))
+    }
+
+    fn recorder<C: Recorded>(&self, take_costs: TakeCosts<C::Input>) -> TapeOf<C> {
+        let recorder = || Recorder::<C>::new(self.sender.clone(), self.metrics.clone(), take_costs);
+        self.tapes.then(|| Box::new(recorder()) as Box<dyn Tape<C>>)
+    }
+
+    /// Queues a decision record.
+    pub fn decided(&self, record: &Arc<DecisionRecord>) {
+        if !self.records {
+            return;
+        }
+        let place = self.sender.reserve(weight::record_bytes(record));
+        let sent = place.is_some_and(|place| self.sender.send(place, queue::Message::Decision(Arc::clone(record))));
+        if !sent {
+            self.metrics.dropped(RECORDS);
+        }
+    }
+
+    /// Queues an external event.
+    pub(crate) fn heard(&self, now: Now, heard: impl FnOnce() -> Heard) {
+        if !self.tapes {
+            return;
+        }
+        let Some(mut place) = self.sender.reserve(size_of::<Heard>()) else {
+            self.missed.fetch_add(1, Ordering::Relaxed);
+            return self.metrics.dropped(TURNS);
+        };
+        let missed = self.missed.swap(0, Ordering::Relaxed);
+        if missed > 0 {
+            let note = queue::Message::Heard(Box::new((now, Heard::Missed(missed))));
+            // If the writer is gone, the next send detects it.
+            let _ = self.sender.send(self.sender.take(0), note);
+        }
+        let heard = heard();
+        place.grow(weight::heard_bytes(&heard));
+        if !self.sender.send(place, queue::Message::Heard(Box::new((now, heard)))) {
+            self.metrics.dropped(TURNS);
+        }
+    }
+
+    /// Waits until all earlier entries are written and synced. Returns false after `limit`.
+    #[must_use]
+    pub fn flush(&self, limit: Duration) -> bool {
+        self.sender.control.flush(limit)
+    }
+
+    /// Writes all earlier entries, records a clean shutdown and stops the writer. Returns false after `limit`. Later
+    /// entries are discarded.
+    #[must_use]
+    pub fn close(&self, limit: Duration) -> bool {
+        self.sender.control.close(limit)
+    }
+}
+
+/// A counter of opened segments, which tells the recorders when a snapshot is due.
+type Epoch = Arc<AtomicU64>;
+
+fn first_epoch() -> Epoch {
+    Arc::new(AtomicU64::new(1))
+}
+
+fn next_epoch(epoch: &Epoch) {
+    epoch.fetch_add(1, Ordering::Release);
+}

@@ -1,0 +1,148 @@
+//! The queue from the recorders to the writer. It is bounded by entries and by bytes, and the writer polls it.
+//!
+//! Capacity is reserved before outputs are cloned or a snapshot is taken. A step that does not fit costs only the clone
+//! of its input, which is kept until the step ends in case it panics.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, Receiver, SyncSender, TryRecvError, TrySendError};
+
+use super::control::Control;
+use super::lost::Lost;
+use super::{Epoch, first_epoch};
+use crate::base::core::Now;
+use crate::cores::host::Heard;
+use crate::cores::policy::Costs;
+use crate::cores::policy::record::DecisionRecord;
+use crate::io::journal::{Entry, Input, Part, Snapshot};
+
+/// Maximum number of queued entries.
+pub(super) const MAX_ENTRIES: usize = 16_384;
+/// Maximum estimated size of all queued entries.
+pub(super) const MAX_BYTES: usize = 64 * 1024 * 1024;
+/// Extra slots for the messages that each core sends at most once: `Lost` and `Panicked`.
+const SLACK: usize = 16;
+
+/// A message to the writer.
+pub(super) enum Message {
+    /// A core took a step.
+    Turn(Box<dyn Taken>),
+    /// Recording of a core starts or resumes from this snapshot.
+    Snapshot(Box<Resumed>),
+    /// A core panicked in this step.
+    Panicked(Box<(Input, Now)>),
+    /// A core's steps were dropped, and no snapshot follows.
+    Lost(Part, Lost),
+    /// An external event.
+    Heard(Box<(Now, Heard)>),
+    /// A decision was made.
+    Decision(Arc<DecisionRecord>),
+}
+
+/// A recorded step, which the writer turns into an entry.
+pub(super) trait Taken: Send {
+    fn part(&self) -> Part;
+    fn now(&self) -> Now;
+    /// The entry, and the gateway's costs that are stored with it. `scratch` is overwritten.
+    fn entry(self: Box<Self>, scratch: &mut Vec<u8>) -> (Entry, Costs);
+}
+
+/// A core's state before its next step.
+pub(super) struct Resumed {
+    pub(super) snapshot: Snapshot,
+    pub(super) now: Now,
+    /// Steps dropped before the snapshot.
+    pub(super) lost: Option<Lost>,
+}
+
+/// A queued message, with the reservation that it holds until it is dropped.
+pub(super) struct Waiting {
+    pub(super) message: Message,
+    _place: Place,
+}
+
+#[derive(Default)]
+struct Room {
+    entries: AtomicUsize,
+    bytes: AtomicUsize,
+}
+
+/// A reservation of queue capacity, released on drop.
+pub(super) struct Place {
+    room: Arc<Room>,
+    bytes: usize,
+}
+
+/// The sending end.
+#[derive(Clone)]
+pub(super) struct Sender {
+    queue: SyncSender<Waiting>,
+    room: Arc<Room>,
+    pub(super) epoch: Epoch,
+    pub(super) control: Arc<Control>,
+}
+
+/// The writer's end.
+pub(super) struct Queue(Receiver<Waiting>);
+
+pub(super) fn queue(control: Arc<Control>) -> (Sender, Queue) {
+    let (sender, receiver) = mpsc::sync_channel(MAX_ENTRIES + SLACK);
+    (Sender { queue: sender, room: Arc::default(), epoch: first_epoch(), control }, Queue(receiver))
+}
+
+impl Sender {
+    /// Reserves capacity for one entry, or returns `None` if it does not fit. An empty queue accepts any size.
+    pub(super) fn reserve(&self, bytes: usize) -> Option<Place> {
+        let place = self.take(bytes);
+        let (entries, all) = (self.room.entries.load(Ordering::Relaxed), self.room.bytes.load(Ordering::Relaxed));
+        (entries <= MAX_ENTRIES && (all <= MAX_BYTES || entries == 1)).then_some(place)
+    }
+
+    /// Reserves capacity for one entry, ignoring the limits.
+    pub(super) fn take(&self, bytes: usize) -> Place {
+        self.room.entries.fetch_add(1, Ordering::Relaxed);
+        self.room.bytes.fetch_add(bytes, Ordering::Relaxed);
+        Place { room: self.room.clone(), bytes }
+    }
+
+    /// Whether at least half of the capacity is free.
+    pub(super) fn has_ample_room(&self) -> bool {
+        self.room.entries.load(Ordering::Relaxed) <= MAX_ENTRIES / 2
+            && self.room.bytes.load(Ordering::Relaxed) <= MAX_BYTES / 2
+    }
+
+    /// Sends a message on its reservation. Returns false if it is lost because the writer died. After a requested
+    /// close, messages are discarded but do not count as lost.
+    #[must_use]
+    pub(super) fn send(&self, place: Place, message: Message) -> bool {
+        match self.queue.try_send(Waiting { message, _place: place }) {
+            Ok(()) => true,
+            // Not expected: a reservation guarantees a slot.
+            Err(TrySendError::Full(_)) => false,
+            Err(TrySendError::Disconnected(_)) => !self.control.has_died(),
+        }
+    }
+}
+
+impl Place {
+    /// Adds bytes that were not known at the time of the reservation.
+    pub(super) fn grow(&mut self, bytes: usize) {
+        self.room.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.bytes += bytes;
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.room.entries.fetch_sub(1, Ordering::Relaxed);
+        self.room.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+impl Queue {
+    /// The next entry. Fails if the queue is empty, with [`Disconnected`](TryRecvError::Disconnected) once all senders
+    /// are gone.
+    pub(super) fn next(&self) -> Result<Waiting, TryRecvError> {
+        self.0.try_recv()
+    }
+}

@@ -1,0 +1,344 @@
+//! Writes and rotates the journal segments of one incarnation.
+//!
+//! ```text
+//!                 size, age, moved away                  backoff over
+//! open ──────────────────────────────────▶ next segment ◀──────────── outage
+//!   │                                                                    ▲
+//!   └──── write fails: the buffered entries are lost ────────────────────┘
+//! ```
+//!
+//! After a core drops a step, none of its steps is written until its next snapshot, which a gap entry precedes.
+//!
+//! The recorders learn of a segment before it is opened. Steps that are already queued go into it without a snapshot,
+//! and are no later than the time in its header. Every later step follows its core's snapshot.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use super::lost::{Losses, Lost};
+use super::outage::Outage;
+use super::output::{self, Output};
+use super::queue::{Resumed, Taken};
+use super::{Epoch, TURNS, next_epoch, retention};
+use crate::agent::clock::Clock;
+use crate::agent::folder::Folder;
+use crate::base::core::Now;
+use crate::base::model::{Generation, NodeName};
+use crate::cores::host::Heard;
+use crate::cores::policy::Costs;
+use crate::io::config::JournalConfig;
+use crate::io::journal::{Entry, Header, Input, Part, Said, Writer, list, segment_name};
+use crate::io::metrics::Metrics;
+
+/// The incarnation's details, written to every segment header.
+pub(super) struct Life {
+    pub(super) node: NodeName,
+    pub(super) generation: Generation,
+    pub(super) config_hash: Box<dyn Fn() -> String + Send>,
+    pub(super) clock: Clock,
+}
+
+/// The segments of one incarnation.
+pub(super) struct Segments {
+    life: Life,
+    config: JournalConfig,
+    folder: Folder,
+    epoch: Epoch,
+    metrics: Arc<Metrics>,
+    /// External events dropped since the last recorded one.
+    missed: Arc<AtomicU64>,
+    /// The number of the next segment.
+    next: u64,
+    /// Opening a segment has been attempted.
+    tried: bool,
+    open: Option<Open>,
+    /// Dropped steps that no gap entry covers yet.
+    lost: Losses,
+    outage: Outage,
+    scratch: Vec<u8>,
+}
+
+/// The segment being written.
+struct Open {
+    writer: Writer<Output>,
+    /// Steps that are still buffered.
+    unwritten: Losses,
+    /// Dropped steps covered by gap entries that are still buffered; `gaps` counts those entries.
+    untold: Losses,
+    gaps: u64,
+    /// External events that are still buffered.
+    unwritten_heard: u64,
+    /// Bytes of snapshots in it.
+    snapshots: u64,
+    /// Bytes of the retention limit that are reserved for this segment.
+    reserved: u64,
+}
+
+impl Segments {
+    pub(super) fn new(
+        life: Life,
+        config: JournalConfig,
+        folder: Folder,
+        epoch: Epoch,
+        (metrics, missed): (Arc<Metrics>, Arc<AtomicU64>),
+    ) -> Self {
+        Self {
+            life,
+            config,
+            folder,
+            epoch,
+            metrics,
+            missed,
+            next: 0,
+            tried: false,
+            open: None,
+            lost: Losses::default(),
+            outage: Outage::new(TURNS),
+            scratch: Vec::new(),
+        }
+    }
+
+    pub(super) fn turn(&mut self, turn: Box<dyn Taken>) {
+        let (part, now) = (turn.part(), turn.now());
+        if self.open.is_none() || self.lost.has(part) {
+            return self.lose(part, now);
+        }
+        let (entry, costs) = turn.entry(&mut self.scratch);
+        match self.append_with_costs(&entry, &costs) {
+            true => self.open.iter_mut().for_each(|open| open.unwritten.add(part, now)),
+            false => self.lose(part, now),
+        }
+        self.make_room();
+    }
+
+    pub(super) fn snapshot(&mut self, Resumed { snapshot, now, lost }: Resumed) {
+        let part = snapshot.part();
+        self.lost.merge(part, lost);
+        if !self.gap(part, now) {
+            return;
+        }
+        // Snapshots get their own pack, so that their size is known.
+        let before = self.packed();
+        if self.append(&Entry::Snapshot(snapshot)) {
+            let bytes = self.packed().saturating_sub(before);
+            self.open.iter_mut().for_each(|open| open.snapshots += bytes);
+        }
+        self.make_room();
+    }
+
+    /// Writes an external event, or drops it if no segment is open.
+    pub(super) fn heard(&mut self, now: Now, heard: Heard) {
+        match self.append(&Entry::Heard(heard, now)) {
+            true => self.open.iter_mut().for_each(|open| open.unwritten_heard += 1),
+            false => self.miss(1),
+        }
+        self.make_room();
+    }
+
+    /// Counts dropped external events. The count is recorded with the next event.
+    fn miss(&mut self, count: u64) {
+        self.missed.fetch_add(count, Ordering::Relaxed);
+        self.metrics.dropped_many(TURNS, count);
+    }
+
+    /// Records dropped steps that no snapshot follows.
+    pub(super) fn lost(&mut self, part: Part, lost: Lost) {
+        self.lost.merge(part, Some(lost));
+    }
+
+    pub(super) fn panicked(&mut self, input: Input, now: Now) {
+        self.gap(input.part(), now);
+        self.append(&Entry::Panicked(input, now));
+    }
+
+    /// Writes the buffer to the file.
+    pub(super) fn write_out(&mut self) {
+        let Some(open) = &mut self.open else { return };
+        match open.writer.flush().and_then(|()| open.writer.get_mut().write_out()) {
+            Ok(bytes) => {
+                (open.unwritten, open.untold, open.unwritten_heard) = (Losses::default(), Losses::default(), 0);
+                self.metrics.journal_written(bytes, std::mem::take(&mut open.gaps));
+            }
+            Err(error) => self.fail(&error),
+        }
+    }
+
+    /// Writes the buffer and syncs the file.
+    pub(super) fn sync(&mut self) {
+        self.write_out();
+        let Some(open) = &mut self.open else { return };
+        let output = open.writer.get_mut();
+        match output.sync() {
+            Ok(()) => self.outage.over(output.path()),
+            Err(error) => self.fail(&error),
+        }
+    }
+
+    /// Runs periodic work: sync, rotation by age, and retry after a failure.
+    pub(super) fn tick(&mut self, now: Instant) {
+        let Some(open) = &self.open else {
+            if !self.outage.waits(now) {
+                self.begin();
+            }
+            return;
+        };
+        let output = open.writer.get_ref();
+        let (due, old) = (
+            now.saturating_duration_since(output.synced()) >= self.config.fsync,
+            now.saturating_duration_since(output.opened()) >= self.config.max_age,
+        );
+        if due {
+            self.sync();
+            let moved = |open: &&Open| !open.writer.get_ref().is_in_place();
+            if let Some(open) = self.open.as_ref().filter(moved) {
+                let path = open.writer.get_ref().path().display();
+                tracing::warn!(%path, "journal segment was deleted, moved or truncated; starting a new one");
+                self.begin();
+                return;
+            }
+        }
+        if old {
+            self.rotate();
+        }
+    }
+
+    /// Records a clean shutdown.
+    pub(super) fn close(mut self) {
+        let now = self.life.clock.now();
+        for &part in Part::ALL {
+            self.gap(part, now);
+        }
+        self.append(&Entry::Closed(now));
+        self.sync();
+    }
+
+    /// Redirects further writes to `file`.
+    #[cfg(test)]
+    pub(super) fn replace_file(&mut self, file: std::fs::File) {
+        self.open.iter_mut().for_each(|open| open.writer.get_mut().replace_file(file.try_clone().unwrap()));
+    }
+
+    /// Bytes of the segment, once everything in it is packed.
+    fn packed(&mut self) -> u64 {
+        let Some(open) = &mut self.open else { return 0 };
+        // This only writes to the buffer, so it cannot fail.
+        let _ = open.writer.flush();
+        open.writer.written()
+    }
+
+    fn lose(&mut self, part: Part, now: Now) {
+        self.lost.add(part, now);
+        self.metrics.dropped(TURNS);
+    }
+
+    /// Writes a gap entry if the core has dropped steps. Returns false if no segment is open.
+    fn gap(&mut self, part: Part, until: Now) -> bool {
+        let Some(open) = &mut self.open else { return false };
+        if let Some(lost) = self.lost.take(part) {
+            open.untold.merge(part, Some(lost));
+            open.gaps += 1;
+            self.append(&Entry::Gap(lost.gap(part, until)));
+        }
+        true
+    }
+
+    /// Returns false if the entry is too large or no segment is open.
+    fn append(&mut self, entry: &Entry) -> bool {
+        self.append_with_costs(entry, &Costs::default())
+    }
+
+    fn append_with_costs(&mut self, entry: &Entry, costs: &Costs) -> bool {
+        let Some(open) = &mut self.open else { return false };
+        let appended = open.writer.append_with_costs(entry, costs);
+        appended.inspect_err(|error| tracing::error!(%error, "journal append failed; dropping the entry")).is_ok()
+    }
+
+    /// Writes a full buffer, and rotates a full segment. Every segment starts with snapshots, so it may grow to twice
+    /// their size even beyond `segment_size`.
+    fn make_room(&mut self) {
+        let Some(open) = &mut self.open else { return };
+        let written = open.writer.written();
+        let full = written >= self.config.segment_size.max(open.snapshots.saturating_mul(2));
+        if written > open.reserved {
+            open.reserved = written.saturating_add(self.config.segment_size);
+            self.trim();
+        }
+        let Some(open) = &self.open else { return };
+        match full {
+            true => self.rotate(),
+            false if open.writer.get_ref().is_full() => self.write_out(),
+            false => {}
+        }
+    }
+
+    fn rotate(&mut self) {
+        self.sync();
+        if self.open.is_some() {
+            self.begin();
+        }
+    }
+
+    /// Opens the next segment.
+    fn begin(&mut self) {
+        // This one will be about as large as the last.
+        let reserved = self.packed().max(self.config.segment_size);
+        self.open = None;
+        let first = !std::mem::replace(&mut self.tried, true);
+        let path = self.folder.path().join(segment_name(&self.life.node, self.life.generation, self.next));
+        // The first segment needs no new epoch: the cores already send their first snapshots.
+        if !first {
+            next_epoch(&self.epoch);
+        }
+        match self.create(path.clone()) {
+            Ok(writer) => {
+                self.next += 1;
+                let (unwritten, untold) = Default::default();
+                self.open =
+                    Some(Open { writer, unwritten, untold, gaps: 0, unwritten_heard: 0, snapshots: 0, reserved });
+                self.trim();
+            }
+            Err(error) => self.outage.failed(&path, &error, Instant::now()),
+        }
+    }
+
+    fn create(&mut self, path: PathBuf) -> io::Result<Writer<Output>> {
+        self.folder.renew().map_err(io::Error::other)?;
+        let header = Header {
+            node: self.life.node.clone(),
+            generation: self.life.generation,
+            segment: self.next,
+            build: crate::BUILD.to_owned(),
+            config_hash: (self.life.config_hash)(),
+            opened: self.life.clock.now(),
+            says: Said::KINDS.iter().map(ToString::to_string).collect(),
+        };
+        let begun = Writer::begin(Output::create(path.clone())?, &header)
+            .and_then(|mut writer| Ok((writer.get_mut().write_out()?, writer)));
+        // A segment without a header is useless.
+        let (written, writer) = begun.inspect_err(|_| output::discard(&path))?;
+        self.metrics.journal_written(written, 0);
+        Ok(writer)
+    }
+
+    /// Deletes the oldest segments of this node, so that this one fits beside the others.
+    fn trim(&self) {
+        let Some(open) = &self.open else { return };
+        let Ok(segments) = list(self.folder.path()) else { return };
+        let own = segments.into_iter().filter(|segment| segment.node == self.life.node);
+        let limit = self.config.retain.saturating_sub(open.reserved);
+        retention::trim(own.map(|segment| segment.path), open.writer.get_ref().path(), limit);
+    }
+
+    /// Closes the segment after a failed write, and counts the buffered entries as dropped.
+    fn fail(&mut self, error: &io::Error) {
+        let Some(mut open) = self.open.take() else { return };
+        open.untold.move_into(&mut self.lost);
+        let lost = open.unwritten.move_into(&mut self.lost);
+        self.metrics.dropped_many(TURNS, lost);
+        self.miss(open.unwritten_heard);
+        self.outage.failed(open.writer.get_ref().path(), error, Instant::now());
+    }
+}

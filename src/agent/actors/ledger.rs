@@ -1,0 +1,201 @@
+//! Effects of the ledger core, and its two entry points: lease RPCs from other agents, and the transfer backends.
+
+mod answer;
+mod landings;
+mod past;
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::agent::actors::mesh::LeaseServer;
+use crate::agent::actors::owner::Effects;
+use crate::agent::links::Links;
+use crate::agent::store::Event;
+use crate::base::api::Arrival;
+use crate::base::core::Now;
+use crate::base::model::{BackendKind, Extent, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, NodeName};
+use crate::cores::host::headroom::Headroom;
+use crate::cores::ledger::{Arrived, Input, Landed, Ledger, Output, Stage};
+use crate::io::metrics::Direction;
+use crate::io::transport::{BoxFuture, Landing};
+pub(crate) use answer::Answer;
+pub(crate) use landings::Landings;
+pub(crate) use past::Past;
+
+/// Performs the ledger's outputs.
+pub(crate) struct LedgerEffects {
+    links: Arc<Links>,
+    headroom: Headroom,
+    past: Past,
+}
+
+impl LedgerEffects {
+    pub(crate) fn new(links: Arc<Links>, headroom: Headroom, past: Past) -> Self {
+        Self { links, headroom, past }
+    }
+}
+
+impl Effects for LedgerEffects {
+    type Core = Ledger;
+    type Answer = Answer;
+
+    fn tick() -> Input {
+        Input::Tick
+    }
+
+    fn perform(&mut self, ledger: &Ledger, now: Now, output: Output) -> Option<(u64, Answer)> {
+        match output {
+            Output::Reply { key, reply } => return Some((key, Answer::Call(reply))),
+            Output::Opened { key, lease, result } => {
+                // Register in the step that opens the lease, so that a later step that voids it can cancel the write.
+                if result.is_ok() {
+                    self.links.landings.begin(&lease);
+                }
+                return Some((key, Answer::Opened(result)));
+            }
+            Output::Accepted { key, result } => return Some((key, Answer::Accepted(result))),
+            Output::Longest(longest) => self.past.note(longest),
+            other => {
+                if let Output::Staged { lease, from, to } = &other {
+                    if to.is_none() {
+                        self.links.arrivals.ended(lease);
+                    }
+                    let word = |stage: &Option<Stage>| stage.map(Stage::as_str);
+                    self.links.store.tell(&Event::Lease { ts: now.wall_ms, lease, from: word(from), to: word(to) });
+                }
+                let mut steps = Vec::new();
+                self.headroom.ledger_said(ledger, other, &mut steps);
+                self.links.carry_out(steps.into_iter());
+            }
+        }
+        None
+    }
+}
+
+impl From<(&LeaseId, Arrived, Landed)> for Arrival {
+    fn from((lease, arrived, landed): (&LeaseId, Arrived, Landed)) -> Self {
+        Self {
+            lease: lease.clone(),
+            request_id: arrived.request_id,
+            source: arrived.source,
+            bytes: landed.bytes,
+            extents: arrived.extents,
+            hash: blake3::Hash::from_bytes(landed.hash).to_hex().to_string(),
+        }
+    }
+}
+
+/// Serves other agents' RPCs. A node without a ledger refuses lease calls.
+pub(crate) struct LedgerDoor(pub(crate) Arc<Links>);
+
+impl LeaseServer for LedgerDoor {
+    fn call<'a>(&'a self, from: &'a NodeName, call: LeaseCall) -> BoxFuture<'a, LeaseCallReply> {
+        Box::pin(async move {
+            let asks = matches!(call, LeaseCall::Ask(_));
+            let refused = |refusal| match asks {
+                true => LeaseCallReply::Lease(LeaseReply::Refused { refusal, quote: None }),
+                false => LeaseCallReply::Changed(false),
+            };
+            let Some(ledger) = self.0.ledger.get() else { return refused(LeaseRefusal::NotDecode) };
+            let from = from.clone();
+            match ledger.ask(move |key| Input::Call { key, from, call }).await {
+                Ok(Some(Answer::Call(reply))) => reply,
+                Ok(_) => refused(LeaseRefusal::Unreachable),
+                Err(_) => {
+                    self.0.metrics.dropped("ledger");
+                    refused(LeaseRefusal::Overloaded)
+                }
+            }
+        })
+    }
+
+    fn answer<'a>(&'a self, _: &'a NodeName, question: Vec<u8>, answers: mpsc::Sender<Vec<u8>>) -> BoxFuture<'a, ()> {
+        // There is no handler before startup completes or after shutdown.
+        let Some(answering) = self.0.answering.get().and_then(Weak::upgrade) else {
+            return Box::pin(std::future::ready(()));
+        };
+        let answering = self.0.runtime.spawn(async move { answering.answer(question, answers).await });
+        // The task is aborted if the caller goes away. A panic ends the responses.
+        let answering = AbortOnDropHandle::new(answering);
+        Box::pin(async move { _ = answering.await })
+    }
+}
+
+/// The ledger as one rail's backend sees it.
+pub(crate) struct LedgerLanding {
+    pub(crate) links: Arc<Links>,
+    pub(crate) backend: BackendKind,
+    /// The longest time in which a sender that is gone may still write.
+    pub(crate) fence_max: Duration,
+}
+
+impl LedgerLanding {
+    async fn ask(&self, question: impl FnOnce(u64) -> Input + Send + 'static) -> Result<Answer, String> {
+        let ledger = self.links.ledger.get().ok_or("this node is not a decode host")?;
+        match ledger.ask(question).await {
+            Ok(Some(answer)) => Ok(answer),
+            Ok(None) => Err("this node is shutting down".to_owned()),
+            Err(full) => {
+                self.links.metrics.dropped("ledger");
+                Err(format!("the ledger's queue is full: {} waiting", full.limit))
+            }
+        }
+    }
+}
+
+impl Landing for LedgerLanding {
+    fn open<'a>(
+        &'a self,
+        lease: &'a LeaseId,
+        sender: &'a NodeName,
+        bytes: u64,
+    ) -> BoxFuture<'a, Result<Vec<Extent>, String>> {
+        Box::pin(async move {
+            let (id, sender) = (lease.clone(), sender.clone());
+            match self.ask(move |key| Input::Open { key, lease: id, sender, bytes }).await? {
+                Answer::Opened(result) => result.map_err(|refusal| refusal.to_string()),
+                Answer::Call(_) | Answer::Accepted(_) => Err("unexpected response from the ledger".to_owned()),
+            }
+        })
+    }
+
+    fn delivered<'a>(&'a self, lease: &'a LeaseId, bytes: u64, hash: [u8; 32]) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let id = lease.clone();
+            let arrived = match self.ask(move |key| Input::Delivered { key, lease: id, bytes, hash }).await? {
+                Answer::Accepted(result) => result.map_err(|refusal| refusal.to_string())?,
+                Answer::Call(_) | Answer::Opened(_) => return Err("unexpected response from the ledger".to_owned()),
+            };
+            let arrival = Arrival::from((lease, arrived, Landed { bytes, hash }));
+            self.links.metrics.moved(self.backend, Direction::Received, bytes);
+            self.links.arrivals.tell(arrival);
+            Ok(())
+        })
+    }
+
+    fn voided<'a>(&'a self, lease: &'a LeaseId) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            match self.links.landings.token(lease) {
+                Some(token) => token.cancelled().await,
+                None => std::future::pending().await,
+            }
+        })
+    }
+
+    fn unfinished<'a>(&'a self, lease: &'a LeaseId) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            tokio::time::sleep(self.fence_max).await;
+            self.quiet(lease).await;
+        })
+    }
+
+    fn quiet<'a>(&'a self, lease: &'a LeaseId) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            self.links.landings.end(lease);
+            self.links.tell_ledger(Input::Quiet { lease: lease.clone() });
+        })
+    }
+}

@@ -1,0 +1,133 @@
+//! The lease marker, which tells a decode host whether its previous incarnation crashed after granting leases, and how
+//! long those leases can last.
+//!
+//! The marker is a file in `node.data_dir` that exists from an incarnation's first lease until its clean shutdown. It
+//! is not synced, because a machine crash also ends the engine that used the leases. It holds two numbers in
+//! milliseconds: the longest TTL, and the longest fence after it. A file with only the first is also accepted.
+
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+use crate::agent::settings::MAX_LEASE_TTL_MS;
+use crate::cores::ledger::LongestLease;
+
+const FILE: &str = "leases";
+
+/// The lease marker file.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Past {
+    /// `None` for an agent that stores nothing.
+    path: Option<PathBuf>,
+}
+
+impl Past {
+    pub(crate) fn of(data_dir: &Path) -> Self {
+        Self { path: Some(data_dir.join(FILE)) }
+    }
+
+    /// The longest lease of the previous incarnation, or `None` if it left no marker. An unreadable marker counts as
+    /// the maximum TTL.
+    pub(crate) fn longest_lease(&self) -> Option<LongestLease> {
+        let path = self.path.as_ref()?;
+        let detail = match std::fs::read_to_string(path) {
+            Ok(text) => {
+                let mut numbers = text.split_whitespace().map(str::parse);
+                match (numbers.next(), numbers.next().unwrap_or(Ok(0)), numbers.next()) {
+                    (Some(Ok(ttl_ms)), Ok(fence_max_ms), None) => return Some(LongestLease { ttl_ms, fence_max_ms }),
+                    _ => "expected one or two numbers".to_owned(),
+                }
+            }
+            Err(missing) if missing.kind() == ErrorKind::NotFound => return None,
+            Err(other) => other.to_string(),
+        };
+        tracing::warn!(
+            file = %path.display(), %detail,
+            "failed to read the lease marker; assuming the maximum lease TTL"
+        );
+        Some(LongestLease { ttl_ms: MAX_LEASE_TTL_MS, fence_max_ms: 0 })
+    }
+
+    /// Writes the marker atomically. A failure is only logged: it matters only if this process also crashes, which the
+    /// next incarnation would then mistake for a clean shutdown.
+    pub(crate) fn note(&self, longest: LongestLease) {
+        let Some(path) = &self.path else { return };
+        let write = || {
+            let dir = path.parent().unwrap_or(Path::new("."));
+            let mut file = tempfile::NamedTempFile::new_in(dir)?;
+            writeln!(file, "{} {}", longest.ttl_ms, longest.fence_max_ms)?;
+            file.persist(path).map_err(|persist| persist.error)
+        };
+        if let Err(error) = write() {
+            tracing::error!(
+                file = %path.display(), %error,
+                "failed to write the lease marker; crash recovery may be skipped"
+            );
+        }
+    }
+
+    /// Removes the marker on a clean shutdown.
+    pub(crate) fn forget(&self) {
+        let Some(path) = &self.path else { return };
+        match std::fs::remove_file(path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                tracing::warn!(file = %path.display(), %error, "failed to remove the lease marker at shutdown");
+            }
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn longest(ttl_ms: u64, fence_max_ms: u64) -> LongestLease {
+        LongestLease { ttl_ms, fence_max_ms }
+    }
+
+    /// The first release reads the marker after a rollback, so it must have exactly two numbers.
+    #[test]
+    fn marker_format_matches_the_first_release() {
+        let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/release-57d8bda/data_dir");
+        assert_eq!(Past::of(&stored).longest_lease(), Some(longest(16_384, 30_000)));
+        let dir = tempfile::tempdir().unwrap();
+        Past::of(dir.path()).note(longest(16_384, 30_000));
+        assert_eq!(std::fs::read(dir.path().join(FILE)).unwrap(), std::fs::read(stored.join(FILE)).unwrap());
+    }
+
+    #[test]
+    fn no_marker_on_first_start_or_after_a_clean_shutdown() {
+        let dir = tempfile::tempdir().unwrap();
+        let past = Past::of(dir.path());
+        assert_eq!(past.longest_lease(), None);
+        past.note(longest(16_384, 30_000));
+        past.note(longest(32_768, 40_000));
+        assert_eq!(past.longest_lease(), Some(longest(32_768, 40_000)));
+        past.forget();
+        past.forget();
+        assert_eq!(past.longest_lease(), None);
+    }
+
+    #[test]
+    fn marker_with_one_number_has_no_fence() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(FILE), "16384\n").unwrap();
+        assert_eq!(Past::of(dir.path()).longest_lease(), Some(longest(16_384, 0)));
+    }
+
+    #[test]
+    fn invalid_marker_counts_as_the_maximum_ttl() {
+        let dir = tempfile::tempdir().unwrap();
+        for text in ["", "x", "5 x", "5 6 7", "-1", "5 -6"] {
+            std::fs::write(dir.path().join(FILE), text).unwrap();
+            assert_eq!(Past::of(dir.path()).longest_lease(), Some(longest(MAX_LEASE_TTL_MS, 0)), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn unwritable_directory_is_not_fatal() {
+        let past = Past::of(Path::new("/proc/self/no-such-folder"));
+        past.note(longest(1_000, 1_000));
+        assert_eq!(past.longest_lease(), None);
+    }
+}

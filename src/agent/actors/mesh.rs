@@ -1,0 +1,420 @@
+//! The gossip actor and its networking, on a dedicated thread.
+//!
+//! ```text
+//! connections ──▶ packets ─────▶ mailbox ──▶ gossip actor (mesh core) ──▶ events
+//!      │                            ▲              │
+//!      ├──▶ exchanges ──────────────┘              └──▶ peers (connections)
+//!      └──▶ lease calls ──▶ LeaseServer
+//! ```
+//!
+//! Lease calls bypass the actor. They go from the caller's runtime straight to the peer's connection, where they share
+//! one stream.
+
+mod actor;
+mod calls;
+mod exchange;
+mod frames;
+mod generation;
+mod line;
+mod mailbox;
+mod peers;
+mod questions;
+mod rivals;
+mod seeds;
+mod serve;
+mod stats;
+mod thread;
+mod views;
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use ractor::ActorRef;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use self::actor::{Message, Shared};
+use self::frames::{Kind, StreamError, check_reply, lease_call};
+use self::mailbox::{Latest, Mailbox};
+use self::peers::Peers;
+use self::views::View;
+use crate::agent::actors::journal::TapeOf;
+use crate::agent::clock::Clock;
+use crate::base::api::MemberLine;
+use crate::base::codec::{self, Wire as _};
+use crate::base::model::{
+    Generation, HostRecord, LeaseCall, LeaseCallReply, LoadRecord, NodeName, NodeRecord, Order, PathsRecord,
+};
+use crate::cores::mesh::{Input, MeshCore, MeshEvent, MeshSize, NotEd25519, RecordSigner, first};
+use crate::io::net::{Endpoint, EndpointCounters, InvalidHostPort, NetError, NodeIdentity, RenewError};
+pub(crate) use questions::Answers;
+pub use stats::{Drops, MeshStats, TrafficKind};
+
+/// Called with every event, in order, on the mesh's thread. It must not block.
+pub type EventSink = Arc<dyn Fn(MeshEvent) + Send + Sync>;
+
+/// The mesh's part of the configuration.
+#[derive(Clone, Debug)]
+pub struct MeshSettings {
+    /// This node's name, as in its certificate.
+    pub node: NodeName,
+    /// The cluster's name.
+    pub cluster: String,
+    /// The listen address; port 0 picks a free port.
+    pub bind: SocketAddr,
+    /// The advertised address, if it differs from `bind`; port 0 means the bound port.
+    pub advertise: Option<SocketAddr>,
+    /// Addresses or host names, with ports, of some other members.
+    pub seeds: Vec<String>,
+    /// The size preset, which sets the protocol's intervals.
+    pub size: MeshSize,
+    /// The directory that stores the generation.
+    pub data_dir: PathBuf,
+    /// Seeds every random choice of the mesh core.
+    pub seed: u64,
+}
+
+/// Serves other agents' lease calls.
+pub trait LeaseServer: Send + Sync + 'static {
+    /// Handles one call. `from` is the name in the caller's certificate, and is the holder that a lease request names.
+    /// Runs on the mesh's thread, or on the runtime that started the mesh.
+    fn call<'a>(&'a self, from: &'a NodeName, call: LeaseCall) -> BoxFuture<'a, LeaseCallReply>;
+
+    /// Handles a JSON request with one response or a stream of them. `answers` closes when the caller is gone. An
+    /// unknown request gets no response, which is the default.
+    fn answer<'a>(
+        &'a self,
+        from: &'a NodeName,
+        question: Vec<u8>,
+        answers: mpsc::Sender<Vec<u8>>,
+    ) -> BoxFuture<'a, ()> {
+        let _ = (from, question, answers);
+        Box::pin(std::future::ready(()))
+    }
+}
+
+/// An error that prevents the mesh from starting. Nothing is left running.
+#[derive(Debug, thiserror::Error)]
+pub enum MeshStartError {
+    /// The listen address is a wildcard, and none is advertised.
+    #[error("mesh.advertise: missing; mesh.bind = {bind} is not an address that peers can reach")]
+    NoAddress {
+        /// The listen address.
+        bind: SocketAddr,
+    },
+    /// The advertised address is a wildcard.
+    #[error("mesh.advertise: found {advertise}, allowed a concrete address that peers can reach")]
+    Unspecified {
+        /// The advertised address.
+        advertise: SocketAddr,
+    },
+    /// A seed is neither an address nor a host name.
+    #[error("mesh.seeds[{index}]: {source}")]
+    Seed {
+        /// The seed's index, from 0.
+        index: usize,
+        /// The cause.
+        source: InvalidHostPort,
+    },
+    /// The certificate does not match the configuration.
+    #[error("{field}: {configured:?} is configured, the certificate says {certificate:?}")]
+    OtherIdentity {
+        /// The config key.
+        field: &'static str,
+        /// The configured value.
+        configured: String,
+        /// The certificate's value.
+        certificate: String,
+    },
+    /// The node's key cannot sign records.
+    #[error(transparent)]
+    Key(#[from] NotEd25519),
+    /// The endpoint could not be created.
+    #[error(transparent)]
+    Net(#[from] NetError),
+    /// The generation could not be stored.
+    #[error("node.data_dir {}: {detail}", dir.display())]
+    DataDir {
+        /// The directory.
+        dir: PathBuf,
+        /// The cause.
+        detail: String,
+    },
+    /// Another process with the same node name is a member of the mesh.
+    #[error("node.name: {node} is already a mesh member, at {addr}")]
+    NameTaken {
+        /// The name.
+        node: NodeName,
+        /// The other process's address.
+        addr: SocketAddr,
+    },
+    /// The journal failed to start.
+    #[error("failed to start the journal's thread: {0}")]
+    Journal(std::io::Error),
+    /// The mesh's thread or runtime could not be created.
+    #[error("failed to start the mesh's thread: {0}")]
+    Thread(String),
+}
+
+/// State that the mesh core shares with the other cores of one incarnation.
+pub(crate) struct Life {
+    pub(crate) clock: Clock,
+    /// Whether the generation is stored in `data_dir`. If not, it is derived from the clock and from peers.
+    pub(crate) is_stored: bool,
+    /// Called once the generation is known, before the core's first step.
+    pub(crate) tape: Box<dyn FnOnce(Generation) -> std::io::Result<TapeOf<MeshCore>> + Send>,
+}
+
+/// A handle to this node's mesh membership. Clones share it; the mesh stops when the last is dropped.
+#[derive(Clone)]
+pub struct MeshHandle {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    addr: Mutex<SocketAddr>,
+    actor: ActorRef<Message>,
+    peers: Arc<Peers>,
+    mailbox: Mailbox,
+    latest: Arc<Latest>,
+    shared: Arc<Shared>,
+    stats: Arc<MeshStats>,
+    endpoint: Endpoint,
+    ended: watch::Receiver<bool>,
+    /// Dropping it stops the thread.
+    _running: oneshot::Sender<()>,
+}
+
+impl MeshHandle {
+    /// Listens, determines this incarnation's generation, and starts to join. Takes about a second if the seeds do not
+    /// respond. The join is retried in the background indefinitely.
+    ///
+    /// # Errors
+    /// See [`MeshStartError`].
+    pub async fn start(
+        settings: MeshSettings,
+        identity: Arc<NodeIdentity>,
+        events: EventSink,
+        leases: Arc<dyn LeaseServer>,
+    ) -> Result<Self, MeshStartError> {
+        let life = Life { clock: Clock::start(), is_stored: true, tape: Box::new(|_| Ok(None)) };
+        Self::start_life(settings, identity, events, leases, life).await
+    }
+
+    /// As [`start`](Self::start), with the clock and journal of an agent.
+    pub(crate) async fn start_life(
+        settings: MeshSettings,
+        identity: Arc<NodeIdentity>,
+        events: EventSink,
+        leases: Arc<dyn LeaseServer>,
+        life: Life,
+    ) -> Result<Self, MeshStartError> {
+        check(&settings, &identity)?;
+        thread::start(settings, identity, events, leases, life).await
+    }
+
+    /// This incarnation's generation. It increases if a later generation of this node's name is seen.
+    #[must_use]
+    pub fn generation(&self) -> Generation {
+        self.inner.shared.generation.load(Ordering::Relaxed)
+    }
+
+    /// The advertised address.
+    #[must_use]
+    pub fn addr(&self) -> SocketAddr {
+        *self.inner.addr.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes the advertised address; port 0 means the bound port.
+    pub fn set_addr(&self, mut addr: SocketAddr) {
+        if addr.port() == 0 {
+            addr.set_port(self.inner.endpoint.local_addr().port());
+        }
+        *self.inner.addr.lock().unwrap_or_else(PoisonError::into_inner) = addr;
+        // Fails only if the actor has stopped.
+        let _ = self.inner.actor.cast(Message::Input(Input::Moved(addr), None));
+    }
+
+    /// Whether this node has reached a peer, or has no seeds to reach.
+    #[must_use]
+    pub fn joined(&self) -> bool {
+        self.inner.shared.joined.load(Ordering::Relaxed)
+    }
+
+    /// Publishes this node's record.
+    pub fn publish_node(&self, record: NodeRecord) {
+        self.publish(Input::PublishNode(record));
+    }
+
+    /// Publishes this node's load. Updates that arrive together are coalesced to the last.
+    pub fn publish_load(&self, record: LoadRecord) {
+        self.publish(Input::PublishLoad(record));
+    }
+
+    /// Publishes the complete list of this node's unhealthy paths. See [`crate::cores::mesh::MAX_CHUNKS`] and
+    /// [`crate::cores::mesh::MAX_RUMOUR`] for the limits.
+    pub fn publish_paths(&self, chunks: Vec<PathsRecord>) {
+        self.publish(Input::PublishPaths(chunks));
+    }
+
+    /// Calls another node's ledger. Returns `None` on failure or timeout; the call may still have taken effect.
+    pub async fn call_lease(&self, node: &NodeName, call: LeaseCall, deadline: Duration) -> Option<LeaseCallReply> {
+        let reply = tokio::time::timeout(deadline, self.inner.call(node, &call)).await.ok()?;
+        reply.inspect_err(|error| tracing::debug!(%node, %error, "lease call failed")).ok()
+    }
+
+    /// As [`ask`](Self::ask), for a request with one short, prompt response. The caller must apply a timeout.
+    pub(crate) async fn ask_briefly(&self, node: &NodeName, question: &[u8]) -> Option<Vec<u8>> {
+        let Inner { peers, stats, .. } = &*self.inner;
+        let call = frames::question(Kind::Json, question).ok()?;
+        stats.sent(TrafficKind::Question, question.len());
+        let answer = calls::call(peers, node, &call, questions::MAX_ANSWER).await;
+        let answer = answer.inspect_err(|error| tracing::debug!(%node, %error, "peer request failed")).ok()?;
+        stats.received(TrafficKind::Question, answer.len());
+        Some(answer)
+    }
+
+    /// Sends a JSON request to another node. Returns `None` if it cannot be sent.
+    pub(crate) async fn ask(&self, node: &NodeName, question: &[u8]) -> Option<Answers> {
+        Answers::to(&self.inner.peers, &self.inner.stats, node, question).await
+    }
+
+    /// Another node's IP address and round-trip time, or `None` if it is unreachable.
+    pub(crate) async fn round_trip(&self, node: &NodeName) -> Option<(IpAddr, Duration)> {
+        let connection = self.inner.peers.to_member(node).await?;
+        Some((connection.remote().ip(), connection.quinn().rtt()))
+    }
+
+    /// Switches to `identity`, a renewed certificate of this node. New connections present it, and all of this node's
+    /// records are signed again with its key. Open connections stay. Until the new node record has spread, which takes
+    /// a few exchanges, peers may refuse and count records signed with the new key.
+    ///
+    /// # Errors
+    /// See [`RenewError`]; the identity is then unchanged.
+    pub fn set_identity(&self, identity: &NodeIdentity) -> Result<(), RenewError> {
+        let signer =
+            RecordSigner::from_pkcs8(identity.private_key_pkcs8()).map_err(|error| NetError::Tls(error.to_string()))?;
+        self.inner.endpoint.set_identity(identity)?;
+        let certificate = identity.certificate_for_mesh();
+        // Fails only if the actor has stopped.
+        let _ = self.inner.actor.cast(Message::Renewed { signer: Box::new(signer), certificate });
+        Ok(())
+    }
+
+    /// The current identity.
+    pub(crate) fn identity(&self) -> NodeIdentity {
+        self.inner.endpoint.identity()
+    }
+
+    /// Publishes this node's host record.
+    pub fn publish_host(&self, record: HostRecord) {
+        self.publish(Input::PublishHost(record));
+    }
+
+    /// Publishes this node's active orders, as part of its host record.
+    pub(crate) fn publish_orders(&self, orders: Vec<Order>) {
+        if self.inner.latest.put_orders(orders) {
+            // Fails only if the actor has stopped.
+            let _ = self.inner.actor.cast(Message::Publish);
+        }
+    }
+
+    /// All known members, including this node.
+    pub async fn members(&self) -> Vec<MemberLine> {
+        self.view(View::Members).await.unwrap_or_default()
+    }
+
+    /// Every current record, as JSON.
+    pub async fn records(&self) -> Vec<serde_json::Value> {
+        self.view(View::Records).await.unwrap_or_default()
+    }
+
+    /// The kind of every record that this node holds, and its age in milliseconds.
+    pub(crate) async fn record_ages_ms(&self) -> Vec<(&'static str, u64)> {
+        self.view(View::Ages).await.unwrap_or_default()
+    }
+
+    /// The mesh's counters.
+    #[must_use]
+    pub fn stats(&self) -> &MeshStats {
+        &self.inner.stats
+    }
+
+    /// Counters of inbound connections.
+    #[must_use]
+    pub fn connections(&self) -> EndpointCounters {
+        self.inner.peers.accepted()
+    }
+
+    /// Announces this node's departure and stops the mesh.
+    pub async fn leave(&self) {
+        let (done, left) = oneshot::channel();
+        // A stopped actor has already left.
+        if self.inner.actor.cast(Message::Leave(done)).is_ok() {
+            let _ = left.await;
+        }
+        self.ended().await;
+    }
+
+    /// Waits until the mesh has stopped. Unless `leave` was called, that is a failure.
+    pub async fn ended(&self) {
+        // The sender is gone once the thread is.
+        let _ = self.inner.ended.clone().wait_for(|ended| *ended).await;
+    }
+
+    /// The cause of an unexpected stop, if known: an older process with the same name was found.
+    #[must_use]
+    pub fn fault(&self) -> Option<&str> {
+        self.inner.shared.fault.get().map(String::as_str)
+    }
+
+    /// Publishes the record in a `Publish…` input.
+    pub(crate) fn publish(&self, input: Input) {
+        if self.inner.latest.put(input) {
+            // Fails only if the actor has stopped.
+            let _ = self.inner.actor.cast(Message::Publish);
+        }
+    }
+
+    async fn view<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> View) -> Option<T> {
+        let permit = self.inner.mailbox.room().await;
+        let (reply, answer) = oneshot::channel();
+        self.inner.actor.cast(Message::View(question(reply), permit)).ok()?;
+        answer.await.ok()
+    }
+}
+
+impl Inner {
+    async fn call(&self, node: &NodeName, call: &LeaseCall) -> Result<LeaseCallReply, StreamError> {
+        let (question, bytes) = lease_call(call)?;
+        self.stats.sent(TrafficKind::Lease, bytes);
+        let answer = calls::call(&self.peers, node, &question, first::CallReply::LIMIT).await?;
+        self.stats.received(TrafficKind::Lease, answer.len());
+        let reply = codec::decode::<first::CallReply>(&answer).map_err(StreamError::broken)?.into();
+        check_reply(node, call, &reply).map(|()| reply)
+    }
+}
+
+fn check(settings: &MeshSettings, identity: &NodeIdentity) -> Result<(), MeshStartError> {
+    if settings.advertise.is_none() && settings.bind.ip().is_unspecified() {
+        return Err(MeshStartError::NoAddress { bind: settings.bind });
+    }
+    if let Some(advertise) = settings.advertise.filter(|advertise| advertise.ip().is_unspecified()) {
+        return Err(MeshStartError::Unspecified { advertise });
+    }
+    let same = |field, configured: &str, certificate: &str| {
+        if configured == certificate {
+            return Ok(());
+        }
+        let (configured, certificate) = (configured.to_owned(), certificate.to_owned());
+        Err(MeshStartError::OtherIdentity { field, configured, certificate })
+    };
+    same("node.name", settings.node.as_str(), identity.node().as_str())?;
+    same("node.cluster", &settings.cluster, identity.cluster())
+}
+
+#[cfg(test)]
+mod tests;

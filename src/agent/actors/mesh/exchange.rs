@@ -1,0 +1,65 @@
+//! The initiator's side of an anti-entropy exchange (push-pull).
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use ractor::ActorRef;
+use tokio::sync::oneshot;
+
+use super::actor::Message;
+use super::frames::{StreamError, kind_of, most, read_bytes, within, write_message, write_question};
+use super::peers::Peers;
+use super::stats::{MeshStats, TrafficKind};
+use crate::base::model::NodeName;
+use crate::cores::mesh::Input;
+
+/// Sends the request, passes the response to the actor, and sends the actor's final message.
+pub(super) async fn ask(
+    peers: Arc<Peers>,
+    stats: Arc<MeshStats>,
+    actor: ActorRef<Message>,
+    exchange: u64,
+    to: NodeName,
+    addr: SocketAddr,
+    bytes: Vec<u8>,
+) {
+    if let Err(error) = attempt(&peers, &stats, &actor, exchange, &to, addr, bytes).await {
+        tracing::debug!(peer = %to, %error, "exchange failed");
+        // Fails only if the actor has stopped. Few exchanges run at a time, so this needs no permit.
+        let _ = actor.cast(Message::Input(Input::SyncFailed { exchange }, None));
+    }
+}
+
+async fn attempt(
+    peers: &Arc<Peers>,
+    stats: &MeshStats,
+    actor: &ActorRef<Message>,
+    exchange: u64,
+    to: &NodeName,
+    addr: SocketAddr,
+    bytes: Vec<u8>,
+) -> Result<(), StreamError> {
+    // A peer may be slow to respond, to admit a stream, or to read.
+    let (connection, mut send, mut receive) = within(async {
+        let connection = peers.to(to, addr).await?;
+        let (mut send, receive) = connection.quinn().open_bi().await.map_err(StreamError::broken)?;
+        write_question(&mut send, kind_of(&bytes), &bytes).await?;
+        Ok((connection, send, receive))
+    })
+    .await?;
+    stats.sent(TrafficKind::Sync, bytes.len());
+    let reply = read_bytes(&mut receive, most(kind_of(&bytes))).await?;
+    stats.received(TrafficKind::Sync, reply.len());
+
+    let (push, more) = oneshot::channel();
+    let from = connection.peer().clone();
+    // A stopped actor drops the channel, which ends this exchange.
+    let _ = actor.cast(Message::SyncReplied { exchange, from, bytes: reply, push });
+    if let Ok(bytes) = more.await {
+        write_message(&mut send, &bytes).await?;
+        stats.sent(TrafficKind::Sync, bytes.len());
+    }
+    // This fails only on a stream that was reset, which this one was not.
+    let _ = send.finish();
+    Ok(())
+}

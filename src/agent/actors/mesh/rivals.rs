@@ -1,0 +1,83 @@
+//! Node name conflicts: of two processes with the same name, the younger exits.
+//!
+//! A starting node asks its seeds whether its name is taken. If none responds in time it starts anyway, and may learn
+//! of the other process only after it has joined.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ractor::ActorRef;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::actor::{Message, Shared};
+use super::frames::PATIENCE;
+use super::seeds::{Own, hello};
+use crate::base::model::NodeName;
+use crate::io::net::Endpoint;
+
+/// The period after startup in which a node checks for an older process with its name. After that it assumes that it is
+/// the older one.
+const JOIN_PHASE: Duration = Duration::from_secs(120);
+/// Minimum interval between checks.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Processes that started within this time of each other break the tie by address.
+const TOGETHER_MS: u64 = 1_000;
+
+/// Checks reports of another process with this node's name.
+pub(super) struct Watch {
+    pub(super) me: NodeName,
+    pub(super) own: Own,
+    pub(super) started: Instant,
+    pub(super) endpoint: Endpoint,
+    pub(super) actor: ActorRef<Message>,
+    pub(super) shared: Arc<Shared>,
+}
+
+impl Watch {
+    /// Contacts each reported address, and stops the mesh if an older process responds there.
+    pub(super) async fn run(self, mut claims: mpsc::Receiver<SocketAddr>) {
+        while let Some(addr) = claims.recv().await {
+            if self.started.elapsed() > JOIN_PHASE {
+                return;
+            }
+            if !self.own.is(addr) && self.is_older(addr).await {
+                let fault = format!("node.name: {} is already a mesh member, at {addr}, and started first", self.me);
+                tracing::error!("{fault}");
+                // Only this task sets it.
+                let _ = self.shared.fault.set(fault);
+                return self.actor.stop(None);
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Whether an older process with this node's name responds at `addr`.
+    async fn is_older(&self, addr: SocketAddr) -> bool {
+        let Ok(Ok(connection)) = timeout(PATIENCE, self.endpoint.connect(addr, Some(&self.me))).await else {
+            return false;
+        };
+        let Ok(reply) = hello(&connection, &self.me).await else { return false };
+        let age_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        yields((age_ms, self.own.advertised), (reply.age_ms, addr))
+    }
+}
+
+/// Whether `mine` must exit in favour of `theirs`. Of any two, exactly one does.
+fn yields(mine: (u64, SocketAddr), theirs: (u64, SocketAddr)) -> bool {
+    if mine.0.abs_diff(theirs.0) < TOGETHER_MS { mine.1 > theirs.1 } else { mine.0 < theirs.0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn younger_process_yields_and_the_address_breaks_ties() {
+        let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        for (mine, theirs) in [((100, at(1)), (5_000, at(2))), ((100, at(2)), (700, at(1)))] {
+            assert!(yields(mine, theirs) && !yields(theirs, mine));
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Serves the console's web page and the API calls that it makes.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, Request, State};
+use axum::http::Uri;
+use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY};
+use axum::response::{Html, IntoResponse, Response};
+use serde::Deserialize;
+
+use super::Shared;
+use super::body::{json, query};
+use super::handlers::decision_filter;
+use super::problem::Refusal;
+use crate::agent::service::ServiceError;
+use crate::base::model::NodeName;
+use crate::cores::console::{Decisions, Ordered, Paths, Why};
+
+type Api = State<Arc<Shared>>;
+
+const PAGE: &str = include_str!("console/page.html");
+const STYLE: &str = include_str!("console/page.css");
+const SCRIPT: &str = concat!(
+    include_str!("console/parts.js"),
+    include_str!("console/matrix.js"),
+    include_str!("console/hour.js"),
+    include_str!("console/acts.js"),
+    include_str!("console/page.js"),
+);
+const MANUAL: &str = include_str!("../../../docs/operations.md");
+
+/// The page contains no mesh data, so it needs no token. Its content security policy allows only its own script,
+/// connections only to this agent, and no framing.
+pub(super) async fn page() -> Result<Response, Refusal> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes)
+        .map_err(|error| ServiceError::Conflict(format!("failed to generate a nonce: {error}")))?;
+    let nonce = format!("{:032x}", u128::from_le_bytes(bytes));
+    let policy = format!(
+        "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; connect-src 'self'; \
+         img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+    );
+    let parts = format!(
+        "<style nonce=\"{nonce}\">\n{STYLE}</style>\n<script type=\"module\" nonce=\"{nonce}\">\n{SCRIPT}</script>\n</head>"
+    );
+    let headers = [(CONTENT_SECURITY_POLICY, &*policy), (CACHE_CONTROL, "no-store"), (REFERRER_POLICY, "same-origin")];
+    Ok((headers, Html(PAGE.replacen("</head>", &parts, 1))).into_response())
+}
+
+pub(super) async fn overview(State(api): Api) -> Result<impl IntoResponse, Refusal> {
+    Ok(([(CONTENT_TYPE, "application/json")], api.service.overview().await?.json.to_string()))
+}
+
+/// The query of `GET /v1/mesh/paths`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Between {
+    from: Option<NodeName>,
+    to: Option<NodeName>,
+}
+
+pub(super) async fn paths(State(api): Api, uri: Uri) -> Result<Json<Paths>, Refusal> {
+    let Between { from, to } = query(&uri)?;
+    Ok(Json(api.service.all_paths(from, to).await?))
+}
+
+pub(super) async fn decisions(State(api): Api, uri: Uri) -> Result<Json<Decisions>, Refusal> {
+    Ok(Json(api.service.all_decisions(decision_filter(&uri)?).await?))
+}
+
+/// The query of `GET /v1/mesh/why`: browsers would rewrite some ids in a path.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Which {
+    id: String,
+}
+
+pub(super) async fn why(State(api): Api, uri: Uri) -> Result<Json<Why>, Refusal> {
+    let Which { id } = query(&uri)?;
+    let found = api.service.request(id.trim()).await?;
+    Why::of(id.trim(), &found).map(Json).map_err(Refusal::not_found)
+}
+
+pub(super) async fn order(State(api): Api, request: Request) -> Result<Json<Ordered>, Refusal> {
+    Ok(Json(api.service.order(json(&api, request).await?).await?))
+}
+
+pub(super) async fn runbook(Path(alert): Path<String>) -> Result<&'static str, Refusal> {
+    what_to_do(&alert).ok_or_else(|| Refusal::not_found("no alert has this name; alert names look like SeamPathGray"))
+}
+
+/// An alert's runbook: the text under its heading in docs/operations.md.
+fn what_to_do(alert: &str) -> Option<&'static str> {
+    let (_, from) = MANUAL.split_once(&format!("\n### {alert}\n"))?;
+    from.split("\n#").next().map(str::trim)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_alert_that_a_finding_or_a_rule_names_has_a_runbook() {
+        let named =
+            [include_str!("../../cores/console/findings.rs"), include_str!("../../../testbed/prometheus/alerts.yml")];
+        let words = named.iter().flat_map(|text| text.split(|letter: char| !letter.is_ascii_alphanumeric()));
+        let alerts: Vec<&str> = words.filter(|word| word.len() > 4 && word.starts_with("Seam")).collect();
+        assert!(alerts.len() > 30);
+        for alert in alerts {
+            assert!(what_to_do(alert).is_some_and(|text| text.len() > 80), "{alert}");
+        }
+    }
+}

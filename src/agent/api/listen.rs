@@ -1,0 +1,247 @@
+//! Accepts TCP and Unix connections and serves HTTP on them. This is the first step of every API and gateway request.
+
+use std::convert::Infallible;
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::response::Response;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::Service;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::sync::CancellationToken;
+
+use super::caller::Caller;
+use super::{Shared, http2};
+use crate::io::metrics::Metrics;
+
+/// Maximum size of a request's headers, and of hyper's read buffer, in bytes.
+pub(super) const HEAD_BYTES: usize = 64 * 1024;
+
+/// The first byte of a TLS connection.
+const TLS_HANDSHAKE: u8 = 0x16;
+/// The start of the HTTP/2 preface, with which no HTTP/1.1 request begins.
+const HTTP2_PREFACE: [u8; 3] = *b"PRI";
+const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\
+    content-length: 37\r\n\r\nthis port uses TLS: call it by https\n";
+
+/// A peer is considered dead when sent bytes stay unacknowledged this long (`TCP_USER_TIMEOUT`).
+pub(super) const DEAD_PEER: Duration = Duration::from_secs(60);
+
+/// The HTTP service that handles a connection's requests.
+pub(crate) trait Answers:
+    Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>
+    + Clone
+    + Send
+    + Sync
+    + 'static
+{
+}
+
+impl<S> Answers for S where
+    S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>
+        + Clone
+        + Send
+        + Sync
+        + 'static
+{
+}
+
+/// The protocols that a TCP listener supports besides plain HTTP/1.1.
+#[derive(Clone)]
+pub(crate) struct Protocols {
+    /// Called for each connection, so that new ones get a renewed certificate.
+    pub(crate) tls: Arc<dyn Fn() -> Option<TlsAcceptor> + Send + Sync>,
+    /// Enables HTTP/2. Once this is cancelled, its clients get GOAWAY.
+    pub(crate) http2_until: Option<CancellationToken>,
+}
+
+impl Default for Protocols {
+    fn default() -> Self {
+        Self { tls: Arc::new(|| None), http2_until: None }
+    }
+}
+
+/// The limit on a server's connections.
+#[derive(Clone)]
+pub(super) struct Admission {
+    permits: Arc<Semaphore>,
+    metrics: Arc<Metrics>,
+    /// The `queue` label under which rejected connections are counted.
+    queue: &'static str,
+}
+
+impl Admission {
+    pub(super) fn admit(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = Arc::clone(&self.permits).try_acquire_owned().ok();
+        if permit.is_none() {
+            self.metrics.dropped(self.queue);
+        }
+        permit
+    }
+}
+
+/// The service, protocols and connection limit of one server.
+#[derive(Clone)]
+pub(super) struct Connections<S> {
+    service: S,
+    shared: Arc<Shared>,
+    protocols: Protocols,
+    admission: Admission,
+}
+
+impl<S: Answers> Connections<S> {
+    pub(super) fn new(service: S, shared: Arc<Shared>, protocols: Protocols, queue: &'static str) -> Self {
+        let permits = Arc::new(Semaphore::new(shared.limits.connections));
+        let admission = Admission { permits, metrics: shared.metrics.clone(), queue };
+        Self { service, shared, protocols, admission }
+    }
+
+    /// Chooses the protocol by the first bytes. The rarer ones are boxed, because a task is as large as its largest branch.
+    async fn serve_tcp(self, stream: TcpStream, permit: OwnedSemaphorePermit) {
+        let mut start = [0; HTTP2_PREFACE.len()];
+        let peeked = tokio::select! {
+            biased;
+            peeked = timeout(self.shared.limits.head_timeout, stream.peek(&mut start)) => peeked,
+            () = self.shared.closing.cancelled() => return,
+        };
+        let Ok(Ok(1..)) = peeked else { return };
+        match (self.protocols.tls)() {
+            Some(tls) if start.starts_with(&[TLS_HANDSHAKE]) => Box::pin(self.serve_tls(tls, stream, permit)).await,
+            Some(_) => _ = Box::pin(timeout(Duration::from_secs(1), refuse_plain(stream))).await,
+            None if start == HTTP2_PREFACE => Box::pin(self.serve_http2(Box::new(Caller(stream)))).await,
+            None => self.serve_http1(Caller(stream), permit).await,
+        }
+    }
+
+    async fn serve_tls(self, tls: TlsAcceptor, stream: TcpStream, permit: OwnedSemaphorePermit) {
+        let handshake = timeout(self.shared.limits.body_timeout, tls.accept(Caller(stream)));
+        let stream: TlsStream<_> = match self.shared.closing.run_until_cancelled(handshake).await {
+            Some(Ok(Ok(stream))) => stream,
+            Some(Ok(Err(error))) => return tracing::debug!(%error, "TLS handshake failed"),
+            Some(Err(_)) => return tracing::debug!("TLS handshake timed out"),
+            None => return,
+        };
+        match stream.get_ref().1.alpn_protocol() {
+            Some(b"h2") => self.serve_http2(Box::new(stream)).await,
+            _ => self.serve_http1(stream, permit).await,
+        }
+    }
+
+    async fn serve_http2(self, transport: Box<dyn http2::Transport>) {
+        let Self { service, shared, protocols, admission } = self;
+        let Some(stopping) = protocols.http2_until else { return };
+        let handler: http2::Handler = Box::new(move |request| Box::pin(service.call(request)));
+        http2::serve(transport, handler, admission, shared, stopping).await;
+    }
+
+    async fn serve_http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + 'static, _permit: OwnedSemaphorePermit) {
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(self.shared.limits.head_timeout)
+            .max_buf_size(HEAD_BYTES)
+            .serve_connection(TokioIo::new(stream), self.service);
+        let mut connection = std::pin::pin!(connection);
+        tokio::select! {
+            // A request that has arrived is read before the shutdown can close its connection.
+            biased;
+            _ = connection.as_mut() => return,
+            () = self.shared.closing.cancelled() => connection.as_mut().graceful_shutdown(),
+        }
+        let _ = timeout(self.shared.limits.grace, connection).await;
+    }
+}
+
+/// Reads on after the response, because closing a socket with unread bytes would reset it.
+async fn refuse_plain(mut stream: TcpStream) -> io::Result<()> {
+    stream.write_all(NEEDS_TLS).await?;
+    stream.shutdown().await?;
+    while stream.read(&mut [0; 4096]).await? > 0 {}
+    Ok(())
+}
+
+/// Accepts until the server shuts down, then waits for the connections.
+pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections<impl Answers>) {
+    let mut tasks = JoinSet::new();
+    while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
+        let stream: TcpStream = stream;
+        let Some(permit) = connections.admission.admit() else { continue };
+        // Responses are single writes; a dead client must not hold its permit.
+        let _ = stream.set_nodelay(true);
+        let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(DEAD_PEER));
+        tasks.spawn(connections.clone().serve_tcp(stream, permit));
+    }
+    // Close the listener first, so that new clients are refused instead of waiting in the backlog.
+    drop(listener);
+    while tasks.join_next().await.is_some() {}
+}
+
+/// Like [`accept_tcp`], for a Unix socket.
+pub(super) async fn accept_unix(listener: UnixListener, connections: Connections<impl Answers>) {
+    let mut tasks = JoinSet::new();
+    while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
+        let stream: UnixStream = stream;
+        let Some(permit) = connections.admission.admit() else { continue };
+        tasks.spawn(connections.clone().serve_http1(Caller(stream), permit));
+    }
+    // Close the listener first, so that new clients are refused instead of waiting in the backlog.
+    drop(listener);
+    while tasks.join_next().await.is_some() {}
+}
+
+/// The next accepted stream; `None` once the server shuts down. Reaps finished connection tasks while it waits.
+async fn next<S, A, F>(
+    connections: &Connections<impl Answers>,
+    tasks: &mut JoinSet<()>,
+    mut accept: impl FnMut() -> F,
+) -> Option<S>
+where
+    F: Future<Output = io::Result<(S, A)>>,
+{
+    loop {
+        tokio::select! {
+            () = connections.shared.closing.cancelled() => return None,
+            Some(_) = tasks.join_next() => {}
+            accepted = accept() => match accepted {
+                Ok((stream, _)) => return Some(stream),
+                Err(error) => {
+                    // Usually the process is out of file descriptors, so wait for some to close.
+                    connections.shared.metrics.dropped(connections.admission.queue);
+                    tracing::warn!(%error, "failed to accept a connection");
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            },
+        }
+    }
+}
+
+/// Binds a Unix socket for its owner and group. Replaces a stale socket file, but not one that still accepts
+/// connections.
+pub(super) async fn bind_unix(path: &Path) -> io::Result<UnixListener> {
+    let left_over = || {
+        std::fs::symlink_metadata(path).is_ok_and(|found| {
+            use std::os::unix::fs::FileTypeExt;
+            found.file_type().is_socket()
+        })
+    };
+    if left_over() {
+        if UnixStream::connect(path).await.is_ok() {
+            return Err(io::Error::new(io::ErrorKind::AddrInUse, "another process is listening on it"));
+        }
+        std::fs::remove_file(path)?;
+    }
+    let listener = UnixListener::bind(path)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660))?;
+    Ok(listener)
+}

@@ -1,0 +1,198 @@
+//! What a drain waits for in an engine.
+//!
+//! Requests count for as long as the engine reports them and makes progress. Other figures cannot be confirmed: vLLM up
+//! to 0.19.1 leaves its KV gauge above zero when it is idle, and an engine whose status routes fail may be busy or not.
+//! Those count until they have not changed for twice `engine.stuck_after`, so that every drain ends.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::agent::links::Links;
+use crate::agent::settings::millis;
+use crate::base::core::Mono;
+use crate::base::model::{NodeName, Role};
+use crate::cores::routing::{EngineRole, EngineView};
+use crate::engines::{EngineStatus, State};
+
+/// The figures of one engine. Any change restarts its timer.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct EngineWork {
+    /// Of the ranks that are up. A request gauge that stays stale after an abort makes its rank stuck.
+    requests: u64,
+    /// Whether `requests` is known to be current.
+    is_confirmed: bool,
+    kv_tokens: u64,
+    /// Whether decode engines fetch KV from it.
+    offers_kv: bool,
+    /// It has reported its load before, and now its status routes fail or time out.
+    is_unreadable: bool,
+    /// These two only restart the timer.
+    token_time_ms: Option<f64>,
+    is_draining: bool,
+}
+
+impl EngineWork {
+    pub(crate) fn of_hosted(status: &EngineStatus, is_draining: bool) -> Self {
+        let (is_up, had_metrics) = (status.state == State::Up, !status.ranks.is_empty());
+        // Gateways send nothing to an engine that is down, so the start of a drain changes nothing for it.
+        let idle = Self { is_draining: is_draining && is_up, ..Self::default() };
+        if !is_up || !status.load.is_read {
+            return Self { is_unreadable: had_metrics && (is_up || status.is_late), ..idle };
+        }
+        let loads = || status.ranks.iter().filter(|rank| rank.state == State::Up).map(|rank| &rank.load);
+        Self {
+            requests: loads().map(|load| u64::from(load.requests())).sum(),
+            is_confirmed: true,
+            kv_tokens: loads().map(|it| it.kv_tokens.saturating_sub(it.kv_tokens_free)).fold(0, u64::saturating_add),
+            offers_kv: status.roles.contains(&Role::Prefill) && !status.aggregated_only,
+            ..idle
+        }
+    }
+
+    pub(crate) fn of_direct(engine: &EngineView) -> Self {
+        let ranks = || engine.ranks.iter().filter(|rank| rank.state == State::Up);
+        Self {
+            // An engine that is late or stopping counts as dead, and still has its streams.
+            requests: engine.ranks.iter().filter(|it| it.state != State::Stuck).map(|it| u64::from(it.requests)).sum(),
+            // Without metrics these are the gateways' own counts. With them, they may be from a poll long ago.
+            is_confirmed: engine.state == State::Up && ranks().all(|rank| rank.kv_tokens == 0),
+            kv_tokens: ranks().map(|it| it.kv_tokens.saturating_sub(it.kv_tokens_free)).fold(0, u64::saturating_add),
+            offers_kv: engine.role == EngineRole::Prefill,
+            is_unreadable: false,
+            token_time_ms: ranks().filter_map(|rank| rank.token_time_ms).reduce(|sum, ms| sum + ms),
+            is_draining: engine.draining,
+        }
+    }
+}
+
+/// What a drain still waits for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pending {
+    requests: u64,
+    kv_tokens: u64,
+    unreadable_engines: u64,
+}
+
+impl Pending {
+    pub(crate) fn plus(self, other: Self) -> Self {
+        Self {
+            requests: self.requests + other.requests,
+            kv_tokens: self.kv_tokens.saturating_add(other.kv_tokens),
+            unreadable_engines: self.unreadable_engines + other.unreadable_engines,
+        }
+    }
+
+    /// Each count, with its label in `busy`.
+    pub(crate) fn describe(self) -> impl Iterator<Item = (u64, &'static str)> {
+        [
+            (self.requests, "requests in its engine"),
+            (self.kv_tokens, "tokens of KV in use, which other engines may still fetch"),
+            (self.unreadable_engines, "engines that do not report their load, and may still have requests"),
+        ]
+        .into_iter()
+    }
+}
+
+type Timers = BTreeMap<NodeName, (EngineWork, Mono)>;
+
+/// The figures of each engine that this agent polls, and when they last changed.
+#[derive(Default)]
+pub(crate) struct DrainTimers(Mutex<Timers>);
+
+impl DrainTimers {
+    /// Runs once a second. `views` are the router's engines.
+    pub(crate) fn update(&self, links: &Links, views: &[EngineView]) {
+        let (report, is_draining) = (links.hosted.get().map(|hosted| hosted.report()), links.doors.is_draining());
+        let hosted = report.iter().flat_map(|report| report.engines());
+        let hosted = hosted.filter_map(|it| Some((it.name.clone()?, EngineWork::of_hosted(&it.status, is_draining))));
+        let direct = views.iter().filter(|engine| engine.agent.is_none() && engine.draining);
+        let direct = direct.map(|engine| (engine.name.clone(), EngineWork::of_direct(engine)));
+        self.replace(hosted.chain(direct), links.clock.now().mono);
+    }
+
+    fn replace(&self, engines: impl Iterator<Item = (NodeName, EngineWork)>, now: Mono) {
+        let mut timers = self.lock();
+        let timer = |(name, work): (NodeName, EngineWork)| {
+            let since = unchanged_since(&timers, &name, work).unwrap_or(now);
+            (name, (work, since))
+        };
+        let updated = engines.map(timer).collect();
+        *timers = updated;
+    }
+
+    pub(crate) fn pending(&self, engine: &NodeName, work: EngineWork, now: Mono, stuck_after: Duration) -> Pending {
+        let since = unchanged_since(&self.lock(), engine, work).unwrap_or(now);
+        let is_busy = work.is_confirmed && work.requests > 0;
+        if !is_busy && now.ms_since(since) >= 2 * millis(stuck_after) {
+            return Pending::default();
+        }
+        Pending {
+            requests: work.requests,
+            kv_tokens: if work.offers_kv { work.kv_tokens } else { 0 },
+            unreadable_engines: work.is_unreadable.into(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Timers> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn unchanged_since(timers: &Timers, engine: &NodeName, work: EngineWork) -> Option<Mono> {
+    timers.get(engine).filter(|(last, _)| *last == work).map(|(_, since)| *since)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engines::{Load, RankStatus};
+
+    /// A prefill engine, by the state, the requests and the KV tokens in use of each rank.
+    fn engine(ranks: &[(State, u32, u64)]) -> EngineStatus {
+        let rank = |&(state, running, used): &(State, u32, u64)| {
+            let load = Load { running, kv_tokens: 1_000, kv_tokens_free: 1_000 - used, ..Load::default() };
+            RankStatus { state, load, ..RankStatus::default() }
+        };
+        let (load, ranks) = (Load { is_read: true, ..Load::default() }, ranks.iter().map(rank).collect());
+        EngineStatus { state: State::Up, roles: vec![Role::Prefill], load, ranks, ..EngineStatus::default() }
+    }
+
+    fn is_busy(timers: &DrainTimers, second: u64, status: &EngineStatus, is_draining: bool) -> bool {
+        let (name, now): (NodeName, _) = ("p0".parse().unwrap(), Mono(0).plus_ms(second * 1_000));
+        let work = EngineWork::of_hosted(status, is_draining);
+        timers.replace([(name.clone(), work)].into_iter(), now);
+        timers.pending(&name, work, now, Duration::from_secs(30)) != Pending::default()
+    }
+
+    #[test]
+    fn kv_counts_until_it_has_not_changed_for_a_minute_of_the_drain() {
+        let (timers, held) = (DrainTimers::default(), |tokens| engine(&[(State::Up, 0, tokens)]));
+        assert!(is_busy(&timers, 0, &held(200), false));
+        assert!(is_busy(&timers, 500, &held(200), true), "a new prompt may have the size of the last");
+        assert!(is_busy(&timers, 550, &held(100), true));
+        assert!(is_busy(&timers, 609, &held(100), true));
+        assert!(!is_busy(&timers, 610, &held(100), true));
+        let decode = EngineStatus { roles: vec![Role::Decode], ..held(300) };
+        assert!(!is_busy(&timers, 611, &decode, true), "nobody fetches from a decode engine");
+    }
+
+    #[test]
+    fn requests_count_without_a_limit_unless_their_rank_is_stuck() {
+        let (timers, busy) = (DrainTimers::default(), engine(&[(State::Up, 1, 0)]));
+        assert!(is_busy(&timers, 0, &busy, true) && is_busy(&timers, 3_600, &busy, true));
+        assert!(!is_busy(&timers, 3_601, &engine(&[(State::Up, 0, 0), (State::Stuck, 1, 50)]), true));
+    }
+
+    #[test]
+    fn an_unreadable_engine_is_awaited_for_a_minute_and_a_dead_one_not_at_all() {
+        let without_metrics = EngineStatus { load: Load::default(), ..engine(&[(State::Up, 1, 50)]) };
+        let dead = EngineStatus { state: State::Dead, ..without_metrics.clone() };
+        for status in [without_metrics, EngineStatus { is_late: true, ..dead.clone() }] {
+            let timers = DrainTimers::default();
+            assert!(is_busy(&timers, 0, &status, true) && is_busy(&timers, 59, &status, true));
+            assert!(!is_busy(&timers, 60, &status, true));
+        }
+        assert!(!is_busy(&DrainTimers::default(), 0, &dead, true));
+    }
+}

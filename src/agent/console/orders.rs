@@ -1,0 +1,88 @@
+//! The orders that this agent knows. They arrive in three ways: by RPC from the issuing agent, in that agent's signed
+//! record, and from members that this agent polls.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::Notify;
+
+use super::obey::Done;
+use crate::agent::links::Links;
+use crate::agent::settings;
+use crate::base::model::{NodeName, Order};
+use crate::cores::console::{Book, Kind, OrderLine, Taken};
+use crate::cores::policy;
+use crate::io::config::AgentConfig;
+
+#[derive(Default)]
+pub(crate) struct Orders {
+    book: Mutex<Book>,
+    /// Notified when a new order arrives.
+    pub(super) heard: Notify,
+    /// The changes applied so far. Locked while orders are being applied.
+    pub(super) done: tokio::sync::Mutex<Done>,
+}
+
+impl Orders {
+    /// Suspends applying orders until the returned guard is dropped.
+    pub(crate) async fn paused(&self) -> impl Send + use<'_> {
+        self.done.lock().await
+    }
+
+    pub(crate) fn book(&self) -> MutexGuard<'_, Book> {
+        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Links {
+    /// Stores an order that expires in `left_ms` milliseconds. Returns false if the registry is full.
+    pub(crate) fn hear_order(&self, order: &Order, left_ms: u64) -> bool {
+        let now = self.clock.now();
+        let taken = self.console.orders.book().take(now.mono, order, left_ms);
+        match taken {
+            Taken::New if left_ms == 0 => self.console.orders.heard.notify_one(),
+            Taken::New => {
+                let text = OrderLine::of(order, now.wall_ms, left_ms.min(order.for_ms)).text;
+                tracing::warn!(by = %order.by, %text, "order");
+                self.console.memory.saw(order.host.as_ref().unwrap_or(&order.by), Kind::Order, text);
+                self.console.orders.heard.notify_one();
+            }
+            Taken::Known => {}
+            Taken::Full => self.metrics.dropped("orders"),
+        }
+        taken != Taken::Full
+    }
+
+    /// Stores the orders in a member's record. This is the only place where expiry depends on synchronised clocks.
+    pub(crate) fn read_orders(&self, origin: &NodeName, orders: &[Order]) {
+        let now_ms = self.clock.now().wall_ms;
+        for order in orders.iter().filter(|order| order.by == *origin) {
+            let left_ms = order.given_ms.saturating_add(order.for_ms).saturating_sub(now_ms);
+            if left_ms > 0 || order.replaces_until_ms > now_ms {
+                self.hear_order(order, left_ms);
+            }
+        }
+    }
+
+    /// The orders to share with peers, each with its remaining milliseconds. Omits drains of past incarnations.
+    pub(crate) fn orders(&self) -> Vec<(Order, u64)> {
+        let now = self.clock.now();
+        let mut all: Vec<_> = self.console.orders.book().current(now).map(|(order, ms)| (order.clone(), ms)).collect();
+        all.retain(|(order, _)| {
+            let life = || self.known(|known| Some(known.peers().get(order.host.as_ref()?)?.generation));
+            order.life.is_none() || order.life >= life()
+        });
+        all
+    }
+
+    /// The policy's settings: the configuration, with ordered modes applied.
+    pub(crate) fn policy_settings(&self, config: &AgentConfig) -> policy::Settings {
+        let (mut settings, now) = (settings::policy(config), self.clock.now().mono);
+        let book = self.console.orders.book();
+        for class in &mut settings.workloads {
+            if let Some(mode) = book.mode(now, &config.node.name, &class.name) {
+                std::sync::Arc::make_mut(class).mode = mode;
+            }
+        }
+        settings
+    }
+}

@@ -1,0 +1,82 @@
+//! The engines that this agent watches.
+//!
+//! ```text
+//! Poller ─┬─ hosted.rs: engines of this host's roles ──▶ its ledger, and every gateway of the mesh
+//!         └─ direct.rs: engines without an agent ──────▶ this agent's own gateway
+//!               ▲
+//!            discovery.rs: Kubernetes pods
+//! ```
+
+mod client;
+pub(crate) mod credentials;
+mod detect;
+pub(crate) mod direct;
+pub(crate) mod discovery;
+mod fetcher;
+pub(crate) mod hosted;
+mod poller;
+mod pool;
+pub(crate) mod trial;
+
+use std::time::Duration;
+
+use crate::base::model::NodeName;
+use crate::cores::routing::Address;
+use crate::engines::{EngineStatus, State};
+use crate::io::config::EngineUrl;
+pub(crate) use client::StatusClient;
+pub(crate) use detect::{detect, list_models};
+pub(crate) use direct::DirectEngines;
+pub(crate) use hosted::{EngineReport, HostedEngines};
+pub(crate) use poller::Poller;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The limit on the response of a status route.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
+/// How often the host names of engines are looked up.
+pub(crate) const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
+const DNS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The address of `url`, without a DNS lookup.
+fn unresolved(url: &EngineUrl) -> Address {
+    let host = url.host().to_ascii_lowercase();
+    Address { ips: Vec::from_iter(host.parse()), host, port: url.port(), path: url.path().to_owned() }
+}
+
+/// The address of `url`. It has no IP addresses if the lookup fails.
+pub(crate) async fn resolve(url: &EngineUrl) -> Address {
+    let mut address = unresolved(url);
+    if address.ips.is_empty()
+        && let Ok(Ok(found)) =
+            tokio::time::timeout(DNS_TIMEOUT, tokio::net::lookup_host((url.host(), url.port()))).await
+    {
+        address.ips = found.map(|found| found.ip()).collect();
+        address.ips.sort();
+    }
+    address
+}
+
+/// Whether a new status deserves a log line. Details that count seconds change on every poll, and do not.
+fn is_news(old: &EngineStatus, new: &EngineStatus) -> bool {
+    let ranks_differ = !old.ranks.iter().map(|rank| rank.state).eq(new.ranks.iter().map(|rank| rank.state));
+    old.state != new.state || ranks_differ || new.state == State::Dead && old.detail != new.detail
+}
+
+fn log_status(engine: &NodeName, status: &EngineStatus) {
+    let (url, detail) = (&status.url, &status.detail);
+    match status.state {
+        State::Up if detail.is_empty() => {
+            let models: Vec<&str> = status.models.iter().take(5).map(|model| model.id.as_str()).collect();
+            let (kind, ranks, kv_tokens) = (&status.kind, status.ranks.len().max(1), status.load.kv_tokens);
+            tracing::info!(%engine, %url, %kind, ?models, ranks, kv_tokens, "engine is up");
+        }
+        State::Up => tracing::warn!(%engine, %url, %detail, "engine is up, with a problem"),
+        _ if status.is_finishing && status.load.requests() > 0 => {
+            tracing::warn!(%engine, %url, %detail, "engine is not ready and gets no new requests");
+        }
+        _ if status.is_late => {
+            tracing::warn!(%engine, %url, %detail, "engine does not answer and gets no new requests")
+        }
+        state => tracing::warn!(%engine, %url, state = state.as_str(), %detail, "engine is down and gets no requests"),
+    }
+}

@@ -1,0 +1,85 @@
+//! GET requests to an engine's status routes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http_body_util::Full;
+use hyper::{Method, StatusCode};
+
+use super::MAX_RESPONSE_BYTES;
+use crate::agent::http::{self, Engines, NoAnswer};
+use crate::engines::adapter::Responses;
+use crate::engines::{Credentials, Health};
+
+/// One engine's address and credentials, and the connections to use.
+pub(crate) struct StatusClient<'a> {
+    pub(crate) pool: &'a Engines,
+    pub(crate) credentials: &'a Credentials,
+    /// Without a trailing slash.
+    pub(crate) base_url: String,
+    pub(crate) timeout: Duration,
+}
+
+/// Why a status route gave no usable response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StatusError {
+    #[error("{}", http::NAMES_GATEWAY)]
+    IsGateway,
+    #[error("GET {0}: 401 Unauthorized: write the engine's --api-key into a file, and name that in engine.token_file")]
+    Unauthorized(String),
+    #[error("GET {0}: 401 Unauthorized: the engine rejects its key; correct engine.token_file")]
+    WrongKey(String),
+    #[error("GET {0}: {1}")]
+    Status(String, StatusCode),
+    #[error("GET {0}: {1}")]
+    NoResponse(String, NoAnswer),
+}
+
+impl StatusClient<'_> {
+    /// The body of a successful response. The key goes with every request: engines accept it on open routes too.
+    pub(crate) async fn get(&self, path: &str) -> Result<Bytes, StatusError> {
+        let url = format!("{}{path}", self.base_url);
+        let request = http::request(Method::GET, &url, self.credentials.key.as_ref()).body(Full::default());
+        match http::ask((self.pool, self.credentials.ca.as_ref()), request, MAX_RESPONSE_BYTES, self.timeout).await {
+            Ok((status, body)) if status.is_success() => Ok(body),
+            Ok((_, body)) if http::is_gateway(&body) => Err(StatusError::IsGateway),
+            Ok((StatusCode::UNAUTHORIZED, _)) if self.credentials.key.is_some() => Err(StatusError::WrongKey(url)),
+            Ok((StatusCode::UNAUTHORIZED, _)) => Err(StatusError::Unauthorized(url)),
+            Ok((status, _)) => Err(StatusError::Status(url, status)),
+            Err(cause) => Err(StatusError::NoResponse(url, cause)),
+        }
+    }
+
+    pub(super) async fn get_all(&self, routes: &[&'static str]) -> Vec<Result<Bytes, StatusError>> {
+        join_all(routes.iter().map(|route| self.get(route))).await
+    }
+
+    /// The results of [`get_all`](Self::get_all), for an adapter.
+    pub(super) fn responses(&self, routes: &[&'static str], results: Vec<Result<Bytes, StatusError>>) -> Responses {
+        let health = |error: StatusError| match error {
+            StatusError::Status(_, StatusCode::SERVICE_UNAVAILABLE) => {
+                error.health("; it is still loading, or has failed")
+            }
+            _ => error.health(""),
+        };
+        let by_route = routes.iter().copied().zip(results.into_iter().map(|result| result.map_err(health)));
+        Responses { base_url: self.base_url.clone(), by_route: by_route.collect() }
+    }
+}
+
+impl StatusError {
+    pub(crate) fn is_not_found(&self) -> bool {
+        matches!(self, Self::Status(_, StatusCode::NOT_FOUND))
+    }
+
+    /// What this failure says about the engine. `note` is appended to the message.
+    pub(crate) fn health(&self, note: &str) -> Health {
+        let message = format!("{self}{note}");
+        if matches!(self, Self::NoResponse(_, NoAnswer::Late(_))) {
+            Health::Late(message)
+        } else {
+            Health::Broken(message)
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Reads an engine's API key and CAs from the files that the configuration names.
+
+use std::path::Path;
+
+use crate::agent::api::ApiError;
+use crate::agent::http;
+use crate::engines::{Credentials, Secret};
+use crate::io::config::{EngineEntry, EngineSpec};
+
+const MAX_KEY: usize = 4_096;
+/// The limit on the CA certificates in bytes. They are sent to every gateway.
+const MAX_CA: usize = 64 << 10;
+
+const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+const END: &str = "-----END CERTIFICATE-----";
+
+pub(crate) fn load(entry: &EngineEntry) -> Result<Credentials, ApiError> {
+    Ok(Credentials {
+        key: entry.token_file.as_deref().map(|path| read_key("engine.token_file", path, MAX_KEY)).transpose()?,
+        ca: entry.ca.as_deref().map(|path| authorities("engine.ca", path)).transpose()?,
+        is_untrusted: false,
+    })
+}
+
+pub(crate) fn load_all(specs: &[EngineSpec]) -> Result<Vec<Credentials>, ApiError> {
+    specs.iter().map(|spec| load(&spec.entry)).collect()
+}
+
+/// Checks that a key can stand in a header. The error does not show it.
+pub(crate) fn parse_key(text: &str) -> Result<Secret, String> {
+    parse_bearer(text, MAX_KEY)
+}
+
+fn parse_bearer(text: &str, max_bytes: usize) -> Result<Secret, String> {
+    let key = text.trim_start_matches('\u{feff}').trim();
+    if key.is_empty() || key.len() > max_bytes || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let bytes = text.len();
+        return Err(format!(
+            "found {bytes} bytes, allowed one key of printable ASCII characters without space, {max_bytes} at most"
+        ));
+    }
+    Ok(Secret(key.to_owned()))
+}
+
+/// A bearer token from the file that the configuration's `key` names.
+pub(super) fn read_key(key: &'static str, path: &Path, max_bytes: usize) -> Result<Secret, ApiError> {
+    parse_bearer(&read(key, path)?, max_bytes).map_err(|detail| ApiError::File { key, path: path.to_owned(), detail })
+}
+
+/// The CA certificates from the file that the configuration's `key` names.
+pub(super) fn authorities(key: &'static str, path: &Path) -> Result<Secret, ApiError> {
+    let unusable = |detail: String| ApiError::File { key, path: path.to_owned(), detail };
+    let text = read(key, path)?;
+    if text.len() > MAX_CA {
+        return Err(unusable(format!("found {} bytes, allowed {MAX_CA}: name only the server's CA", text.len())));
+    }
+    // The file may also hold a private key, which must not leave this host.
+    let sections = text.split_inclusive(END).filter_map(|section| section.get(section.find(BEGIN)?..));
+    let certificates: String = sections.map(|certificate| format!("{certificate}\n")).collect();
+    if certificates.is_empty() {
+        return Err(unusable("found no certificate, allowed one or more in PEM form".to_owned()));
+    }
+    http::authorities(&certificates)
+        .map_err(|why| unusable(format!("found {why}, allowed certificates in PEM form")))?;
+    Ok(Secret(certificates))
+}
+
+fn read(key: &'static str, path: &Path) -> Result<String, ApiError> {
+    let unusable = |error: std::io::Error| ApiError::File { key, path: path.to_owned(), detail: error.to_string() };
+    std::fs::read_to_string(path).map_err(unusable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_certificates_of_a_ca_file_are_shared() {
+        let dir = tempfile::tempdir().unwrap();
+        crate::io::net::certs::init_ca(dir.path(), "c").unwrap();
+        let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
+        let (certificate, key) = (read(crate::io::net::certs::CA_CERT), read("ca-key.pem"));
+        let path = dir.path().join("engine.pem");
+        std::fs::write(&path, format!("a note\n{key}{certificate}{certificate}")).unwrap();
+        let Secret(shared) = authorities("engine.ca", &path).unwrap();
+        assert!(!shared.contains("PRIVATE") && !shared.contains("note"), "{shared}");
+        assert_eq!(shared.matches(BEGIN).count(), 2);
+        for (text, words) in [(key, "found no certificate"), (format!("{BEGIN}\nAAAA\n{END}\n"), "engine.ca")] {
+            std::fs::write(&path, text).unwrap();
+            let error = authorities("engine.ca", &path).unwrap_err().to_string();
+            assert!(error.contains(words), "{error}");
+        }
+    }
+}

@@ -1,0 +1,369 @@
+//! The engines that a gateway watches itself, from its configuration, added at run time, or discovered.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::discovery::{self, Discovery, Guard, PodEngine};
+use super::poller::initial_status;
+use super::{POLL_INTERVAL, Poller, RESOLVE_INTERVAL, credentials, is_news, log_status, resolve, unresolved};
+use crate::agent::api::ApiError;
+use crate::agent::links::Links;
+use crate::base::model::NodeName;
+use crate::cores::console::Kind;
+use crate::cores::routing::{Address, Input, StatusUpdate};
+use crate::engines::{Credentials, EngineStatus, State};
+use crate::io::config::{AgentConfig, EngineSpec, MAX_ENGINES};
+
+/// With more engines than this, idle ones are polled less often. The metrics of eight ranks are half a megabyte.
+const MAX_ENGINES_AT_FULL_RATE: usize = 16;
+/// Below the time for which idle connections are kept.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a pause checks whether it should end: an agent has gone, or an idle engine has got a request.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The engines that the gateway is to watch whenever no agent does.
+#[derive(Default)]
+pub(crate) struct DirectEngines {
+    engines: watch::Sender<BTreeMap<NodeName, Arc<DirectEngine>>>,
+    added: AtomicU64,
+    pub(crate) discovery: Discovery,
+    /// Until this is set, an engine's first status is not logged, because the program is about to print it.
+    pub(crate) logs_first_status: AtomicBool,
+}
+
+/// The part of a configuration that names direct engines, with the files that it refers to.
+pub(crate) struct Loaded {
+    engines: Vec<(EngineSpec, Credentials)>,
+    discovery: Option<discovery::Settings>,
+}
+
+#[derive(PartialEq, Eq)]
+enum Origin {
+    Configured,
+    Added,
+    Discovered(PodEngine),
+}
+
+struct DirectEngine {
+    origin: Origin,
+    spec: EngineSpec,
+    credentials: Credentials,
+    number: u64,
+    address: Mutex<Address>,
+}
+
+impl DirectEngine {
+    fn pod(&self) -> Option<&PodEngine> {
+        match &self.origin {
+            Origin::Discovered(pod) => Some(pod),
+            Origin::Configured | Origin::Added => None,
+        }
+    }
+
+    /// Of two entries for one engine, the one with the lower value stays.
+    fn precedence(&self) -> (bool, bool, u64) {
+        (self.pod().is_some(), self.origin == Origin::Added, self.number)
+    }
+
+    fn address(&self) -> Address {
+        self.address.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn update(&self, status: EngineStatus) -> Input {
+        let (name, address, credentials) = (self.spec.name.clone(), self.address(), self.credentials.clone());
+        Input::Status(Box::new(StatusUpdate { name, agent: None, address, status, credentials }))
+    }
+}
+
+/// Why an engine was not added.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AddError {
+    #[error("the engine {0} is already known")]
+    Duplicate(NodeName),
+    #[error("the gateway already has {MAX_ENGINES} engines")]
+    Full,
+}
+
+impl DirectEngines {
+    /// Makes these the configured engines. Those added at run time stay.
+    pub(crate) fn configure(&self, links: &Links, Loaded { engines: configured, discovery }: Loaded) {
+        self.discovery.configure(discovery);
+        let known = self.engines.borrow().clone();
+        for (name, engine) in known.iter().filter(|(_, engine)| engine.origin == Origin::Configured) {
+            if !configured.iter().any(|(spec, _)| spec.name == *name && spec.entry.url == engine.spec.entry.url) {
+                self.remove(links, name);
+            }
+        }
+        for (spec, credentials) in configured {
+            let current = known.get(&spec.name);
+            if current.is_none_or(|engine| engine.spec != spec || engine.credentials != credentials) {
+                let address = current.filter(|it| it.spec.entry.url == spec.entry.url).map(|engine| engine.address());
+                let address = address.unwrap_or_else(|| unresolved(&spec.entry.url));
+                let engine = self.create(Origin::Configured, address, spec, credentials);
+                self.engines.send_modify(|engines| {
+                    links.router.report(engine.update(initial_status(&engine.spec)));
+                    engines.insert(engine.spec.name.clone(), engine);
+                });
+            }
+        }
+    }
+
+    /// Adds an engine at run time. It is untrusted: it gets no key but its own.
+    pub(crate) async fn add(&self, links: &Links, spec: EngineSpec, credentials: Credentials) -> Result<(), AddError> {
+        let address = resolve(&spec.entry.url).await;
+        let engine =
+            self.create(Origin::Added, address.clone(), spec, Credentials { is_untrusted: true, ..credentials });
+        let mut result = Ok(());
+        self.engines.send_if_modified(|engines| {
+            let is_same = |other: &&Arc<DirectEngine>| {
+                other.spec.name == engine.spec.name || other.address().is_same_engine(&address)
+            };
+            result = match engines.values().find(is_same) {
+                Some(other) => Err(AddError::Duplicate(other.spec.name.clone())),
+                None if engines.len() >= MAX_ENGINES => Err(AddError::Full),
+                None => {
+                    tracing::info!(engine = %engine.spec.name, url = %engine.spec.address, "engine added");
+                    links.router.report(engine.update(initial_status(&engine.spec)));
+                    engines.insert(engine.spec.name.clone(), engine);
+                    Ok(())
+                }
+            };
+            result.is_ok()
+        });
+        result
+    }
+
+    /// Makes these the discovered engines, except where another engine has the name or the address. The pods that
+    /// served at the addresses `gone` will not come back.
+    pub(super) fn discover(
+        &self,
+        links: &Links,
+        found: Vec<(PodEngine, EngineSpec, Credentials)>,
+        gone: &[SocketAddr],
+    ) {
+        self.engines.send_modify(|engines| {
+            let wanted = BTreeMap::from_iter(found.iter().map(|(pod, spec, _)| (&spec.name, pod)));
+            engines.retain(|name, engine| {
+                let stays = engine.pod().is_none_or(|pod| wanted.get(name) == Some(&pod));
+                if !stays {
+                    tracing::info!(engine = %name, "its pod is no longer ready; the engine gets no new requests");
+                    links.console.memory.saw(name, Kind::Engine, format!("{name}: engine removed"));
+                    links.router.report(Input::EngineRemoved(name.clone()));
+                }
+                stays
+            });
+            for socket in gone {
+                links.router.report(Input::PodGone(*socket));
+            }
+            let listed = Vec::from_iter(engines.values().filter(|it| it.pod().is_none()).map(|it| it.address()));
+            for (pod, spec, credentials) in found {
+                let (current, address) = (engines.get(&spec.name), unresolved(&spec.entry.url));
+                let is_outdated = |it: &Arc<DirectEngine>| {
+                    it.pod() == Some(&pod) && (it.spec != spec || it.credentials != credentials)
+                };
+                if !current.is_none_or(is_outdated) || listed.iter().any(|other| other.is_same_engine(&address)) {
+                    continue;
+                }
+                if current.is_none() {
+                    if engines.len() >= MAX_ENGINES {
+                        links.metrics.dropped("gateway_engines");
+                        continue;
+                    }
+                    let (name, role) = (&spec.name, spec.entry.role);
+                    tracing::info!(engine = %name, url = %spec.address, %role, "engine discovered");
+                    links.console.memory.saw(name, Kind::Engine, format!("{name}: engine discovered"));
+                }
+                let engine = self.create(Origin::Discovered(pod), address, spec, credentials);
+                links.router.report(engine.update(initial_status(&engine.spec)));
+                engines.insert(engine.spec.name.clone(), engine);
+            }
+        });
+    }
+
+    pub(crate) fn is_discovered(&self, name: &NodeName) -> bool {
+        self.engines.borrow().get(name).is_some_and(|engine| engine.pod().is_some())
+    }
+
+    fn create(
+        &self,
+        origin: Origin,
+        address: Address,
+        spec: EngineSpec,
+        credentials: Credentials,
+    ) -> Arc<DirectEngine> {
+        let number = self.added.fetch_add(1, Ordering::Relaxed);
+        Arc::new(DirectEngine { origin, spec, credentials, number, address: Mutex::new(address) })
+    }
+
+    /// Sends an engine no new requests. Returns false if none has this name.
+    pub(crate) fn remove(&self, links: &Links, name: &NodeName) -> bool {
+        self.engines.send_if_modified(|engines| {
+            let was_known = engines.remove(name).is_some();
+            if was_known {
+                links.router.report(Input::EngineRemoved(name.clone()));
+            }
+            was_known
+        })
+    }
+
+    /// The name of the engine that has this name or URL.
+    pub(crate) fn find(&self, name_or_url: &str) -> Option<NodeName> {
+        let url = name_or_url.parse().ok();
+        let engines = self.engines.borrow();
+        let is_meant = |spec: &&EngineSpec| spec.name.as_str() == name_or_url || url.as_ref() == Some(&spec.entry.url);
+        engines.values().map(|engine| &engine.spec).find(is_meant).map(|spec| spec.name.clone())
+    }
+
+    /// Whether the engine has been neither removed nor replaced.
+    fn has(&self, engine: &Arc<DirectEngine>) -> bool {
+        self.engines.borrow().get(&engine.spec.name).is_some_and(|current| Arc::ptr_eq(current, engine))
+    }
+
+    fn report(&self, links: &Links, engine: &Arc<DirectEngine>, status: EngineStatus) {
+        // Held, so that a status cannot bring back an engine that is being removed.
+        let engines = self.engines.borrow();
+        match engines.get(&engine.spec.name) {
+            Some(current) if Arc::ptr_eq(current, engine) => links.router.report(engine.update(status)),
+            Some(_) => None,
+            None => links.router.report(Input::StatusOfRemoved(engine.spec.name.clone(), Box::new(status))),
+        };
+    }
+
+    /// An engine's `stuck_after`; `None` if it is not listed.
+    pub(crate) fn stuck_after(&self, name: &NodeName) -> Option<Duration> {
+        self.engines.borrow().get(name).map(|engine| engine.spec.entry.stuck_after)
+    }
+
+    /// Looks up an engine's address, which may show that two URLs name one engine.
+    async fn resolve(&self, links: &Links, engine: &DirectEngine) {
+        let address = resolve(&engine.spec.entry.url).await;
+        if address.ips.is_empty() {
+            return;
+        }
+        engine.address.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&address);
+        let is_twin = |other: &&Arc<DirectEngine>| {
+            other.spec.name != engine.spec.name && other.address().is_same_engine(&address)
+        };
+        let Some(twin) = self.engines.borrow().values().find(is_twin).cloned() else { return };
+        let (kept, dropped) = if twin.precedence() < engine.precedence() {
+            (&twin.spec, &engine.spec)
+        } else {
+            (&engine.spec, &twin.spec)
+        };
+        if self.remove(links, &dropped.name) {
+            tracing::warn!(
+                "duplicate engine {}: it is the same as {}; using the first entry",
+                dropped.address,
+                kept.address
+            );
+        }
+    }
+}
+
+/// Reads the credentials of the configured engines and of discovery.
+pub(crate) fn load(config: &AgentConfig) -> Result<Loaded, ApiError> {
+    let specs = config.direct_engines();
+    let credentials = credentials::load_all(&specs)?;
+    Ok(Loaded { engines: specs.into_iter().zip(credentials).collect(), discovery: discovery::Settings::load(config)? })
+}
+
+/// Runs one task for each direct engine; never returns.
+pub(crate) async fn watch(links: Arc<Links>) {
+    let mut wanted = links.direct.engines.subscribe();
+    let (mut tasks, mut started) = (JoinSet::new(), BTreeSet::new());
+    loop {
+        let engines: BTreeMap<_, _> = wanted.borrow_and_update().values().map(|it| (it.number, it.clone())).collect();
+        started.retain(|number| engines.contains_key(number));
+        for (_, engine) in engines.into_iter().filter(|(number, _)| started.insert(*number)) {
+            tasks.spawn(watch_one(links.clone(), engine));
+        }
+        while tasks.try_join_next().is_some() {}
+        // The sender lives in `links`.
+        let _ = wanted.changed().await;
+    }
+}
+
+/// Polls an engine until it has been replaced, or has been removed and has finished its requests.
+async fn watch_one(links: Arc<Links>, engine: Arc<DirectEngine>) {
+    let (spec, name) = (&engine.spec, &engine.spec.name);
+    let (mut poller, mut last) = (Poller::new(spec), initial_status(spec));
+    let (mut resolve_at, mut former_agent) = (Instant::now(), None);
+    let mut guard = engine.pod().map(|pod| Guard::new(pod.clone(), spec));
+    while links.direct.has(&engine) || links.router.read(|fleet, _| fleet.is_finishing(name)) {
+        if guard.is_none() && Instant::now() >= resolve_at && links.direct.has(&engine) {
+            links.direct.resolve(&links, &engine).await;
+            resolve_at = Instant::now() + RESOLVE_INTERVAL;
+        }
+        if let Some(agent) = wait_while_agent_watches(&links, &engine).await {
+            (poller, former_agent) = (Poller::new(spec), Some(agent));
+            if let Some(guard) = &mut guard {
+                guard.take_over(&links, spec);
+            }
+            continue;
+        }
+        // The drain of a host outlasts its agent, which is stopped next. An engine is no member, so it has no generation.
+        let is_drained = || {
+            let (book, now) = (links.console.orders.book(), links.clock.now().mono);
+            former_agent.iter().chain([name]).any(|host| book.drains(now, host, 0))
+        };
+        let started = Instant::now();
+        let mut status = match &mut guard {
+            Some(guard) => guard.poll(&links, &mut poller, spec, &engine.credentials).await,
+            None => poller.poll(spec, &engine.credentials, || links.clock.now()).await.status,
+        };
+        status.draining = is_drained();
+        if links.direct.has(&engine) {
+            announce(&links, name, &last, &status);
+        }
+        links.direct.report(&links, &engine, status.clone());
+        last = status;
+        sleep_until(started + POLL_INTERVAL).await;
+        while started.elapsed() < IDLE_POLL_INTERVAL
+            && last.draining == is_drained()
+            && may_skip_poll(&links, name, &last)
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Returns the host of the agent, if there was one to wait for.
+async fn wait_while_agent_watches(links: &Links, direct: &Arc<DirectEngine>) -> Option<NodeName> {
+    let engine = &direct.spec.name;
+    let agent = || links.router.read(|fleet, _| fleet.agent_of_direct(engine).cloned());
+    let host = agent()?;
+    tracing::info!(%engine, agent = %host, "an agent watches the engine now");
+    while links.direct.has(direct) {
+        if agent().is_none() {
+            tracing::info!(%engine, agent = %host, "the engine's agent is gone; the gateway watches it again");
+            break;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+    Some(host)
+}
+
+fn may_skip_poll(links: &Links, engine: &NodeName, last: &EngineStatus) -> bool {
+    let is_large_fleet = links.direct.engines.borrow().len() > MAX_ENGINES_AT_FULL_RATE;
+    is_large_fleet
+        && last.state == State::Up
+        && last.load.requests() == 0
+        && !links.router.read(|fleet, _| fleet.was_chosen_since_status(engine))
+}
+
+fn announce(links: &Links, engine: &NodeName, old: &EngineStatus, new: &EngineStatus) {
+    let is_first = old.state == State::Unknown;
+    if is_news(old, new) && (!is_first || links.direct.logs_first_status.load(Ordering::Relaxed)) {
+        log_status(engine, new);
+    }
+    if new.state != old.state && !(is_first && new.state == State::Up) {
+        links.console.memory.saw(engine, Kind::Engine, format!("{engine}: engine {}", new.state.as_str()));
+    }
+}

@@ -1,0 +1,140 @@
+//! Polls a discovered engine, and withholds requests and the engine key while its address may be another pod's.
+
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+
+use super::api::Error;
+use super::identity::{Doubt, Identity, Process};
+use super::pods::{Pod, PodEngine};
+use crate::agent::clock::wall_ms;
+use crate::agent::engine::poller::{Polled, Poller, initial_status};
+use crate::agent::links::Links;
+use crate::engines::{Credentials, EngineStatus, Health, State};
+use crate::io::config::EngineSpec;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The least time between two requests for one pod to the API server.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+
+const REPLACED: &str = "another process answers at its address; waiting until Kubernetes reports a restart, or has kept \
+    the pod ready for a minute";
+
+pub(crate) struct Guard {
+    pod: PodEngine,
+    identity: Identity,
+    /// The last status that was returned.
+    last: EngineStatus,
+    confirm_at: Instant,
+}
+
+impl Guard {
+    /// The API server has just reported the pod as ready.
+    pub(crate) fn new(pod: PodEngine, spec: &EngineSpec) -> Self {
+        Self { pod, identity: Identity::default(), last: initial_status(spec), confirm_at: Instant::now() }
+    }
+
+    /// Continues from the last report of the agent that has watched the engine.
+    pub(crate) fn take_over(&mut self, links: &Links, spec: &EngineSpec) {
+        let reported = links.router.read(|fleet, _| fleet.status_of_direct(&spec.name).map(Process::of));
+        self.identity = Identity::inherited(links.clock.now().mono, reported.unwrap_or_default());
+        self.last = initial_status(spec);
+    }
+
+    /// As [`Poller::poll`], but the status is dead while there is a doubt.
+    pub(crate) async fn poll(
+        &mut self,
+        links: &Links,
+        poller: &mut Poller,
+        spec: &EngineSpec,
+        credentials: &Credentials,
+    ) -> EngineStatus {
+        // A late engine may only be busy. Then its kernel still accepts connections.
+        if (self.identity.doubt().is_some() || self.last.is_late) && self.accepts_connections().await {
+            self.verify(links, spec, credentials).await;
+        }
+        if self.identity.doubt().is_none() {
+            let Polled { status, health } = poller.poll(spec, credentials, || links.clock.now()).await;
+            if health == Health::Well {
+                self.identity.observe(links.clock.now().mono, Process::of(&status));
+            }
+            match self.identity.doubt() {
+                Some(_) => self.withhold(REPLACED.to_owned()),
+                None => self.last = status,
+            }
+            if matches!(health, Health::Broken(_)) {
+                self.accepts_connections().await;
+            }
+        }
+        if self.identity.doubt().is_some() {
+            // This ends its requests in the background, which carry the key too.
+            *poller = Poller::new(spec);
+        }
+        self.last.clone()
+    }
+
+    /// A failed connection raises a doubt.
+    async fn accepts_connections(&mut self) -> bool {
+        let error = match timeout(CONNECT_TIMEOUT, TcpStream::connect(self.pod.socket)).await {
+            Ok(Ok(_)) => return true,
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "timeout".to_owned(),
+        };
+        self.identity.note_unreachable();
+        self.withhold(format!("connecting to {} failed: {error}", self.pod.socket));
+        false
+    }
+
+    /// Tries to settle a doubt about what listens at the address. The API server is asked last, because its response
+    /// says nothing about a process that appears later.
+    async fn verify(&mut self, links: &Links, spec: &EngineSpec, credentials: &Credentials) {
+        if Instant::now() < self.confirm_at {
+            return;
+        }
+        if matches!(self.identity.doubt(), Some(Doubt::Unwatched | Doubt::Unreachable)) {
+            let keyless = Credentials { key: None, ..credentials.clone() };
+            let polled = Poller::new(spec).poll(spec, &keyless, || links.clock.now()).await;
+            self.identity.observe(links.clock.now().mono, Process::of(&polled.status));
+        }
+        if self.identity.doubt().is_none() {
+            return;
+        }
+        if !self.identity.may_confirm(links.clock.now().mono) {
+            return self.withhold(REPLACED.to_owned());
+        }
+        match self.ask_api_server(links).await {
+            Ok(true) => self.identity.confirm(),
+            Ok(false) => self.withhold("its pod is no longer ready at this address".to_owned()),
+            Err(error) => {
+                links.metrics.discovery_failed(error.reason());
+                let doubt = "its address may be another pod's by now, and the API server has not confirmed the pod";
+                self.withhold(format!("{doubt}: {error}"));
+            }
+        }
+        self.confirm_at = Instant::now() + CONFIRM_INTERVAL;
+    }
+
+    async fn ask_api_server(&self, links: &Links) -> Result<bool, Error> {
+        let discovery = &links.direct.discovery;
+        let Some(settings) = discovery.settings.borrow().clone() else { return Ok(false) };
+        match settings.api.get(&discovery.http, &self.pod.pod).await {
+            Ok(object) => Ok(Pod::select(&settings.config, &object).is_some_and(|pod| pod.serves(&self.pod))),
+            Err(Error::Status(404, _)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Marks the last trusted status as dead.
+    fn withhold(&mut self, detail: String) {
+        let status = &mut self.last;
+        if status.state != State::Dead {
+            status.since_ms = wall_ms();
+        }
+        (status.state, status.is_finishing, status.detail) = (State::Dead, false, detail);
+        (status.load.running, status.load.waiting) = (0, 0);
+        for rank in &mut status.ranks {
+            (rank.state, rank.load.running, rank.load.waiting) = (State::Dead, 0, 0);
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Whether the process at a discovered address may be taken for its pod's engine. No I/O.
+
+use std::collections::BTreeSet;
+
+use crate::base::core::Mono;
+use crate::engines::EngineStatus;
+
+/// The pods of a dead node stay ready until the node's heartbeats are overdue, by default for up to 50 s. Until then
+/// the API server cannot outweigh evidence of another process. In milliseconds.
+const NODE_GRACE_MS: u64 = 60_000;
+
+/// What a process has shown of itself. Either part may be unknown.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Process {
+    /// The digest of [`Incarnation::start`](crate::engines::Incarnation::start).
+    started: Option<u64>,
+    /// Without adapters, which come and go.
+    models: BTreeSet<String>,
+}
+
+impl Process {
+    pub(super) fn of(status: &EngineStatus) -> Self {
+        let base_models = status.models.iter().filter(|model| model.parent.is_none());
+        let started = Some(status.incarnation.start).filter(|start| *start != 0);
+        Self { started, models: base_models.map(|model| model.id.clone()).collect() }
+    }
+
+    fn contradicts(&self, other: &Self) -> bool {
+        self.started.zip(other.started).is_some_and(|(one, other)| one != other)
+            || !self.models.is_empty() && !other.models.is_empty() && self.models != other.models
+    }
+}
+
+/// Why an address gets neither requests nor the engine key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Doubt {
+    /// Only an agent has watched it until now. It is enough that nothing contradicts that agent's last report.
+    Unwatched,
+    /// A connection has failed, so whatever listens next may be another pod.
+    Unreachable,
+    /// Another process has answered.
+    Replaced,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Identity {
+    known: Process,
+    /// When `known` last answered.
+    seen_at: Mono,
+    doubt: Option<Doubt>,
+}
+
+impl Identity {
+    /// The gateway takes over from an agent, which has last seen this process.
+    pub(super) fn inherited(now: Mono, known: Process) -> Self {
+        Self { known, seen_at: now, doubt: Some(Doubt::Unwatched) }
+    }
+
+    pub(super) fn doubt(&self) -> Option<Doubt> {
+        self.doubt
+    }
+
+    pub(super) fn note_unreachable(&mut self) {
+        if self.doubt != Some(Doubt::Replaced) {
+            self.doubt = Some(Doubt::Unreachable);
+        }
+    }
+
+    /// A process has answered at the address.
+    pub(super) fn observe(&mut self, now: Mono, process: Process) {
+        if self.known.contradicts(&process) {
+            self.doubt = Some(Doubt::Replaced);
+        } else if self.doubt == Some(Doubt::Unwatched) {
+            self.doubt = None;
+        } else if self.doubt.is_none() {
+            self.known.started = process.started.or(self.known.started);
+            if !process.models.is_empty() {
+                self.known.models = process.models;
+            }
+            self.seen_at = now;
+        }
+    }
+
+    /// Whether a confirmation by the API server would settle the doubt at this time.
+    pub(super) fn may_confirm(&self, now: Mono) -> bool {
+        self.doubt != Some(Doubt::Replaced) || now.ms_since(self.seen_at) >= NODE_GRACE_MS
+    }
+
+    /// The API server has confirmed that the pod is ready at this address.
+    pub(super) fn confirm(&mut self) {
+        if self.doubt.take() == Some(Doubt::Replaced) {
+            self.known = Process::default();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn process(started: Option<u64>, models: &[&str]) -> Process {
+        Process { started, models: models.iter().map(|id| (*id).to_owned()).collect() }
+    }
+
+    fn at(ms: u64) -> Mono {
+        Mono(0).plus_ms(ms)
+    }
+
+    fn known() -> Identity {
+        let mut identity = Identity::default();
+        identity.observe(at(1_000), process(Some(7), &["m"]));
+        identity
+    }
+
+    #[test]
+    fn only_a_contradiction_shows_another_process() {
+        for (seen, doubt) in [
+            (process(Some(7), &["m"]), None),
+            (process(None, &[]), None),
+            (process(Some(8), &["m"]), Some(Doubt::Replaced)),
+            (process(None, &["other"]), Some(Doubt::Replaced)),
+        ] {
+            let mut inherited = Identity::inherited(at(0), process(Some(7), &["m"]));
+            let mut own = known();
+            own.observe(at(1_500), process(None, &[]));
+            for identity in [&mut inherited, &mut own] {
+                identity.observe(at(2_000), seen.clone());
+                assert_eq!(identity.doubt(), doubt, "{seen:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_failed_connection_needs_a_confirmation_which_does_not_cover_another_process() {
+        let mut identity = known();
+        identity.note_unreachable();
+        identity.observe(at(2_000), process(None, &[]));
+        assert_eq!((identity.doubt(), identity.may_confirm(at(2_000))), (Some(Doubt::Unreachable), true));
+        identity.confirm();
+        assert_eq!(identity.doubt(), None);
+        identity.observe(at(3_000), process(None, &["other"]));
+        assert_eq!(identity.doubt(), Some(Doubt::Replaced));
+    }
+
+    #[test]
+    fn another_process_is_confirmed_only_when_a_dead_node_would_have_been_noticed() {
+        let mut identity = known();
+        identity.observe(at(2_000), process(Some(8), &["m"]));
+        identity.note_unreachable();
+        identity.observe(at(3_000), process(None, &[]));
+        assert_eq!([60_999, 61_000].map(|ms| identity.may_confirm(at(ms))), [false, true]);
+        identity.confirm();
+        identity.observe(at(62_000), process(Some(8), &["m"]));
+        assert_eq!(identity.doubt(), None);
+    }
+}

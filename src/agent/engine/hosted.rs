@@ -1,0 +1,294 @@
+//! The engines that this agent reports to the mesh. They share its paths and its ledger, which gets their sum.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::poller::{Polled, initial_status, session_limit};
+use super::{POLL_INTERVAL, Poller, credentials, is_news, log_status, pool};
+use crate::agent::api::ApiError;
+use crate::agent::links::Links;
+use crate::agent::settings;
+use crate::base::model::{Generation, LeaseId, NodeName, Role};
+use crate::cores::console::Kind;
+use crate::cores::ledger::{self, EngineWord, Input};
+use crate::engines::{Credentials, EngineStatus, Health, Load, State};
+use crate::io::config::{AgentConfig, EngineSpec};
+
+/// The limit on leases whose requests no poll has shown yet: more than a ledger holds.
+const MAX_UNPOLLED_LEASES: usize = 65_536;
+/// How long a lease waits for an engine's metrics to show its request. Such a lease does not expire in the ledger.
+const MAX_LEASE_WAIT: Duration = Duration::from_secs(5);
+
+/// An agent's engines, as they cross the mesh. Gateways of 0.2 read only the first, without its name.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct EngineReport {
+    /// `None` means the name of the agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<NodeName>,
+    #[serde(flatten)]
+    pub(crate) status: EngineStatus,
+    #[serde(flatten)]
+    pub(crate) credentials: Credentials,
+    /// The agent's other engines.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) siblings: Vec<Self>,
+}
+
+impl EngineReport {
+    fn of(engines: impl IntoIterator<Item = (NodeName, EngineStatus, Credentials)>) -> Option<Self> {
+        let report = |(name, status, credentials)| Self { name: Some(name), status, credentials, siblings: Vec::new() };
+        let mut engines = engines.into_iter().map(report);
+        let first = engines.next()?;
+        Some(Self { siblings: engines.collect(), ..first })
+    }
+
+    /// This engine and its siblings.
+    pub(crate) fn engines(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.siblings)
+    }
+}
+
+/// What the rest of the agent knows about its engines.
+pub(crate) struct HostedEngines {
+    report: watch::Sender<Arc<EngineReport>>,
+    shared: Mutex<Shared>,
+}
+
+#[derive(Default)]
+struct Shared {
+    /// In the order of the engines.
+    credentials: Vec<Credentials>,
+    /// The leases whose requests were sent after the last poll began.
+    unpolled_leases: Vec<LeaseId>,
+    /// The KV bytes (0 if unknown) and the session limit of all decode engines, once they were polled.
+    capacity: Option<(u64, u32)>,
+}
+
+impl HostedEngines {
+    /// `None` if the agent hosts no engine.
+    pub(crate) fn new(config: &AgentConfig) -> Result<Option<Arc<Self>>, ApiError> {
+        let specs = config.hosted_engines();
+        let shared = Mutex::new(Shared { credentials: credentials::load_all(&specs)?, ..Shared::default() });
+        let report = EngineReport::of(
+            specs.iter().map(|spec| (spec.name.clone(), initial_status(spec), Credentials::default())),
+        );
+        Ok(report.map(|report| Arc::new(Self { report: watch::channel(Arc::new(report)).0, shared })))
+    }
+
+    fn shared(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_credentials(&self, credentials: Vec<Credentials>) {
+        self.shared().credentials = credentials;
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<EngineReport>> {
+        self.report.subscribe()
+    }
+
+    pub(crate) fn report(&self) -> Arc<EngineReport> {
+        self.report.borrow().clone()
+    }
+
+    /// The status of all engines as one: up if any is, with the sum of their loads.
+    pub(crate) fn summary(&self) -> EngineStatus {
+        let report = self.report();
+        if report.siblings.is_empty() {
+            return EngineStatus { load: total_load([&report.status].into_iter()), ..report.status.clone() };
+        }
+        let up = || report.engines().map(|engine| &engine.status).filter(|status| status.state == State::Up);
+        let problems = report.engines().filter(|engine| !engine.status.detail.is_empty());
+        let problems: Vec<_> =
+            problems.map(|engine| format!("{}: {}", engine.status.url, engine.status.detail)).collect();
+        EngineStatus {
+            detail: problems.join("; "),
+            load: total_load(up()),
+            ..up().next().unwrap_or(&report.status).clone()
+        }
+    }
+
+    /// The ledger's settings, with the capacity that the engines have reported.
+    pub(crate) fn ledger_settings(&self, config: &AgentConfig) -> Option<ledger::Settings> {
+        let Some((kv_bytes, max_sessions)) = self.shared().capacity else { return settings::ledger(config, None) };
+        let settings = settings::ledger(config, Some(kv_bytes).filter(|bytes| *bytes > 0))?;
+        Some(ledger::Settings { max_sessions: max_sessions.clamp(1, settings::MAX_SESSIONS), ..settings })
+    }
+
+    /// The requests of these leases have been sent to an engine. Call it after telling the ledger.
+    pub(crate) fn add_unpolled(&self, links: &Links, leases: Vec<LeaseId>) {
+        let unpolled = &mut self.shared().unpolled_leases;
+        let free = MAX_UNPOLLED_LEASES.saturating_sub(unpolled.len());
+        if leases.len() > free {
+            links.metrics.dropped_many("engine_leases", (leases.len() - free) as u64);
+        }
+        unpolled.extend(leases.into_iter().take(free));
+    }
+
+    /// Gives the ledger the engines' own counts, which from now on include the requests of `polled_leases`. An engine
+    /// whose load was not read counts as empty.
+    fn update_ledger(
+        &self,
+        links: &Links,
+        config: &AgentConfig,
+        decodes: &[(&EngineSpec, EngineStatus)],
+        polled_leases: Vec<LeaseId>,
+    ) {
+        // While none is up the host is closed, and the figures of a stuck or sleeping engine are the best there are.
+        let has_one_up = decodes.iter().any(|(_, status)| status.state == State::Up);
+        let counts =
+            |status: &&EngineStatus| if has_one_up { status.state == State::Up } else { status.state != State::Dead };
+        let serving = || decodes.iter().map(|(_, status)| status).filter(counts);
+        let bytes = |tokens: fn(&Load) -> u64| {
+            let loads = serving().map(current_load);
+            loads.map(|load| tokens(&load).saturating_mul(load.bytes_per_token)).fold(0, u64::saturating_add)
+        };
+        let limit =
+            decodes.iter().map(|(spec, status)| session_limit(spec, status.ranks.len())).fold(0, u32::saturating_add);
+        let capacity = Some((bytes(|load| load.kv_tokens), limit));
+        let previous = std::mem::replace(&mut self.shared().capacity, capacity);
+        if previous != capacity
+            && let Some(settings) = self.ledger_settings(config)
+        {
+            links.tell_ledger(Input::Configure(Box::new(settings)));
+        }
+        let load = total_load(serving());
+        let word = EngineWord {
+            active_sessions: load.requests(),
+            kv_bytes_free: (load.kv_tokens > 0).then(|| bytes(|load| load.kv_tokens_free)),
+            max_sessions: Some(load.max_sessions).filter(|max| (1..limit).contains(max)),
+            token_time_ms: load.token_time_ms,
+            ..EngineWord::default()
+        };
+        links.tell_ledger(Input::Read { word, contained: polled_leases });
+    }
+}
+
+/// An engine's load, without the figures that are left over from an earlier poll.
+fn current_load(status: &EngineStatus) -> Load {
+    let load = status.load.clone();
+    if load.is_read {
+        return load;
+    }
+    Load { running: 0, waiting: 0, kv_tokens_free: load.kv_tokens, token_time_ms: None, fetch_ms: None, ..load }
+}
+
+/// A host is as fast as its fastest engine, because gateways avoid the slow ones.
+fn total_load<'a>(engines: impl Iterator<Item = &'a EngineStatus>) -> Load {
+    let add = |total: Load, load: Load| Load {
+        is_read: total.is_read && load.is_read,
+        running: total.running.saturating_add(load.running),
+        waiting: total.waiting.saturating_add(load.waiting),
+        max_sessions: total.max_sessions.saturating_add(load.max_sessions),
+        kv_tokens: total.kv_tokens.saturating_add(load.kv_tokens),
+        kv_tokens_free: total.kv_tokens_free.saturating_add(load.kv_tokens_free),
+        token_time_ms: total.token_time_ms.into_iter().chain(load.token_time_ms).reduce(f64::min),
+        ..total
+    };
+    engines.map(current_load).reduce(add).unwrap_or_default()
+}
+
+/// Passes polls on to the ledger, so that status routes that fail or hang hold no capacity for long.
+struct LedgerFeed {
+    updated_at: Instant,
+    /// The last update had no engine's figures.
+    is_blank: bool,
+}
+
+impl LedgerFeed {
+    /// `leases` are those whose requests were sent before the poll began.
+    async fn update(
+        &mut self,
+        (links, hosted): (&Links, &HostedEngines),
+        config: &AgentConfig,
+        engines: impl Iterator<Item = (&EngineSpec, &Polled)>,
+        leases: Vec<LeaseId>,
+    ) {
+        let Some(ledger) = links.ledger.get() else { return };
+        // An engine that has never had metrics says all that it can by passing its health check.
+        let has_reported =
+            |it: &Polled| it.health == Health::Well && (it.status.load.is_read || it.status.ranks.is_empty());
+        let decodes: Vec<_> = engines.filter(|(spec, _)| spec.roles.contains(&Role::Decode)).collect();
+        let is_overdue = decodes.iter().any(|(_, it)| !has_reported(it) && it.status.state != State::Dead);
+        if is_overdue && self.updated_at.elapsed() < MAX_LEASE_WAIT && leases.len() < MAX_UNPOLLED_LEASES / 2 {
+            return hosted.add_unpolled(links, leases);
+        }
+        self.updated_at = Instant::now();
+        let is_blank = !decodes.iter().any(|(_, it)| has_reported(it));
+        if std::mem::replace(&mut self.is_blank, is_blank) && is_blank {
+            // Another update would hide from the ledger that the engine is silent, which lowers the host's rank.
+            let mut failed = Vec::new();
+            for lease in leases {
+                let id = lease.clone();
+                if ledger.ask(move |key| Input::EngineRelease { key, lease: id }).await.is_err() {
+                    failed.push(lease);
+                }
+            }
+            return hosted.add_unpolled(links, failed);
+        }
+        let status = |it: &Polled| {
+            let load = Load { is_read: it.status.load.is_read && has_reported(it), ..it.status.load.clone() };
+            EngineStatus { load, ..it.status.clone() }
+        };
+        let statuses: Vec<_> = decodes.iter().map(|(spec, it)| (*spec, status(it))).collect();
+        hosted.update_ledger(links, config, &statuses, leases);
+    }
+}
+
+/// Polls the hosted engines; never returns. A reload changes their settings, but not which they are.
+pub(crate) async fn watch(links: Arc<Links>, generation: Generation, config: watch::Receiver<Arc<AgentConfig>>) {
+    let Some(hosted) = links.hosted.get() else { return };
+    let mut pollers: Vec<Poller> = config.borrow().hosted_engines().iter().map(Poller::new).collect();
+    let mut interval = tokio::time::interval(POLL_INTERVAL);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut feed = LedgerFeed { updated_at: Instant::now(), is_blank: false };
+    loop {
+        interval.tick().await;
+        let config = config.borrow().clone();
+        let (specs, previous) = (config.hosted_engines(), hosted.report());
+        // A request that was sent before this poll starts is included in it.
+        let leases = std::mem::take(&mut hosted.shared().unpolled_leases);
+        let credentials = hosted.shared().credentials.clone();
+        let polls = pollers.iter_mut().zip(&specs).zip(&credentials);
+        let mut polled =
+            join_all(polls.map(|((it, spec), credentials)| it.poll(spec, credentials, || links.clock.now()))).await;
+        for ((spec, old), Polled { status, .. }) in specs.iter().zip(previous.engines()).zip(&mut polled) {
+            status.draining = links.doors.operator_closed();
+            announce(&links, &config.node.name, &spec.name, &old.status, status);
+        }
+        if !config.has_pool && links.ledger.get().is_some() {
+            pool::follow_models(&links, generation, polled.iter().map(|polled| &polled.status));
+        }
+        // A decode host takes leases only for a decode engine.
+        let counts = |spec: &EngineSpec| links.ledger.get().is_none() || spec.roles.contains(&Role::Decode);
+        let is_serving = specs.iter().zip(&polled).any(|(spec, it)| counts(spec) && it.status.state == State::Up);
+        // The ledger closes before it learns that a dead engine is empty, and opens after it has a live one's load.
+        if !is_serving {
+            links.doors.engine(true, |input| links.tell_own_ledger(input));
+        }
+        feed.update((&links, hosted), &config, specs.iter().zip(&polled), leases).await;
+        links.doors.engine(!is_serving, |input| links.tell_own_ledger(input));
+        let engines = specs.into_iter().zip(polled).zip(credentials);
+        let report =
+            EngineReport::of(engines.map(|((spec, polled), credentials)| (spec.name, polled.status, credentials)));
+        if let Some(report) = report.filter(|report| *report != *previous) {
+            hosted.report.send_replace(Arc::new(report));
+        }
+    }
+}
+
+/// Logs a change of status, and adds it to the console's history.
+fn announce(links: &Links, host: &NodeName, engine: &NodeName, old: &EngineStatus, new: &EngineStatus) {
+    if is_news(old, new) {
+        log_status(engine, new);
+    }
+    // Being found up at the start is no change.
+    if new.state != old.state && (old.state, new.state) != (State::Unknown, State::Up) {
+        links.console.memory.note(host, Kind::Engine, format!("{engine}: engine {}", new.state.as_str()));
+    }
+}

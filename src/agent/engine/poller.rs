@@ -1,0 +1,236 @@
+//! Polls one engine, and derives its status.
+//!
+//! Each poll has a short timeout, so that a host that has vanished is noticed soon. Beside it, at most one *patient*
+//! fetch runs in the background. It refreshes the settings, whose route may wait for the engine's scheduler, and it
+//! stands in for the polls of an engine that answers, but always too late.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::fetcher::{Effort, Fetcher};
+use super::trial::Trial;
+use crate::agent::clock::wall_ms;
+use crate::agent::settings::millis;
+use crate::base::core::Now;
+use crate::base::model::Role;
+use crate::cores::routing::EngineRole;
+use crate::engines::adapter::Mode;
+use crate::engines::{
+    Credentials, EngineKind, EngineStatus, Health, Limits, Pairing, Poll, Priority, State, StatusTracker,
+};
+use crate::io::config::{DEFAULT_SESSIONS_PER_RANK, EngineSpec};
+
+/// The timeout of each status request of a poll.
+const TIMEOUT: Duration = Duration::from_millis(1_400);
+/// That of a patient fetch, in multiples of `engine.stuck_after`.
+const PATIENCE: u32 = 4;
+/// Settings change only when an engine restarts, so they are fetched after a failed poll and after this many others.
+const POLLS_BETWEEN_REFRESHES: u32 = 20;
+
+const NOT_DISAGGREGATED: &str = "it was not started for disaggregation, so it serves only whole requests";
+
+pub(crate) struct Poller {
+    fetcher: Fetcher,
+    tracker: StatusTracker,
+    /// The settings are those of the process that answers now, as far as polls can tell.
+    has_settings: bool,
+    polls_until_refresh: u32,
+    /// The patient fetch in flight, and when it began.
+    patient: Option<(Instant, AbortOnDropHandle<(Fetcher, Poll)>)>,
+    /// How long the last patient fetch took, while polls time out and patient fetches do not.
+    usual_delay: Duration,
+    /// The trial of a stuck rank.
+    trial: Option<AbortOnDropHandle<bool>>,
+}
+
+/// The outcome of one poll.
+pub(crate) struct Polled {
+    pub(crate) status: EngineStatus,
+    pub(crate) health: Health,
+}
+
+impl Poller {
+    pub(crate) fn new(spec: &EngineSpec) -> Self {
+        Self {
+            fetcher: Fetcher::new(spec),
+            tracker: StatusTracker::new(initial_status(spec)),
+            has_settings: false,
+            polls_until_refresh: POLLS_BETWEEN_REFRESHES,
+            patient: None,
+            usual_delay: Duration::ZERO,
+            trial: None,
+        }
+    }
+
+    /// `clock` is read when the responses have arrived.
+    pub(crate) async fn poll(
+        &mut self,
+        spec: &EngineSpec,
+        credentials: &Credentials,
+        clock: impl Fn() -> Now,
+    ) -> Polled {
+        let poll = self.fetch(spec, credentials).await;
+        let health = poll.health.clone();
+        let is_as_slow_as_usual = matches!(health, Health::Late(_))
+            && self.patient.as_ref().is_some_and(|(began, _)| began.elapsed() < 2 * self.usual_delay);
+        if !is_as_slow_as_usual {
+            let rank_count = if poll.ranks.is_empty() { self.tracker.status().ranks.len() } else { poll.ranks.len() };
+            let reported_limit = self.fetcher.settings.max_sessions.unwrap_or(u32::MAX);
+            let limits = Limits {
+                stuck_after_ms: millis(spec.entry.stuck_after),
+                bytes_per_token: spec.entry.kv_bytes_per_token,
+                max_sessions: session_limit(spec, rank_count).min(reported_limit),
+            };
+            self.tracker.update(clock(), limits, poll);
+        }
+        let mut status = self.tracker.status().clone();
+        self.add_settings(spec, &mut status);
+        self.try_if_stuck(spec, credentials, &status).await;
+        Polled { status, health }
+    }
+
+    /// Metrics without progress may only be stale, and an engine that gets no requests would never refresh them.
+    async fn try_if_stuck(&mut self, spec: &EngineSpec, credentials: &Credentials, status: &EngineStatus) {
+        if let Some(task) = self.trial.take_if(|task| task.is_finished() || status.state == State::Dead) {
+            let is_answered = task.is_finished() && task.await.unwrap_or(false);
+            return self.tracker.end_trial(is_answered);
+        }
+        if let Some(model) = status.models.first().filter(|_| self.trial.is_none() && status.serves_aggregated())
+            && let Some(rank) = self.tracker.begin_trial()
+        {
+            let selector = self.fetcher.kind.map(|kind| kind.adapter().rank_selector);
+            let rank = selector.zip((status.ranks.len() > 1).then_some(rank as u32));
+            let (url, credentials, model) = (spec.entry.url.to_string(), credentials.clone(), model.id.clone());
+            let trial = Trial { url, credentials, model, rank }.until_response(self.fetcher.pool.clone());
+            self.trial = Some(AbortOnDropHandle::new(tokio::spawn(trial)));
+        }
+    }
+
+    async fn fetch(&mut self, spec: &EngineSpec, credentials: &Credentials) -> Poll {
+        let patient = self.take_patient_fetch().await;
+        let is_full = !self.has_settings && !self.tracker.status().is_finishing;
+        let effort = Effort { timeout: TIMEOUT, detects: is_full, reads_settings: is_full };
+        let mut poll = self.fetcher.fetch(spec, credentials, effort).await;
+        let is_late = matches!(poll.health, Health::Late(_));
+        match (&poll.health, patient) {
+            (Health::Late(_), Some((took, patient))) => (self.usual_delay, poll) = (took, patient),
+            (Health::Late(_), None) => {}
+            (Health::Well, _) => (self.has_settings, self.usual_delay) = (self.has_settings || is_full, Duration::ZERO),
+            (Health::Broken(_), _) => {
+                (self.has_settings, self.usual_delay, self.patient) = (false, Duration::ZERO, None)
+            }
+        }
+        self.polls_until_refresh = self.polls_until_refresh.saturating_sub(1);
+        if self.patient.is_none() && (is_late || self.has_settings && self.polls_until_refresh == 0) {
+            self.start_patient_fetch(spec.clone(), credentials.clone());
+        }
+        poll
+    }
+
+    fn start_patient_fetch(&mut self, spec: EngineSpec, credentials: Credentials) {
+        let mut fetcher = self.fetcher.clone();
+        let effort =
+            Effort { timeout: spec.entry.stuck_after * PATIENCE, detects: !self.has_settings, reads_settings: true };
+        let task = tokio::spawn(async move {
+            let poll = fetcher.fetch(&spec, &credentials, effort).await;
+            (fetcher, poll)
+        });
+        self.patient = Some((Instant::now(), AbortOnDropHandle::new(task)));
+        self.polls_until_refresh = POLLS_BETWEEN_REFRESHES;
+    }
+
+    /// Adopts the settings of a patient fetch that has succeeded, and returns its duration and result.
+    async fn take_patient_fetch(&mut self) -> Option<(Duration, Poll)> {
+        let (began, task) = self.patient.take_if(|(_, task)| task.is_finished())?;
+        let (fetcher, poll) = task.await.ok()?;
+        match poll.health {
+            Health::Well => {
+                (self.fetcher, self.has_settings) = (fetcher, true);
+                return Some((began.elapsed(), poll));
+            }
+            // The next poll meets the same problem, if it lasts.
+            Health::Broken(_) => self.has_settings = false,
+            Health::Late(_) => {}
+        }
+        self.usual_delay = Duration::ZERO;
+        None
+    }
+
+    /// Adds how the engine was started to its status: what it reported, and what the configuration says.
+    fn add_settings(&self, spec: &EngineSpec, status: &mut EngineStatus) {
+        let (entry, Fetcher { kind, settings, listed_ranks, .. }) = (&spec.entry, &self.fetcher);
+        let mut facts = settings.facts.clone();
+        facts.extend(entry.facts.clone());
+        facts.retain(|_, value| !value.is_empty());
+        let connector = entry.connector_for(*kind);
+        status.kind = kind.map_or("", EngineKind::as_str).to_owned();
+        status.incarnation = self.fetcher.incarnation;
+        status.version = settings.facts.get("version").cloned().unwrap_or_default();
+        status.pairing = Pairing {
+            connector,
+            facts,
+            bootstrap: connector.is_concurrent().then(|| self.fetcher.bootstrap(spec)),
+            ranks: listed_ranks.clone(),
+            max_prompt_tokens: settings.max_prompt_tokens,
+        };
+        status.lacks_prefix_cache = settings.lacks_prefix_cache;
+        status.priority = settings.priority.unwrap_or(if entry.priority { Priority::LowFirst } else { Priority::None });
+        let is_up = status.state == State::Up;
+        match settings.mode {
+            _ if entry.role == EngineRole::Both => status.aggregated_only = true,
+            Mode::Unreported => {}
+            Mode::Aggregated => {
+                status.aggregated_only = true;
+                if is_up && !spec.is_section {
+                    NOT_DISAGGREGATED.clone_into(&mut status.detail);
+                }
+            }
+            Mode::Only(role) if spec.roles.contains(&role) => {
+                (status.aggregated_only, status.roles) = (false, vec![role])
+            }
+            Mode::Only(_) => {}
+        }
+        if let Some(problem) = self.problem(status).filter(|_| is_up) {
+            status.detail = problem;
+        }
+    }
+
+    /// What explains the state of an engine that is up better than its metrics can.
+    fn problem(&self, status: &EngineStatus) -> Option<String> {
+        let Fetcher { kind, settings, models_error, load_error, .. } = &self.fetcher;
+        let too_old = kind.zip(settings.version()).and_then(|(kind, version)| {
+            let (name, oldest) = (kind.as_str(), kind.adapter().oldest_version);
+            (version < oldest).then(|| {
+                format!(
+                    "{name} {version} is older than {oldest}, the oldest supported version; Seam may not see its load \
+                     or speed, so upgrade it"
+                )
+            })
+        });
+        let no_load =
+            || Some(format!("its load is unknown: {}", load_error.as_ref().filter(|_| !status.load.is_read)?));
+        models_error.clone().filter(|_| status.models.is_empty()).or(too_old).or_else(no_load)
+    }
+}
+
+/// The status of an engine before its first poll.
+pub(super) fn initial_status(spec: &EngineSpec) -> EngineStatus {
+    EngineStatus {
+        kind: spec.entry.kind.map_or("", EngineKind::as_str).to_owned(),
+        url: spec.address.to_string(),
+        roles: spec.roles.clone(),
+        aggregated_only: spec.entry.role == EngineRole::Both,
+        is_pooled: spec.entry.role == EngineRole::Both,
+        since_ms: wall_ms(),
+        detail: "it has not been polled yet".to_owned(),
+        ..EngineStatus::default()
+    }
+}
+
+/// The configured limit on the requests of an engine with this many ranks; 0 for one that does not decode.
+pub(super) fn session_limit(spec: &EngineSpec, ranks: usize) -> u32 {
+    let by_default = DEFAULT_SESSIONS_PER_RANK.saturating_mul(ranks.max(1) as u32);
+    if spec.roles.contains(&Role::Decode) { spec.max_sessions.unwrap_or(by_default) } else { 0 }
+}

@@ -1,0 +1,73 @@
+//! The pool of a decode host whose configuration names none: that of its model.
+//!
+//! Token times are compared, exclusions limited and replacements sought within a pool, so a pool must not mix models.
+
+use std::collections::BTreeSet;
+
+use crate::agent::links::Links;
+use crate::base::model::{Generation, NodeName, PoolName, Role};
+use crate::cores::policy;
+use crate::engines::EngineStatus;
+
+/// Moves this host to the pool of the models that its engines serve. While none is known it stays where it is.
+pub(super) fn follow_models<'a>(
+    links: &Links,
+    generation: Generation,
+    engines: impl Iterator<Item = &'a EngineStatus>,
+) {
+    let Some(pool) = of_models(engines) else { return };
+    if let Some(record) = links.update_own_record(|record| record.pool = Some(pool.clone())) {
+        tracing::info!(%pool, "joined the pool of the engine's model");
+        links.tell_policy(policy::Input::Peer { generation, record: record.into() });
+    }
+}
+
+/// The name of the decode engines' base model, or of several in order, in the characters that a pool's name may have.
+fn of_models<'a>(engines: impl Iterator<Item = &'a EngineStatus>) -> Option<PoolName> {
+    let models: BTreeSet<&str> = engines
+        .filter(|engine| engine.roles.contains(&Role::Decode))
+        .filter_map(|engine| engine.models.iter().find(|model| model.parent.is_none()))
+        .map(|model| model.id.as_str())
+        .collect();
+    if models.is_empty() {
+        return None;
+    }
+    // Pools have the same alphabet and length as nodes.
+    PoolName::new(NodeName::sanitized(&Vec::from_iter(models).join("_")).as_str()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engines::Model;
+
+    fn engine(role: Role, models: &[(&str, Option<&str>)]) -> EngineStatus {
+        let model = |(id, parent): &(&str, Option<&str>)| Model {
+            id: (*id).to_owned(),
+            parent: parent.map(str::to_owned),
+            ..Model::default()
+        };
+        EngineStatus { roles: vec![role], models: models.iter().map(model).collect(), ..EngineStatus::default() }
+    }
+
+    fn pool(models: &[&str]) -> String {
+        let engines: Vec<_> = models.iter().map(|id| engine(Role::Decode, &[(id, None)])).collect();
+        of_models(engines.iter()).unwrap().to_string()
+    }
+
+    #[test]
+    fn hosts_share_a_pool_only_if_they_serve_the_same_models() {
+        assert_eq!(pool(&["Qwen/Qwen3-8B", "Qwen/Qwen3-8B"]), "Qwen-Qwen3-8B");
+        assert_eq!([pool(&["small", "large"]), pool(&["large", "small"])], ["large_small"; 2]);
+        let folder = "/models".repeat(20);
+        assert_ne!(pool(&[&format!("{folder}/8b")]), pool(&[&format!("{folder}/70b")]));
+    }
+
+    #[test]
+    fn adapters_and_prefill_engines_do_not_count() {
+        let prefill = engine(Role::Prefill, &[("other", None)]);
+        let decode = engine(Role::Decode, &[("sql", Some("base")), ("base", None)]);
+        assert_eq!(of_models([&prefill, &decode].into_iter()).unwrap().as_str(), "base");
+        assert_eq!(of_models([&prefill, &engine(Role::Decode, &[])].into_iter()), None);
+    }
+}

@@ -1,0 +1,256 @@
+//! What is reported about a request: its record, its metrics, its span and its log line.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use tokio::time::Instant;
+
+use super::error::GatewayError;
+use super::intake::Caller;
+use super::stream_start::ABORTED;
+use super::{Gateway, log, traces};
+use crate::cores::routing::{Attempt, Demand, RequestRecord, ServingMode, Span, Trace};
+
+/// The attempts kept over all parts of a request. As many again are kept if they failed.
+const MAX_ATTEMPTS: usize = 16;
+
+/// The most of an unknown path that a record keeps.
+const MAX_PATH_CHARS: usize = 100;
+
+/// How a request ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ending<'a> {
+    /// An engine's response was relayed in full. It may have been an error response.
+    Complete,
+    /// The gateway responded with this error.
+    Rejected(&'a str),
+    EngineDisconnected,
+    EngineStalled,
+    EngineAborted,
+    /// The engine ended a stream with an error event.
+    EngineFailed,
+    /// One of several choices failed after the stream had begun.
+    ChoiceFailed,
+    ClientLeft,
+}
+
+impl Ending<'_> {
+    /// The record's field `ended`, whose values were released.
+    fn text(self, status: u16) -> String {
+        match self {
+            Self::Complete if status >= 400 => "refused by an engine",
+            Self::Complete => "answered",
+            Self::Rejected(message) => return format!("refused: {message}"),
+            Self::EngineDisconnected => "the engine broke off",
+            Self::EngineStalled => "the engine fell silent",
+            Self::EngineAborted => ABORTED,
+            Self::EngineFailed => "the engine failed during the response",
+            Self::ChoiceFailed => "one of its choices came to nothing",
+            Self::ClientLeft => "the client left",
+        }
+        .to_owned()
+    }
+
+    fn is_broken(self) -> bool {
+        matches!(
+            self,
+            Self::EngineDisconnected
+                | Self::EngineStalled
+                | Self::EngineAborted
+                | Self::EngineFailed
+                | Self::ChoiceFailed
+        )
+    }
+}
+
+/// The accounting of one request. If it is dropped before it is closed, the client has left.
+pub(super) struct Accounting {
+    gateway: Arc<Gateway>,
+    entry: log::Entry,
+    arrived: Instant,
+    /// Set for one part of a request that is served in parts. A part adds its attempts, and is not counted itself.
+    choice: Option<usize>,
+    span: Option<Span>,
+    /// Its model, if that is a known one. Metrics must not have names that clients make up.
+    model: Option<Arc<str>>,
+    /// Whether keep-alives have begun its response, if it may get any.
+    pub(super) has_keep_alives: Option<Arc<AtomicBool>>,
+}
+
+impl Accounting {
+    pub(super) fn open(
+        gateway: &Arc<Gateway>,
+        id: &str,
+        caller: &Caller,
+        (demand, is_known_model): (&Demand, bool),
+        span: Option<Span>,
+    ) -> Self {
+        let entry = gateway.links.gateway_log.add(RequestRecord {
+            request_id: id.to_owned(),
+            ts: caller.arrived.wall_ms,
+            gateway: gateway.node.clone(),
+            client: caller.name.clone(),
+            route: demand.route.path().to_owned(),
+            workload: caller.workload.clone(),
+            model: demand.model.as_deref().map(str::to_owned),
+            tokens: demand.tokens,
+            status: 0,
+            way: None,
+            why: None,
+            ended: None,
+            first_byte_ms: None,
+            total_ms: None,
+            tries: Vec::new(),
+        });
+        let arrived = gateway.links.clock.instant(caller.arrived.mono);
+        Self {
+            gateway: gateway.clone(),
+            entry,
+            arrived,
+            choice: None,
+            span,
+            model: demand.model.clone().filter(|_| is_known_model),
+            has_keep_alives: None,
+        }
+    }
+
+    pub(super) fn for_choice(&self, index: usize) -> Self {
+        let (gateway, entry) = (self.gateway.clone(), self.entry.clone());
+        Self {
+            gateway,
+            entry,
+            arrived: self.arrived,
+            choice: Some(index),
+            span: None,
+            model: None,
+            has_keep_alives: None,
+        }
+    }
+
+    pub(super) fn add_trace(&self, Trace { mode, not_split, attempts }: Trace) {
+        let mut record = self.record();
+        if record.way != Some(ServingMode::Split) {
+            (record.way, record.why) = ((!attempts.is_empty()).then_some(mode).or(record.way), not_split);
+        }
+        if self.choice.is_none() {
+            record.tries = attempts;
+            return;
+        }
+        for attempt in attempts {
+            if record.tries.len() < if attempt.failed.is_some() { 2 * MAX_ATTEMPTS } else { MAX_ATTEMPTS } {
+                record.tries.push(Attempt { choice: self.choice, ..attempt });
+            }
+        }
+    }
+
+    /// The client's response begins.
+    pub(super) fn first_byte(&self, status: StatusCode) {
+        if self.choice.is_some() {
+            return;
+        }
+        let (elapsed, mut record) = (self.arrived.elapsed(), self.record());
+        (record.status, record.first_byte_ms) = (status.as_u16(), Some(millis(elapsed)));
+        let metrics = &self.gateway.links.metrics;
+        metrics.gateway_answered(&record.workload, record.status, record.way, record.why);
+        if status.is_success() {
+            metrics.gateway_first_token(&record.workload, elapsed);
+        }
+        if let Some(model) = &self.model {
+            metrics.gateway_model_answered(model, record.status, status.is_success().then_some(elapsed));
+        }
+    }
+
+    /// Only the first call counts.
+    pub(super) fn close(&self, ending: Ending<'_>) {
+        let mut record = self.record();
+        if self.choice.is_some() || record.ended.is_some() {
+            return;
+        }
+        let (elapsed, metrics) = (self.arrived.elapsed(), &self.gateway.links.metrics);
+        metrics.gateway_took(&record.workload, elapsed);
+        if ending.is_broken() {
+            metrics.gateway_unfinished(&record.workload, "broken");
+        } else if ending == Ending::ClientLeft && record.status == 0 {
+            metrics.gateway_unfinished(&record.workload, "left");
+        }
+        let mut ended = ending.text(record.status);
+        if record.status >= 400 && self.has_keep_alives.as_ref().is_some_and(|has| has.load(Ordering::Relaxed)) {
+            ended.push_str(" (the client got status 200 with keep-alives, then an error event)");
+        }
+        (record.total_ms, record.ended) = (Some(millis(elapsed)), Some(ended));
+        self.gateway.links.gateway_log.count(&record);
+        if let Some(span) = self.span {
+            traces::end(&self.gateway, span.ended(record.status >= 500 || ending.is_broken()), &record);
+        }
+        let last = record.tries.last();
+        tracing::info!(
+            target: crate::agent::REQUEST_LOG,
+            request_id = %record.request_id,
+            route = %record.route,
+            status = record.status,
+            way = record.way.map(|mode| mode.as_str()),
+            why = record.why.map(|why| why.as_str()),
+            prefill = last.and_then(|attempt| attempt.prefill.as_ref()).map(|engine| engine.as_str()),
+            decode = last.and_then(|attempt| attempt.decode.as_ref()).map(|engine| engine.as_str()),
+            tries = record.tries.len(),
+            tokens = record.tokens,
+            first_byte_ms = record.first_byte_ms,
+            total_ms = record.total_ms,
+            ended = record.ended.as_deref(),
+            "request"
+        );
+    }
+
+    fn record(&self) -> MutexGuard<'_, RequestRecord> {
+        self.entry.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Accounting {
+    fn drop(&mut self) {
+        self.close(Ending::ClientLeft);
+    }
+}
+
+/// Responds to a request that was not routed, and keeps a record of it. `client` is the name of its key.
+pub(super) fn refuse(gateway: &Gateway, id: &str, sender: (&str, Option<String>), error: GatewayError) -> Response {
+    gateway.links.metrics.gateway_answered(&gateway.default_workload(), error.status.as_u16(), None, None);
+    gateway.links.gateway_log.count_rejected(error.status.as_u16(), &error.message);
+    tracing::info!(request_id = id, status = error.status.as_u16(), why = error.message, "request refused");
+    refuse_uncounted(gateway, id, sender, error)
+}
+
+/// The same for a request that asked for nothing that the gateway serves.
+pub(super) fn refuse_uncounted(
+    gateway: &Gateway,
+    id: &str,
+    (path, client): (&str, Option<String>),
+    error: GatewayError,
+) -> Response {
+    let status = error.status.as_u16();
+    gateway.links.gateway_log.add(RequestRecord {
+        request_id: id.to_owned(),
+        ts: gateway.links.clock.now().wall_ms,
+        gateway: gateway.node.clone(),
+        client,
+        route: path.chars().take(MAX_PATH_CHARS).collect(),
+        workload: gateway.default_workload(),
+        model: None,
+        tokens: 0,
+        status,
+        way: None,
+        why: None,
+        ended: Some(Ending::Rejected(&error.message).text(status)),
+        first_byte_ms: None,
+        total_ms: None,
+        tries: Vec::new(),
+    });
+    error.into_response()
+}
+
+fn millis(elapsed: Duration) -> f64 {
+    (elapsed.as_secs_f64() * 1e5).round() / 1e2
+}

@@ -1,0 +1,265 @@
+//! Reads a client's request body within the limits on size, memory and time, and unpacks it.
+
+use std::io::Read;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT};
+use axum::http::{HeaderMap, StatusCode};
+use bytes::Bytes;
+use flate2::read::{MultiGzDecoder, ZlibDecoder};
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Frame, Incoming, SizeHint};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+use super::Gateway;
+use super::error::GatewayError;
+use crate::io::config::{GatewayOptions, format_size};
+
+/// How long the rest of a refused body is read and thrown away, and how long it may pause.
+const LINGER: Duration = Duration::from_secs(30);
+const LINGER_PAUSE: Duration = Duration::from_secs(2);
+/// A body is unpacked in steps of this many bytes.
+const UNPACK_STEP: u64 = 256 << 10;
+
+/// Why a body was not read.
+#[derive(Debug, PartialEq, Eq)]
+enum BodyError {
+    TooLarge,
+    /// The memory limit for all bodies together is reached.
+    NoMemory,
+    Broken(String),
+}
+
+/// The memory of one body.
+struct Allowance {
+    permit: OwnedSemaphorePermit,
+    max_bytes: usize,
+}
+
+impl Allowance {
+    fn new(permits: &Arc<Semaphore>, max_bytes: usize, bytes: usize) -> Result<Self, BodyError> {
+        let permit = permits.clone().try_acquire_many_owned(0).map_err(|_| BodyError::NoMemory)?;
+        let mut allowance = Self { permit, max_bytes };
+        allowance.grow_to(bytes).map(|()| allowance)
+    }
+
+    fn grow_to(&mut self, bytes: usize) -> Result<(), BodyError> {
+        if bytes > self.max_bytes {
+            return Err(BodyError::TooLarge);
+        }
+        let more = bytes.div_ceil(1_024).saturating_sub(self.permit.num_permits());
+        if more > 0 {
+            let more = self.permit.semaphore().clone().try_acquire_many_owned(u32::try_from(more).unwrap_or(u32::MAX));
+            self.permit.merge(more.map_err(|_| BodyError::NoMemory)?);
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Encoding {
+    Gzip,
+    Deflate,
+}
+
+/// Reads a body, and returns it with the permit for its memory. Removes the header of an encoding that it has undone.
+pub(super) async fn read(
+    gateway: &Gateway,
+    headers: &mut HeaderMap,
+    body: Body,
+) -> Result<(Bytes, OwnedSemaphorePermit), GatewayError> {
+    let (max_bytes, limit) = gateway.option(|options| (options.max_body(), options.read_timeout()));
+    let encoding = take_encoding(headers)?;
+    let declared = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+    let read = async {
+        let mut allowance = Allowance::new(&gateway.body_permits, max_bytes, declared.unwrap_or(0))?;
+        let body = collect(body, declared, &mut allowance).await?;
+        let Some(encoding) = encoding.filter(|_| !body.is_empty()) else { return Ok((body, allowance.permit)) };
+        let unpacked =
+            tokio::task::spawn_blocking(move || Ok((unpack(encoding, &body, &mut allowance)?, allowance.permit)));
+        unpacked.await.unwrap_or_else(|error| Err(BodyError::Broken(error.to_string())))
+    };
+    let Ok(result) = timeout(limit, read).await else {
+        let message = format!("the body was not complete within {} s (gateway.read_timeout)", limit.as_secs());
+        return Err(GatewayError::new(StatusCode::REQUEST_TIMEOUT, "slow_body", message));
+    };
+    result.map_err(|error| explain(gateway, error))
+}
+
+/// Reserves memory for a body that the gateway has made itself.
+pub(super) fn permit(gateway: &Gateway, bytes: usize) -> Result<OwnedSemaphorePermit, GatewayError> {
+    let allowance = Allowance::new(&gateway.body_permits, usize::MAX, bytes);
+    allowance.map(|allowance| allowance.permit).map_err(|error| explain(gateway, error))
+}
+
+fn explain(gateway: &Gateway, error: BodyError) -> GatewayError {
+    match error {
+        BodyError::TooLarge => {
+            let max = gateway.option(GatewayOptions::max_body);
+            let size = format_size(max as u64);
+            let message = format!("the body is too large: allowed at most {max} bytes (gateway.max_body is {size})");
+            GatewayError::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message)
+        }
+        BodyError::NoMemory => {
+            gateway.links.metrics.dropped("gateway_bodies");
+            let message = "the request bodies in flight exceed the memory limit; retry later, or add a gateway";
+            GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "bodies_full", message).retry_later()
+        }
+        BodyError::Broken(why) => GatewayError::new(StatusCode::BAD_REQUEST, "broken_body", why),
+    }
+}
+
+fn take_encoding(headers: &mut HeaderMap) -> Result<Option<Encoding>, GatewayError> {
+    if !headers.contains_key(CONTENT_ENCODING) {
+        return Ok(None);
+    }
+    let names = headers.get_all(CONTENT_ENCODING).iter().map(|name| String::from_utf8_lossy(name.as_bytes()));
+    let found: String = names.collect::<Vec<_>>().join(", ").trim().to_ascii_lowercase().chars().take(80).collect();
+    headers.remove(CONTENT_ENCODING);
+    match found.as_str() {
+        "" | "identity" => Ok(None),
+        "gzip" | "x-gzip" => Ok(Some(Encoding::Gzip)),
+        "deflate" => Ok(Some(Encoding::Deflate)),
+        _ => {
+            let message = format!("content-encoding: found {found:?}, allowed gzip, deflate or none");
+            let error = GatewayError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_encoding", message);
+            Err(error.in_param(Some("content-encoding")))
+        }
+    }
+}
+
+/// Each frame is dropped as it arrives, so that nothing is held twice and the connection reuses its buffer.
+async fn collect(mut body: Body, declared: Option<usize>, allowance: &mut Allowance) -> Result<Bytes, BodyError> {
+    let mut all = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| BodyError::Broken(format!("reading the body failed: {error}")))?;
+        let Ok(piece) = frame.into_data() else { continue };
+        allowance.grow_to(all.len() + piece.len())?;
+        if all.is_empty() && body.is_end_stream() {
+            return Ok(piece);
+        }
+        // If the reservation fails, the buffer grows with what arrives.
+        let _ = all.try_reserve_exact(declared.unwrap_or(0).saturating_sub(all.len()));
+        all.extend_from_slice(&piece);
+    }
+    all.shrink_to_fit();
+    Ok(all.into())
+}
+
+fn unpack(encoding: Encoding, packed: &[u8], allowance: &mut Allowance) -> Result<Bytes, BodyError> {
+    let (name, mut reader): (_, Box<dyn Read>) = match encoding {
+        Encoding::Gzip => ("gzip", Box::new(MultiGzDecoder::new(packed))),
+        Encoding::Deflate => ("deflate", Box::new(ZlibDecoder::new(packed))),
+    };
+    let broken =
+        |error| BodyError::Broken(format!("content-encoding is {name}, but unpacking the body failed: {error}"));
+    let mut all = Vec::new();
+    while reader.by_ref().take(UNPACK_STEP).read_to_end(&mut all).map_err(broken)? > 0 {
+        allowance.grow_to(all.len())?;
+    }
+    all.shrink_to_fit();
+    Ok(all.into())
+}
+
+/// A request whose body is read to its end even if the request is refused. Most clients read a response only once they
+/// have sent everything, and closing the connection before that would reset it, with the response.
+pub(super) fn lingering(request: Request<Incoming>) -> Request {
+    let is_sending = !request.headers().contains_key(EXPECT);
+    request.map(|body| Body::new(Lingering { body: Some(body), is_sending }))
+}
+
+struct Lingering {
+    body: Option<Incoming>,
+    /// False while the client waits for `100 Continue`, and after the end.
+    is_sending: bool,
+}
+
+impl hyper::body::Body for Lingering {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        let polled = self.body.as_mut().map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(context));
+        self.is_sending = !matches!(polled, Poll::Ready(None | Some(Err(_))));
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.as_ref().is_none_or(Incoming::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.as_ref().map(Incoming::size_hint).unwrap_or_default()
+    }
+}
+
+impl Drop for Lingering {
+    fn drop(&mut self) {
+        if let Some(mut body) = self.body.take().filter(|body| self.is_sending && !body.is_end_stream())
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(timeout(LINGER, async move {
+                while let Ok(Some(Ok(_))) = timeout(LINGER_PAUSE, body.frame()).await {}
+            }));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use flate2::Compression;
+    use flate2::read::{GzEncoder, ZlibEncoder};
+
+    use super::*;
+
+    const MAX: usize = 1 << 20;
+
+    fn in_pieces(pieces: Vec<Bytes>) -> Body {
+        Body::from_stream(futures_util::stream::iter(pieces.into_iter().map(Ok::<_, Infallible>)))
+    }
+
+    fn allowance(kib: usize) -> Allowance {
+        Allowance::new(&Arc::new(Semaphore::new(kib)), MAX, 0).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_body_is_collected_whatever_length_was_declared() {
+        for declared in [None, Some(2), Some(5), Some(100)] {
+            let body = in_pieces(["", "ab", "c", "de"].map(Bytes::from).into());
+            assert_eq!(collect(body, declared, &mut allowance(1)).await.unwrap(), "abcde", "{declared:?}");
+        }
+        let one = Bytes::from(vec![7; 100]);
+        let collected = collect(one.clone().into(), Some(100), &mut allowance(1)).await.unwrap();
+        assert_eq!(collected.as_ptr(), one.as_ptr(), "it is not copied");
+        for (kib, error) in [(2_048, BodyError::TooLarge), (1_023, BodyError::NoMemory)] {
+            let long = in_pieces(vec![vec![0; MAX].into(), "x".into()]);
+            assert_eq!(collect(long, None, &mut allowance(kib)).await, Err(error));
+        }
+    }
+
+    #[test]
+    fn a_body_is_unpacked_up_to_the_limit() {
+        let pack = |encoding, plain: &[u8]| {
+            let mut packed = Vec::new();
+            match encoding {
+                Encoding::Gzip => GzEncoder::new(plain, Compression::fast()).read_to_end(&mut packed).unwrap(),
+                Encoding::Deflate => ZlibEncoder::new(plain, Compression::fast()).read_to_end(&mut packed).unwrap(),
+            };
+            packed
+        };
+        for encoding in [Encoding::Gzip, Encoding::Deflate] {
+            let unpacked = |packed: &[u8]| unpack(encoding, packed, &mut allowance(2_048)).map(|body| body.len());
+            assert_eq!(unpacked(&pack(encoding, &vec![7; MAX])), Ok(MAX));
+            assert_eq!(unpacked(&pack(encoding, &vec![7; MAX + 1])), Err(BodyError::TooLarge));
+            assert!(matches!(unpacked(b"{\"not\": \"packed at all\"}"), Err(BodyError::Broken(_))));
+        }
+    }
+}

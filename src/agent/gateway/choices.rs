@@ -1,0 +1,254 @@
+//! A request for several choices: each is served as a request of its own, and their responses are merged.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::header::CONTENT_LENGTH;
+use axum::http::{StatusCode, response};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::future::OptionFuture;
+use futures_util::stream;
+use http_body_util::BodyExt;
+use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
+use tokio::task::JoinSet;
+
+use super::accounting::{Accounting, Ending};
+use super::error::GatewayError;
+use super::intake::Caller;
+use super::proxy::Proxy;
+use super::{FromEngine, Gateway, body, headers};
+use crate::cores::routing::{MergeError, Parts, ResponseMerger};
+
+/// The parts of one request that are in flight at once.
+const MAX_IN_FLIGHT: usize = 64;
+/// No further part begins while their bodies have this many bytes together.
+const MAX_BYTES_IN_FLIGHT: usize = 32 << 20;
+
+/// The events of one part, in this order.
+enum Event {
+    Head(response::Parts),
+    Bytes(Bytes),
+    End,
+    /// Instead of the others: the gateway had no capacity or no time for it, and made this response.
+    Deferred(Response),
+}
+
+/// Why there is no merged response.
+enum ChoiceError {
+    /// A part got this error response.
+    Refused(Response),
+    Merge(MergeError),
+}
+
+type Received = Result<(usize, Event), Box<ChoiceError>>;
+
+/// The parts of one request. Dropping it cancels those in flight.
+struct Choices {
+    gateway: Arc<Gateway>,
+    caller: Arc<Caller>,
+    parts: Parts,
+    pending: BTreeSet<usize>,
+    in_flight: usize,
+    /// 1 until a part has been prefilled, so that a request that crashes engines does not reach all of them at once.
+    max_in_flight: usize,
+    /// No part was deferred since the last one ended, and those in flight are not too large together.
+    may_begin: bool,
+    tasks: JoinSet<()>,
+    sender: mpsc::Sender<Received>,
+    receiver: mpsc::Receiver<Received>,
+    accounting: Accounting,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// Serves all parts. The first error is the request's.
+pub(super) async fn serve(
+    gateway: Arc<Gateway>,
+    caller: Arc<Caller>,
+    parts: Parts,
+    accounting: Accounting,
+    permit: OwnedSemaphorePermit,
+) -> Response {
+    let ((sender, receiver), tasks) = (mpsc::channel(MAX_IN_FLIGHT), JoinSet::new());
+    let mut choices = Choices {
+        gateway,
+        caller,
+        pending: (0..parts.count()).collect(),
+        parts,
+        in_flight: 0,
+        max_in_flight: 1,
+        may_begin: true,
+        tasks,
+        sender,
+        receiver,
+        accounting,
+        _permit: permit,
+    };
+    let mut head = loop {
+        match choices.next_event().await {
+            Ok((_, Event::Head(head))) => break head,
+            Ok(_) => {}
+            Err(error) => return choices.refuse(*error),
+        }
+    };
+    // The response has begun in time.
+    Arc::make_mut(&mut choices.caller).deadline = None;
+    head.headers.remove(CONTENT_LENGTH);
+    let is_stream = headers::is_stream(&head.headers);
+    let mut merger = ResponseMerger::new(choices.parts.choices, is_stream);
+    if is_stream {
+        choices.accounting.first_byte(head.status);
+        return Response::from_parts(head, choices.stream(merger));
+    }
+    if let Err(error) = choices.events(&mut merger).await {
+        return choices.refuse(*error);
+    }
+    choices.accounting.first_byte(head.status);
+    choices.accounting.close(Ending::Complete);
+    Response::from_parts(head, merger.finish().into())
+}
+
+impl Choices {
+    /// The next event of any part. A part that found no capacity starts again when another has ended.
+    async fn next_event(&mut self) -> Received {
+        while self.tasks.try_join_next().is_some() {}
+        self.begin_more()?;
+        loop {
+            let prefilled = self.caller.prefilled.clone().filter(|_| self.max_in_flight == 1);
+            let received = tokio::select! {
+                received = self.receiver.recv() => received,
+                Some(()) = OptionFuture::from(prefilled.as_deref().map(Notify::notified)) => {
+                    self.max_in_flight = MAX_IN_FLIGHT;
+                    self.begin_more()?;
+                    continue;
+                }
+            };
+            match received.ok_or_else(|| cut_off(0))?? {
+                (index, Event::Deferred(refusal)) => {
+                    self.in_flight -= 1;
+                    self.defer(index, refusal)?;
+                }
+                ended @ (_, Event::End) => {
+                    (self.in_flight, self.may_begin) = (self.in_flight - 1, true);
+                    return Ok(ended);
+                }
+                event => return Ok(event),
+            }
+        }
+    }
+
+    fn begin_more(&mut self) -> Result<(), Box<ChoiceError>> {
+        while self.may_begin
+            && self.in_flight < self.max_in_flight
+            && let Some(index) = self.pending.pop_first()
+        {
+            if let Err(error) = self.begin(index) {
+                self.defer(index, error.into_response())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The error becomes the request's if no part is left to wait for.
+    fn defer(&mut self, index: usize, refusal: Response) -> Result<(), Box<ChoiceError>> {
+        self.pending.insert(index);
+        self.may_begin = false;
+        if self.in_flight == 0 { Err(ChoiceError::Refused(refusal).into()) } else { Ok(()) }
+    }
+
+    fn begin(&mut self, index: usize) -> Result<(), GatewayError> {
+        let (mut request, sender) = (self.parts.part(index)?, self.sender.clone());
+        self.gateway.links.router.read(|fleet, _| fleet.prepare(&mut request.demand));
+        // Each has a copy of its prompt.
+        self.may_begin = self.in_flight * request.len() < MAX_BYTES_IN_FLIGHT;
+        let (permit, accounting) = (body::permit(&self.gateway, request.len())?, self.accounting.for_choice(index));
+        let response = Proxy::serve(self.gateway.clone(), self.caller.clone(), request, accounting, permit);
+        self.tasks.spawn(async move { _ = sender.send(forward(response.await, index, &sender).await).await });
+        self.in_flight += 1;
+        Ok(())
+    }
+
+    /// The next events of a stream; none once all parts have ended.
+    async fn events(&mut self, merger: &mut ResponseMerger) -> Result<Option<String>, Box<ChoiceError>> {
+        while self.in_flight + self.pending.len() > 0 {
+            match self.next_event().await? {
+                (_, Event::Head(_) | Event::Deferred(_)) => {}
+                (index, Event::Bytes(bytes)) => {
+                    let events = merger.more(index, &bytes).map_err(ChoiceError::Merge)?;
+                    if !events.is_empty() {
+                        return Ok(Some(events));
+                    }
+                }
+                (index, Event::End) => {
+                    merger.end(index).map_err(ChoiceError::Merge)?;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// An error after the status ends the stream with an error event, as engines do.
+    fn stream(self, merger: ResponseMerger) -> Body {
+        Body::from_stream(stream::unfold(Some((self, merger)), |state| async {
+            let (mut choices, mut merger) = state?;
+            let (last, ending) = match choices.events(&mut merger).await {
+                Ok(Some(events)) => return Some((Ok(events), Some((choices, merger)))),
+                Ok(None) => (Ok(merger.finish()), Ending::Complete),
+                Err(error) => (error.event().await.map(|event| format!("data: {event}\n\n")), Ending::ChoiceFailed),
+            };
+            choices.accounting.close(ending);
+            Some((last, None))
+        }))
+    }
+
+    fn refuse(self, error: ChoiceError) -> Response {
+        let response = match error {
+            ChoiceError::Refused(response) => response,
+            ChoiceError::Merge(why) => {
+                GatewayError::new(StatusCode::BAD_GATEWAY, "engines_failed", why.to_string()).into_response()
+            }
+        };
+        self.accounting.first_byte(response.status());
+        self.accounting.close(Ending::Rejected("one of its choices failed"));
+        response
+    }
+}
+
+impl ChoiceError {
+    /// The error event for a stream, on one line; an error if the stream can only be cut off.
+    async fn event(self) -> Result<String, axum::BoxError> {
+        match self {
+            Self::Merge(MergeError::Error(event)) => Ok(event),
+            Self::Merge(why) => Err(why.into()),
+            Self::Refused(response) => {
+                let body = axum::body::to_bytes(response.into_body(), super::call::MAX_ERROR).await?;
+                let body: serde_json::Value = serde_json::from_slice(&body)?;
+                Ok(serde_json::json!({"error": body.get("error").unwrap_or(&body)}).to_string())
+            }
+        }
+    }
+}
+
+/// Forwards the events of a part's response as they arrive, and returns the last.
+async fn forward(response: Response, index: usize, sender: &mpsc::Sender<Received>) -> Received {
+    let is_later = matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
+    if is_later && response.extensions().get::<FromEngine>().is_none() {
+        return Ok((index, Event::Deferred(response)));
+    }
+    if !response.status().is_success() {
+        return Err(ChoiceError::Refused(response).into());
+    }
+    let (head, mut body) = response.into_parts();
+    // If the receiver is gone, this task is being aborted.
+    let _ = sender.send(Ok((index, Event::Head(head)))).await;
+    while let Some(frame) = body.frame().await {
+        let bytes = frame.map_err(|_| cut_off(index))?.into_data().unwrap_or_default();
+        let _ = sender.send(Ok((index, Event::Bytes(bytes)))).await;
+    }
+    Ok((index, Event::End))
+}
+
+fn cut_off(index: usize) -> Box<ChoiceError> {
+    ChoiceError::Merge(MergeError::BrokeOff(index)).into()
+}

@@ -1,0 +1,231 @@
+//! The gateway's routes, client authentication, and CORS.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header::{
+    ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_REQUEST_METHOD, AUTHORIZATION,
+    CONNECTION, ORIGIN, VARY,
+};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Version};
+use axum::response::{IntoResponse, Response};
+use http_body_util::Full;
+use serde::Serialize;
+
+use super::error::{self, GatewayError, json};
+use super::{FromEngine, Gateway, accounting, headers, intake, keys, workers};
+use crate::cores::routing::{Route, Router};
+use crate::engines::Model;
+
+/// How long one of the gateway's own responses waits for an engine's CORS headers.
+const CORS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout of a request without a body that is passed to any engine.
+const PASS_THROUGH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The resource that a URL path names.
+#[derive(Clone, Copy)]
+enum Resource<'a> {
+    Forwarded(Route),
+    Readiness,
+    Liveness,
+    Models,
+    Model(&'a str),
+    Workers,
+    Worker(&'a str),
+}
+
+impl<'a> Resource<'a> {
+    fn of(path: &'a str) -> Option<Self> {
+        Route::of(path).map(Self::Forwarded).or_else(|| match path {
+            "/health" | "/readiness" => Some(Self::Readiness),
+            "/liveness" => Some(Self::Liveness),
+            "/v1/models" => Some(Self::Models),
+            "/workers" => Some(Self::Workers),
+            _ => path.strip_prefix("/v1/models/").map(Self::Model).or(path.strip_prefix("/workers/").map(Self::Worker)),
+        })
+    }
+
+    fn methods(self) -> &'static str {
+        match self {
+            Self::Forwarded(_) => "POST",
+            Self::Readiness | Self::Liveness | Self::Models | Self::Model(_) => "GET",
+            Self::Workers => "GET, POST",
+            Self::Worker(_) => "GET, DELETE",
+        }
+    }
+
+    /// Whether web pages may use it where engines let them.
+    fn is_for_browsers(self) -> bool {
+        !matches!(self, Self::Workers | Self::Worker(_))
+    }
+}
+
+/// Responds to every request.
+pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Result<Response, Infallible> {
+    let id = headers::request_id(request.headers()).unwrap_or_else(|| gateway.next_request().1);
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let is_http1 = request.version() < Version::HTTP_2;
+    // Engines redirect a trailing slash; here it is ignored.
+    let path = uri.path().strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or(uri.path());
+    let resource = Resource::of(path);
+    let is_cors = method != Method::OPTIONS && resource.is_some_and(Resource::is_for_browsers);
+    let origin = request.headers().get(ORIGIN).filter(|_| is_cors).cloned();
+    let is_operator = matches!(resource, Some(Resource::Workers | Resource::Worker(_)))
+        && gateway.handle.access().api.has_token_in(request.headers());
+    let client =
+        authenticate(&gateway, request.headers_mut()).or_else(|error| if is_operator { Ok(None) } else { Err(error) });
+    let response = match (&method, resource, client) {
+        _ if headers::has_passed(request.headers(), &gateway.node) => {
+            let message = "this request has passed this gateway before: an engine's URL names a gateway";
+            GatewayError::new(StatusCode::LOOP_DETECTED, "loop", message).into_response()
+        }
+        (&Method::GET | &Method::HEAD, Some(Resource::Readiness), _) => readiness(&gateway),
+        (&Method::GET | &Method::HEAD, Some(Resource::Liveness), _) => ok(),
+        // A browser's preflight request has no key.
+        (&Method::OPTIONS, Some(Resource::Forwarded(_) | Resource::Models | Resource::Model(_)), _) => {
+            Box::pin(pass_to_any_engine(&gateway, Method::OPTIONS, path, request.headers())).await
+        }
+        (.., Err(error)) => accounting::refuse(&gateway, &id, (path, None), error),
+        (&Method::POST, Some(Resource::Forwarded(route)), Ok(client)) => {
+            intake::serve(gateway.clone(), route, &id, client, request).await
+        }
+        (&Method::GET, Some(Resource::Models), _) => Box::pin(models(&gateway, None, request.headers())).await,
+        (&Method::GET, Some(Resource::Model(id)), _) => Box::pin(models(&gateway, Some(id), request.headers())).await,
+        (&Method::GET, Some(Resource::Workers), _) => workers::list(&gateway),
+        (&Method::GET, Some(Resource::Worker(id)), _) => workers::get(&gateway, &decode(id)).into_response(),
+        (&Method::POST, Some(Resource::Workers), _) => {
+            Box::pin(workers::add(&gateway, is_operator, request)).await.into_response()
+        }
+        (&Method::DELETE, Some(Resource::Worker(id)), _) => {
+            workers::remove(&gateway, is_operator, request.headers(), &decode(id)).into_response()
+        }
+        (_, Some(resource), Ok(client)) => {
+            let message = format!("{path}: found {method}, allowed {}", resource.methods());
+            let error = GatewayError::new(StatusCode::METHOD_NOT_ALLOWED, "wrong_method", message);
+            accounting::refuse_uncounted(&gateway, &id, (path, client), error)
+        }
+        (_, None, Ok(client)) => {
+            let message = format!(
+                "{path} is not served here; there are POST /v1/chat/completions, /v1/completions, /v1/responses, \
+                 /v1/messages, /generate and /inference/v1/generate, the routes of single engines (/v1/embeddings, \
+                 /tokenize, …), and GET /v1/models, /workers, /readiness and /liveness. Seam's own API and its \
+                 /metrics are at api.bind (port 7980 by default)"
+            );
+            let error = GatewayError::new(StatusCode::NOT_FOUND, "unknown_url", message);
+            accounting::refuse_uncounted(&gateway, &id, (path, client), error)
+        }
+    };
+    let mut response = error::in_form_of(path, response);
+    if let Some(origin) = origin.filter(|_| response.extensions().get::<FromEngine>().is_none()) {
+        let copy = Box::pin(copy_cors_headers(&gateway, origin, path, response.headers_mut()));
+        let _ = tokio::time::timeout(CORS_TIMEOUT, copy).await;
+    }
+    headers::set_request_id(response.headers_mut(), &id);
+    // Load balancers move only new connections. HTTP/2 has GOAWAY for this.
+    if is_http1 && gateway.handle.is_stopping() {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    Ok(response)
+}
+
+fn decode(segment: &str) -> std::borrow::Cow<'_, str> {
+    percent_encoding::percent_decode_str(segment).decode_utf8_lossy()
+}
+
+/// The name of the client's key, if the gateway has keys. Such a key is removed, so that no engine gets it.
+fn authenticate(gateway: &Gateway, headers: &mut HeaderMap) -> Result<Option<String>, GatewayError> {
+    let access = gateway.handle.access();
+    let Some(keys) = &access.keys else { return Ok(None) };
+    let owner = keys.owner(headers).map(str::to_owned);
+    let had_key = headers.remove(AUTHORIZATION).is_some() | headers.remove(keys::API_KEY).is_some();
+    owner.map(Some).ok_or_else(|| {
+        let problem = if had_key { "the API key is not valid for this gateway" } else { "no API key was sent" };
+        let message = format!("{problem}: send `Authorization: Bearer KEY` with a key from its operator");
+        GatewayError::new(StatusCode::UNAUTHORIZED, "invalid_api_key", message)
+    })
+}
+
+fn ok() -> Response {
+    json(StatusCode::OK, &serde_json::json!({"status": "ok"}))
+}
+
+fn readiness(gateway: &Gateway) -> Response {
+    if gateway.handle.is_stopping() || gateway.links.doors.operator_closed() {
+        let message = "this gateway is draining; send requests to another one";
+        return GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message).into_response();
+    }
+    if gateway.links.router.read_router(Router::is_ready) {
+        return ok();
+    }
+    let message = "no engine, or pair of engines, is up; `seamctl engines` shows why";
+    GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "no_engine", message).retry_later().into_response()
+}
+
+/// OpenAI's list of models, or the one model `id`.
+async fn models(gateway: &Gateway, id: Option<&str>, client: &HeaderMap) -> Response {
+    #[derive(Serialize)]
+    struct Entry {
+        object: &'static str,
+        #[serde(flatten)]
+        model: Model,
+    }
+    // Without keys of its own, the gateway lets an engine check the client's key.
+    let has_keys = gateway.handle.access().keys.is_some();
+    if !has_keys && !gateway.links.router.read(|fleet, _| fleet.are_models_public()) {
+        let checked = pass_to_any_engine(gateway, Method::GET, "/v1/models", client).await;
+        if !checked.status().is_success() {
+            return checked;
+        }
+    }
+    let mut all =
+        gateway.links.router.read(|fleet, _| fleet.models()).into_iter().map(|model| Entry { object: "model", model });
+    let Some(id) = id.map(decode) else {
+        return json(StatusCode::OK, &serde_json::json!({"object": "list", "data": all.collect::<Vec<_>>()}));
+    };
+    match all.find(|entry| entry.model.id == id) {
+        Some(entry) => json(StatusCode::OK, &entry),
+        None => {
+            let message = format!("the model `{id}` does not exist here; GET /v1/models lists them");
+            GatewayError::new(StatusCode::NOT_FOUND, "model_not_found", message).into_response()
+        }
+    }
+}
+
+/// Lets a web page read one of the gateway's own responses if an engine would let it.
+async fn copy_cors_headers(gateway: &Gateway, origin: HeaderValue, path: &str, response: &mut HeaderMap) {
+    let preflight =
+        HeaderMap::from_iter([(ORIGIN, origin), (ACCESS_CONTROL_REQUEST_METHOD, HeaderValue::from_static("GET"))]);
+    let allowed = pass_to_any_engine(gateway, Method::OPTIONS, path, &preflight).await;
+    for name in [ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_ALLOW_CREDENTIALS, VARY] {
+        if let Some(value) = allowed.headers().get(&name) {
+            response.insert(name, value.clone());
+        }
+    }
+}
+
+/// Any engine's response to a request without a body.
+async fn pass_to_any_engine(gateway: &Gateway, method: Method, path: &str, client: &HeaderMap) -> Response {
+    let Some(engine) = gateway.links.router.read(|fleet, _| fleet.any_engine().cloned()) else {
+        return readiness(gateway);
+    };
+    let response = async {
+        super::identity::confirm(gateway, &engine).await.map_err(|failure| failure.to_string())?;
+        let request = hyper::Request::builder().method(method).uri(format!("{}{path}", engine.url));
+        let mut request = request.body(Full::default()).map_err(|error| error.to_string())?;
+        *request.headers_mut() = headers::to_engine(client, "any", &gateway.node, true);
+        headers::authorize(request.headers_mut(), &engine.credentials, false);
+        let response = gateway.pool.send(request, engine.credentials.ca.as_ref()).await.map_err(|error| error.how)?;
+        let (mut parts, body) = response.into_parts();
+        headers::to_client(&mut parts.headers);
+        parts.extensions.insert(FromEngine);
+        Ok::<_, String>(Response::from_parts(parts, Body::new(body)))
+    };
+    let response = tokio::time::timeout(PASS_THROUGH_TIMEOUT, response).await;
+    response.unwrap_or_else(|_| Err("timeout".to_owned())).unwrap_or_else(|error| {
+        let message = format!("the request to the engine at {} failed: {error}", engine.url);
+        GatewayError::new(StatusCode::BAD_GATEWAY, "engines_failed", message).into_response()
+    })
+}

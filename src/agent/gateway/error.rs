@@ -1,0 +1,125 @@
+//! The gateway's own error responses, in OpenAI's or Anthropic's form.
+
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use crate::cores::routing::{BadBody, Rejection, Route};
+use crate::engines::errors::error_object;
+
+/// The most of an error that is not JSON which an event repeats.
+const MAX_QUOTED_CHARS: usize = 500;
+
+#[derive(Clone, Debug)]
+pub(super) struct GatewayError {
+    pub(super) status: StatusCode,
+    /// Stable across releases.
+    code: &'static str,
+    /// What happened, and what to do.
+    pub(super) message: String,
+    /// The field or header at fault.
+    param: Option<&'static str>,
+    retry_after_s: Option<u64>,
+}
+
+impl GatewayError {
+    pub(super) fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
+        Self { status, code, message: message.into(), param: None, retry_after_s: None }
+    }
+
+    pub(super) fn in_param(self, param: Option<&'static str>) -> Self {
+        Self { param, ..self }
+    }
+
+    pub(super) fn retry_later(self) -> Self {
+        Self { retry_after_s: Some(5), ..self }
+    }
+
+    fn object(&self, kind: &str) -> Value {
+        json!({"message": self.message, "type": kind, "param": self.param, "code": self.code})
+    }
+
+    fn respond(&self, body: &Value) -> Response {
+        let mut response = json(self.status, body);
+        response.headers_mut().extend(self.retry_after_s.map(|seconds| (RETRY_AFTER, HeaderValue::from(seconds))));
+        response
+    }
+}
+
+impl From<BadBody> for GatewayError {
+    fn from(error: BadBody) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "invalid_body", error.to_string()).in_param(error.field())
+    }
+}
+
+impl From<Rejection> for GatewayError {
+    fn from(Rejection { reason, message }: Rejection) -> Self {
+        let (status, code, retry_after_s) = reason.response();
+        let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        Self { status, code, message, param: None, retry_after_s }
+    }
+}
+
+impl IntoResponse for GatewayError {
+    fn into_response(self) -> Response {
+        let kind = if self.status.is_client_error() { "invalid_request_error" } else { "server_error" };
+        let mut response = self.respond(&json!({"error": self.object(kind)}));
+        response.extensions_mut().insert(self);
+        response
+    }
+}
+
+/// Gives one of the gateway's own errors the form of the API that has this path. Other responses stay as they are.
+pub(super) fn in_form_of(path: &str, mut response: Response) -> Response {
+    match path.starts_with(Route::Messages.path()).then(|| response.extensions_mut().remove::<GatewayError>()).flatten()
+    {
+        Some(error) => error.respond(&json!({"type": "error", "error": error.object(anthropic_type(error.status))})),
+        None => response,
+    }
+}
+
+fn anthropic_type(status: StatusCode) -> &'static str {
+    match status.as_u16() {
+        401 => "authentication_error",
+        403 => "permission_error",
+        404 => "not_found_error",
+        413 => "request_too_large",
+        429 => "rate_limit_error",
+        503 => "overloaded_error",
+        504 => "timeout_error",
+        400..500 => "invalid_request_error",
+        _ => "api_error",
+    }
+}
+
+/// The end of a stream that says what a response with this status and body would have.
+pub(super) fn event(route: Route, status: StatusCode, body: &[u8]) -> String {
+    let parsed: Value = serde_json::from_slice(body).unwrap_or_default();
+    let mut error = match error_object(&parsed) {
+        Value::Object(error) if error.contains_key("message") => error.clone(),
+        _ => {
+            let text: String = String::from_utf8_lossy(body).chars().take(MAX_QUOTED_CHARS).collect();
+            Map::from_iter([("message".to_owned(), format!("the engine returned {status}: {text}").into())])
+        }
+    };
+    error.entry("type").or_insert_with(|| anthropic_type(status).into());
+    error.entry("code").or_insert_with(|| status.as_u16().into());
+    match route {
+        Route::Messages => format!("event: error\ndata: {}\n\n", json!({"type": "error", "error": error})),
+        // The API has these fields at the top, and its client raises an error only for the nested ones.
+        Route::Responses => {
+            let [code, message, param] = ["code", "message", "param"].map(|name| error.get(name));
+            let event = json!({"type": "error", "code": code, "message": message, "param": param, "error": error});
+            format!("event: error\ndata: {event}\n\n")
+        }
+        Route::Chat | Route::Completions | Route::Generate | Route::GenerateTokens | Route::Auxiliary(_) => {
+            format!("data: {}\n\ndata: [DONE]\n\n", json!({"error": error}))
+        }
+    }
+}
+
+pub(super) fn json(status: StatusCode, body: &impl Serialize) -> Response {
+    (status, [(CONTENT_TYPE, "application/json")], serde_json::to_vec(body).unwrap_or_default()).into_response()
+}

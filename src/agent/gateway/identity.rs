@@ -1,0 +1,57 @@
+//! Checks, just before a request is sent, that an engine whose agent has fallen silent is still the same process.
+//!
+//! The mesh needs seconds to declare a host down. Kubernetes can give its address to another pod sooner than that.
+
+use std::time::Duration;
+
+use super::Gateway;
+use crate::agent::engine::StatusClient;
+use crate::agent::http::Engines;
+use crate::cores::routing::{Cause, Contact, Failure, Input};
+use crate::engines::{Credentials, Health, Incarnation};
+
+/// Above the timeout of a connect, because this request stands in for the client's.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns at once unless the engine's last report is stale.
+///
+/// # Errors
+/// Why the engine must get neither the request nor its key.
+pub(super) async fn confirm(gateway: &Gateway, engine: &Contact) -> Result<(), Failure> {
+    // The gateway's own agent reports only changes, and cannot die alone.
+    if engine.agent.as_ref().is_none_or(|host| *host == gateway.node) {
+        return Ok(());
+    }
+    let router = &gateway.links.router;
+    let Some((id, expected)) = router.read(|fleet, now| fleet.unconfirmed_process(now, &engine.name)) else {
+        return Ok(());
+    };
+    // Boxed, because few requests get here and the future of each would grow.
+    let (cause, why) = match Box::pin(read_incarnation(&gateway.pool, engine, TIMEOUT)).await {
+        Ok(found) => {
+            router.report(Input::ProcessFound(id, found));
+            if expected.is_continued_by(found) {
+                return Ok(());
+            }
+            (Cause::Connect, "another process answers at its address".to_owned())
+        }
+        // A busy engine is slow to render its metrics, and must not be ejected for that.
+        Err(Health::Late(error)) => (Cause::Overloaded, format!("reading its metrics failed: {error}")),
+        Err(Health::Broken(error)) => (Cause::Connect, format!("reading its metrics failed: {error}")),
+        Err(Health::Well) => (Cause::Connect, "it has no metrics".to_owned()),
+    };
+    Err(cause.because(format!("its agent is silent, and {why}")))
+}
+
+/// Reads which process answers at an engine's address, without sending the engine's key.
+pub(super) async fn read_incarnation(
+    pool: &Engines,
+    engine: &Contact,
+    timeout: Duration,
+) -> Result<Incarnation, Health> {
+    let kind = engine.kind.ok_or_else(|| Health::Broken("its kind is unknown".to_owned()))?;
+    let keyless = Credentials { key: None, ..engine.credentials.clone() };
+    let client = StatusClient { pool, credentials: &keyless, base_url: engine.url.clone(), timeout };
+    let page = client.get("/metrics").await.map_err(|error| error.health(""))?;
+    Ok(Incarnation::read(kind, &String::from_utf8_lossy(&page)))
+}

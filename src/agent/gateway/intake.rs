@@ -1,0 +1,158 @@
+//! Reads a client's request: its body, its class and its deadline.
+
+use std::sync::Arc;
+
+use axum::extract::Request as HttpRequest;
+use axum::http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::response::Response;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
+
+use super::accounting::{self, Accounting};
+use super::error::GatewayError;
+use super::keep_alive::{EngineCalls, KeepAlive, Pending};
+use super::proxy::Proxy;
+use super::{Gateway, body, choices, headers, traces};
+use crate::base::core::{Mono, Now};
+use crate::base::model::{Workload, WorkloadName};
+use crate::cores::routing::{Class, Demand, Request, Route};
+use crate::io::config::GatewayOptions;
+
+const WORKLOAD: &str = "x-seam-workload";
+const DEADLINE: &str = "x-seam-deadline-ms";
+/// A day. A larger value is probably a timestamp.
+const MAX_DEADLINE_MS: f64 = 86_400_000.0;
+
+/// The client of a request, and its priority.
+#[derive(Clone)]
+pub(super) struct Caller {
+    pub(super) headers: HeaderMap,
+    /// The name of its key, if the gateway has keys. That key is not in `headers`.
+    pub(super) name: Option<String>,
+    /// Its own id for the request, as far as that can be part of the ids that engines log.
+    pub(super) id: Option<String>,
+    pub(super) workload: WorkloadName,
+    pub(super) class: Class,
+    pub(super) arrived: Now,
+    pub(super) deadline: Option<Mono>,
+    /// Set if it gets keep-alives.
+    pub(super) calls: Option<EngineCalls>,
+    /// Set for a request in parts. Notified when a part has passed its prefill engine.
+    pub(super) prefilled: Option<Arc<Notify>>,
+}
+
+/// Serves a request with the id `id`, from the owner of the key `client`.
+pub(super) async fn serve(
+    gateway: Arc<Gateway>,
+    route: Route,
+    id: &str,
+    client: Option<String>,
+    request: HttpRequest,
+) -> Response {
+    let (mut caller, mut request, permit) = match accept(&gateway, route, client.clone(), request).await {
+        Ok(accepted) => accepted,
+        Err(error) => return accounting::refuse(&gateway, id, (route.path(), client), error),
+    };
+    let span = traces::begin(&gateway, &mut caller.headers);
+    let is_known_model = gateway.links.router.read_router(|router| router.fleet().prepare(&mut request.demand));
+    let mut accounting = Accounting::open(&gateway, id, &caller, (&request.demand, is_known_model), span);
+    let parts = request.parts().filter(|parts| {
+        gateway
+            .links
+            .router
+            .read_router(|router| router.rules().serves_in_parts(router.fleet(), &request.demand, parts))
+    });
+    let interval = gateway.option(GatewayOptions::keep_alive);
+    let has_keep_alive = request.demand.is_streamed && !interval.is_zero();
+    let keep_alive = has_keep_alive.then(|| KeepAlive::new(route, interval, &caller.headers));
+    if parts.is_some() || has_keep_alive || request.needs_prompt_logprobs {
+        // The gateway parses the response, or sends its headers before the engine does.
+        caller.headers.remove(ACCEPT_ENCODING);
+    }
+    caller.calls = keep_alive.as_ref().map(|keep_alive| keep_alive.calls.clone());
+    accounting.has_keep_alives = keep_alive.as_ref().map(|keep_alive| keep_alive.has_begun.clone());
+    caller.prefilled = parts.is_some().then(Arc::default);
+    let caller = Arc::new(caller);
+    let response: Pending = match parts {
+        Some(parts) => Box::pin(choices::serve(gateway, caller, parts, accounting, permit)),
+        None => Box::pin(Proxy::serve(gateway, caller, request, accounting, permit)),
+    };
+    match keep_alive {
+        Some(keep_alive) => keep_alive.bridge(response).await,
+        None => response.await,
+    }
+}
+
+async fn accept(
+    gateway: &Gateway,
+    route: Route,
+    name: Option<String>,
+    request: HttpRequest,
+) -> Result<(Caller, Request, OwnedSemaphorePermit), GatewayError> {
+    let arrived = gateway.links.clock.now();
+    let (head, body) = request.into_parts();
+    let mut headers = head.headers;
+    let (body, permit) = body::read(gateway, &mut headers, body).await?;
+    let request = match Request::parse(route, body.clone()) {
+        // Audio uploads are multipart, not JSON.
+        Err(_) if route.is_auxiliary() && is_multipart(&headers) => Request::opaque(route, body),
+        parsed => parsed?,
+    };
+    let (workload, class) = class(gateway, headers.get(WORKLOAD), name.as_deref(), &request.demand)?;
+    let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));
+    let id = headers::loggable_request_id(&headers);
+    Ok((
+        Caller { headers, name, id, workload, class, arrived, deadline, calls: None, prefilled: None },
+        request,
+        permit,
+    ))
+}
+
+fn is_multipart(headers: &HeaderMap) -> bool {
+    let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
+    kind.trim_start().to_ascii_lowercase().starts_with("multipart/")
+}
+
+/// The class that the client names, or that of the first matching rule, or the default.
+fn class(
+    gateway: &Gateway,
+    named: Option<&HeaderValue>,
+    client: Option<&str>,
+    demand: &Demand,
+) -> Result<(WorkloadName, Class), GatewayError> {
+    let all = gateway.classes();
+    let find = |name: &[u8]| {
+        let is_named = |class: &&Workload| name == class.name.as_str().as_bytes();
+        let is_like = |class: &&Workload| name.eq_ignore_ascii_case(class.name.as_str().as_bytes());
+        all.iter().find(is_named).or_else(|| all.iter().find(is_like)).ok_or_else(|| {
+            let known: Vec<&str> = all.iter().map(|class| class.name.as_str()).collect();
+            bad_header(WORKLOAD, "unknown_workload", name, &format!("known are {}", known.join(", ")))
+        })
+    };
+    gateway.configured(|config| {
+        let rules =
+            || config.classes.iter().filter(|rule| rule.meets(client, demand.model.as_deref(), demand.route.path()));
+        let usual = rules().next().map_or(&config.workload, |rule| &rule.workload);
+        let mut class = find(named.map_or(usual.as_str().as_bytes(), HeaderValue::as_bytes))?;
+        if let Some(rule) = rules().find(|rule| rule.client.is_some()) {
+            let most = find(rule.workload.as_str().as_bytes())?;
+            if class.effective_criticality() > most.effective_criticality() {
+                class = most;
+            }
+        }
+        Ok((class.name.clone(), Class::of(class, &all, &config.reserve)))
+    })
+}
+
+fn deadline_ms(declared: &HeaderValue) -> Result<u64, GatewayError> {
+    let ms = declared.to_str().ok().and_then(|text| text.trim_end_matches("ms").trim().parse::<f64>().ok());
+    ms.filter(|ms| (0.0..=MAX_DEADLINE_MS).contains(ms)).map(|ms| ms as u64).ok_or_else(|| {
+        let allowed = format!("allowed the milliseconds from now until the first token, 0 to {MAX_DEADLINE_MS}");
+        bad_header(DEADLINE, "invalid_deadline", declared.as_bytes(), &allowed)
+    })
+}
+
+fn bad_header(name: &'static str, code: &'static str, found: &[u8], allowed: &str) -> GatewayError {
+    let found: String = String::from_utf8_lossy(found).chars().take(80).collect();
+    GatewayError::new(StatusCode::BAD_REQUEST, code, format!("{name}: found {found:?}, {allowed}")).in_param(Some(name))
+}

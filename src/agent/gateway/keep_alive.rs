@@ -1,0 +1,90 @@
+//! Comments on a stream that waits long for its first token, so that proxies do not close it as idle.
+//!
+//! The first comment commits the response to status 200. So it is sent only when an engine has had the request for a
+//! while, and a request that is only queued keeps its 503 or 504. Retries go on behind the comments.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::HeaderMap;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, USER_AGENT};
+use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt as _, stream};
+use tokio::time::timeout;
+
+use super::call::MAX_ERROR;
+use super::{error, headers};
+use crate::cores::routing::{Phase, Route};
+
+/// A response that has not begun.
+pub(super) type Pending = Pin<Box<dyn Future<Output = Response> + Send>>;
+
+/// Counts the parts of one request that an engine has.
+#[derive(Clone, Default)]
+pub(super) struct EngineCalls(Arc<AtomicUsize>);
+
+impl EngineCalls {
+    pub(super) fn change_phase(&self, from: Option<Phase>, to: Option<Phase>) {
+        let is_call = |phase| matches!(phase, Some(Phase::Prefill | Phase::Answering));
+        match (is_call(from), is_call(to)) {
+            (false, true) => _ = self.0.fetch_add(1, Ordering::Relaxed),
+            (true, false) => _ = self.0.fetch_sub(1, Ordering::Relaxed),
+            _ => {}
+        }
+    }
+}
+
+/// The keep-alives of one request.
+pub(super) struct KeepAlive {
+    route: Route,
+    interval: Duration,
+    text: &'static str,
+    pub(super) calls: EngineCalls,
+    /// Set when the first comment is sent.
+    pub(super) has_begun: Arc<AtomicBool>,
+}
+
+impl KeepAlive {
+    pub(super) fn new(route: Route, interval: Duration, client: &HeaderMap) -> Self {
+        // aiohttp has no parser for events, and its users, such as SGLang's benchmark, take each line with text for JSON.
+        let agent = client.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+        let text = if agent.contains("aiohttp") { "\n" } else { ": keep-alive\n\n" };
+        Self { route, interval, text, calls: EngineCalls::default(), has_begun: Arc::default() }
+    }
+
+    /// The response, or a stream of comments that continues with it. That starts when an engine has had the request for
+    /// between half of the interval and all of it.
+    pub(super) async fn bridge(self, mut response: Pending) -> Response {
+        let Self { route, interval, text, calls, has_begun } = self;
+        let mut checks_in_engine = 0;
+        while checks_in_engine < 2 {
+            if let Ok(response) = timeout(interval / 2, &mut response).await {
+                return response;
+            }
+            checks_in_engine = if calls.0.load(Ordering::Relaxed) > 0 { checks_in_engine + 1 } else { 0 };
+        }
+        has_begun.store(true, Ordering::Relaxed);
+        let bodies = stream::unfold(Some(response), move |pending| async move {
+            let mut response = pending?;
+            Some(match timeout(interval, &mut response).await {
+                Ok(response) => (events(response, route).await, None),
+                Err(_) => (Body::from(text), Some(response)),
+            })
+        });
+        let body = stream::iter([Body::from(text)]).chain(bodies).flat_map(Body::into_data_stream);
+        ([(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")], Body::from_stream(body)).into_response()
+    }
+}
+
+/// The body of a response whose status and headers can no longer be sent.
+async fn events(response: Response, route: Route) -> Body {
+    if response.status().is_success() && headers::is_stream(response.headers()) {
+        return response.into_body();
+    }
+    let (head, body) = error::in_form_of(route.path(), response).into_parts();
+    let body = axum::body::to_bytes(body, MAX_ERROR).await.unwrap_or_default();
+    error::event(route, head.status, &body).into()
+}

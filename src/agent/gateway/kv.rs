@@ -1,0 +1,182 @@
+//! The KV cache that a prefill engine holds for a request until a decode engine fetches it.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+use tokio::time::timeout;
+
+use super::Gateway;
+use super::call::Call;
+use super::intake::Caller;
+use super::stream_start::{ABORTED, was_aborted};
+use crate::cores::routing::{Cause, Failure, Leg, Outline, Request, Target};
+use crate::engines::Features;
+
+/// An engine frees a KV cache that was not fetched after this long.
+pub(super) const KV_EXPIRY: Duration = Duration::from_secs(30);
+
+/// The remedy for a KV cache that other hosts cannot fetch.
+pub(crate) const SIDE_CHANNEL: &str =
+    "start it with VLLM_NIXL_SIDE_CHANNEL_HOST set to the address at which other hosts reach this one";
+
+/// What a prefill response has for the decode leg. It may be used only once.
+pub(crate) struct KvOffer {
+    pub(super) parameters: String,
+    /// The prompt's token ids, if the engine returned them.
+    pub(super) tokens: Option<String>,
+}
+
+impl KvOffer {
+    pub(crate) fn parse(response: &Bytes) -> Result<Self, Failure> {
+        #[derive(Deserialize)]
+        struct Prefilled<'a> {
+            #[serde(borrow, default)]
+            kv_transfer_params: Option<&'a RawValue>,
+            #[serde(borrow, default)]
+            prompt_token_ids: Option<&'a RawValue>,
+            #[serde(borrow, default)]
+            choices: Vec<Choice<'a>>,
+        }
+        #[derive(Deserialize)]
+        struct Choice<'a> {
+            #[serde(borrow, default)]
+            prompt_token_ids: Option<&'a RawValue>,
+        }
+        if was_aborted(response) {
+            return Err(Cause::Lost.because(ABORTED));
+        }
+        // Its one token may be half a character.
+        let text = std::str::from_utf8(response).map_or_else(|_| String::from_utf8_lossy(response), Into::into);
+        let outline = Outline::of(&text);
+        let response: Prefilled<'_> = outline
+            .parse()
+            .map_err(|error| Cause::ServerError.because(format!("the response is not JSON: {error}")))?;
+        let of_choice = || response.choices.into_iter().next().and_then(|choice| choice.prompt_token_ids);
+        let tokens = response.prompt_token_ids.or_else(of_choice).filter(|tokens| tokens.get().starts_with('['));
+        let original = |value| outline.original(value).to_owned();
+        let parameters = response
+            .kv_transfer_params
+            .map(original)
+            .ok_or_else(|| first_token_failure(text.as_bytes()).unwrap_or_else(Failure::no_kv))?;
+        Ok(Self { parameters, tokens: tokens.map(original) })
+    }
+
+    /// The offer's address, if it is a loopback one and the engines at these URLs are on different hosts.
+    pub(crate) fn unreachable_address(&self, prefill: &str, decode: &str) -> Option<String> {
+        #[derive(Deserialize)]
+        struct Remote {
+            remote_host: String,
+        }
+        let is_local = |host: &str| {
+            let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+            host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
+        };
+        let (prefill, decode) = (host(prefill)?, host(decode)?);
+        if prefill == decode || (is_local(prefill) && is_local(decode)) {
+            return None;
+        }
+        let Remote { remote_host } = Outline::of(&self.parameters).parse().ok()?;
+        is_local(&remote_host).then_some(remote_host)
+    }
+}
+
+/// Why a leg for one token has left no KV cache, if it did not end by that limit.
+pub(super) fn first_token_failure(response: &[u8]) -> Option<Failure> {
+    if was_aborted(response) {
+        return Some(Cause::Lost.because(ABORTED));
+    }
+    let response: Value = serde_json::from_str(&String::from_utf8_lossy(response)).ok()?;
+    let text = |at| response.pointer(at).and_then(Value::as_str);
+    let has_ended = text("/choices/0/finish_reason") == Some("stop")
+        || matches!(text("/stop_reason"), Some("end_turn" | "stop_sequence"))
+        || text("/status") == Some("completed");
+    has_ended.then(|| Cause::Unsupported.because("the first token ended the response, so no KV cache was offered"))
+}
+
+/// The host of an engine's URL.
+fn host(url: &str) -> Option<&str> {
+    let authority = url.split_once(':')?.1.strip_prefix("//")?.split('/').next()?;
+    Some(authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(authority, |(host, _)| host))
+}
+
+/// Owns an offer. If it is dropped with the offer unused, a decode engine fetches the KV cache only to free it.
+pub(super) struct HeldKv {
+    pub(super) offer: Option<KvOffer>,
+    pub(super) gateway: Arc<Gateway>,
+    pub(super) prefill: Target,
+    pub(super) request: Arc<Request>,
+    pub(super) caller: Arc<Caller>,
+    /// The attempt that computed it.
+    pub(super) attempt: String,
+}
+
+impl Drop for HeldKv {
+    fn drop(&mut self) {
+        let Some(offer) = self.offer.take() else { return };
+        let (gateway, request, caller) = (self.gateway.clone(), self.request.clone(), self.caller.clone());
+        let (prefill, attempt) = (self.prefill.clone(), format!("{}.0", self.attempt));
+        self.gateway.links.runtime.spawn(async move {
+            let target =
+                gateway.links.router.read(|fleet, now| fleet.discarder(now, &request.demand, prefill.endpoint.engine));
+            let is_reachable =
+                |target: &Target| offer.unreachable_address(&prefill.engine.url, &target.engine.url).is_none();
+            let Some(target) = target.filter(is_reachable) else { return };
+            let (parameters, tokens) = (offer.parameters.as_str(), offer.tokens.as_deref());
+            if request.demand.features.intersects(Features::NEED_OUTPUT) {
+                // One token would be refused. A stream that is closed after its first has the same effect.
+                let stream = Request::clone(&request).with_field("stream", "true");
+                let call = Call::new(&gateway, &target, &stream, &caller, &attempt);
+                let _ = timeout(KV_EXPIRY, call.start(Leg::Decode { parameters, tokens })).await;
+            } else {
+                let call = Call::new(&gateway, &target, &request, &caller, &attempt);
+                let _ = timeout(KV_EXPIRY, call.read_whole(Leg::Discard { parameters, tokens })).await;
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_offer_keeps_its_parameters_as_they_came() {
+        let response = br#"{"choices": [{"prompt_token_ids": [1, 2]}], "kv_transfer_params": {"remote_port":  7}}"#;
+        let found = KvOffer::parse(&Bytes::from_static(response)).unwrap();
+        assert_eq!(found.parameters, r#"{"remote_port":  7}"#);
+        assert_eq!(found.tokens.unwrap(), "[1, 2]");
+        let none =
+            |text: &'static str| KvOffer::parse(&Bytes::from_static(text.as_bytes())).err().unwrap().cause.label();
+        assert_eq!(none(r#"{"choices": [], "kv_transfer_params": null}"#), "no_kv");
+        assert_eq!(none(r#"{"choices": [{"finish_reason": "stop"}]}"#), "absent", "no fault of its host");
+        let half = b"{\"choices\": [{\"text\": \"\xe2\x82\"}], \"kv_transfer_params\": {}}";
+        assert_eq!(KvOffer::parse(&Bytes::from_static(half)).unwrap().parameters, "{}", "half a character");
+        let chat = br#"{"prompt_token_ids": [3], "choices": [{}], "kv_transfer_params": {}}"#;
+        assert_eq!(KvOffer::parse(&Bytes::from_static(chat)).unwrap().tokens.unwrap(), "[3]");
+    }
+
+    #[test]
+    fn an_offer_on_loopback_is_unreachable_from_other_hosts() {
+        let at = |remote: &str, prefill: &str, decode: &str| {
+            let parameters = format!(r#"{{"remote_host": "{remote}"}}"#);
+            KvOffer { parameters, tokens: None }.unreachable_address(prefill, decode)
+        };
+        let (one, other) = ("http://10.0.0.1:8000", "http://10.0.0.2:8000");
+        assert_eq!(at("127.0.0.1", one, other).as_deref(), Some("127.0.0.1"));
+        assert_eq!(at("localhost", one, other).as_deref(), Some("localhost"));
+        for (remote, prefill, decode) in [
+            ("10.0.0.1", one, other),
+            ("127.0.0.1", one, "http://10.0.0.1:8001"),
+            ("127.0.0.1", "http://127.0.0.1:1", "http://localhost:2"),
+            ("127.0.0.1", "http://[fd00::1]", "https://[fd00::1]:2/a:b"),
+            ("127.0.0.1", "http://[::1]:1", "http://localhost"),
+        ] {
+            assert_eq!(at(remote, prefill, decode), None, "{remote} {prefill} {decode}");
+        }
+    }
+}

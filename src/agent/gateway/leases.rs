@@ -1,0 +1,236 @@
+//! Leases on decode hosts with agents. For a split request the prefill host's agent takes one, because only it knows its
+//! paths. For an aggregated request the gateway asks the decode host itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use super::Gateway;
+use crate::agent::actors::ledger::LedgerDoor;
+use crate::agent::actors::mesh::LeaseServer as _;
+use crate::agent::links::Links;
+use crate::agent::questions::{Heard, Question, RouteQuestion, Routed};
+use crate::base::model::{
+    Generation, LeaseAsk, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, NodeName, RequestId,
+};
+use crate::cores::routing::{NoPlacement, Placement};
+
+/// The timeout of a call to an agent. One decision may ask eight hosts in turn.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+const LEASE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a lease lives until its request has reached the engine, in milliseconds.
+const TTL_MS: u64 = 10_000;
+/// The limit on unsent notices: more than the requests that can be in flight.
+const MAX_UNSENT: usize = 65_536;
+/// By then a poll of the engine has replaced the lease of a request that was sent.
+const POLLED_AFTER: Duration = Duration::from_secs(3);
+/// Notices within this time share one message. One message per request would cost as much as the request.
+const BATCH_WINDOW: Duration = Duration::from_millis(10);
+const MAX_BATCH: usize = 1_024;
+/// The policy on the same host numbers its lease requests from 1, so the gateway's start here.
+const FIRST_ASK: u64 = 1 << 62;
+
+/// A placement whose lease a prefill host holds. If it is dropped unused, the lease is released.
+pub(super) struct HeldPlacement {
+    pub(super) placement: Placement,
+    /// How long the lease lives without a renewal.
+    pub(super) ttl: Duration,
+    gateway: Arc<Gateway>,
+    holder: NodeName,
+}
+
+impl HeldPlacement {
+    pub(super) fn renew(&self) {
+        if let Some(lease) = self.placement.lease.clone() {
+            let ttl_ms = u64::try_from(self.ttl.as_millis()).unwrap_or(TTL_MS);
+            self.gateway.leases.notify(self.holder.clone(), Question::Renew { leases: vec![lease], ttl_ms });
+        }
+    }
+
+    /// The request is being sent to the engine.
+    pub(super) fn activate(mut self) -> Option<ActiveLease> {
+        self.placement.lease.take().map(|lease| self.gateway.leases.activate(lease))
+    }
+}
+
+impl Drop for HeldPlacement {
+    fn drop(&mut self) {
+        if let Some(lease) = self.placement.lease.take() {
+            self.gateway.leases.notify(self.holder.clone(), Question::Release { leases: vec![lease] });
+        }
+    }
+}
+
+/// The lease of a request that was sent. If it is dropped before a poll can have replaced it, it is released, so that
+/// short requests do not count for longer than they last.
+pub(super) struct ActiveLease {
+    notices: mpsc::Sender<Notice>,
+    lease: LeaseId,
+    since: Instant,
+}
+
+impl Drop for ActiveLease {
+    fn drop(&mut self) {
+        if self.since.elapsed() < POLLED_AFTER {
+            // If the notice is lost, the next poll frees the lease.
+            let _ = self.notices.try_send(Notice::Ended(self.lease.clone()));
+        }
+    }
+}
+
+/// What a decode host is told about the request of a lease.
+enum Notice {
+    Sent(LeaseId),
+    Ended(LeaseId),
+}
+
+pub(super) struct Leases {
+    links: Arc<Links>,
+    node: NodeName,
+    generation: Generation,
+    next_ask: AtomicU64,
+    notices: mpsc::Sender<Notice>,
+}
+
+impl Leases {
+    pub(super) fn start(links: Arc<Links>, node: NodeName, generation: Generation) -> Self {
+        let (notices, unsent) = mpsc::channel(MAX_UNSENT);
+        tokio::spawn(send_notices(links.clone(), node.clone(), unsent));
+        Self { links, node, generation, next_ask: AtomicU64::new(FIRST_ASK), notices }
+    }
+
+    /// Asks the agent on `prefill` for a decode host.
+    pub(super) async fn place(
+        gateway: &Arc<Gateway>,
+        prefill: &NodeName,
+        question: RouteQuestion,
+    ) -> Result<HeldPlacement, NoPlacement> {
+        let response: Option<Routed> = ask(&gateway.links, &gateway.node, prefill, &Question::Route(question)).await;
+        let routed = response.ok_or(NoPlacement::Silent)?;
+        if let Some(error) = routed.error {
+            // Without a field at fault, the agent is shutting down or overloaded, and has decided nothing.
+            return Err(error
+                .field
+                .map_or(NoPlacement::Silent, |_| NoPlacement::Refused(format!("{prefill}: {}", error.detail))));
+        }
+        let outcome = routed.outcome.map_or("no decision", |outcome| outcome.as_str());
+        let Some(node) = routed.node else {
+            let decision = routed.decision.map_or_else(String::new, |id| format!(", see {id}"));
+            return Err(NoPlacement::Refused(format!("{prefill}: {outcome}{decision}")));
+        };
+        let placement = Placement { node, lease: routed.lease, decision: routed.decision, why: outcome.to_owned() };
+        let ttl = Duration::from_millis(routed.ttl_ms.max(1));
+        Ok(HeldPlacement { placement, ttl, gateway: gateway.clone(), holder: prefill.clone() })
+    }
+
+    /// If the message is lost, the lease expires.
+    fn notify(&self, node: NodeName, question: Question) {
+        let (links, own) = (self.links.clone(), self.node.clone());
+        self.links.runtime.spawn(async move { ask::<Heard>(&links, &own, &node, &question).await });
+    }
+
+    /// Asks a decode host for a lease for an aggregated request. `Ok(None)` if its agent does not respond, or grants no
+    /// leases: its engine may serve all the same.
+    pub(super) async fn acquire(
+        &self,
+        host: &NodeName,
+        attempt: &str,
+        kv_bytes: u64,
+    ) -> Result<Option<ActiveLease>, String> {
+        let Ok(request_id) = RequestId::new(attempt) else { return Ok(None) };
+        let call = LeaseCall::Ask(LeaseAsk {
+            holder: self.node.clone(),
+            holder_generation: self.generation,
+            ask: self.next_ask.fetch_add(1, Ordering::Relaxed),
+            request_id,
+            kv_bytes,
+            ttl_ms: TTL_MS,
+            model: None,
+        });
+        let reply = match self.links.mesh.get() {
+            _ if *host == self.node => Some(LedgerDoor(self.links.clone()).call(&self.node, call).await),
+            Some(mesh) => mesh.call_lease(host, call, LEASE_TIMEOUT).await,
+            None => None,
+        };
+        match reply {
+            Some(LeaseCallReply::Lease(LeaseReply::Granted { lease, .. })) => Ok(Some(self.activate(lease.id))),
+            Some(LeaseCallReply::Lease(LeaseReply::Refused { refusal, .. })) => match refusal {
+                // In these cases the engine knows better than its agent whether it can serve.
+                LeaseRefusal::NotDecode | LeaseRefusal::Unreachable | LeaseRefusal::Size | LeaseRefusal::Recovering => {
+                    Ok(None)
+                }
+                refusal => Err(format!("{host} refused the lease: {refusal}")),
+            },
+            Some(LeaseCallReply::Changed(_)) | None => Ok(None),
+        }
+    }
+
+    fn activate(&self, lease: LeaseId) -> ActiveLease {
+        if self.notices.try_send(Notice::Sent(lease.clone())).is_err() {
+            self.links.metrics.dropped("gateway_begun");
+        }
+        ActiveLease { notices: self.notices.clone(), lease, since: Instant::now() }
+    }
+}
+
+type ByHost = BTreeMap<NodeName, BTreeSet<LeaseId>>;
+
+/// Tells decode hosts which requests were sent and which have ended, in batches.
+async fn send_notices(links: Arc<Links>, own: NodeName, mut unsent: mpsc::Receiver<Notice>) {
+    let mut notices = Vec::with_capacity(MAX_BATCH);
+    while unsent.recv_many(&mut notices, MAX_BATCH).await > 0 {
+        let (mut sent, mut ended) = (ByHost::new(), ByHost::new());
+        for notice in notices.drain(..) {
+            match notice {
+                Notice::Sent(lease) => _ = sent.entry(lease.node.clone()).or_default().insert(lease),
+                Notice::Ended(lease) => {
+                    if let Some(sent) = sent.get_mut(&lease.node) {
+                        sent.remove(&lease);
+                    }
+                    ended.entry(lease.node.clone()).or_default().insert(lease);
+                }
+            }
+        }
+        sent.retain(|_, leases| !leases.is_empty());
+        let sent = sent.into_iter().map(|(host, leases)| (host, Question::Begun { leases: Vec::from_iter(leases) }));
+        let ended =
+            ended.into_iter().map(|(host, leases)| (host, Question::Release { leases: Vec::from_iter(leases) }));
+        for (host, question) in sent.chain(ended) {
+            let (links, own) = (links.clone(), own.clone());
+            // A host that does not respond must not delay the others.
+            tokio::spawn(async move { ask::<Heard>(&links, &own, &host, &question).await });
+        }
+        sleep(BATCH_WINDOW).await;
+    }
+}
+
+/// One call with one response, to another agent or to this one.
+pub(in crate::agent) async fn ask<T: DeserializeOwned>(
+    links: &Arc<Links>,
+    own: &NodeName,
+    node: &NodeName,
+    question: &Question,
+) -> Option<T> {
+    let (is_brief, question) = (question.is_brief(), serde_json::to_vec(question).ok()?);
+    let response = async {
+        if node == own {
+            let (sender, mut receiver) = mpsc::channel(1);
+            let (response, ()) =
+                tokio::join!(receiver.recv(), links.answering.get()?.upgrade()?.answer(question, sender));
+            return response;
+        }
+        let mesh = links.mesh.get()?;
+        if is_brief {
+            return mesh.ask_briefly(node, &question).await;
+        }
+        // Boxed, because this rare branch would make the future of every call as large.
+        Box::pin(async { mesh.ask(node, &question).await?.next().await }).await
+    };
+    let response = tokio::time::timeout(CALL_TIMEOUT, response).await.ok()??;
+    serde_json::from_slice(&response).inspect_err(|error| tracing::debug!(%node, %error, "invalid response")).ok()
+}

@@ -1,0 +1,183 @@
+//! The records of the newest requests, for `seamctl explain`, and the failures of the last minute, for `seamctl status`.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::agent::settings::millis;
+use crate::cores::console::failures::{Failures, LastFailure};
+use crate::cores::routing::RequestRecord;
+
+/// The records kept, of a few KB each.
+const MAX_REQUESTS: usize = 10_000;
+/// Failures count for this long.
+const WINDOW: Duration = Duration::from_secs(60);
+const BUCKET: Duration = Duration::from_secs(1);
+const MAX_ERROR_CHARS: usize = 300;
+
+/// One request, whose record grows until it is over.
+pub(crate) type Entry = Arc<Mutex<RequestRecord>>;
+
+#[derive(Default)]
+pub(crate) struct Log {
+    /// The newest last.
+    entries: Mutex<VecDeque<Entry>>,
+    window: Mutex<Window>,
+}
+
+impl Log {
+    pub(super) fn add(&self, record: RequestRecord) -> Entry {
+        let entry = Arc::new(Mutex::new(record));
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.push_back(Arc::clone(&entry));
+        let oldest = (entries.len() > MAX_REQUESTS).then(|| entries.pop_front());
+        drop(entries);
+        drop(oldest);
+        entry
+    }
+
+    /// The requests with one of these request or attempt ids, newest first.
+    pub(crate) fn find(&self, names: &[String]) -> Vec<RequestRecord> {
+        let entries: Vec<Entry> =
+            self.entries.lock().unwrap_or_else(PoisonError::into_inner).iter().rev().cloned().collect();
+        let records = entries.iter().filter_map(|entry| {
+            let record = entry.lock().unwrap_or_else(PoisonError::into_inner);
+            let named =
+                names.contains(&record.request_id) || record.tries.iter().any(|attempt| names.contains(&attempt.name));
+            named.then(|| record.clone())
+        });
+        records.take(100).collect()
+    }
+
+    /// Counts a request that has ended.
+    pub(super) fn count(&self, record: &RequestRecord) {
+        let failure = error_of(record).map(|error| failure(&error, Some(&record.request_id)));
+        self.window().add(Instant::now(), failure);
+    }
+
+    /// Counts a request that was rejected before it had a record.
+    pub(super) fn count_rejected(&self, status: u16, message: &str) {
+        let failure = (status >= 500).then(|| failure(&format!("{status}, {message}"), None));
+        self.window().add(Instant::now(), failure);
+    }
+
+    pub(crate) fn failures(&self) -> Failures {
+        self.window().failures(Instant::now())
+    }
+
+    fn window(&self) -> MutexGuard<'_, Window> {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Why a request failed; `None` if it succeeded, if it was a client error, or if the client left.
+fn error_of(record: &RequestRecord) -> Option<String> {
+    let (status, ended) = (record.status, record.ended.as_deref()?);
+    let is_broken = status < 400 && !matches!(ended, "answered" | "the client left");
+    if status < 500 && !is_broken {
+        return None;
+    }
+    // Later attempts often fail only because the first has used up an engine.
+    let attempt = record.tries.iter().find_map(|attempt| attempt.failed.as_deref());
+    // The earlier attempts of a broken stream were retried, and are not why it broke.
+    let cause = attempt.filter(|cause| !is_broken && !ended.contains(cause));
+    let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
+    Some(if is_broken { format!("{ended}, after status {status}") } else { format!("{status}, {ended}{cause}") })
+}
+
+/// Errors quote engines, so they are cut to one short line.
+fn failure(error: &str, request_id: Option<&str>) -> LastFailure {
+    let error = error.chars().take(MAX_ERROR_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect();
+    LastFailure { age_ms: 0, error, request_id: request_id.map(str::to_owned) }
+}
+
+/// A sliding window over the requests that have ended.
+#[derive(Default)]
+struct Window {
+    /// At most one for each second of [`WINDOW`], the newest last.
+    buckets: VecDeque<Bucket>,
+    last_failure: Option<(Instant, LastFailure)>,
+}
+
+struct Bucket {
+    started: Instant,
+    requests: u64,
+    failed: u64,
+}
+
+impl Window {
+    fn add(&mut self, now: Instant, failure: Option<LastFailure>) {
+        let failed = u64::from(failure.is_some());
+        match self.buckets.back_mut().filter(|bucket| now < bucket.started + BUCKET) {
+            Some(bucket) => (bucket.requests, bucket.failed) = (bucket.requests + 1, bucket.failed + failed),
+            None => {
+                self.expire(now);
+                self.buckets.push_back(Bucket { started: now, requests: 1, failed });
+            }
+        }
+        if let Some(failure) = failure {
+            self.last_failure = Some((now, failure));
+        }
+    }
+
+    fn expire(&mut self, now: Instant) {
+        self.buckets.retain(|bucket| now < bucket.started + WINDOW);
+    }
+
+    fn failures(&mut self, now: Instant) -> Failures {
+        self.expire(now);
+        let failed = self.buckets.iter().map(|bucket| bucket.failed).sum();
+        let last = self.last_failure.as_ref().filter(|_| failed > 0);
+        Failures {
+            requests: self.buckets.iter().map(|bucket| bucket.requests).sum(),
+            failed,
+            last: last.map(|(at, last)| LastFailure { age_ms: millis(now - *at), ..last.clone() }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn server_errors_and_broken_streams_are_failures() {
+        let error = |status: u16, ended: &str| {
+            let record = json!({"request_id": "r", "ts": 0, "gateway": "g0", "route": "/", "workload": "batch",
+                "tokens": 1, "status": status, "ended": ended, "tries": [{"failed": "d0: timeout"}]});
+            error_of(&serde_json::from_value(record).unwrap())
+        };
+        assert_eq!(error(500, "refused by an engine").unwrap(), "500, refused by an engine (d0: timeout)");
+        assert_eq!(error(502, "refused: d0: timeout").unwrap(), "502, refused: d0: timeout");
+        assert_eq!(error(200, "the engine broke off").unwrap(), "the engine broke off, after status 200");
+        assert!(error(200, "refused: no engine").is_some());
+        for (status, ended) in [
+            (200, "answered"),
+            (200, "the client left"),
+            (0, "the client left"),
+            (400, "refused by an engine"),
+            (404, "refused: unknown model"),
+        ] {
+            assert_eq!(error(status, ended), None, "{status} {ended}");
+        }
+    }
+
+    #[test]
+    fn failures_clear_a_minute_after_the_last_with_or_without_traffic() {
+        let (mut window, start) = (Window::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        window.add(at(0), Some(failure("first", Some("a"))));
+        window.add(at(0), None);
+        window.add(at(30), Some(failure("second\nline", Some("b"))));
+        let last = LastFailure { age_ms: 29_000, error: "second line".to_owned(), request_id: Some("b".to_owned()) };
+        assert_eq!(window.failures(at(59)), Failures { requests: 3, failed: 2, last: Some(last) });
+        assert_eq!(window.failures(at(60)).failed, 1);
+        assert_eq!(window.failures(at(90)), Failures::default());
+        (90..1_000).for_each(|second| window.add(at(second), None));
+        assert_eq!((window.buckets.len(), window.failures(at(999)).last), (60, None));
+    }
+}

@@ -1,0 +1,183 @@
+//! Subscribes to the engine reports of every agent in the mesh, and passes them to the router.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use super::dropped_secrets::LastRecords;
+use super::{orphans, peers};
+use crate::agent::engine::{EngineReport, RESOLVE_INTERVAL, resolve};
+use crate::agent::links::Links;
+use crate::agent::questions::Question;
+use crate::base::model::{Generation, NodeName, Role};
+use crate::cores::routing::{Address, Input, StatusUpdate};
+
+/// How often the members are compared with the subscriptions.
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
+/// The blamed hosts and the awaited models are refreshed every this many rounds.
+const ROUNDS_PER_BLAME: u32 = 4;
+const FIRST_BACKOFF: Duration = Duration::from_secs(1);
+/// For a member that has never reported an engine. One of 0.1 never will.
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_BACKOFF_WITH_ENGINE: Duration = Duration::from_secs(5);
+/// After this many failed subscriptions in a row, an agent counts as gone.
+const MAX_FAILURES: u32 = 3;
+
+/// Keeps the router's view of the mesh current; never returns.
+pub(crate) async fn follow(links: Arc<Links>, node: NodeName) {
+    let mut tasks = JoinSet::new();
+    let (mut engine_hosts, mut gateways) = (Subscriptions::default(), Subscriptions::default());
+    if let Some(hosted) = links.hosted.get() {
+        let (mut reports, mut forwarder) = (hosted.subscribe(), Forwarder::new(links.clone(), node.clone()));
+        tasks.spawn(async move {
+            loop {
+                let report = reports.borrow_and_update().clone();
+                forwarder.forward(&report).await;
+                if reports.changed().await.is_err() {
+                    return;
+                }
+            }
+        });
+    }
+    let (mut decode_hosts, mut blamed) = (BTreeSet::new(), Vec::new());
+    let (mut checks, mut last_records) = (orphans::Checks::default(), LastRecords::default());
+    let mut rounds = interval(RECONCILE_INTERVAL);
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    for round in (1..=ROUNDS_PER_BLAME).cycle() {
+        rounds.tick().await;
+        while tasks.try_join_next().is_some() {}
+        let hosts = links.hosts(|record| record.has_role(Role::Prefill) || record.has_role(Role::Decode));
+        engine_hosts.keep_only(&hosts);
+        // This also catches a last report that arrived while its task was being aborted.
+        let is_gone = |host: &&NodeName| **host != node && !engine_hosts.0.contains_key(*host);
+        let gone = links.router.read(|fleet, _| BTreeSet::from_iter(fleet.agent_hosts().filter(is_gone).cloned()));
+        // That a member has left may become known after it has been declared down.
+        let lost = links.router.read(|fleet, _| BTreeSet::from_iter(fleet.lost_hosts().cloned()));
+        for host in gone.union(&lost) {
+            if links.has_left(host) {
+                links.router.report(Input::AgentLeft(host.clone()));
+            } else if gone.contains(host) {
+                links.router.report(Input::AgentGone(host.clone()));
+            }
+        }
+        last_records.abandon_untrusted_orphans(&links);
+        checks.start_missing(&links);
+        let decoding = BTreeSet::from_iter(links.hosts(|record| record.has_role(Role::Decode)).into_keys());
+        if decoding != decode_hosts {
+            links.router.step(Input::DecodeHosts(decoding.clone()));
+            decode_hosts = decoding;
+        }
+        if round == ROUNDS_PER_BLAME {
+            links.router.step(Input::MemberModels(awaited_models(&links)));
+        }
+        links.router.step(Input::Tick);
+        engine_hosts.add_missing(hosts, |host| tasks.spawn(subscribe(Forwarder::new(links.clone(), host))));
+        if links.gateway.get().is_some() {
+            // Any agent may have a gateway, and no record says so.
+            let members = links.hosts(|_| true);
+            gateways.keep_only(&members);
+            gateways.add_missing(members, |member| tasks.spawn(peers::subscribe(links.clone(), node.clone(), member)));
+        }
+        if round == ROUNDS_PER_BLAME
+            && let Some(policy) = links.policy.get()
+            && let Ok(Some(hosts)) = policy.read(|core, _| core.view().blamed_sources()).await
+            && !(hosts.is_empty() && blamed.is_empty())
+        {
+            blamed.clone_from(&hosts);
+            links.router.step(Input::Blamed(hosts));
+        }
+    }
+}
+
+/// The `node.model` of each member whose engine is not up.
+fn awaited_models(links: &Links) -> BTreeSet<String> {
+    let up = links.router.read(|fleet, _| fleet.hosts_up());
+    links.known(|directory| {
+        let down = directory.peers().iter().filter(|(node, _)| !up.contains(*node)).map(|(_, peer)| &peer.record);
+        let hosts = down.filter(|record| record.has_role(Role::Prefill) || record.has_role(Role::Decode));
+        hosts.filter_map(|record| Some(record.model.as_ref()?.to_string())).collect()
+    })
+}
+
+/// One task for each incarnation of a member.
+#[derive(Default)]
+struct Subscriptions(BTreeMap<NodeName, (Generation, AbortHandle)>);
+
+impl Subscriptions {
+    fn keep_only(&mut self, members: &BTreeMap<NodeName, Generation>) {
+        self.0.retain(|node, (generation, task)| {
+            let stays = members.get(node) == Some(generation);
+            if !stays {
+                task.abort();
+            }
+            stays
+        });
+    }
+
+    fn add_missing(&mut self, members: BTreeMap<NodeName, Generation>, mut start: impl FnMut(NodeName) -> AbortHandle) {
+        for (node, generation) in members {
+            self.0.entry(node).or_insert_with_key(|node| (generation, start(node.clone())));
+        }
+    }
+}
+
+/// Passes one agent's reports to the router.
+struct Forwarder {
+    links: Arc<Links>,
+    host: NodeName,
+    /// The URL of each of its engines, and what that resolved to.
+    addresses: Vec<(String, Address)>,
+    resolved_at: Instant,
+}
+
+impl Forwarder {
+    fn new(links: Arc<Links>, host: NodeName) -> Self {
+        Self { links, host, addresses: Vec::new(), resolved_at: Instant::now() }
+    }
+
+    async fn forward(&mut self, report: &EngineReport) {
+        if self.resolved_at.elapsed() >= RESOLVE_INTERVAL {
+            (self.addresses, self.resolved_at) = (Vec::new(), Instant::now());
+        }
+        let mut known = std::mem::take(&mut self.addresses).into_iter();
+        for EngineReport { name, status, credentials, .. } in report.engines() {
+            let address = match (known.next().filter(|(url, _)| *url == status.url), status.url.parse()) {
+                (Some((_, address)), _) => address,
+                (None, Ok(url)) => resolve(&url).await,
+                (None, Err(_)) => Address::default(),
+            };
+            self.addresses.push((status.url.clone(), address.clone()));
+            let (name, agent) = (name.as_ref().unwrap_or(&self.host).clone(), Some(self.host.clone()));
+            let update =
+                StatusUpdate { name, agent, address, status: status.clone(), credentials: credentials.clone() };
+            self.links.router.report(Input::Status(Box::new(update)));
+        }
+    }
+}
+
+/// Subscribes again whenever the stream ends, with exponential backoff.
+async fn subscribe(mut forwarder: Forwarder) {
+    let (links, host) = (forwarder.links.clone(), forwarder.host.clone());
+    let (Ok(question), Some(mesh)) = (serde_json::to_vec(&Question::Engine), links.mesh.get()) else { return };
+    let (mut backoff, mut failures, mut has_engine) = (FIRST_BACKOFF, 0_u32, false);
+    loop {
+        if let Some(mut messages) = mesh.ask(&host, &question).await {
+            while let Some(message) = messages.next().await {
+                if let Ok(report) = serde_json::from_slice(&message) {
+                    forwarder.forward(&report).await;
+                    (backoff, failures, has_engine) = (FIRST_BACKOFF, 0, true);
+                }
+            }
+        }
+        sleep(backoff).await;
+        failures = failures.saturating_add(1);
+        if has_engine && failures == MAX_FAILURES {
+            // It may still be a member for others, but its last report is stale.
+            links.router.report(Input::AgentGone(host.clone()));
+        }
+        backoff = (backoff * 2).min(if has_engine { MAX_BACKOFF_WITH_ENGINE } else { MAX_BACKOFF });
+    }
+}

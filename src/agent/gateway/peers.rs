@@ -1,0 +1,109 @@
+//! Exchanges recent prompts and load with the other gateways of the mesh.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use super::ask;
+use crate::agent::links::Links;
+use crate::agent::questions::{HEARTBEAT, Question, say};
+use crate::base::model::NodeName;
+use crate::cores::routing::{Input, PeerUpdate};
+
+const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
+const FIRST_BACKOFF: Duration = Duration::from_millis(250);
+/// An agent of 0.1 never responds.
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+
+/// Sends updates to another gateway for as long as it listens.
+pub(crate) async fn stream_updates(links: &Links, stream: mpsc::Sender<Vec<u8>>) {
+    let (mut cursor, mut last) = (None, None::<(PeerUpdate, Instant)>);
+    loop {
+        let (update, missed) = links.router.read(|fleet, _| fleet.peer_update(&mut cursor));
+        if missed > 0 {
+            links.metrics.dropped_many("gateway_news", missed as u64);
+        }
+        if last.as_ref().is_none_or(|(last, at)| *last != update || at.elapsed() >= HEARTBEAT) {
+            if !say(&stream, &update).await {
+                return;
+            }
+            last = Some((update, Instant::now()));
+        }
+        sleep(UPDATE_INTERVAL).await;
+    }
+}
+
+/// Receives a member's updates. Returns only if it says that it has no gateway.
+pub(super) async fn subscribe(links: Arc<Links>, own: NodeName, member: NodeName) {
+    let (Ok(question), Some(mesh)) = (serde_json::to_vec(&Question::News), links.mesh.get()) else { return };
+    let mut backoff = FIRST_BACKOFF;
+    loop {
+        if let Some(mut messages) = mesh.ask(&member, &question).await
+            && let Some(first) = messages.next().await
+        {
+            let Ok(Some(first)) = serde_json::from_slice::<Option<PeerUpdate>>(&first) else { return };
+            backoff = FIRST_BACKOFF;
+            let peer = Peer { links: &links, gateway: &member };
+            peer.apply(first);
+            let rest = async {
+                while let Some(message) = messages.next().await {
+                    peer.apply(serde_json::from_slice(&message).unwrap_or_default());
+                }
+            };
+            tokio::select! {
+                () = rest => {}
+                () = inherit_prefixes(&links, &own, &member) => {}
+            }
+        }
+        sleep(backoff).await;
+        backoff = (backoff * 2).min(MAX_BACKOFF);
+    }
+}
+
+/// Asks a peer once for each endpoint which prompts went there before this subscription; never returns.
+async fn inherit_prefixes(links: &Arc<Links>, own: &NodeName, gateway: &NodeName) {
+    let mut inherited = BTreeSet::<(NodeName, u16)>::new();
+    loop {
+        let endpoints: BTreeSet<_> = links.router.read(|fleet, _| {
+            // Not again for an engine that restarts: it has lost its cache, and the peer may not know that yet.
+            inherited.retain(|(engine, _)| fleet.contact(engine).is_some());
+            fleet
+                .prompt_engines()
+                .flat_map(|(engine, ranks)| (0..ranks).map(move |rank| (engine.clone(), rank)))
+                .collect()
+        });
+        for (engine, rank) in &endpoints - &inherited {
+            let (node, has_siblings) = (engine.clone(), endpoints.contains(&(engine.clone(), 1)));
+            let question = if has_siblings { Question::CachedOnRank { node, rank } } else { Question::Cached { node } };
+            match ask(links, own, gateway, &question).await {
+                Some(blocks) => _ = links.router.step(Input::PeerPrefixes(engine.clone(), rank, blocks)),
+                // A gateway of 0.2 will never answer that.
+                None if has_siblings => {}
+                None => continue,
+            }
+            inherited.insert((engine, rank));
+        }
+        sleep(FIRST_BACKOFF).await;
+    }
+}
+
+/// A gateway that is subscribed to. When this is dropped, its requests no longer count.
+struct Peer<'a> {
+    links: &'a Links,
+    gateway: &'a NodeName,
+}
+
+impl Peer<'_> {
+    fn apply(&self, update: PeerUpdate) {
+        self.links.router.report(Input::Peer(self.gateway.clone(), update));
+    }
+}
+
+impl Drop for Peer<'_> {
+    fn drop(&mut self) {
+        self.apply(PeerUpdate::default());
+    }
+}

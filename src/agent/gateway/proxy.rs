@@ -1,0 +1,348 @@
+//! Performs the router's steps for one request, until an engine's response is on its way to the client.
+
+mod concurrent;
+mod sequential;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::HeaderMap;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use hyper::body::Frame;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::Instant;
+
+use super::accounting::{Accounting, Ending};
+use super::call::{self, Call, CallError, Outcome, Started};
+use super::error::GatewayError;
+use super::intake::Caller;
+use super::kv::HeldKv;
+use super::leases::{ActiveLease, HeldPlacement, Leases};
+use super::relay::Relay;
+use super::{FromEngine, Gateway, headers};
+use crate::agent::questions::RouteQuestion;
+use crate::base::core::Mono;
+use crate::base::model::RequestId;
+use crate::cores::routing::{
+    Cause, EndpointId, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason,
+    Rejection, Request, Route, Step, StepResult, Target, Usage, response_key,
+};
+
+/// A waiting request looks for capacity at least this often, because the end of a backoff sends no notification.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A request in flight. Dropping it at any point releases all that it holds.
+pub(super) struct Proxy {
+    gateway: Arc<Gateway>,
+    /// Its number in the router.
+    id: u64,
+    caller: Arc<Caller>,
+    /// Covers the memory of its body.
+    body_permit: OwnedSemaphorePermit,
+    accounting: Accounting,
+    phase: Option<Phase>,
+    placement: Option<HeldPlacement>,
+    kv: Option<HeldKv>,
+    lease: Option<ActiveLease>,
+    /// The endpoint that generates the response, and whether the request selected its rank.
+    responder: Option<(EndpointId, bool)>,
+    /// The last error response of an engine, which says more than the gateway's own.
+    last_error: Option<Box<Response<Bytes>>>,
+    route: Route,
+    /// No engine has reported the usage of its prompt yet.
+    awaits_usage: bool,
+    /// A kept connection to an engine was found closed.
+    needs_new_connection: bool,
+    is_over: bool,
+}
+
+/// The attempt that a step belongs to.
+#[derive(Clone, Copy)]
+struct Attempt<'a> {
+    request: &'a Arc<Request>,
+    name: &'a str,
+}
+
+/// What a step led to.
+enum Next {
+    /// The client's response has begun.
+    Relay(Started),
+    /// An engine found the request invalid.
+    ClientError(Box<Response<Bytes>>),
+    /// The router decides what follows.
+    Report(StepResult),
+}
+
+impl Proxy {
+    /// Serves a request, and returns when its response begins.
+    pub(super) async fn serve(
+        gateway: Arc<Gateway>,
+        caller: Arc<Caller>,
+        request: Request,
+        accounting: Accounting,
+        body_permit: OwnedSemaphorePermit,
+    ) -> Response {
+        let ((id, mut name), request) = (gateway.next_request(), Arc::new(request));
+        // After the unique part, so that no client can make its id a prefix of another's: engines abort by prefix.
+        name.extend(caller.id.iter().flat_map(|id| ["-", id]));
+        let mut changes = gateway.links.router.subscribe();
+        let mut demand = request.demand.clone();
+        demand.identify(headers::client(&caller.headers, caller.name.as_deref()), headers::session(&caller.headers));
+        let mut input = Input::Begin { request: id, name, demand, class: caller.class, deadline: caller.deadline };
+        // Boxed, because it moves into the response body.
+        let mut proxy = Box::new(Self {
+            gateway,
+            id,
+            caller,
+            body_permit,
+            accounting,
+            phase: None,
+            placement: None,
+            kv: None,
+            lease: None,
+            responder: None,
+            last_error: None,
+            route: request.demand.route,
+            awaits_usage: !request.demand.blocks.is_empty(),
+            needs_new_connection: false,
+            is_over: false,
+        });
+        let limit = proxy.gateway.links.router.read_router(|router| router.fleet().max_prompt_tokens(&request.demand));
+        if let Some(rejection) = request.reject_if_longer_than(limit) {
+            return proxy.reject(rejection);
+        }
+        loop {
+            // Only changes after this step end a wait.
+            changes.mark_unchanged();
+            let Some(Output::Step { attempt, step, .. }) = proxy.gateway.links.router.step(input) else {
+                let message = "internal error: the router has lost the request".to_owned();
+                return proxy.reject(Rejection { reason: RejectReason::Internal, message });
+            };
+            let attempt = Attempt { request: &request, name: &attempt };
+            proxy.release_earlier_attempt(&step);
+            let next = match step.clone() {
+                Step::Reject(rejection) => return proxy.reject(rejection),
+                Step::Place { prefill, query } => {
+                    proxy.set_phase(Some(Phase::Waiting));
+                    let placed = Box::pin(proxy.place(attempt, &prefill, query)).await;
+                    Next::Report(StepResult::Placed(proxy.hold(placed)))
+                }
+                Step::Prefill { prefill, query } => proxy.prefill(attempt, prefill, query).await,
+                Step::Decode { prefill, decode, is_placed } => {
+                    proxy.decode(attempt, &prefill, &decode, is_placed).await
+                }
+                Step::Concurrent { prefill, decode, is_placed } => {
+                    Box::pin(proxy.concurrent(attempt, &prefill, &decode, is_placed)).await
+                }
+                Step::Aggregated { target } => proxy.aggregated(attempt, &target).await,
+                Step::Wait(until) => proxy.wait(until, &mut changes).await,
+            };
+            let result = match next {
+                Next::Relay(started) => return proxy.relay(started),
+                Next::ClientError(response) => {
+                    proxy.gateway.links.router.step(Input::Invalid(id));
+                    return proxy.respond(call::to_client(*response), Ending::Complete);
+                }
+                Next::Report(result) => result,
+            };
+            if let Some((target, failure)) = step.failure(&result) {
+                proxy.gateway.links.metrics.gateway_retried(failure.cause.label());
+                proxy.needs_new_connection |= failure.cause == Cause::StaleConnection;
+                if !matches!(failure.cause, Cause::Overloaded | Cause::Unsupported | Cause::NoModel | Cause::TooLong) {
+                    tracing::warn!(request_id = attempt.name, engine = %target, %failure, "request to an engine failed");
+                }
+            }
+            input = Input::Result(id, result);
+        }
+    }
+
+    /// Drops the lease and the KV cache, unless `step` continues the attempt that has them.
+    fn release_earlier_attempt(&mut self, step: &Step) {
+        self.lease = None;
+        match step {
+            Step::Decode { .. } => {}
+            Step::Concurrent { .. } | Step::Prefill { query: None, .. } if self.phase == Some(Phase::Waiting) => {
+                self.kv = None
+            }
+            _ => (self.placement, self.kv) = (None, None),
+        }
+    }
+
+    fn set_phase(&mut self, phase: Option<Phase>) {
+        let before = std::mem::replace(&mut self.phase, phase);
+        self.gateway.handle.change_phase(before, phase);
+        if let Some(calls) = &self.caller.calls {
+            calls.change_phase(before, phase);
+        }
+        if let Some(prefilled) = self.caller.prefilled.as_ref().filter(|_| phase == Some(Phase::Answering)) {
+            prefilled.notify_one();
+        }
+    }
+
+    fn call<'a>(&'a self, attempt: Attempt<'a>, target: &'a Target) -> Call<'a> {
+        let mut call = Call::new(&self.gateway, target, attempt.request, &self.caller, attempt.name);
+        call.needs_new_connection = self.needs_new_connection;
+        call
+    }
+
+    /// Asks the agent of `prefill` for a decode host.
+    async fn place(
+        &self,
+        attempt: Attempt<'_>,
+        prefill: &Target,
+        query: PlacementQuery,
+    ) -> Result<HeldPlacement, NoPlacement> {
+        let host = prefill.engine.agent.as_ref().ok_or(NoPlacement::Silent)?;
+        let question = RouteQuestion {
+            workload: self.caller.workload.clone(),
+            kv_bytes: query.kv_bytes,
+            request_id: RequestId::new(attempt.name).map_err(|error| NoPlacement::Refused(error.to_string()))?,
+            model: None,
+            exclude: query.exclude,
+            transfer_budget_ms: None,
+            dry_run: false,
+            traceparent: self.caller.headers.get("traceparent").and_then(|value| value.to_str().ok()).map(Into::into),
+            in_any_case: true,
+            with_record: false,
+            costs: query.costs.into(),
+        };
+        Leases::place(&self.gateway, host, question).await
+    }
+
+    /// Keeps a placement's lease for this attempt.
+    fn hold(&mut self, placed: Result<HeldPlacement, NoPlacement>) -> Result<Placement, NoPlacement> {
+        Ok(self.placement.insert(placed?).placement.clone())
+    }
+
+    /// Uses the held lease for the decode leg if that goes to its host, and releases it otherwise.
+    fn activate_lease(&mut self, is_placed: bool) {
+        self.lease = self.placement.take().filter(|_| is_placed).and_then(HeldPlacement::activate);
+    }
+
+    async fn aggregated(&mut self, attempt: Attempt<'_>, target: &Target) -> Next {
+        self.set_phase(Some(Phase::Answering));
+        if let Some(host) = &target.engine.agent {
+            let kv_bytes = self.gateway.links.router.read(|fleet, _| fleet.kv_bytes(&attempt.request.demand));
+            match Box::pin(self.gateway.leases.acquire(host, attempt.name, kv_bytes)).await {
+                Ok(lease) => self.lease = lease,
+                Err(message) => return Next::Report(StepResult::LeaseRefused(message)),
+            }
+        }
+        let outcome = self.call(attempt, target).start(Leg::Aggregated).await;
+        self.on_response(target, outcome)
+    }
+
+    async fn wait(&mut self, until: Mono, changes: &mut watch::Receiver<()>) -> Next {
+        self.set_phase(Some(Phase::Waiting));
+        let until = self.gateway.links.clock.instant(until).min(Instant::now() + MAX_POLL_INTERVAL);
+        let _ = tokio::time::timeout_at(until, changes.changed()).await;
+        let pause_ms = self.gateway.links.router.read_router(|router| router.pause_ms(self.id));
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        Next::Report(StepResult::Waited)
+    }
+
+    /// What follows from the outcome of the leg that generates the response.
+    fn on_response(&mut self, target: &Target, outcome: Result<Outcome<Started>, CallError>) -> Next {
+        match outcome {
+            Ok(Outcome::Served(started)) => {
+                self.responder = Some((target.endpoint, target.rank.is_some()));
+                Next::Relay(started)
+            }
+            Ok(Outcome::ClientError(response)) => Next::ClientError(response),
+            Err(error) => Next::Report(StepResult::Failed(self.keep_error(error))),
+        }
+    }
+
+    fn keep_error(&mut self, CallError { failure, response }: CallError) -> Failure {
+        self.last_error = response.or(self.last_error.take());
+        failure
+    }
+
+    /// Gives the client an engine's response as it arrives.
+    fn relay(mut self: Box<Self>, Started { mut parts, first, rest, .. }: Started) -> Response {
+        headers::to_client(&mut parts.headers);
+        parts.extensions.insert(FromEngine);
+        if !parts.status.is_success() {
+            self.gateway.links.router.step(Input::Invalid(self.id));
+        }
+        if let Some(Output::Routed(_, trace)) = self.gateway.links.router.step(Input::FirstByte(self.id)) {
+            self.accounting.add_trace(trace);
+        }
+        if let Some(start) = first.as_ref().and_then(Frame::data_ref).filter(|_| parts.status.is_success()) {
+            self.read_usage(start);
+            if let Some(key) = (self.route == Route::Responses).then(|| response_key(start)).flatten() {
+                self.gateway.links.router.step(Input::Stored(self.id, key));
+            }
+        }
+        self.accounting.first_byte(parts.status);
+        // A stream may last for minutes, and needs nothing of what the client sent.
+        (self.kv, self.last_error) = (None, None);
+        drop(self.body_permit.split(self.body_permit.num_permits()));
+        if let Some(caller) = Arc::get_mut(&mut self.caller) {
+            caller.headers = HeaderMap::new();
+        }
+        Response::from_parts(parts, Relay::body(first, rest, self))
+    }
+
+    /// Tells the router the usage of the prompt, if this part of a response has it.
+    pub(super) fn read_usage(&mut self, part: &[u8]) {
+        if let Some(usage) = self.awaits_usage.then(|| Usage::find(self.route, part)).flatten() {
+            self.awaits_usage = false;
+            self.gateway.links.router.step(Input::Usage(self.id, usage));
+        }
+    }
+
+    fn reject(&mut self, rejection: Rejection) -> Response {
+        match (rejection.reason, self.last_error.take()) {
+            (RejectReason::EnginesFailed | RejectReason::NoEngine, Some(response)) => {
+                return self.respond(call::to_client(*response), Ending::Complete);
+            }
+            (RejectReason::QueueFull, _) => self.gateway.links.metrics.dropped("gateway_waiting"),
+            _ => {}
+        }
+        let message = rejection.message.clone();
+        self.respond(GatewayError::from(rejection).into_response(), Ending::Rejected(&message))
+    }
+
+    /// Ends the request with a response that is already complete.
+    fn respond(&mut self, response: Response, ending: Ending<'_>) -> Response {
+        self.release(Input::End(self.id));
+        self.accounting.first_byte(response.status());
+        self.accounting.close(ending);
+        response
+    }
+
+    /// Why a response that has stalled will not continue, if that is known.
+    pub(super) fn responder_death(&self, silence: Duration) -> Option<String> {
+        let (endpoint, is_pinned) = self.responder?;
+        self.gateway.links.router.read(|fleet, _| fleet.death(endpoint, is_pinned, silence.as_millis() as u64))
+    }
+
+    /// The response has ended. Only the first call counts.
+    pub(super) fn end(&mut self, ending: Ending<'_>) {
+        if ending != Ending::Complete && !self.is_over {
+            let cause = if ending == Ending::EngineDisconnected { Cause::Disconnected } else { Cause::ServerError };
+            self.gateway.links.router.step(Input::Broken(self.id, cause));
+        }
+        self.release(Input::End(self.id));
+        self.accounting.close(ending);
+    }
+
+    fn release(&mut self, last_input: Input) {
+        if std::mem::replace(&mut self.is_over, true) {
+            return;
+        }
+        (self.placement, self.kv, self.lease) = (None, None, None);
+        self.set_phase(None);
+        if let Some(Output::Routed(_, trace)) = self.gateway.links.router.report(last_input) {
+            self.accounting.add_trace(trace);
+        }
+    }
+}
+
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        self.release(Input::Cancel(self.id));
+    }
+}

@@ -1,0 +1,223 @@
+//! Two legs at once. Neither can finish without the other, so each is closed as soon as the other fails, unless that
+//! would leave KV blocks behind.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use axum::http::header::CONTENT_LENGTH;
+use axum::response::Response;
+use bytes::Bytes;
+use hyper::body::Frame;
+use serde_json::Value;
+
+use super::super::call::{Call, CallError, Outcome, Started};
+use super::super::intake::Caller;
+use super::super::kv::{KV_EXPIRY, first_token_failure};
+use super::super::{Gateway, headers};
+use super::{Attempt, Next, Proxy};
+use crate::cores::routing::{Cause, Failure, Input, Leg, Phase, Request, StepResult, Target};
+use crate::engines::connector::{Calls, ConcurrentLegs, LegFields};
+use crate::engines::errors::is_schema_error;
+
+/// Why a pair of legs has no response.
+enum Stopped {
+    Prefill(CallError),
+    Decode(CallError),
+    /// That engine found the request invalid.
+    PrefillRejected(Box<Response<Bytes>>),
+    DecodeRejected(Box<Response<Bytes>>),
+}
+
+/// For the prefill leg.
+fn served<T>(outcome: Outcome<T>) -> Result<T, Stopped> {
+    match outcome {
+        Outcome::Served(value) => Ok(value),
+        Outcome::ClientError(response) => Err(Stopped::PrefillRejected(response)),
+    }
+}
+
+/// `None` if the prefill engine has not reported where decode engines reach it.
+fn build_legs(prefill: &Target) -> Option<ConcurrentLegs> {
+    let Calls::Concurrent(build) = prefill.engine.pairing.connector.protocol().calls else { return None };
+    build(&prefill.engine.pairing, prefill.rank, getrandom::u64().ok()?)
+}
+
+/// One attempt. It owns all that it needs, because its prefill leg may outlive the request.
+struct Pair {
+    gateway: Arc<Gateway>,
+    caller: Arc<Caller>,
+    request: Arc<Request>,
+    name: String,
+    prefill: Target,
+    legs: ConcurrentLegs,
+    needs_new_connection: bool,
+}
+
+impl Pair {
+    fn call<'a>(&'a self, target: &'a Target) -> Call<'a> {
+        let mut call = Call::new(&self.gateway, target, &self.request, &self.caller, &self.name);
+        call.needs_new_connection = self.needs_new_connection;
+        call
+    }
+
+    async fn prefill(self: Arc<Self>) -> Result<Bytes, Stopped> {
+        let mut call = self.call(&self.prefill);
+        call.rank = call.rank.or(self.legs.prefill_rank);
+        let leg = Leg::Concurrent(&self.legs.prefill);
+        if matches!(self.legs.prefill, LegFields::Whole(_)) {
+            let started = served(call.start_successfully(leg).await.map_err(Stopped::Prefill)?)?;
+            return call.finish(started).await.map_err(Stopped::Prefill);
+        }
+        let response = served(call.prefill(leg).await.map_err(Stopped::Prefill)?)?;
+        match first_token_failure(&response) {
+            Some(failure) => Err(Stopped::Prefill(failure.into())),
+            None => Ok(response),
+        }
+    }
+
+    /// Has some decode engine fetch the KV cache, only to free it.
+    async fn discard(&self) {
+        let (router, prefill) = (&self.gateway.links.router, self.prefill.endpoint.engine);
+        let Some(target) = router.read(|fleet, now| fleet.discarder(now, &self.request.demand, prefill)) else {
+            return;
+        };
+        let (LegFields::Whole(fields) | LegFields::OneToken(fields)) = &self.legs.decode;
+        let (leg, call) = (LegFields::OneToken(fields.clone()), self.call(&target));
+        let _ = tokio::time::timeout(KV_EXPIRY, call.read_whole(Leg::Concurrent(&leg))).await;
+    }
+}
+
+/// What becomes of a prefill leg that the request no longer waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cleanup {
+    Close,
+    /// The decode engine frees its blocks when the KV cache has arrived.
+    Finish,
+    /// No decode engine has asked for the KV cache, which the prefill engine would hold for minutes.
+    FinishAndDiscard,
+}
+
+type Prefilling = Pin<Box<dyn Future<Output = Result<Bytes, Stopped>> + Send>>;
+
+struct PrefillLeg {
+    pair: Arc<Pair>,
+    /// `None` once it has ended.
+    running: Option<Prefilling>,
+    cleanup: Cleanup,
+}
+
+impl Drop for PrefillLeg {
+    fn drop(&mut self) {
+        let (pair, running, cleanup) = (self.pair.clone(), self.running.take(), self.cleanup);
+        if cleanup == Cleanup::FinishAndDiscard || cleanup == Cleanup::Finish && running.is_some() {
+            self.pair.gateway.links.runtime.spawn(async move {
+                let has_kv = match running {
+                    Some(running) => running.await.is_ok(),
+                    None => true,
+                };
+                if has_kv && cleanup == Cleanup::FinishAndDiscard {
+                    pair.discard().await;
+                }
+            });
+        }
+    }
+}
+
+impl Proxy {
+    /// The response counts only after the prefill leg has succeeded: when that was rejected, decode engines have
+    /// responded with another prompt's text.
+    pub(super) async fn concurrent(
+        &mut self,
+        attempt: Attempt<'_>,
+        prefill: &Target,
+        decode: &Target,
+        is_placed: bool,
+    ) -> Next {
+        self.set_phase(Some(Phase::Prefill));
+        let Some(legs) = build_legs(prefill) else { return Next::Report(StepResult::PrefillFailed(Failure::no_kv())) };
+        self.activate_lease(is_placed);
+        let pair = Arc::new(Pair {
+            gateway: self.gateway.clone(),
+            caller: self.caller.clone(),
+            request: attempt.request.clone(),
+            name: attempt.name.to_owned(),
+            prefill: prefill.clone(),
+            legs,
+            needs_new_connection: self.needs_new_connection,
+        });
+        let protocol = prefill.engine.pairing.connector.protocol();
+        let cleanup = if protocol.prefill_must_finish { Cleanup::Finish } else { Cleanup::Close };
+        let mut leg = PrefillLeg { pair: pair.clone(), running: Some(Box::pin(pair.clone().prefill())), cleanup };
+        let call = pair.call(decode);
+        let both = async {
+            let prefilled = async {
+                let Some(running) = &mut leg.running else { return Ok(Bytes::new()) };
+                let response = running.await;
+                leg.running = None;
+                response.inspect(|_| {
+                    pair.gateway.links.router.step(Input::PrefillDone(self.id));
+                    self.set_phase(Some(Phase::Answering));
+                })
+            };
+            let started = async {
+                let outcome = call.start_successfully(Leg::Concurrent(&pair.legs.decode)).await;
+                match outcome.map_err(Stopped::Decode)? {
+                    Outcome::Served(started) => Ok(started),
+                    Outcome::ClientError(response) => Err(Stopped::DecodeRejected(response)),
+                }
+            };
+            let (prefilled, mut started) = tokio::try_join!(prefilled, started)?;
+            if let Some(add) = protocol.add_prompt_logprobs.filter(|_| pair.request.needs_prompt_logprobs) {
+                add_prompt_logprobs(&call, add, &prefilled, &mut started).await?;
+            }
+            Ok(started)
+        };
+        let result = both.await;
+        let is_unasked = match &result {
+            Err(Stopped::DecodeRejected(response)) => is_schema_error(response.body()),
+            Err(Stopped::Decode(error)) => error.failure.cause == Cause::Connect,
+            _ => false,
+        };
+        leg.cleanup = match &result {
+            _ if is_unasked && protocol.prefill_must_finish => Cleanup::FinishAndDiscard,
+            // That engine may only be late, and still wait for the KV cache.
+            Err(Stopped::Decode(error)) if error.failure.cause == Cause::Lost => cleanup,
+            _ => Cleanup::Close,
+        };
+        match result {
+            Ok(started) => self.on_response(decode, Ok(Outcome::Served(started))),
+            Err(Stopped::PrefillRejected(response) | Stopped::DecodeRejected(response)) => Next::ClientError(response),
+            Err(Stopped::Prefill(error)) => Next::Report(StepResult::PrefillFailed(self.keep_error(error))),
+            Err(Stopped::Decode(error)) => self.on_response(decode, Err(error)),
+        }
+    }
+}
+
+/// Copies the logprobs of the prompt into a decode response, or into the first event of its stream.
+async fn add_prompt_logprobs(
+    call: &Call<'_>,
+    add: fn(&Value, &mut Value) -> Option<()>,
+    prefilled: &[u8],
+    started: &mut Started,
+) -> Result<(), Stopped> {
+    let start = match headers::is_stream(&started.parts.headers) {
+        true => started.first.take().and_then(|frame| frame.into_data().ok()).unwrap_or_default(),
+        false => call.read_rest(started).await.map_err(Stopped::Decode)?,
+    };
+    let merged = || {
+        let ((_, from, _), (before, mut into, after)) = (first_document(prefilled)?, first_document(&start)?);
+        add(&from, &mut into).map(|()| [before, into.to_string().as_bytes(), after].concat())
+    };
+    let missing = || Cause::Unsupported.because("the prefill response does not have the logprobs of the prompt");
+    started.first = Some(Frame::data(merged().ok_or_else(|| Stopped::Prefill(missing().into()))?.into()));
+    started.parts.headers.remove(CONTENT_LENGTH);
+    Ok(())
+}
+
+/// A JSON body or the data of a stream's first event, with the bytes around it.
+fn first_document(body: &[u8]) -> Option<(&[u8], Value, &[u8])> {
+    let (before, rest) = body.split_at_checked(memchr::memchr(b'{', body)?)?;
+    let mut documents = serde_json::Deserializer::from_slice(rest).into_iter();
+    let document = documents.next()?.ok()?;
+    Some((before, document, rest.get(documents.byte_offset()..)?))
+}

@@ -1,0 +1,134 @@
+//! `/workers`: the engines, in the form that callers of sglang-router expect.
+//!
+//! An added worker receives other clients' prompts. So changes need the API's token or an explicit opt-in, even on
+//! loopback, and are refused to foreign web pages.
+
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::Gateway;
+use super::error::{GatewayError, json};
+use crate::agent::api::refuse_foreign_pages;
+use crate::agent::service::{NewEngine, ServiceError};
+use crate::cores::routing::{EngineRole, EngineView};
+use crate::engines::State;
+
+const MAX_BODY: usize = 64 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The body of `POST /workers`. Other routers' further fields, such as `priority` and `labels`, are skipped.
+#[derive(Deserialize)]
+struct NewWorker {
+    url: String,
+    worker_type: Option<String>,
+    bootstrap_port: Option<u16>,
+    api_key: Option<String>,
+}
+
+fn worker_type(role: EngineRole) -> &'static str {
+    match role {
+        EngineRole::Prefill => "prefill",
+        EngineRole::Decode => "decode",
+        EngineRole::Both => "regular",
+    }
+}
+
+fn is_healthy(engine: &EngineView) -> bool {
+    engine.state == State::Up && !engine.draining && !engine.models.is_empty()
+}
+
+fn worker(engine: &EngineView) -> Value {
+    json!({
+        "id": engine.name,
+        "url": engine.url,
+        "model_id": engine.models.first().map_or("unknown", String::as_str),
+        "worker_type": worker_type(engine.role),
+        "is_healthy": is_healthy(engine),
+        "load": engine.requests(),
+        "dp_size": engine.ranks.len(),
+    })
+}
+
+/// Launch scripts wait until the counts reach the size of their fleet, so only healthy engines count.
+pub(super) fn list(gateway: &Gateway) -> Response {
+    let engines = gateway.links.router.read(|fleet, now| fleet.views(now));
+    let count = |role| engines.iter().filter(|engine| engine.role == role && is_healthy(engine)).count();
+    let stats = json!({
+        "prefill_count": count(EngineRole::Prefill),
+        "decode_count": count(EngineRole::Decode),
+        "regular_count": count(EngineRole::Both),
+    });
+    let workers: Vec<_> = engines.iter().map(worker).collect();
+    json(StatusCode::OK, &json!({"total": workers.len(), "workers": workers, "stats": stats}))
+}
+
+pub(super) fn get(gateway: &Gateway, id: &str) -> Result<Response, GatewayError> {
+    let engine = gateway.service.engine(id).map_err(error)?;
+    Ok(json(StatusCode::OK, &worker(&engine)))
+}
+
+pub(super) async fn add(gateway: &Gateway, is_operator: bool, request: Request) -> Result<Response, GatewayError> {
+    authorize(gateway, is_operator, request.headers())?;
+    let invalid = |message: String| GatewayError::new(StatusCode::BAD_REQUEST, "invalid_body", message);
+    let body = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(request.into_body(), MAX_BODY)).await;
+    let body = body.map_err(|_| invalid("reading the body timed out".to_owned()))?;
+    let body = body.map_err(|error| invalid(format!("reading the body failed: {error}")))?;
+    let NewWorker { url, worker_type, bootstrap_port, api_key } = serde_json::from_slice(&body).map_err(|error| {
+        invalid(format!(
+            r#"{error}; allowed an object such as {{"url": "http://gpu-0:8000", "worker_type": "decode"}}"#
+        ))
+    })?;
+    let role = match worker_type.as_deref().map(str::to_ascii_lowercase).as_deref() {
+        None | Some("regular" | "both") => EngineRole::Both,
+        Some("prefill") => EngineRole::Prefill,
+        Some("decode") => EngineRole::Decode,
+        Some(found) => {
+            return Err(invalid(format!("worker_type: found {found:.40}, allowed regular, prefill, decode")));
+        }
+    };
+    let engine = gateway.service.add_engine(NewEngine { url, role, bootstrap_port, api_key }).await.map_err(error)?;
+    let location = format!("/workers/{}", engine.name);
+    let accepted = json!({"status": "accepted", "worker_id": engine.name, "url": engine.url, "location": location});
+    Ok(json(StatusCode::ACCEPTED, &accepted))
+}
+
+pub(super) fn remove(
+    gateway: &Gateway,
+    is_operator: bool,
+    headers: &HeaderMap,
+    id: &str,
+) -> Result<Response, GatewayError> {
+    authorize(gateway, is_operator, headers)?;
+    let name = gateway.service.remove_engine(id).map_err(error)?;
+    Ok(json(StatusCode::ACCEPTED, &json!({"status": "accepted", "worker_id": name})))
+}
+
+/// `is_operator`: the request has the API's token.
+fn authorize(gateway: &Gateway, is_operator: bool, headers: &HeaderMap) -> Result<(), GatewayError> {
+    let forbidden = |message: &str| GatewayError::new(StatusCode::FORBIDDEN, "forbidden", message);
+    refuse_foreign_pages(headers, is_operator).map_err(forbidden)?;
+    if is_operator || gateway.config.borrow().gateway_options.allow_worker_changes {
+        return Ok(());
+    }
+    Err(forbidden(
+        "changing workers on this port needs `Authorization: Bearer TOKEN` with the token of api.token_file, or a \
+         gateway started with --allow-worker-changes; `seamctl engines` on its host needs neither",
+    ))
+}
+
+fn error(error: ServiceError) -> GatewayError {
+    let (status, code) = match error {
+        ServiceError::BadInput { .. } => (StatusCode::BAD_REQUEST, "invalid_body"),
+        ServiceError::NotFound(_) => (StatusCode::NOT_FOUND, "worker_not_found"),
+        ServiceError::Conflict(_) => (StatusCode::CONFLICT, "conflict"),
+        ServiceError::Overloaded { .. } | ServiceError::ShuttingDown => {
+            (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
+        }
+    };
+    GatewayError::new(status, code, error.to_string())
+}

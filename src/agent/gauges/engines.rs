@@ -1,0 +1,90 @@
+//! The gauges of engines and ranks, and a log line when routing starts or stops avoiding a rank that is up.
+
+use std::collections::BTreeMap;
+
+use crate::agent::links::Links;
+use crate::base::model::NodeName;
+use crate::cores::routing::{EngineView, RankView};
+use crate::engines::State;
+
+/// The slow and ejected ranks of the last update, with their condition.
+type Avoided = BTreeMap<(NodeName, u32), &'static str>;
+
+/// What the last update found.
+#[derive(Default)]
+pub(super) struct Previous {
+    avoided: Avoided,
+    forgotten: [u64; 3],
+}
+
+pub(super) fn update(links: &Links, previous: &mut Previous) {
+    let (engines, unreported) = links.router.read(|fleet, now| (fleet.views(now), fleet.unreported_hosts()));
+    set_engine_up(links, &engines);
+    links.console.drain_timers.update(links, &engines);
+    if links.gateway.get().is_none() {
+        return;
+    }
+    for state in State::ALL {
+        let count = engines.iter().filter(|engine| engine.state == state).count();
+        let count = count + if state == State::Unknown { unreported } else { 0 };
+        links.metrics.set("seam_gateway_engines", &[state.as_str()], count as f64);
+    }
+    for condition in RankView::CONDITIONS {
+        let ranks = engines.iter().flat_map(|engine| &engine.ranks).filter(|rank| rank.condition() == condition);
+        links.metrics.set("seam_gateway_endpoints", &[condition], ranks.count() as f64);
+    }
+    update_models(links);
+    let forgotten =
+        links.router.read(|fleet, _| [fleet.forgotten_sessions(), fleet.forgotten_crashes(), fleet.forgotten_models()]);
+    let queues = ["gateway_sessions", "gateway_fingerprints", "gateway_models"];
+    for ((queue, count), before) in
+        queues.into_iter().zip(forgotten).zip(std::mem::replace(&mut previous.forgotten, forgotten))
+    {
+        if count > before {
+            links.metrics.dropped_many(queue, count - before);
+        }
+    }
+    log_changes(&engines, &mut previous.avoided);
+}
+
+fn update_models(links: &Links) {
+    let (waiting, demand, served) = links.router.read(|fleet, _| {
+        let demand = fleet.demand().map(|(model, role, engines)| (vec![model.to_owned(), role.to_string()], engines));
+        (fleet.waiting_by_model(), Vec::from_iter(demand), fleet.served_models())
+    });
+    let waiting = waiting.into_iter().map(|(model, count)| (vec![model], count as f64));
+    links.metrics.replace("seam_gateway_model_waiting", waiting);
+    links.metrics.replace("seam_gateway_demand", demand);
+    links.metrics.expire_models(super::INTERVAL, |model| served.contains(model));
+}
+
+/// For the engines that this agent polls, for the mesh or for its own gateway.
+fn set_engine_up(links: &Links, engines: &[EngineView]) {
+    let report = links.hosted.get().map(|hosted| hosted.report());
+    let hosted = report.iter().flat_map(|report| report.engines()).map(|it| (&it.status.kind, it.status.state));
+    let direct = engines.iter().filter(|engine| engine.agent.is_none()).map(|engine| (&engine.kind, engine.state));
+    let mut kinds = BTreeMap::<&str, bool>::new();
+    for (kind, state) in hosted.chain(direct).filter(|(_, state)| *state != State::Unknown) {
+        *kinds.entry(if kind.is_empty() { "unknown" } else { kind }).or_insert(true) &= state == State::Up;
+    }
+    links.metrics.clear("seam_engine_up");
+    for (kind, is_up) in kinds {
+        links.metrics.set("seam_engine_up", &[kind], u8::from(is_up).into());
+    }
+}
+
+fn log_changes(engines: &[EngineView], avoided: &mut Avoided) {
+    let before = std::mem::take(avoided);
+    for (engine, view) in engines.iter().flat_map(|engine| engine.ranks.iter().map(|rank| (&engine.name, rank))) {
+        let (rank, condition) = (view.rank, view.condition());
+        let previous = before.get(&(engine.clone(), rank));
+        if view.state == State::Up && (view.ejected || view.slow.is_some()) {
+            avoided.insert((engine.clone(), rank), condition);
+            if previous != Some(&condition) {
+                tracing::warn!(%engine, rank, token_time_ms = view.token_time_ms, "endpoint is {condition}; avoiding it");
+            }
+        } else if view.state == State::Up && previous.is_some() {
+            tracing::info!(%engine, rank, "endpoint gets requests again");
+        }
+    }
+}

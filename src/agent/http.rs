@@ -1,0 +1,199 @@
+//! The HTTP client for all requests to engines: proxied requests and status polls. It pools connections per CA.
+
+mod pool;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::header::AUTHORIZATION;
+use hyper::http::request::Builder;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_rustls::{ConfigBuilderExt, HttpsConnectorBuilder};
+use hyper_util::client::legacy::connect::HttpConnector;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, RootCertStore};
+
+use crate::cores::routing::Pieces;
+use crate::engines::Secret;
+pub(crate) use pool::Answer;
+use pool::Pool;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The idle time after which TCP keepalive probes start.
+const SILENCE: Duration = Duration::from_secs(15);
+
+/// Maximum number of CA sets with a connection pool.
+const MAX_AUTHORITIES: usize = 256;
+
+/// The HTTP client for engines. An engine is verified only against the CAs that its own agent names, so each set of CAs
+/// has its own pool.
+pub(crate) struct Engines {
+    connect_timeout: Duration,
+    open: Pool,
+    known: Mutex<BTreeMap<Option<Secret>, Result<Pool, String>>>,
+}
+
+/// A request that got no response.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{how}")]
+pub(crate) struct Unanswered {
+    pub(crate) how: String,
+    pub(crate) reach: Reach,
+}
+
+/// How far a request without a response got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// There was no connection, so the engine has not seen it.
+    Unreached,
+    /// It was sent on a reused connection that the engine had probably closed already.
+    Stale,
+    Sent,
+}
+
+/// A request extension that forces a new connection.
+#[derive(Clone, Copy)]
+pub(crate) struct NewConnection;
+
+impl Default for Engines {
+    fn default() -> Self {
+        Self::new(CONNECT_TIMEOUT)
+    }
+}
+
+impl Engines {
+    pub(crate) fn new(connect_timeout: Duration) -> Self {
+        let open = connections(trusting(RootCertStore::empty()), connect_timeout);
+        Self { connect_timeout, open, known: Mutex::default() }
+    }
+
+    /// Sends a request to an engine. For `https`, its certificate is verified against `ca`, or else the system's CAs.
+    pub(crate) async fn send(
+        &self,
+        request: Request<Full<Pieces>>,
+        ca: Option<&Secret>,
+    ) -> Result<Response<Answer>, Unanswered> {
+        let known = (request.uri().scheme_str() == Some("https")).then(|| self.known(ca));
+        let known = known.transpose().map_err(|how| Unanswered { how, reach: Reach::Unreached })?;
+        known.as_ref().unwrap_or(&self.open).send(request).await
+    }
+
+    fn known(&self, ca: Option<&Secret>) -> Result<Pool, String> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let ca = ca.cloned();
+        if known.len() >= MAX_AUTHORITIES && !known.contains_key(&ca) {
+            // Requests in flight continue; later ones open new connections.
+            known.clear();
+        }
+        let of = |ca: &Option<Secret>| match ca {
+            Some(Secret(pem)) => Ok(trusting(authorities(pem).map_err(|error| format!("engine.ca: {error}"))?)),
+            None => {
+                let builder = builder().with_native_roots();
+                let builder =
+                    builder.map_err(|error| format!("failed to load the system's CAs ({error}); set engine.ca"));
+                Ok(builder?.with_no_client_auth())
+            }
+        };
+        // Errors are cached too, so that the system's CA files are not read for every request.
+        known.entry(ca).or_insert_with_key(|ca| of(ca).map(|tls| connections(tls, self.connect_timeout))).clone()
+    }
+}
+
+/// Parses PEM certificates into a trust store.
+pub(crate) fn authorities(pem: &str) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
+        let certificate = certificate.map_err(|error| format!("no valid PEM ({error})"))?;
+        roots.add(certificate).map_err(|error| format!("a certificate that cannot be used ({error})"))?;
+    }
+    Ok(roots)
+}
+
+fn builder() -> rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    // Cannot fail: the provider supports every TLS version in this build.
+    ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap_or_else(|_| unreachable!())
+}
+
+fn trusting(roots: RootCertStore) -> ClientConfig {
+    builder().with_root_certificates(roots).with_no_client_auth()
+}
+
+fn connections(tls: ClientConfig, connect_timeout: Duration) -> Pool {
+    let mut connector = HttpConnector::new();
+    connector.enforce_http(false);
+    connector.set_nodelay(true);
+    connector.set_connect_timeout(Some(connect_timeout));
+    // A host that loses power or its network sends no reset, so detect it with keepalives.
+    connector.set_keepalive(Some(SILENCE));
+    connector.set_keepalive_interval(Some(SILENCE / 3));
+    connector.set_keepalive_retries(Some(3));
+    connector.set_tcp_user_timeout(Some(2 * SILENCE));
+    let connector =
+        HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().wrap_connector(connector);
+    Pool::new(connector)
+}
+
+/// The error for an engine URL that points at a Seam gateway.
+pub(crate) const NAMES_GATEWAY: &str = "that address is a Seam gateway: point engine.url at the engine itself";
+
+/// Whether a response body is a Seam gateway's error for a route that only engines have.
+pub(crate) fn is_gateway(answer: &[u8]) -> bool {
+    memchr::memmem::find(answer, b"unknown_url").is_some() && memchr::memmem::find(answer, b"api.bind").is_some()
+}
+
+/// The reason a request got no complete response.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum NoAnswer {
+    /// The connection failed or was cut off.
+    #[error("{0}")]
+    Broken(String),
+    /// The request timed out.
+    #[error("timeout: no response within {} ms", .0.as_millis())]
+    Late(Duration),
+}
+
+/// The URL of a port that speaks plain HTTP; `host` is a name or an address without brackets.
+pub(crate) fn origin(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("http://[{host}]:{port}") } else { format!("http://{host}:{port}") }
+}
+
+/// Starts a request, with the engine's API key if it has one.
+pub(crate) fn request(method: Method, url: &str, key: Option<&Secret>) -> Builder {
+    let request = Request::builder().method(method).uri(url);
+    match key {
+        Some(Secret(key)) => request.header(AUTHORIZATION, format!("Bearer {key}")),
+        None => request,
+    }
+}
+
+/// Sends a request and reads the whole response, up to `limit` bytes within `time`. A GET is retried once if its
+/// connection was stale.
+pub(crate) async fn ask(
+    (engines, ca): (&Engines, Option<&Secret>),
+    request: Result<Request<Full<Pieces>>, hyper::http::Error>,
+    limit: usize,
+    time: Duration,
+) -> Result<(StatusCode, Bytes), NoAnswer> {
+    let answer = async {
+        let mut request = request.map_err(|error| error.to_string())?;
+        let mut response = engines.send(request.clone(), ca).await;
+        if request.method() == Method::GET && response.as_ref().is_err_and(|error| error.reach == Reach::Stale) {
+            request.extensions_mut().insert(NewConnection);
+            response = engines.send(request, ca).await;
+        }
+        let response = response.map_err(|error| error.how)?;
+        let status = response.status();
+        let body = Limited::new(response.into_body(), limit).collect().await.map_err(|error| error.to_string())?;
+        Ok((status, body.to_bytes()))
+    };
+    let answer = tokio::time::timeout(time, answer).await.map_err(|_| NoAnswer::Late(time))?;
+    answer.map_err(NoAnswer::Broken)
+}

@@ -1,0 +1,208 @@
+//! A keep-alive pool of HTTP/1.1 connections to engines.
+//!
+//! hyper-util's client does the same, but costs as many instructions as the HTTP exchange itself.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::error::Error as _;
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::header::{HOST, HeaderValue};
+use hyper::{Request, Response, Uri};
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::connect::HttpConnector;
+use tokio::time::{Instant, sleep};
+use tower::ServiceExt as _;
+
+use super::{NewConnection, Reach, Unanswered};
+use crate::base::causes::with_causes;
+use crate::cores::routing::Pieces;
+
+/// The idle timeout. vLLM and SGLang close an idle connection after 5 s, and a request that races with that would fail.
+const KEPT_IDLE: Duration = Duration::from_secs(3);
+
+/// A reused connection that ends this soon after a request was probably closed before the request arrived.
+const STALE_WITHIN: Duration = Duration::from_secs(1);
+
+type Sender = SendRequest<Full<Pieces>>;
+type Origins = Mutex<BTreeMap<Box<str>, Arc<Origin>>>;
+
+/// The connections of one scheme that trust the same CAs. Clones share them. Their number never exceeds the peak of
+/// requests in flight within [`KEPT_IDLE`].
+#[derive(Clone)]
+pub(super) struct Pool {
+    connector: Arc<HttpsConnector<HttpConnector>>,
+    origins: Arc<Origins>,
+}
+
+/// One host and port.
+struct Origin {
+    /// The value of the Host header.
+    host: HeaderValue,
+    /// The idle connections, each with the time since which it is idle; newest last.
+    idle: Mutex<VecDeque<(Instant, Sender)>>,
+}
+
+impl Pool {
+    pub(super) fn new(connector: HttpsConnector<HttpConnector>) -> Self {
+        Self { connector: Arc::new(connector), origins: Arc::default() }
+    }
+
+    /// Sends a request to the host in its URI. If a reused connection fails before the request is written, tries
+    /// another.
+    pub(super) async fn send(&self, mut request: Request<Full<Pieces>>) -> Result<Response<Answer>, Unanswered> {
+        let path = request.uri().path_and_query().cloned().map_or_else(Uri::default, Uri::from);
+        let uri = std::mem::replace(request.uri_mut(), path);
+        let origin = self.origin(&uri).ok_or_else(|| unreached(format!("{uri} names no host")))?;
+        request.headers_mut().insert(HOST, origin.host.clone());
+        let may_reuse = request.extensions().get::<NewConnection>().is_none();
+        loop {
+            let (mut sender, was_kept) = match may_reuse.then(|| origin.take()).flatten() {
+                Some(sender) => (sender, true),
+                // Boxed so that this rare branch does not enlarge every request's future.
+                None => (Box::pin(self.connect(uri.clone())).await?, false),
+            };
+            let sent = Instant::now();
+            let mut error = match sender.try_send_request(request).await {
+                Ok(response) => {
+                    return Ok(response.map(|body| Answer {
+                        body,
+                        awaited: Instant::now(),
+                        lent: Some((sender, origin)),
+                    }));
+                }
+                Err(error) => error,
+            };
+            match error.take_message() {
+                Some(unsent) if was_kept => request = unsent,
+                _ => {
+                    let is_stale = was_kept && (sent.elapsed() < STALE_WITHIN || was_unread(error.error()));
+                    if is_stale {
+                        // The others have been idle for longer.
+                        lock(&origin.idle).clear();
+                    }
+                    let reach = if is_stale { Reach::Stale } else { Reach::Sent };
+                    return Err(Unanswered { how: with_causes(error.error()), reach });
+                }
+            }
+        }
+    }
+
+    fn origin(&self, uri: &Uri) -> Option<Arc<Origin>> {
+        let (authority, mut origins) = (uri.authority()?, lock(&self.origins));
+        if let Some(origin) = origins.get(authority.as_str()) {
+            return Some(Arc::clone(origin));
+        }
+        let usual = if uri.scheme_str() == Some("https") { 443 } else { 80 };
+        let port = authority.port_u16().filter(|port| *port != usual).map(|port| format!(":{port}"));
+        let host = HeaderValue::try_from([authority.host(), &port.unwrap_or_default()].concat()).ok()?;
+        if origins.is_empty() {
+            tokio::spawn(sweep(Arc::downgrade(&self.origins)));
+        }
+        let origin = Arc::new(Origin { host, idle: Mutex::default() });
+        origins.insert(authority.as_str().into(), Arc::clone(&origin));
+        Some(origin)
+    }
+
+    async fn connect(&self, uri: Uri) -> Result<Sender, Unanswered> {
+        let stream = HttpsConnector::clone(&self.connector).oneshot(uri).await;
+        let stream = stream.map_err(|error| unreached(with_causes(&*error)))?;
+        let (sender, connection) = handshake(stream).await.map_err(|error| unreached(with_causes(&error)))?;
+        // A connection error reaches the caller through the response.
+        tokio::spawn(connection);
+        Ok(sender)
+    }
+}
+
+impl Origin {
+    /// The newest idle connection that is ready. Others may still be writing a request that got an early response.
+    fn take(&self) -> Option<Sender> {
+        let mut idle = lock(&self.idle);
+        while idle.back().is_some_and(|(_, sender)| sender.is_closed()) {
+            idle.pop_back();
+        }
+        let newest = idle.iter().rposition(|(_, sender)| sender.is_ready())?;
+        idle.remove(newest).filter(|(since, _)| since.elapsed() < KEPT_IDLE).map(|(_, sender)| sender)
+    }
+}
+
+/// Closes expired idle connections, and exits when the pool is empty.
+async fn sweep(origins: Weak<Origins>) {
+    loop {
+        sleep(KEPT_IDLE / 3).await;
+        let Some(origins) = origins.upgrade() else { return };
+        let mut origins = lock(&origins);
+        origins.retain(|_, origin| {
+            let mut idle = lock(&origin.idle);
+            idle.retain(|(since, sender)| since.elapsed() < KEPT_IDLE && !sender.is_closed());
+            !idle.is_empty() || Arc::strong_count(origin) > 1
+        });
+        if origins.is_empty() {
+            return;
+        }
+    }
+}
+
+/// An engine's response body. Dropping it after its end returns the connection to the pool; dropping it earlier closes
+/// the connection, which aborts the request.
+pub(crate) struct Answer {
+    body: Incoming,
+    /// The last time that the reader had to wait for data. The engine's idle timer cannot have started earlier, however
+    /// slowly the body was read.
+    awaited: Instant,
+    lent: Option<(Sender, Arc<Origin>)>,
+}
+
+impl Body for Answer {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        if frame.is_pending() {
+            self.awaited = Instant::now();
+        }
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Drop for Answer {
+    fn drop(&mut self) {
+        // If the body was incomplete, hyper closes the connection and it never becomes ready again.
+        if let Some((sender, origin)) = self.lent.take() {
+            lock(&origin.idle).push_back((self.awaited, sender));
+        }
+    }
+}
+
+/// A socket that is closed with unread bytes resets its connection.
+fn was_unread(error: &hyper::Error) -> bool {
+    let kind = error.source().and_then(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
+    matches!(kind, Some(io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe))
+}
+
+fn unreached(how: String) -> Unanswered {
+    Unanswered { how, reach: Reach::Unreached }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,162 @@
+//! Agent-to-agent RPCs added after version 0.1, encoded as JSON. For version skew, unknown fields are skipped, missing
+//! fields take defaults, and an unknown RPC gets no response.
+
+mod answer;
+
+use std::ops::Not;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::agent::store::DecisionFilter;
+use crate::base::api::SampleReport;
+use crate::base::model::{DecisionId, LeaseId, ModelName, NodeName, Order, Outcome, RequestId, WorkloadName};
+use crate::cores::health::Handover;
+use crate::cores::policy::Costs;
+use crate::cores::policy::record::DecisionRecord;
+pub(crate) use answer::{HEARTBEAT, say};
+
+/// An RPC request. Each variant names its response type.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "ask", rename_all = "snake_case")]
+pub(crate) enum Question {
+    /// The status of the agent's engines: an [`EngineReport`](super::engine::EngineReport), at once and at each change.
+    Engine,
+    /// Chooses a decode host for a request of this prefill host: [`Routed`].
+    Route(RouteQuestion),
+    /// Renews leases that this prefill host holds: [`Heard`].
+    Renew { leases: Vec<LeaseId>, ttl_ms: u64 },
+    /// Releases leases that this host holds or has granted: [`Heard`].
+    Release { leases: Vec<LeaseId> },
+    /// Cancels a request that this prefill host decided: [`Heard`].
+    Cancel { request_id: RequestId },
+    /// The requests of these leases have reached this decode host's engine: [`Heard`].
+    Begun { leases: Vec<LeaseId> },
+    /// Timings of KV transfers from this prefill host to decode hosts: [`Heard`].
+    Handovers { to: Vec<(NodeName, Handover)> },
+    /// Samples of fetches from this prefill host, by an engine whose steps take `step_ms`: a
+    /// [`SampleVerdict`](crate::base::api::SampleVerdict) for each.
+    Pulls { reports: Vec<SampleReport>, step_ms: f64 },
+    /// This gateway's placements: a stream of [`PeerUpdate`](crate::cores::routing::PeerUpdate), or null if the agent has no
+    /// gateway.
+    News,
+    /// This gateway's prefix index of the engine named `node`, which has one rank: each block with its tokens.
+    Cached { node: NodeName },
+    /// The same for one of several ranks. Gateways of 0.2 have no such index, and do not know this question.
+    CachedOnRank { node: NodeName, rank: u16 },
+    /// Looks up requests by request id or attempt name: [`Found`](crate::base::api::Found).
+    Requests { names: Vec<String> },
+    /// This host's condition: a [`Report`](crate::cores::console::Report).
+    Report,
+    /// This host's paths, or those to one host: a [`PathDetail`](crate::cores::console::PathDetail) for each.
+    Paths { to: Option<NodeName> },
+    /// Its newest decisions: a [`Decided`](crate::cores::console::Decided) for each.
+    Decisions(DecisionFilter),
+    /// An order that the calling agent has issued: [`Heard`], once it is applied.
+    Order { order: Order, left_ms: u64 },
+    /// The orders to share with peers, each with its remaining milliseconds.
+    Orders,
+}
+
+impl Question {
+    /// Whether the RPC has a single short response, and so causes no head-of-line blocking on a shared stream.
+    pub(crate) fn is_brief(&self) -> bool {
+        match self {
+            Self::Route(question) => !question.with_record,
+            Self::Renew { .. }
+            | Self::Release { .. }
+            | Self::Cancel { .. }
+            | Self::Begun { .. }
+            | Self::Handovers { .. } => true,
+            Self::Engine
+            | Self::Pulls { .. }
+            | Self::News
+            | Self::Cached { .. }
+            | Self::CachedOnRank { .. }
+            | Self::Requests { .. }
+            | Self::Report
+            | Self::Paths { .. }
+            | Self::Decisions(_)
+            | Self::Order { .. }
+            | Self::Orders => false,
+        }
+    }
+}
+
+/// See [`Question::Route`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RouteQuestion {
+    pub(crate) workload: WorkloadName,
+    pub(crate) kv_bytes: u64,
+    pub(crate) request_id: RequestId,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) model: Option<ModelName>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) exclude: Vec<NodeName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) transfer_budget_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) dry_run: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) traceparent: Option<Arc<str>>,
+    /// If no path is admissible, use the least bad, regardless of the class's mode.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) in_any_case: bool,
+    /// Include the full decision record in the response.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) with_record: bool,
+    /// The gateway's cost of the request on each decode host. Agents of 0.2 ignore it.
+    #[serde(default, skip_serializing_if = "Costs::is_empty")]
+    pub(crate) costs: Costs,
+}
+
+/// The response to [`Question::Route`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Routed {
+    pub(crate) decision: Option<DecisionId>,
+    pub(crate) outcome: Option<Outcome>,
+    pub(crate) node: Option<NodeName>,
+    pub(crate) lease: Option<LeaseId>,
+    pub(crate) ttl_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) record: Option<Arc<DecisionRecord>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<Refused>,
+}
+
+/// The error of a failed route RPC.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Refused {
+    pub(crate) field: Option<String>,
+    pub(crate) detail: String,
+    /// The request itself is valid, so the caller may retry on another host.
+    pub(crate) ask_another: bool,
+}
+
+/// An acknowledgement.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Heard {
+    /// The number of leases, requests or orders affected.
+    pub(crate) changed: usize,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn costs_are_optional_and_unknown_fields_are_skipped() {
+        let again = |more: &str| {
+            let text = format!(r#"{{"ask":"route","workload":"batch","kv_bytes":1,"request_id":"r"{more}}}"#);
+            (serde_json::to_string(&serde_json::from_str::<Question>(&text).unwrap()).unwrap(), text)
+        };
+        for more in ["", r#","costs":[["d0",80],["d1",50]]"#] {
+            let (written, read) = again(more);
+            assert_eq!(written, read);
+        }
+        assert_eq!(again(r#","later":[["d0",80]]"#).0, again("").0);
+    }
+}

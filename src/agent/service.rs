@@ -1,0 +1,549 @@
+//! The service layer behind the HTTP API, with one method per operation. The gateway's route and lease calls also end
+//! here, on their way to the policy and ledger cores.
+
+mod elsewhere;
+pub(crate) mod engines;
+mod error;
+mod knowledge;
+mod mesh;
+mod orders;
+mod overrides;
+mod report;
+mod requests;
+mod samples;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::{broadcast, watch};
+use tokio::time::Instant;
+
+use crate::agent::actors::ledger::Answer as LedgerAnswer;
+use crate::agent::actors::owner::Full;
+use crate::agent::actors::policy::Answer as PolicyAnswer;
+use crate::agent::links::Links;
+use crate::agent::questions::Question;
+use crate::agent::traffic::transfer::check_blocks;
+use crate::base::api::{
+    Arrival, CapacityReport, Chunk, Done, RouteRequest, TransferAnswer, TransferReport, TransferRequest,
+};
+use crate::base::codec::whole_numbers;
+use crate::base::model::{
+    Action, Generation, LeaseCall, LeaseCallReply, LeaseId, NodeName, NodeRecord, RailName, RequestId,
+};
+use crate::cores::console::{Kind, OrderRequest};
+use crate::cores::ledger::{self, EngineWord};
+use crate::cores::policy::record::DecisionRecord;
+use crate::cores::policy::{self, CostedInput, Costs, RouteProblem};
+use crate::io::config::{AgentConfig, EngineKind};
+use crate::io::transport::mock::Faults;
+pub(crate) use elsewhere::Holders;
+pub(crate) use engines::NewEngine;
+pub use error::ServiceError;
+
+pub use crate::agent::console::Seen;
+pub use crate::agent::store::{DecisionFilter, EventJson};
+
+/// The timeout of a lease renewal RPC.
+const RENEW_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A handle to the operations of one agent.
+#[derive(Clone)]
+pub struct Service(Option<Arc<Agency>>);
+
+/// The state shared by the service's operations.
+pub(crate) struct Agency {
+    pub(crate) links: Arc<Links>,
+    /// The current configuration.
+    pub(crate) config: watch::Receiver<Arc<AgentConfig>>,
+    /// The number of config reloads in this incarnation.
+    pub(crate) reloads: Arc<AtomicU64>,
+    pub(crate) node: NodeName,
+    /// The node record published at startup.
+    pub(crate) record: NodeRecord,
+    pub(crate) generation: Generation,
+    pub(crate) arena_bytes: Option<u64>,
+    pub(crate) started: Instant,
+    /// Set during shutdown, to reject new routes.
+    pub(crate) closing: AtomicBool,
+    pub(crate) made_up_ids: AtomicU64,
+    pub(crate) holders: Holders,
+}
+
+impl Service {
+    /// The service of a running agent.
+    pub(crate) fn of(agency: Arc<Agency>) -> Self {
+        Self(Some(agency))
+    }
+
+    /// The service of a stopped agent: every call fails with [`ServiceError::ShuttingDown`].
+    #[must_use]
+    pub fn closed() -> Self {
+        Self(None)
+    }
+
+    fn agency(&self) -> Result<&Agency, ServiceError> {
+        self.0.as_deref().ok_or(ServiceError::ShuttingDown)
+    }
+
+    /// Chooses a decode host and, unless this is a dry run, takes a lease. Returns the decision record as JSON.
+    ///
+    /// # Errors
+    /// Bad input, a request id reused for a different request, or a full queue. Finding no admissible host is an
+    /// outcome, not an error.
+    pub async fn route(&self, request: RouteRequest, traceparent: Option<Arc<str>>) -> Result<String, ServiceError> {
+        let record = self.decide(request, traceparent).await?;
+        json(&record)
+    }
+
+    /// Like [`route`](Self::route), but returns the record unserialised.
+    ///
+    /// # Errors
+    /// As [`route`](Self::route).
+    pub async fn decide(
+        &self,
+        request: RouteRequest,
+        traceparent: Option<Arc<str>>,
+    ) -> Result<Arc<DecisionRecord>, ServiceError> {
+        let agency = self.agency()?;
+        if agency.passed_on(&request) {
+            return self.decide_elsewhere(request, traceparent).await;
+        }
+        agency.sends_kv(&request)?;
+        self.decide_here(request, traceparent, false, Costs::default()).await
+    }
+
+    /// Decides among this host's own paths. With `in_any_case`, the least bad path is used when none is admissible,
+    /// regardless of the class's mode.
+    pub(crate) async fn decide_here(
+        &self,
+        request: RouteRequest,
+        traceparent: Option<Arc<str>>,
+        in_any_case: bool,
+        costs: Costs,
+    ) -> Result<Arc<DecisionRecord>, ServiceError> {
+        let agency = self.agency()?;
+        if agency.closing.load(Ordering::Acquire) {
+            return Err(ServiceError::ShuttingDown);
+        }
+        let begun = Instant::now();
+        let request_id = match &request.request_id {
+            Some(id) => id.clone(),
+            None => agency.make_up_id()?,
+        };
+        let question = move |key| {
+            let input = match in_any_case {
+                true => policy::Input::Serve { key, request_id, request, traceparent },
+                false => policy::Input::Route { key, request_id, request, traceparent },
+            };
+            CostedInput { input, costs }
+        };
+        let policy = agency.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
+        let answer = agency.answer_of_policy(policy.ask_for(question).await)?;
+        agency.links.metrics.route_took(begun.elapsed());
+        match answer {
+            PolicyAnswer::Route(result) => result.map_err(ServiceError::from),
+            PolicyAnswer::Plan(_) | PolicyAnswer::Done(_) => Err(ServiceError::ShuttingDown),
+        }
+    }
+
+    /// Releases a lease: on behalf of the engine or operator if this host granted it, or on behalf of the holder if
+    /// this host holds it or requested it through a prefill host.
+    ///
+    /// # Errors
+    /// The agent is overloaded or shutting down. An unknown lease is not an error.
+    pub async fn release_lease(&self, lease: LeaseId) -> Result<Done, ServiceError> {
+        let question = Question::Release { leases: vec![lease.clone()] };
+        match self.agency()?.tell_holder(&lease, question).await {
+            Some(changed) => Ok(released(changed?, &lease)),
+            None => self.release_here(lease).await,
+        }
+    }
+
+    /// Like [`release_lease`](Self::release_lease), for a lease that this host granted or holds.
+    pub(crate) async fn release_here(&self, lease: LeaseId) -> Result<Done, ServiceError> {
+        let agency = self.agency()?;
+        let id = lease.clone();
+        let changed = if lease.node == agency.node {
+            agency.ask_ledger(move |key| ledger::Input::EngineRelease { key, lease: id }).await?
+        } else {
+            agency.ask_policy_done(move |key| policy::Input::Release { key, lease: id }).await?
+        };
+        Ok(released(changed, &lease))
+    }
+
+    /// Asks the lease's decode host to extend it. On that decode host the call goes through the holder, because the
+    /// holder's expiry is the one that counts.
+    ///
+    /// # Errors
+    /// Bad input, the lease is no longer waiting for its transfer, or its host does not respond.
+    pub async fn renew_lease(&self, lease: LeaseId, ttl_ms: Option<u64>) -> Result<Done, ServiceError> {
+        let agency = self.agency()?;
+        let ttl_ms = ttl_ms.unwrap_or(millis(agency.config.borrow().transfer.lease_ttl));
+        if !(1..=crate::agent::settings::MAX_LEASE_TTL_MS).contains(&ttl_ms) {
+            return Err(ServiceError::BadInput {
+                field: "ttl_ms",
+                detail: format!("found {ttl_ms}, allowed 1 to {}", crate::agent::settings::MAX_LEASE_TTL_MS),
+            });
+        }
+        let question = Question::Renew { leases: vec![lease.clone()], ttl_ms };
+        if lease.node == agency.node {
+            return agency.renew_by_holder(&lease, question).await.map(|()| renewed(&lease, ttl_ms));
+        }
+        match agency.tell_holder(&lease, question).await {
+            Some(Ok(true)) => Ok(renewed(&lease, ttl_ms)),
+            Some(_) | None => self.renew_here(lease, ttl_ms).await,
+        }
+    }
+
+    /// Like [`renew_lease`](Self::renew_lease), for a lease that this host holds.
+    pub(crate) async fn renew_here(&self, lease: LeaseId, ttl_ms: u64) -> Result<Done, ServiceError> {
+        let agency = self.agency()?;
+        let mesh = agency.links.mesh.get().ok_or(ServiceError::ShuttingDown)?;
+        let call = LeaseCall::Renew { lease: lease.clone(), ttl_ms };
+        match mesh.call_lease(&lease.node, call, RENEW_TIMEOUT).await {
+            Some(LeaseCallReply::Changed(true)) => {
+                agency.links.tell_policy(policy::Input::Renewed { lease: lease.clone(), ttl_ms });
+                Ok(renewed(&lease, ttl_ms))
+            }
+            Some(_) => Err(ServiceError::Conflict(format!(
+                "lease {lease} cannot be renewed: it is not held by this node, or is no longer waiting for its transfer"
+            ))),
+            None => Err(ServiceError::Conflict(format!("{} does not answer, or is not a member", lease.node))),
+        }
+    }
+
+    /// Cancels a request: releases its lease and stops its transfer.
+    ///
+    /// # Errors
+    /// The agent is overloaded or shutting down. An unknown request is not an error.
+    pub async fn cancel_request(&self, request_id: RequestId) -> Result<Done, ServiceError> {
+        match self.agency()?.cancel_elsewhere(&request_id).await {
+            Some(changed) => Ok(cancelled(changed?, &request_id)),
+            None => self.cancel_here(request_id).await,
+        }
+    }
+
+    /// Like [`cancel_request`](Self::cancel_request), for a request that was decided here.
+    pub(crate) async fn cancel_here(&self, request_id: RequestId) -> Result<Done, ServiceError> {
+        let id = request_id.clone();
+        let changed = self.agency()?.ask_policy_done(move |key| policy::Input::Cancel { key, request_id: id }).await?;
+        Ok(cancelled(changed, &request_id))
+    }
+
+    /// Transfers blocks from this host's arena into a lease. Returns when the transfer ends or, for a chunk that is not
+    /// the final one, once the chunk is in flight.
+    ///
+    /// # Errors
+    /// Bad input, an unusable lease, or too many transfers in flight. A transfer that starts and then fails is
+    /// described in the report; it is not an error.
+    pub async fn transfer(&self, request: TransferRequest) -> Result<TransferAnswer, ServiceError> {
+        let agency = self.agency()?;
+        let Some(arena_bytes) = agency.arena_bytes else {
+            return Err(ServiceError::Conflict("this node has no arena: its engine moves the bytes".to_owned()));
+        };
+        let bytes = check_blocks(&request.blocks, request.chunk, arena_bytes)?;
+        if let Some(Chunk { index: 0, is_final: true }) = request.chunk {
+            agency.holds_all(&request.lease, bytes).await?;
+        }
+        let silence_max = agency.config.borrow().transfer.lease_ttl;
+        agency.links.transfers.get().ok_or(ServiceError::ShuttingDown)?.start(request, silence_max).await
+    }
+
+    /// The report of a finished transfer.
+    ///
+    /// # Errors
+    /// No such transfer is known.
+    pub async fn transfer_report(&self, id: LeaseId) -> Result<TransferReport, ServiceError> {
+        let transfers = self.agency()?.links.transfers.get().ok_or(ServiceError::ShuttingDown)?;
+        let found = transfers.find(id.clone()).await;
+        found.ok_or_else(|| ServiceError::NotFound(format!("no finished transfer {id} is known here")))
+    }
+
+    /// Subscribes to transfers that arrive on this decode host.
+    #[must_use]
+    pub fn arrivals(&self) -> broadcast::Receiver<Arc<Arrival>> {
+        self.agency().map_or_else(|_| broadcast::channel(1).1, |agency| agency.links.arrivals.listen())
+    }
+
+    /// Returns the transfers that have arrived and await adoption by the engine, oldest first, and a subscription to
+    /// later ones. The subscription may repeat some of the former. An engine that does not report its incarnation gets
+    /// each arrival only once.
+    ///
+    /// # Errors
+    /// The agent is overloaded or shutting down.
+    pub async fn landed_and_arrivals(
+        &self,
+    ) -> Result<(Vec<Arc<Arrival>>, broadcast::Receiver<Arc<Arrival>>), ServiceError> {
+        let links = &self.agency()?.links;
+        let landing = links.arrivals.listen();
+        let Some(ledger) = links.ledger.get() else { return Ok((Vec::new(), landing)) };
+        let read = ledger.read(|ledger, _| {
+            let landed: Vec<_> = ledger.landed().map(Arrival::from).map(Arc::new).collect();
+            (landed, ledger.engine_tells_its_lives())
+        });
+        let read = read.await.map_err(|full| overloaded("ledger", full))?;
+        let (mut landed, again) = read.ok_or(ServiceError::ShuttingDown)?;
+        // Taken last, so that a call that fails earlier consumes no arrivals.
+        let unheard = links.arrivals.take_unheard();
+        landed.retain(|arrival| again || unheard.contains(&arrival.lease));
+        Ok((landed, landing))
+    }
+
+    /// Subscribes to this node's events.
+    #[must_use]
+    pub fn events(&self) -> broadcast::Receiver<EventJson> {
+        match self.agency() {
+            Ok(agency) => agency.links.store.subscribe(),
+            Err(_) => broadcast::channel(1).1,
+        }
+    }
+
+    /// Accepts a decode engine's capacity report.
+    ///
+    /// # Errors
+    /// Bad input, or this node is not a decode host.
+    pub async fn capacity(&self, report: CapacityReport) -> Result<Done, ServiceError> {
+        let agency = self.agency()?;
+        if agency.links.hosted.get().is_some() {
+            let why = "[engine] is configured: this agent polls the engine itself and accepts no capacity reports";
+            return Err(ServiceError::Conflict(why.to_owned()));
+        }
+        if let Some(found) = report.token_time_ms.filter(|ms| !(ms.is_finite() && *ms >= 0.0)) {
+            let detail = format!("found {found}, allowed a finite number of at least 0");
+            return Err(ServiceError::BadInput { field: "token_time_ms", detail });
+        }
+        if let Some(max) = report.max_sessions
+            && !(1..=crate::agent::settings::MAX_SESSIONS).contains(&max)
+        {
+            let detail = format!("found {max}, allowed 1 to {}", crate::agent::settings::MAX_SESSIONS);
+            return Err(ServiceError::BadInput { field: "max_sessions", detail });
+        }
+        if report.active_sessions > crate::agent::settings::MAX_SESSIONS {
+            let detail =
+                format!("found {}, allowed 0 to {}", report.active_sessions, crate::agent::settings::MAX_SESSIONS);
+            return Err(ServiceError::BadInput { field: "active_sessions", detail });
+        }
+        if let Some(as_of) = report.as_of
+            && as_of > crate::agent::clock::wall_ms().saturating_add(crate::agent::settings::MAX_AHEAD_MS)
+        {
+            let detail = format!("found {as_of}, allowed milliseconds since the Unix epoch, not in the future");
+            return Err(ServiceError::BadInput { field: "as_of", detail });
+        }
+        if agency.config.borrow().decode.as_ref().is_some_and(|decode| decode.engine.kind == EngineKind::Static) {
+            let why = "decode.engine.kind is \"static\": leases count as sessions, and no reports are accepted";
+            return Err(ServiceError::Conflict(why.to_owned()));
+        }
+        let word = EngineWord {
+            active_sessions: report.active_sessions,
+            max_sessions: report.max_sessions,
+            kv_bytes_free: report.kv_bytes_free,
+            token_time_ms: report.token_time_ms,
+            adopted: report.adopted,
+            as_of_ms: report.as_of,
+            started_ms: report.started,
+        };
+        let changed = agency.ask_ledger(move |key| ledger::Input::Engine { key, word }).await?;
+        Ok(done(changed, "accepted".to_owned(), "ignored: a later report was already accepted".to_owned()))
+    }
+
+    /// Starts or ends a drain of a decode host, a host with an engine, or a gateway.
+    ///
+    /// # Errors
+    /// This node is none of these.
+    pub async fn drain(&self, on: bool) -> Result<Done, ServiceError> {
+        let Agency { links, node, generation, .. } = self.agency()?;
+        let is_decode = links.ledger.get().is_some();
+        if !is_decode && links.hosted.get().is_none() && links.gateway.get().is_none() {
+            return Err(not_decode());
+        }
+        let mut changed = links.doors.operator(on, |word| links.tell_own_ledger(word));
+        if changed {
+            let text = if on { format!("{node} is drained") } else { format!("{node} is not drained") };
+            links.console.memory.note(node, Kind::Order, text);
+        }
+        if !on && links.console.orders.book().drains(links.clock.now().mono, node, *generation) {
+            self.order(OrderRequest { host: Some(node.clone()), ..OrderRequest::of(Action::Undrain) }).await?;
+            changed = true;
+        }
+        let detail = match (is_decode, on) {
+            (true, true) => "no new leases are granted",
+            (true, false) => "leases are granted again",
+            (false, true) => {
+                "gateways send it no new requests; a gateway's own /health returns 503, so load balancers avoid it"
+            }
+            (false, false) => "requests are accepted again",
+        };
+        let engines = self.agency()?.engine_views();
+        let drained = engines.iter().find(|it| !on && it.draining && it.agent.is_none());
+        let detail = match drained.map(|engine| &engine.name) {
+            Some(first) => format!("{detail}, except on drained engines: name each, as in `seamctl undrain {first}`"),
+            None => detail.to_owned(),
+        };
+        Ok(Done { changed, detail })
+    }
+
+    /// Rejects new routes from here on.
+    pub(crate) fn close(&self) {
+        if let Ok(agency) = self.agency() {
+            agency.closing.store(true, Ordering::Release);
+        }
+    }
+
+    /// Sets fault injection on a rail that allows it. `body` has `rail` and the keys of the configuration's `faults`
+    /// table; with no other keys, the faults are cleared.
+    ///
+    /// # Errors
+    /// Bad input, or the rail does not allow faults.
+    pub async fn set_faults(&self, mut body: serde_json::Value) -> Result<Done, ServiceError> {
+        let agency = self.agency()?;
+        let rails = agency.links.rails.get().ok_or(ServiceError::ShuttingDown)?;
+        let bad = |field, detail: String| ServiceError::BadInput { field, detail };
+        let fields =
+            body.as_object_mut().ok_or_else(|| bad("body", "found a non-object, allowed a JSON object".to_owned()))?;
+        let rail: RailName = match fields.remove("rail").as_ref().and_then(serde_json::Value::as_str) {
+            Some(name) => name.parse().map_err(|invalid| bad("rail", format!("{invalid}")))?,
+            None => return Err(bad("rail", "found none, allowed the name of a rail of this host".to_owned())),
+        };
+        let known = rails.get(&rail).ok_or_else(|| ServiceError::NotFound(format!("no rail {rail} on this host")))?;
+        let Some(switch) = &known.faults else {
+            let why = format!("rail {rail} is {}: faults need the mock backend or allow_faults = true", known.kind);
+            return Err(ServiceError::Conflict(why));
+        };
+        if fields.is_empty() {
+            switch.set(None).map_err(|invalid| bad("faults", invalid.to_string()))?;
+            return Ok(Done { changed: true, detail: format!("rail {rail} has no faults") });
+        }
+        let faults = serde_json::from_slice(&whole_numbers(body.to_string().as_bytes()));
+        let faults: Faults = faults.map_err(|error| bad("faults", error.to_string()))?;
+        let detail = format!("rail {rail} has faults of mode {}", faults.mode.as_str());
+        switch.set(Some(faults)).map_err(|invalid| bad(invalid.field, invalid.to_string()))?;
+        Ok(Done { changed: true, detail })
+    }
+
+    /// This agent's metrics in the Prometheus text format.
+    #[must_use]
+    pub fn metrics_text(&self) -> String {
+        self.agency().map(|agency| agency.links.metrics.render()).unwrap_or_default()
+    }
+
+    /// Whether the agent has joined the mesh and can accept work.
+    #[must_use]
+    pub fn ready(&self) -> bool {
+        self.agency()
+            .is_ok_and(|agency| agency.links.mesh.get().is_some_and(crate::agent::actors::mesh::MeshHandle::joined))
+    }
+}
+
+impl Agency {
+    fn make_up_id(&self) -> Result<RequestId, ServiceError> {
+        let number = self.made_up_ids.fetch_add(1, Ordering::Relaxed);
+        RequestId::new(&format!("{}.{}.{number}", self.node, self.generation))
+            .map_err(|invalid| ServiceError::BadInput { field: "request_id", detail: invalid.to_string() })
+    }
+
+    async fn ask_policy(
+        &self,
+        question: impl FnOnce(u64) -> policy::Input + Send + 'static,
+    ) -> Result<PolicyAnswer, ServiceError> {
+        let policy = self.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
+        self.answer_of_policy(policy.ask(move |key| question(key).into()).await)
+    }
+
+    fn answer_of_policy(&self, answer: Result<Option<PolicyAnswer>, Full>) -> Result<PolicyAnswer, ServiceError> {
+        answer
+            .map_err(|full| {
+                self.links.metrics.dropped("policy");
+                overloaded("policy", full)
+            })?
+            .ok_or(ServiceError::ShuttingDown)
+    }
+
+    async fn ask_policy_done(
+        &self,
+        question: impl FnOnce(u64) -> policy::Input + Send + 'static,
+    ) -> Result<bool, ServiceError> {
+        match self.ask_policy(question).await? {
+            PolicyAnswer::Done(changed) => Ok(changed),
+            PolicyAnswer::Route(_) | PolicyAnswer::Plan(_) => Err(ServiceError::ShuttingDown),
+        }
+    }
+
+    async fn ask_ledger(
+        &self,
+        question: impl FnOnce(u64) -> ledger::Input + Send + 'static,
+    ) -> Result<bool, ServiceError> {
+        let ledger = self.links.ledger.get().ok_or_else(not_decode)?;
+        match ledger.ask(question).await {
+            Ok(Some(LedgerAnswer::Call(LeaseCallReply::Changed(changed)))) => Ok(changed),
+            Ok(_) => Err(ServiceError::ShuttingDown),
+            Err(full) => {
+                self.links.metrics.dropped("ledger");
+                Err(overloaded("ledger", full))
+            }
+        }
+    }
+}
+
+impl From<RouteProblem> for ServiceError {
+    fn from(problem: RouteProblem) -> Self {
+        let detail = problem.to_string();
+        match (problem.field(), problem) {
+            (Some(field), _) => Self::BadInput { field, detail },
+            (None, RouteProblem::Full { limit }) => Self::Overloaded { what: "requests", limit },
+            (None, _) => Self::Conflict(detail),
+        }
+    }
+}
+
+fn json(record: &DecisionRecord) -> Result<String, ServiceError> {
+    // JSON is UTF-8.
+    String::from_utf8(record.to_json()).map_err(|error| ServiceError::Conflict(error.to_string()))
+}
+
+impl Agency {
+    /// Checks that a single-chunk transfer covers the lease's whole size, as multi-chunk transfers must.
+    async fn holds_all(&self, lease: &LeaseId, bytes: u64) -> Result<(), ServiceError> {
+        let (policy, id) = (self.links.policy.get().ok_or(ServiceError::ShuttingDown)?, lease.clone());
+        let kv_bytes = policy.read(move |core, _| {
+            core.leases().find(|(_, lease, _)| lease.id == id).map(|(_, lease, _)| lease.kv_bytes)
+        });
+        match kv_bytes.await.map_err(|full| overloaded("policy", full))?.flatten() {
+            Some(kv_bytes) if kv_bytes != bytes => Err(ServiceError::BadInput {
+                field: "chunk.final",
+                detail: format!("found {bytes} bytes in all chunks, allowed exactly the lease's {kv_bytes}"),
+            }),
+            // A lease that is not held fails later, with its own error.
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+fn overloaded(what: &'static str, full: Full) -> ServiceError {
+    ServiceError::Overloaded { what, limit: full.limit }
+}
+
+fn not_decode() -> ServiceError {
+    ServiceError::Conflict("this node is not a decode host".to_owned())
+}
+
+fn released(changed: bool, lease: &LeaseId) -> Done {
+    done(changed, format!("lease {lease} is released"), format!("lease {lease} was not held"))
+}
+
+fn renewed(lease: &LeaseId, ttl_ms: u64) -> Done {
+    Done { changed: true, detail: format!("lease {lease} is renewed for {ttl_ms} ms") }
+}
+
+fn cancelled(changed: bool, request: &RequestId) -> Done {
+    done(changed, format!("request {request} is cancelled"), format!("request {request} had nothing to cancel"))
+}
+
+fn done(changed: bool, yes: String, no: String) -> Done {
+    Done { changed, detail: if changed { yes } else { no } }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

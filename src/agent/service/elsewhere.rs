@@ -1,0 +1,214 @@
+//! Forwards route requests to a prefill host. A node with only the `router` role has no KV cache to send, so the
+//! prefill host that has it decides, using its own paths.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::{Agency, Service, ServiceError, not_decode, overloaded};
+use crate::agent::gateway::ask;
+use crate::agent::questions::{Heard, Question, RouteQuestion, Routed};
+use crate::base::api::RouteRequest;
+use crate::base::model::{LeaseId, NodeName, RequestId, Role};
+use crate::cores::policy::Costs;
+use crate::cores::policy::record::DecisionRecord;
+
+/// Maximum number of leases, and of requests, whose holder is remembered.
+const MAX_HOLDERS: usize = 65_536;
+/// Maximum number of prefill hosts tried for one request.
+const MAX_ASKED: usize = 3;
+/// Maximum number of prefill hosts listed in the error for a route request sent to a decode host.
+const MAX_NAMED: usize = 8;
+
+/// Maps each forwarded lease and request to the prefill host that holds it.
+#[derive(Default)]
+pub(crate) struct Holders {
+    leases: Recent<LeaseId>,
+    requests: Recent<RequestId>,
+}
+
+struct Recent<K>(Mutex<Remembered<K>>);
+
+struct Remembered<K> {
+    nodes: BTreeMap<K, NodeName>,
+    oldest_first: VecDeque<K>,
+}
+
+impl<K> Default for Recent<K> {
+    fn default() -> Self {
+        Self(Mutex::new(Remembered { nodes: BTreeMap::new(), oldest_first: VecDeque::new() }))
+    }
+}
+
+impl<K: Ord + Clone> Recent<K> {
+    fn keep(&self, key: K, node: NodeName) {
+        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if held.nodes.insert(key.clone(), node).is_none() {
+            held.oldest_first.push_back(key);
+        }
+        if held.oldest_first.len() > MAX_HOLDERS
+            && let Some(oldest) = held.oldest_first.pop_front()
+        {
+            held.nodes.remove(&oldest);
+        }
+    }
+
+    fn of(&self, key: &K) -> Option<NodeName> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).nodes.get(key).cloned()
+    }
+}
+
+impl Agency {
+    /// Whether to forward the request: the caller names another source, or this node only routes, has no KV cache to
+    /// send, and knows a prefill host.
+    pub(super) fn passed_on(&self, request: &RouteRequest) -> bool {
+        let roles = &self.config.borrow().node.roles;
+        if !roles.contains(&Role::Router) {
+            return false;
+        }
+        match &request.source {
+            Some(source) => *source != self.node && !request.dry_run,
+            None => !roles.contains(&Role::Prefill) && self.arena_bytes.is_none() && self.has_prefill_hosts(),
+        }
+    }
+
+    /// Rejects a route request on a decode-only host: a route starts where the KV cache is sent from.
+    pub(super) fn sends_kv(&self, request: &RouteRequest) -> Result<(), ServiceError> {
+        if request.source.is_some() || self.config.borrow().node.roles != [Role::Decode] {
+            return Ok(());
+        }
+        let hosts = self.links.hosts(|record| record.has_role(Role::Prefill)).into_keys();
+        let named: Vec<_> = hosts.take(MAX_NAMED).map(|host| host.to_string()).collect();
+        let named = if named.is_empty() { "none is known here yet".to_owned() } else { named.join(", ") };
+        let node = &self.node;
+        Err(ServiceError::Conflict(format!(
+            "{node} is a decode host and sends no KV caches: ask a prefill host ({named})"
+        )))
+    }
+
+    fn has_prefill_hosts(&self) -> bool {
+        !self.links.hosts(|record| record.has_role(Role::Prefill)).is_empty()
+    }
+
+    /// The prefill hosts, those with a healthy engine first. The list is rotated by a hash of the request id, so that a
+    /// retry reaches the same host.
+    fn prefill_hosts(&self, request: &RequestId) -> Vec<NodeName> {
+        let mut hosts: Vec<NodeName> = self.links.hosts(|record| record.has_role(Role::Prefill)).into_keys().collect();
+        if !hosts.is_empty() {
+            let mut turn = DefaultHasher::new();
+            request.hash(&mut turn);
+            let turn = turn.finish() % hosts.len() as u64;
+            hosts.rotate_left(usize::try_from(turn).unwrap_or_default());
+        }
+        let hosts_up = self.links.router.read(|fleet, _| fleet.hosts_up());
+        hosts.sort_by_key(|host| !hosts_up.contains(host));
+        hosts
+    }
+
+    /// Sends `question` to the holder of a forwarded lease, and returns whether it changed anything. `None` if the
+    /// lease was not forwarded.
+    pub(super) async fn tell_holder(&self, lease: &LeaseId, question: Question) -> Option<Result<bool, ServiceError>> {
+        Some(self.tell(self.holders.leases.of(lease)?, question).await)
+    }
+
+    /// Asks the holder to renew a lease that this host granted.
+    pub(super) async fn renew_by_holder(&self, lease: &LeaseId, question: Question) -> Result<(), ServiceError> {
+        let cannot = |why: &str| Err(ServiceError::Conflict(format!("lease {lease} cannot be renewed: {why}")));
+        let (ledger, id) = (self.links.ledger.get().ok_or_else(not_decode)?, lease.clone());
+        let holder = ledger.read(move |ledger, _| ledger.holder_of(&id).cloned()).await;
+        let Some(holder) = holder.map_err(|full| overloaded("ledger", full))?.flatten() else {
+            return cannot("it is not known here, or is no longer waiting for its transfer");
+        };
+        match self.tell(holder.clone(), question).await? {
+            true => Ok(()),
+            false => cannot(&format!("{holder}, which holds it, no longer needs it")),
+        }
+    }
+
+    /// Cancels a request on the host that decided it; `None` if it was not forwarded.
+    pub(super) async fn cancel_elsewhere(&self, request_id: &RequestId) -> Option<Result<bool, ServiceError>> {
+        let question = Question::Cancel { request_id: request_id.clone() };
+        Some(self.tell(self.holders.requests.of(request_id)?, question).await)
+    }
+
+    pub(super) async fn tell(&self, holder: NodeName, question: Question) -> Result<bool, ServiceError> {
+        let heard: Option<Heard> = ask(&self.links, &self.node, &holder, &question).await;
+        let silent =
+            || ServiceError::Conflict(format!("{holder}, which decided it, does not answer, or is not a member"));
+        heard.map(|heard| heard.changed > 0).ok_or_else(silent)
+    }
+}
+
+impl Service {
+    /// Forwards the decision to the prefill host that the caller names, or else to the first that responds. If the
+    /// caller names none and none responds, decides among this host's own paths, as version 0.1 does.
+    pub(super) async fn decide_elsewhere(
+        &self,
+        mut request: RouteRequest,
+        traceparent: Option<Arc<str>>,
+    ) -> Result<Arc<DecisionRecord>, ServiceError> {
+        let agency = self.agency()?;
+        let request_id = match &request.request_id {
+            Some(id) => id.clone(),
+            None => agency.make_up_id()?,
+        };
+        let named = request.source.take();
+        let hosts = named.clone().map_or_else(|| agency.prefill_hosts(&request_id), |source| vec![source]);
+        for host in hosts.into_iter().take(MAX_ASKED) {
+            let question = question(&request, request_id.clone(), traceparent.clone());
+            let routed: Option<Routed> = ask(&agency.links, &agency.node, &host, &Question::Route(question)).await;
+            let Some(routed) = routed else { continue };
+            if routed.error.as_ref().is_some_and(|refused| refused.ask_another) {
+                continue;
+            }
+            if let Some(refused) = routed.error {
+                return Err(match refused.field.as_deref().and_then(known_field) {
+                    // The error prints the field itself, so strip it from the detail.
+                    Some(field) => {
+                        let detail = refused.detail.strip_prefix(&format!("{field}: ")).unwrap_or(&refused.detail);
+                        ServiceError::BadInput { field, detail: detail.to_owned() }
+                    }
+                    None => ServiceError::Conflict(format!("{host}: {}", refused.detail)),
+                });
+            }
+            if let Some(record) = routed.record {
+                if let Some(lease) = &record.lease {
+                    agency.holders.leases.keep(lease.id.clone(), host.clone());
+                    agency.holders.requests.keep(request_id, host);
+                }
+                return Ok(record);
+            }
+        }
+        match named {
+            Some(source) => {
+                let detail = format!("found {source}: its agent does not answer, is not a member, or runs version 0.1");
+                Err(ServiceError::BadInput { field: "source", detail })
+            }
+            None => {
+                let request = RouteRequest { request_id: Some(request_id), ..request };
+                self.decide_here(request, traceparent, false, Costs::default()).await
+            }
+        }
+    }
+}
+
+fn question(request: &RouteRequest, request_id: RequestId, traceparent: Option<Arc<str>>) -> RouteQuestion {
+    RouteQuestion {
+        workload: request.workload.clone(),
+        kv_bytes: request.kv_bytes,
+        request_id,
+        model: request.model.clone(),
+        exclude: request.exclude.clone(),
+        transfer_budget_ms: request.transfer_budget_ms,
+        dry_run: request.dry_run,
+        traceparent,
+        in_any_case: false,
+        with_record: true,
+        costs: Costs::default(),
+    }
+}
+
+/// The fields that a decision can reject, as static strings.
+fn known_field(name: &str) -> Option<&'static str> {
+    ["workload", "kv_bytes", "transfer_budget_ms", "source", "request_id"].into_iter().find(|known| *known == name)
+}

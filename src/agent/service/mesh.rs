@@ -1,0 +1,144 @@
+//! Mesh-wide queries. Any member can serve them, by querying the others.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::Stream;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::report::HostReport;
+use super::{Agency, DecisionFilter, Service, ServiceError};
+use crate::agent::console::{Said, Seen, ask_all};
+use crate::agent::questions::Question;
+use crate::base::model::{NodeName, NodeRecord};
+use crate::cores::console::unknown::AssumedGbps;
+use crate::cores::console::{Decided, Decisions, Heard, OrderLine, Overview, PathDetail, Paths};
+
+/// The time for which a cached overview is reused.
+const FRESH: Duration = Duration::from_millis(200);
+/// The interval between a stream's overviews: per member, per cell, and the minimum. The first two are a few hundred
+/// times the cost of collection.
+const PACE: (Duration, Duration, Duration) =
+    (Duration::from_millis(15), Duration::from_micros(200), Duration::from_secs(1));
+
+/// The body of `GET /v1/mesh`: an [`Overview`], and the fields that were added since 0.2.
+#[derive(Serialize)]
+struct MeshBody {
+    #[serde(flatten)]
+    mesh: Overview,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    assumed_gbps: AssumedGbps,
+}
+
+impl Service {
+    /// A current overview. An unresponsive member delays it by at most a second.
+    ///
+    /// # Errors
+    /// The agent is shutting down.
+    pub async fn overview(&self) -> Result<Seen, ServiceError> {
+        self.seen(|_| FRESH).await
+    }
+
+    /// Streams overviews, the first immediately, until the agent shuts down.
+    pub fn overviews(&self) -> impl Stream<Item = Seen> + Send + use<> {
+        futures_util::stream::unfold((self.clone(), None), async |(service, last): (Self, Option<Seen>)| {
+            if let Some(last) = last {
+                let mut given = service.agency().ok()?.links.console.given.subscribe();
+                let _ = tokio::time::timeout_at(last.at + last.pace, given.wait_for(|at| *at > Some(last.begun))).await;
+            }
+            let seen = service.seen(|seen| seen.pace).await.ok()?;
+            Some((seen.clone(), (service, Some(seen))))
+        })
+    }
+
+    async fn seen(&self, max_age: fn(&Seen) -> Duration) -> Result<Seen, ServiceError> {
+        let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
+        let mut newest = links.console.seen.lock().await;
+        let (begun, given) = (Instant::now(), *links.console.given.borrow());
+        if let Some(seen) =
+            newest.as_ref().filter(|seen| seen.at.elapsed() < max_age(seen) && given <= Some(seen.begun))
+        {
+            return Ok(seen.clone());
+        }
+        let members = self.members().await?;
+        let alive: Vec<_> = members.iter().filter(|it| it.state != "down").map(|it| it.node.clone()).collect();
+        let mut said =
+            BTreeMap::from_iter(ask_all::<Box<HostReport>>(links, &agency.node, alive, &Question::Report).await);
+        let (mut failures, mut assumed_gbps) = (BTreeMap::new(), AssumedGbps::new());
+        let members = members.into_iter().map(|member| {
+            let heard = match said.remove(&member.node) {
+                Some(Said::Answer(host)) => {
+                    let HostReport { report, failures: failed, assumed_gbps: rails } = *host;
+                    failures.extend(failed.map(|failed| (member.node.clone(), failed)));
+                    assumed_gbps.extend((!rails.is_empty()).then(|| (member.node.clone(), rails)));
+                    Heard::Report(Box::new(report))
+                }
+                Some(Said::Declined) if member.version.as_deref() != Some(crate::BUILD) => Heard::Older,
+                _ => Heard::Nothing,
+            };
+            (member, heard)
+        });
+        let direct = agency.direct_members().into_iter();
+        let members = members.chain(direct.map(|(member, report)| (member, Heard::Report(Box::new(report)))));
+        let members = members.collect();
+        let now_ms = links.clock.now().wall_ms;
+        let orders = OrderLine::all(&links.orders(), now_ms);
+        let history = links.console.memory.shared();
+        let mut mesh = Overview::with_failures((agency.node.clone(), now_ms), members, &failures, orders, history);
+        agency.add_routing_state(&mut mesh.hosts);
+        let times = |each: Duration, count: usize| each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX));
+        let cells = mesh.rows.iter().map(|row| row.cells.len()).sum();
+        let pace = (times(PACE.0, mesh.hosts.len()) + times(PACE.1, cells)).max(PACE.2);
+        mesh.next_in_ms = super::millis(pace);
+        let json = serde_json::to_string(&MeshBody { mesh, assumed_gbps });
+        let json = json.map_err(|error| ServiceError::Conflict(error.to_string()))?;
+        Ok(newest.insert(Seen { json: json.into(), begun, at: Instant::now(), pace }).clone())
+    }
+
+    /// The paths of every sending host, optionally filtered by `from` and `to`. With `to`, includes samples and rules.
+    ///
+    /// # Errors
+    /// The agent is shutting down.
+    pub async fn all_paths(&self, from: Option<NodeName>, to: Option<NodeName>) -> Result<Paths, ServiceError> {
+        let is_meant = |node: &NodeRecord| node.sends() && from.as_ref().is_none_or(|from| *from == node.node);
+        let (mut paths, not_asked) = self.agency()?.collect::<PathDetail>(is_meant, &Question::Paths { to }).await;
+        paths.sort_by(|one, other| one.path.cmp(&other.path));
+        Ok(Paths { paths, not_asked })
+    }
+
+    /// The newest decisions of all hosts.
+    ///
+    /// # Errors
+    /// The agent is shutting down.
+    pub async fn all_decisions(&self, filter: DecisionFilter) -> Result<Decisions, ServiceError> {
+        let limit = filter.limit;
+        let (mut decisions, not_asked) =
+            self.agency()?.collect::<Decided>(|_| true, &Question::Decisions(filter)).await;
+        decisions.sort_by_key(|decided| std::cmp::Reverse(decided.ts));
+        decisions.truncate(limit);
+        Ok(Decisions { decisions, not_asked })
+    }
+}
+
+impl Agency {
+    /// Queries every member that matches `like`, including this one. Returns the joined lists and the members that sent
+    /// none.
+    async fn collect<T: DeserializeOwned>(
+        &self,
+        like: impl Fn(&NodeRecord) -> bool,
+        question: &Question,
+    ) -> (Vec<T>, Vec<NodeName>) {
+        let own = like(&self.record).then(|| self.node.clone());
+        let hosts: Vec<_> = self.links.hosts(like).into_keys().chain(own).collect();
+        let (mut all, mut not_asked) = (Vec::new(), Vec::new());
+        for (host, said) in ask_all::<Vec<T>>(&self.links, &self.node, hosts, question).await {
+            match said {
+                Said::Answer(list) => all.extend(list),
+                Said::Declined | Said::Nothing => not_asked.push(host),
+            }
+        }
+        (all, not_asked)
+    }
+}

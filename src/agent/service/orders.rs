@@ -1,0 +1,119 @@
+//! Validates an operator's order and sends it to the mesh.
+
+use std::collections::BTreeMap;
+
+use tokio::time::Instant;
+
+use super::{Agency, Service, ServiceError, millis};
+use crate::agent::console::{Said, ask_all};
+use crate::agent::questions::{Heard, Question};
+use crate::base::api::MemberLine;
+use crate::base::model::{Action, NodeName, Order, Role, WorkloadName};
+use crate::cores::console::{MAX_ORDERS, OrderLine, OrderRequest, Ordered, names};
+use crate::io::config::parse_duration;
+
+/// Maximum total size of one agent's orders, in bytes of JSON: they must fit in one mesh record.
+const MAX_GIVEN_BYTES: usize = 12 * 1024;
+/// Extra bytes reserved for cancellations, so that an order can always be cancelled.
+const ENDS_BYTES: usize = 1_024;
+
+impl Service {
+    /// Gives an order, and waits briefly for its target hosts to confirm it.
+    ///
+    /// # Errors
+    /// Bad input, an unknown host or class, or too many orders in effect.
+    pub async fn order(&self, request: OrderRequest) -> Result<Ordered, ServiceError> {
+        let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
+        let ttl = request.ttl.as_deref().map(parse_duration).transpose();
+        let ttl = ttl.map_err(|detail| ServiceError::BadInput { field: "ttl", detail: detail.to_string() })?;
+        let now = links.clock.now();
+        let order = request.order(&agency.node, now, ttl.map(millis), &links.console.orders.book());
+        let mut order = order.map_err(|bad| ServiceError::BadInput { field: bad.field, detail: bad.detail })?;
+        // An engine that this gateway watches can be drained like the host that it stands for.
+        let is_drain = matches!(order.action, Action::Drain | Action::Undrain);
+        let direct = agency.direct_members().into_iter().map(|(member, _)| member).filter(|_| is_drain);
+        let mut members: Vec<_> = direct.collect();
+        let is_direct = members.iter().any(|member| order.host.as_ref() == Some(&member.node));
+        members.extend(self.members().await?);
+        if !order.action.is_end() || !links.orders().iter().any(|(known, _)| order.covers(known)) {
+            agency.check_names(&mut order, &members)?;
+        }
+        let kept = links.orders().into_iter().map(|(known, _)| known);
+        let given: Vec<Order> = kept.filter(|known| known.by == agency.node && !order.covers(known)).collect();
+        let bytes = serde_json::to_vec(&(&given, &order)).map_or(usize::MAX, |json| json.len());
+        if bytes > MAX_GIVEN_BYTES + if order.action.is_end() { ENDS_BYTES } else { 0 } {
+            links.metrics.dropped("orders");
+            let why = format!(
+                "{} has given {} orders, which is its limit: send this one to another agent",
+                agency.node,
+                given.len()
+            );
+            return Err(ServiceError::Conflict(why));
+        }
+        if !links.hear_order(&order, order.for_ms) {
+            return Err(ServiceError::Overloaded { what: "the table of orders", limit: MAX_ORDERS });
+        }
+        let is_obeyed = agency.take_order(&order, order.for_ms).await;
+        let question = Question::Order { order: order.clone(), left_ms: order.for_ms };
+        let answers = ask_all::<Heard>(links, &agency.node, links.hosts(|_| true).into_keys(), &question).await;
+        let answers =
+            answers.into_iter().map(|(host, said)| (host, matches!(said, Said::Answer(Heard { changed: 1.. }))));
+        let mut obeys: BTreeMap<_, _> = answers.chain([(agency.node.clone(), is_obeyed)]).collect();
+        if let Some(host) = &order.host {
+            let is_obeyed = match is_direct {
+                true => agency.await_draining(host, order.action == Action::Drain).await,
+                false => obeys.get(host) == Some(&true),
+            };
+            obeys = [(host.clone(), is_obeyed)].into();
+        }
+        let unconfirmed = obeys.into_iter().filter(|(_, obeys)| !obeys).map(|(host, _)| host).collect();
+        links.console.given.send_replace(Some(Instant::now()));
+        Ok(Ordered { order: OrderLine::of(&order, now.wall_ms, order.for_ms), unconfirmed })
+    }
+}
+
+impl Agency {
+    /// Rejects unknown names, since such an order would appear to be in effect. Pins a drain to the host's incarnation.
+    fn check_names(&self, order: &mut Order, members: &[MemberLine]) -> Result<(), ServiceError> {
+        let alive = || members.iter().filter(|member| member.state != "down");
+        let find = |field, node: &NodeName, what: &str, is: &dyn Fn(&MemberLine) -> bool| {
+            // A member that is down may return, and its roles are unknown, so it always matches.
+            members.iter().find(|member| member.node == *node && (is(member) || member.state == "down")).ok_or_else(
+                || {
+                    let allowed = names(alive().filter(|member| is(member)).map(|member| &member.node));
+                    let allowed = if allowed.is_empty() { "none has an agent".to_owned() } else { allowed };
+                    ServiceError::BadInput { field, detail: format!("found {node}, allowed {what}: {allowed}") }
+                },
+            )
+        };
+        match (&order.host, &order.to) {
+            (Some(source), Some(to)) => {
+                find("path", source, "a prefill host before the >", &|it| it.roles.contains(&Role::Prefill))?;
+                find("path", to, "a decode host after the >", &|it| it.roles.contains(&Role::Decode))?;
+                let rails = self.links.known(|known| Some(known.peers().get(source)?.record.rails.clone()));
+                let own = || self.config.borrow().rails.iter().map(|rail| rail.name.clone()).collect();
+                let rails: Vec<_> = rails.map_or_else(own, |rails| rails.into_iter().map(|rail| rail.name).collect());
+                if let Some(rail) = order.rail.as_ref().filter(|rail| !rails.is_empty() && !rails.contains(rail)) {
+                    let detail = format!("found the rail {rail}, allowed one of {source}: {}", names(&rails));
+                    return Err(ServiceError::BadInput { field: "path", detail });
+                }
+            }
+            (Some(host), None) if order.action == Action::Drain => {
+                let takes_work = |it: &MemberLine| it.roles != [Role::Prefill] || it.engine_url.is_some();
+                order.life =
+                    Some(find("host", host, "a decode host, a gateway or one with an engine", &takes_work)?.generation);
+            }
+            (Some(host), None) => _ = find("host", host, "a member", &|_| true)?,
+            (None, _) => {}
+        }
+        let classes: Vec<_> = self.config.borrow().workloads().into_iter().map(|class| class.name).collect();
+        let all = || classes.iter().map(WorkloadName::as_str).collect::<Vec<_>>().join(", ");
+        match order.class.as_ref().filter(|class| !classes.contains(class)) {
+            Some(class) => {
+                let detail = format!("found {class}, allowed a class that {} knows: {}", self.node, all());
+                Err(ServiceError::BadInput { field: "class", detail })
+            }
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Builds this host's report for consoles.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Agency, DecisionFilter, Service, ServiceError, overloaded};
+use crate::base::api::{EngineLine, OverrideLine};
+use crate::base::model::{NodeName, RailName, Reason};
+use crate::cores::console::failures::Failures;
+use crate::cores::console::{Cell, Doubt, PathDetail, Refusal, Report, reading};
+use crate::cores::policy::explain::explain_candidate;
+use crate::engines::State;
+
+/// Milliseconds for which a refusal counts as current. If it is the newest decision, it counts for the whole minute.
+const REFUSED_FOR_MS: u64 = 10_000;
+const MINUTE_MS: u64 = 60_000;
+
+/// A [`Report`] as it crosses the mesh, with the fields that were added since 0.2.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HostReport {
+    #[serde(flatten)]
+    pub(super) report: Report,
+    /// Set on gateways.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) failures: Option<Failures>,
+    /// The rails without a configured bandwidth, and the default assumed for each.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) assumed_gbps: BTreeMap<RailName, f64>,
+}
+
+impl Service {
+    pub(crate) async fn report(&self) -> Result<HostReport, ServiceError> {
+        let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
+        let (now_ms, memory) = (links.clock.now().wall_ms, &links.console.memory);
+        let mut report = Report {
+            now_ms,
+            draining_since_ms: links.doors.draining_since_ms(),
+            notes: agency.setup_notes(),
+            cells: Cell::all(&agency.path_details(None).await?),
+            traffic: memory.last_minute(links.metrics.traffic()),
+            refusal: links.store.last_refusal().and_then(|(record, is_newest)| {
+                let age_ms = now_ms.saturating_sub(record.ts?);
+                (age_ms < MINUTE_MS).then(|| Refusal::of(&record, is_newest || age_ms < REFUSED_FOR_MS))
+            }),
+            history: memory.own(now_ms),
+            ..Report::default()
+        };
+        if report.draining_since_ms.is_some() {
+            report.busy = agency.busy(&self.leases().await?);
+        }
+        if let Some(health) = links.health.get() {
+            report.frozen = health.read(|core, _| core.frozen()).await == Ok(Some(true));
+        }
+        if let Some(policy) = links.policy.get() {
+            report.slow_times = policy.read(|core, _| core.own_slowness()).await.ok().flatten().flatten();
+        }
+        if let Some(ledger) = links.ledger.get() {
+            let read = ledger
+                .read(|core, now| (core.quote(), core.kv_used(), core.is_recovering(), core.engine_silent_ms(now)));
+            let read = read.await.map_err(|full| overloaded("ledger", full))?;
+            let (quote, kv_used, recovering, silent_ms) = read.ok_or(ServiceError::ShuttingDown)?;
+            (report.sessions, report.kv_used) = (Some((quote.active_sessions, quote.max_sessions)), kv_used);
+            (report.token_time_ms, report.recovering) = (quote.token_time_ms, recovering);
+            report.silent_since_ms = silent_ms.map(|ms| now_ms.saturating_sub(ms));
+        }
+        if let Some(status) = links.hosted.get().map(|hosted| hosted.summary()) {
+            let load = &status.load;
+            (report.engine, report.engine_since_ms) = (Some(EngineLine::from(&status)), memory.engine_since_ms());
+            (report.waiting, report.token_time_ms) = (load.is_read.then_some(load.waiting), load.token_time_ms);
+            report.kv_used =
+                (load.is_read && load.kv_tokens > 0).then(|| 1.0 - load.kv_tokens_free as f64 / load.kv_tokens as f64);
+            if status.state == State::Up && !status.detail.is_empty() {
+                report.notes.push(format!("the engine is up: {}", status.detail));
+            }
+        }
+        let config = agency.config.borrow().clone();
+        let unset = config.rails.iter().filter(|rail| !config.rails_with_bandwidth.contains(&rail.name));
+        Ok(HostReport {
+            report,
+            failures: links.gateway.get().map(|_| links.gateway_log.failures()),
+            assumed_gbps: unset.map(|rail| (rail.name.clone(), rail.bandwidth_gbps)).collect(),
+        })
+    }
+
+    /// This host's paths. With `to`, only those to that host, with their samples and rules.
+    pub(crate) async fn path_details(&self, to: Option<NodeName>) -> Result<Vec<PathDetail>, ServiceError> {
+        let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
+        let mut paths = agency.path_details(to.clone()).await?;
+        let (Some(health), Some(_)) = (links.health.get(), to) else { return Ok(paths) };
+        let config = agency.config.borrow().clone();
+        let newest = |class| links.store.find(&DecisionFilter { class: Some(class), limit: 1, ..Default::default() });
+        let decisions: Vec<_> = config.workloads().into_iter().flat_map(|class| newest(class.name)).collect();
+        for detail in &mut paths {
+            let path = detail.path.clone();
+            detail.samples = health.read(move |core, _| core.samples(&path)).await.ok().flatten().unwrap_or_default();
+            detail.rules = reading(detail, &config.policy.thresholds);
+            detail.rules.extend(decisions.iter().filter_map(|record| {
+                let verdict = explain_candidate(record, &detail.path)?;
+                Some(format!("{}, last decided in {}: {verdict}", record.workload.name, record.id))
+            }));
+        }
+        Ok(paths)
+    }
+}
+
+impl Agency {
+    async fn path_details(&self, to: Option<NodeName>) -> Result<Vec<PathDetail>, ServiceError> {
+        let policy = self.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
+        let read = policy.read(move |core, now| {
+            let meant =
+                core.view().paths(now).filter(|path| to.as_ref().is_none_or(|to| *to == path.spec.id.destination));
+            let details = meant.map(|path| PathDetail {
+                health: path.health,
+                doubt: core
+                    .doubt(&path)
+                    .map(|why| if why == Reason::RejectedStale { Doubt::Stale } else { Doubt::Unproven }),
+                since_ms: None,
+                blame: core.view().blame(&path.spec.id, path.health.state),
+                gbps: path.spec.bandwidth_gbps,
+                overridden: core.overrides().on(&path.spec.id, now.mono).map(OverrideLine::from),
+                samples: Vec::new(),
+                rules: Vec::new(),
+                path: path.spec.id,
+            });
+            details.collect::<Vec<_>>()
+        });
+        let mut paths = read.await.map_err(|full| overloaded("policy", full))?.ok_or(ServiceError::ShuttingDown)?;
+        paths.iter_mut().for_each(|detail| detail.since_ms = self.links.console.memory.since_ms(&detail.path));
+        Ok(paths)
+    }
+}

@@ -1,0 +1,189 @@
+//! Feeds the health core with samples that engines report for their own KV transfers.
+
+use std::collections::BTreeMap;
+
+use super::{Agency, Service, ServiceError};
+use crate::agent::gateway::ask;
+use crate::agent::questions::Question;
+use crate::base::api::{ReportedOutcome, SampleReport, SampleVerdict};
+use crate::base::core::Mono;
+use crate::base::model::{NodeName, PathSpec};
+use crate::cores::health::{Discard, Handover, Input, Output, Sample, SampleKind, SampleOutcome};
+
+/// Maximum number of fetches per RPC, well within the RPC size limit.
+const AT_ONCE: usize = 200;
+
+impl Service {
+    /// Submits the valid samples, oldest first, and returns whether the health core accepted each. Samples of fetches
+    /// by this host's engine are forwarded to the source hosts, which own those paths.
+    ///
+    /// # Errors
+    /// The agent is shutting down.
+    pub async fn samples(&self, samples: Vec<SampleReport>) -> Result<Vec<SampleVerdict>, ServiceError> {
+        let agency = self.agency()?;
+        let now = agency.links.clock.now().mono;
+        let mut verdicts: Vec<Result<(), String>> = Vec::with_capacity(samples.len());
+        let mut found = Vec::new();
+        for (at, report) in samples.iter().enumerate() {
+            let sample = agency.sample(now, report);
+            verdicts.push(sample.as_ref().map(|_| ()).map_err(Clone::clone));
+            found.extend(sample.ok().map(|(path, sample)| (at, path, sample)));
+        }
+        // Samples without an age have just ended, so they sort last.
+        found.sort_by_key(|(_, _, sample)| sample.taken.unwrap_or(Mono(u64::MAX)));
+        for (at, path, sample) in found {
+            if let Some(verdict) = verdicts.get_mut(at) {
+                *verdict = agency.take(&path, sample).await;
+            }
+        }
+        let mut verdicts: Vec<SampleVerdict> = verdicts.into_iter().map(verdict).collect();
+        agency.pass_on(&samples, &mut verdicts).await;
+        Ok(verdicts)
+    }
+
+    /// Accepts samples of another engine's fetches from this host. Engines never approach line rate, so a successful
+    /// fetch counts as a handover, allowing for the engine steps (`step_ms`) in which it polls for completion.
+    pub(crate) async fn pulls(
+        &self,
+        reports: &[SampleReport],
+        step_ms: f64,
+    ) -> Result<Vec<SampleVerdict>, ServiceError> {
+        let agency = self.agency()?;
+        let take = async |report: &SampleReport| {
+            let (path, sample) = agency.sample(agency.links.clock.now().mono, report)?;
+            let Sample { outcome: SampleOutcome::Ok, elapsed_ms, bytes, inflight_bytes, .. } = sample else {
+                return agency.take(&path, sample).await;
+            };
+            let least_ms = (elapsed_ms - 2.0 * step_ms).max(0.0);
+            let handover =
+                Handover { least_ms, most_ms: elapsed_ms, bytes, new_bytes: bytes, beside_bytes: inflight_bytes };
+            agency.offer(&path, Input::Handover { path: path.id.clone(), handover }, elapsed_ms, bytes).await
+        };
+        let mut verdicts = Vec::with_capacity(reports.len());
+        for report in reports {
+            verdicts.push(verdict(take(report).await));
+        }
+        Ok(verdicts)
+    }
+}
+
+fn verdict(taken: Result<(), String>) -> SampleVerdict {
+    SampleVerdict { accepted: taken.is_ok(), reason: taken.err() }
+}
+
+impl Agency {
+    /// Forwards samples of this engine's fetches to their prefill hosts, and stores the results in `verdicts`.
+    async fn pass_on(&self, reports: &[SampleReport], verdicts: &mut [SampleVerdict]) {
+        let Some(hosted) = self.links.hosted.get() else { return };
+        let step_ms = hosted.summary().load.token_time_ms.unwrap_or(0.0);
+        let mut by_source = BTreeMap::<&NodeName, Vec<_>>::new();
+        for (report, verdict) in reports.iter().zip(verdicts).filter(|(report, _)| report.destination == self.node) {
+            if let Some(source) = &report.source {
+                by_source.entry(source).or_default().push((report, verdict));
+            }
+        }
+        for (source, mut all) in by_source {
+            for some in all.chunks_mut(AT_ONCE) {
+                let reports = some.iter().map(|(report, _)| (*report).clone()).collect();
+                let said: Option<Vec<_>> =
+                    ask(&self.links, &self.node, source, &Question::Pulls { reports, step_ms }).await;
+                let mut said = said.into_iter().flatten();
+                let silent = || verdict(Err(format!("source: found {source}, allowed a member that answers")));
+                some.iter_mut().for_each(|(_, verdict)| **verdict = said.next().unwrap_or_else(silent));
+            }
+        }
+    }
+
+    /// Converts a report to a sample, and finds its path.
+    fn sample(&self, now: Mono, report: &SampleReport) -> Result<(PathSpec, Sample), String> {
+        if let Some(source) = report.source.as_ref().filter(|source| **source != self.node) {
+            return Err(format!(
+                "source: found {source}, allowed {}: a node accepts samples only for its own paths",
+                self.node
+            ));
+        }
+        let meets = |path: &&PathSpec| {
+            path.id.destination == report.destination && report.rail.as_ref().is_none_or(|rail| path.id.rail == *rail)
+        };
+        let path =
+            self.links.known(|directory| directory.paths().find(meets).cloned()).ok_or_else(|| match &report.rail {
+                Some(rail) => format!("rail: no path to {} on rail {rail}", report.destination),
+                None => format!("destination: no path to {}", report.destination),
+            })?;
+        let outcome = match report.outcome {
+            ReportedOutcome::Ok => SampleOutcome::Ok,
+            ReportedOutcome::Timeout => SampleOutcome::Lost,
+            ReportedOutcome::Error => SampleOutcome::Failed,
+            ReportedOutcome::Cancelled => {
+                return Err("outcome: a cancelled request says nothing about its path".to_owned());
+            }
+        };
+        let age_ns = |age_ms: u64| age_ms.saturating_mul(1_000_000);
+        let sample = Sample {
+            path: path.id.clone(),
+            kind: SampleKind::Reported,
+            outcome,
+            elapsed_ms: report.duration_ms,
+            // Bytes that never arrived cannot account for wire time.
+            bytes: if outcome == SampleOutcome::Ok { report.bytes } else { 0 },
+            attempted_bytes: report.bytes,
+            inflight_bytes: report.inflight_bytes.unwrap_or(0),
+            // Unknown; the health core judges this host's lateness only from its own samples.
+            late_ms: 0.0,
+            // Without an age, the sample gets the time of the step that processes it, so no probe can be newer.
+            taken: report.age_ms.filter(|age_ms| *age_ms > 0).map(|age_ms| Mono(now.0.saturating_sub(age_ns(age_ms)))),
+        };
+        Ok((path, sample))
+    }
+
+    /// Submits one sample to the health core; the error is the reason it was discarded.
+    async fn take(&self, path: &PathSpec, sample: Sample) -> Result<(), String> {
+        let (duration_ms, bytes) = (sample.elapsed_ms, sample.attempted_bytes);
+        self.offer(path, Input::Sample(sample), duration_ms, bytes).await
+    }
+
+    async fn offer(&self, path: &PathSpec, input: Input, duration_ms: f64, bytes: u64) -> Result<(), String> {
+        let health = self.links.health.get().ok_or("the agent is shutting down")?;
+        let discard = |said: &[Output]| {
+            said.iter().find_map(|output| match output {
+                Output::Discarded { reason, .. } => Some(*reason),
+                Output::Report(_)
+                | Output::Transition { .. }
+                | Output::Gone(_)
+                | Output::Refused(_)
+                | Output::Canary(_)
+                | Output::Frozen(_) => None,
+            })
+        };
+        let heard = health.hear(input, discard).await.map_err(|full| {
+            self.links.metrics.dropped("health");
+            format!("the sample queue is full: {} waiting", full.limit)
+        })?;
+        match heard.ok_or("the agent is shutting down")? {
+            None => {
+                self.links.path_used(&path.id);
+                Ok(())
+            }
+            Some(discard) => Err(why(discard, duration_ms, bytes, path.bandwidth_gbps)),
+        }
+    }
+}
+
+/// Describes why the health core discarded a sample, naming the field at fault.
+fn why(discard: Discard, duration_ms: f64, bytes: u64, gbps: f64) -> String {
+    match discard {
+        Discard::Invalid => format!("duration_ms: found {duration_ms}, allowed a finite number of at least 0"),
+        Discard::Implausible => format!(
+            "duration_ms: {discard}: found {duration_ms} for {bytes} bytes on a rail of {gbps} Gb/s, allowed at \
+             least half the wire time and at most a day"
+        ),
+        Discard::Reordered => {
+            format!("age_ms: {discard}: older than the path's newest sample, or older than a minute")
+        }
+        Discard::EarlierLife => format!("age_ms: {discard}: it started before its path existed"),
+        Discard::Late | Discard::Frozen => {
+            format!("{discard}: this agent is being scheduled late; retry later")
+        }
+        Discard::UnknownPath | Discard::TooManyPaths => format!("destination: {discard}"),
+    }
+}

@@ -1,0 +1,9 @@
+//! The types and traits that every other layer shares. Imports nothing else from the crate.
+
+pub mod api;
+pub mod causes;
+pub mod codec;
+pub mod core;
+pub mod fault;
+pub mod model;
+pub(crate) mod page;

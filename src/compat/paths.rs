@@ -1,0 +1,12 @@
+//! The public modules at the crate's root. Their paths are released, and do not follow the folders.
+
+pub use super::{engine, gateway};
+pub use crate::base::{api, causes, codec, core, fault, model};
+pub use crate::cores::{console, health, host, ledger, mesh, policy};
+#[cfg(feature = "agent")]
+pub use crate::io::{arena, config, journal, metrics, net, trace, transport};
+pub use crate::lab::{baselines as rivals, sim, whatif};
+#[cfg(feature = "agent")]
+pub use crate::lab::{compare, eval, replay, timeline};
+#[cfg(feature = "agent")]
+pub use crate::tools::{client, demo, doctor, setup};

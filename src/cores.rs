@@ -1,0 +1,13 @@
+//! The state machines that make every decision, and their wiring.
+//!
+//! [`routing`] chooses the endpoint for a gateway's request, and decides queueing and retries. [`health`] scores paths,
+//! [`policy`] chooses a path and blames faults, [`ledger`] grants leases, and [`mesh`] keeps the membership. [`host`]
+//! connects these four, and [`console`] turns their reports into findings.
+
+pub mod console;
+pub mod health;
+pub mod host;
+pub mod ledger;
+pub mod mesh;
+pub mod policy;
+pub(crate) mod routing;

@@ -1,0 +1,89 @@
+//! The registry of orders that an agent has received. For each target the latest order wins, regardless of arrival
+//! order.
+
+use crate::base::core::{Mono, Now};
+use crate::base::model::{Action, Generation, Mode, NodeName, Order, PathId, WorkloadName};
+
+/// Maximum number of orders in effect at a time.
+pub const MAX_ORDERS: usize = 1_024;
+
+/// The result of adding an order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Taken {
+    /// The order is new and was stored.
+    New,
+    /// The order is a duplicate, or a later one has replaced it.
+    Known,
+    /// The registry is full of unexpired orders.
+    Full,
+}
+
+/// The order registry, with each order's expiry on this host's clock. An expired order stays until its slot is needed,
+/// so that an old mesh record cannot bring back the order or the one it replaced.
+#[derive(Clone, Debug, Default)]
+pub struct Book(Vec<(Order, Mono)>);
+
+impl Book {
+    /// Adds an order that expires in `left_ms` milliseconds.
+    pub fn take(&mut self, now: Mono, order: &Order, left_ms: u64) -> Taken {
+        if self.0.iter().any(|(known, _)| known.covers(order) && age(known) >= age(order)) {
+            return Taken::Known;
+        }
+        self.0.retain(|(known, _)| !order.covers(known) || age(known) > age(order));
+        if self.0.len() >= MAX_ORDERS {
+            let Some(over) = self.0.iter().position(|(_, ends)| *ends <= now) else { return Taken::Full };
+            self.0.remove(over);
+        }
+        self.0.push((order.clone(), now.plus_ms(left_ms.min(order.for_ms))));
+        Taken::New
+    }
+
+    /// The orders in effect, each with its expiry.
+    pub fn holding(&self, now: Mono) -> impl Iterator<Item = (&Order, Mono)> + Clone {
+        self.0.iter().filter(move |(_, ends)| *ends > now).map(|(order, ends)| (order, *ends))
+    }
+
+    /// The orders to share with peers, each with its remaining milliseconds: see [`Order::replaces_until_ms`].
+    pub fn current(&self, now: Now) -> impl Iterator<Item = (&Order, u64)> {
+        let all = self.0.iter().map(move |(order, ends)| (order, ends.ms_since(now.mono)));
+        all.filter(move |(order, left_ms)| *left_ms > 0 || order.replaces_until_ms > now.wall_ms)
+    }
+
+    /// The timestamp for an order given at `wall_ms`: later than all known orders, despite clock skew.
+    #[must_use]
+    pub fn next_given_ms(&self, wall_ms: u64) -> u64 {
+        self.0.iter().map(|(known, _)| known.given_ms.saturating_add(1)).fold(wall_ms, u64::max)
+    }
+
+    /// The mode that an order sets for a class on a host; `None` if the configured mode applies.
+    #[must_use]
+    pub fn mode(&self, now: Mono, host: &NodeName, class: &WorkloadName) -> Option<Mode> {
+        let is_meant = |order: &Order| {
+            order.host.as_ref().is_none_or(|its| its == host) && order.class.as_ref().is_none_or(|its| its == class)
+        };
+        self.latest(now, Action::Normal, is_meant)?.0.action.mode()
+    }
+
+    /// Whether an order drains this incarnation of a host.
+    #[must_use]
+    pub fn drains(&self, now: Mono, host: &NodeName, life: Generation) -> bool {
+        self.latest(now, Action::Undrain, |order| order.host.as_ref() == Some(host))
+            .is_some_and(|(order, _)| order.action == Action::Drain && order.life >= Some(life))
+    }
+
+    /// The order that takes a path out of service, and its expiry.
+    #[must_use]
+    pub fn takes_out(&self, now: Mono, path: &PathId) -> Option<(&Order, Mono)> {
+        self.latest(now, Action::PutBack, |order| order.meets(path)).filter(|(order, _)| !order.action.is_end())
+    }
+
+    fn latest(&self, now: Mono, end: Action, is_meant: impl Fn(&Order) -> bool) -> Option<(&Order, Mono)> {
+        let meant = self.holding(now).filter(|(order, _)| order.action.end() == end && is_meant(order));
+        meant.max_by_key(|(order, _)| age(order))
+    }
+}
+
+/// Sort key: later orders compare greater.
+fn age(order: &Order) -> (u64, &NodeName) {
+    (order.given_ms, &order.by)
+}

@@ -1,0 +1,75 @@
+//! Requests that failed at a gateway in the last minute.
+
+use serde::{Deserialize, Serialize};
+
+use super::words::{counted, names};
+use crate::base::model::NodeName;
+
+/// One gateway's requests that ended in the last minute.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Failures {
+    pub(crate) requests: u64,
+    /// Those with a 5xx status or a broken response. Client errors and clients that left do not count.
+    pub(crate) failed: u64,
+    pub(crate) last: Option<LastFailure>,
+}
+
+/// The newest of them that failed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LastFailure {
+    pub(crate) age_ms: u64,
+    pub(crate) error: String,
+    /// `None` if it was rejected before it had a record.
+    pub(crate) request_id: Option<String>,
+}
+
+/// The failures of several gateways as one finding.
+pub(crate) struct FailureSummary {
+    pub(crate) text: String,
+    /// They exceed the threshold of the alert SeamGatewayFailures.
+    pub(crate) is_critical: bool,
+}
+
+impl FailureSummary {
+    /// `None` if no request has failed.
+    pub(crate) fn of<'a>(gateways: impl IntoIterator<Item = (&'a NodeName, &'a Failures)>) -> Option<Self> {
+        let failing: Vec<_> = gateways.into_iter().filter(|(_, it)| it.failed > 0).collect();
+        let sum = |of: fn(&Failures) -> u64| failing.iter().map(|(_, it)| of(it)).fold(0, u64::saturating_add);
+        let (failed, requests) = (sum(|it| it.failed), sum(|it| it.requests));
+        let last = failing.iter().filter_map(|(_, it)| it.last.as_ref()).min_by_key(|last| last.age_ms);
+        let error = last.map(|last| format!("; last error: {}", last.error)).unwrap_or_default();
+        let next = match last.map(|last| &last.request_id) {
+            Some(Some(id)) => format!("run: seamctl explain {}", shell_argument(id)),
+            Some(None) => "see the gateway's log".to_owned(),
+            None => "run seamctl explain with the x-request-id of one".to_owned(),
+        };
+        let (all, gateways) = (counted(requests, "request"), names(failing.iter().map(|(node, _)| node)));
+        (failed > 0).then(|| Self {
+            text: format!("{failed} of {all} failed in the last minute at {gateways}{error}; {next}"),
+            is_critical: failed >= 3 && failed.saturating_mul(50) > requests,
+        })
+    }
+}
+
+/// Clients choose request ids, and operators paste the command.
+fn shell_argument(id: &str) -> String {
+    let separator = if id.starts_with('-') { "-- " } else { "" };
+    if id.chars().all(|c| c.is_ascii_alphanumeric() || "._:-".contains(c)) {
+        return format!("{separator}{id}");
+    }
+    format!("{separator}'{}'", id.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_ids_are_safe_to_paste() {
+        assert_eq!(shell_argument("g0.17.g3"), "g0.17.g3");
+        assert_eq!(shell_argument("--agent"), "-- --agent");
+        assert_eq!(shell_argument("a'; $(b)"), r"'a'\''; $(b)'");
+    }
+}

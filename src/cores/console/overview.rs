@@ -1,0 +1,260 @@
+//! Merges all host reports into one overview: hosts, the path matrix, the last hour's events, and findings.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::failures::Failures;
+use super::findings::{About, Findings};
+use super::words::{clock, counted, names};
+use super::{Cell, Condition, Finding, HISTORY_MS, Happening, Host, Kind, Level, OrderLine, Report, Traffic};
+use crate::base::api::MemberLine;
+use crate::base::model::{Action, NodeName, Role};
+
+/// Maximum number of path events in the history, and separately of all other events.
+const MAX_SHOWN: usize = 1_000;
+/// Number of events listed under "What changed?".
+const NEWEST: usize = 4;
+/// Milliseconds for which a member that went down stays listed.
+const GONE_FOR_MS: u64 = 600_000;
+
+/// The result of asking a member for its report.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Heard {
+    /// The member's report.
+    Report(Box<Report>),
+    /// The member runs a version that does not support the request.
+    Older,
+    /// No response before the timeout.
+    Nothing,
+}
+
+impl Heard {
+    pub(super) fn report(&self) -> Option<&Report> {
+        match self {
+            Self::Report(report) => Some(report),
+            Self::Older | Self::Nothing => None,
+        }
+    }
+}
+
+/// `GET /v1/mesh`. Timestamps are milliseconds since the Unix epoch on the serving agent's clock; times in text are
+/// UTC.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Overview {
+    /// The agent that built the overview.
+    pub by: NodeName,
+    /// The time at which it queried the members.
+    pub now_ms: u64,
+    /// Milliseconds until a stream sends the next overview.
+    pub next_in_ms: u64,
+    /// A one-sentence summary: the first finding, or "all well".
+    pub headline: String,
+    /// The problems, most severe first.
+    pub findings: Vec<Finding>,
+    /// Common incident questions, each with a one-line answer.
+    pub answers: Vec<Answer>,
+    /// The last minute's traffic, summed over all hosts.
+    pub traffic: Traffic,
+    /// The members, sorted by name.
+    pub hosts: Vec<Host>,
+    /// The matrix: a row for each host that sends.
+    pub rows: Vec<Row>,
+    /// The orders in effect.
+    pub orders: Vec<OrderLine>,
+    /// The last hour's events, newest first.
+    pub history: Vec<Happening>,
+    /// Members whose version has no console. Their figures come from gossip.
+    pub older: Vec<NodeName>,
+}
+
+/// The paths from one host.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Row {
+    /// The sending host.
+    pub source: NodeName,
+    /// One cell per destination, sorted by name.
+    pub cells: Vec<Cell>,
+}
+
+/// A question and its answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answer {
+    /// The question.
+    pub question: String,
+    /// The answer, in one line.
+    pub answer: String,
+}
+
+impl Overview {
+    /// Builds the overview from the members' reports, the orders in effect and the local history. `asked` is the
+    /// serving agent and its current time.
+    #[must_use]
+    pub fn of(
+        asked: (NodeName, u64),
+        members: Vec<(MemberLine, Heard)>,
+        orders: Vec<OrderLine>,
+        history: Vec<Happening>,
+    ) -> Self {
+        Self::with_failures(asked, members, &BTreeMap::new(), orders, history)
+    }
+
+    /// As [`of`](Self::of), with the failed requests that gateways have reported.
+    pub(crate) fn with_failures(
+        (by, now_ms): (NodeName, u64),
+        mut members: Vec<(MemberLine, Heard)>,
+        failures: &BTreeMap<NodeName, Failures>,
+        mut orders: Vec<OrderLine>,
+        mut history: Vec<Happening>,
+    ) -> Self {
+        members.sort_by(|one, other| one.0.node.cmp(&other.0.node));
+        let (mut rows, mut traffic) = (Vec::new(), Traffic::default());
+        for (member, heard) in &mut members {
+            let Heard::Report(report) = heard else { continue };
+            **report = std::mem::take(&mut **report).by_clock(now_ms);
+            history.append(&mut report.history);
+            traffic = traffic.with(report.traffic, u64::saturating_add);
+            // A decode host may measure its paths to others, but sends no KV on them.
+            if member.roles != [Role::Decode] && !report.cells.is_empty() {
+                rows.push(Row { source: member.node.clone(), cells: std::mem::take(&mut report.cells) });
+            }
+        }
+        let history = last_hour(history, now_ms);
+        let host = |(member, heard): &(MemberLine, Heard)| {
+            let gone =
+                || history.iter().find(|one| one.kind == Kind::Gone && one.node == member.node).map(|one| one.ts);
+            let gone_ms = (member.state == "down").then(gone).flatten();
+            let host = Host::of(member, heard, gone_ms, now_ms);
+            let is_news = gone_ms.is_some_and(|ms| now_ms.saturating_sub(ms) < GONE_FOR_MS);
+            (host.condition != Condition::Down || is_news).then_some(host)
+        };
+        let life = |node: &NodeName| members.iter().find(|(it, _)| it.node == *node).map(|(it, _)| it.generation);
+        orders.retain(|line| line.order.life.is_none() || line.order.life >= line.order.host.as_ref().and_then(life));
+        let older = members.iter().filter(|(_, heard)| *heard == Heard::Older).map(|(member, _)| member.node.clone());
+        let mut mesh = Self {
+            by,
+            now_ms,
+            next_in_ms: 0,
+            headline: String::new(),
+            findings: Vec::new(),
+            answers: Vec::new(),
+            traffic,
+            hosts: members.iter().filter_map(host).collect(),
+            rows,
+            orders,
+            older: older.collect(),
+            history,
+        };
+        let reports = members.iter().filter_map(|(member, heard)| Some((&member.node, heard.report()?)));
+        let findings = Findings::of(&mesh, &reports.collect::<BTreeMap<_, _>>(), failures);
+        mesh.answers = mesh.answers(&findings);
+        mesh.findings = findings.into_iter().map(|(_, finding)| finding).collect();
+        mesh.headline = mesh.headline();
+        mesh
+    }
+
+    /// A member by its name.
+    #[must_use]
+    pub fn host(&self, node: &NodeName) -> Option<&Host> {
+        self.hosts.get(self.hosts.binary_search_by(|host| host.node.cmp(node)).ok()?)
+    }
+
+    fn headline(&self) -> String {
+        let Traffic { requests, retried, decisions, refused, .. } = self.traffic;
+        // An empty host outranks other notices, because an operator is probably waiting for it.
+        let first = self.findings.iter().find(|finding| finding.level != Level::Notice);
+        let empty = self.hosts.iter().find(|host| host.condition == Condition::Empty);
+        match (first, empty) {
+            (Some(finding), _) => finding.text.clone(),
+            (None, Some(host)) => format!("{} is {}", host.node, host.words),
+            _ if requests == 0 && decisions > 0 => {
+                format!("all well: {} a minute, {refused} refused{}", counted(decisions, "decision"), self.unheard())
+            }
+            _ => format!("all well: {} a minute, {retried} retried{}", counted(requests, "request"), self.unheard()),
+        }
+    }
+
+    /// The suffix of every all-clear: the hosts that it does not cover.
+    fn unheard(&self) -> String {
+        let silent = self.hosts.iter().filter(|host| host.condition == Condition::Unanswered).map(|host| &host.node);
+        let hosts = names(silent.chain(&self.older));
+        if hosts.is_empty() { hosts } else { format!("; no report from: {hosts}") }
+    }
+
+    fn answers(&self, findings: &[(About, Finding)]) -> Vec<Answer> {
+        let first = |is: &dyn Fn(About, &Finding) -> bool| {
+            let mut found = findings.iter().filter(|(about, finding)| is(*about, finding));
+            let text = &found.next()?.1.text;
+            Some(match found.count() {
+                0 => text.clone(),
+                more => format!("{text} (and {more} more)"),
+            })
+        };
+        let Traffic { decisions, refused, routes, route_us, .. } = self.traffic;
+        let unheard = self.unheard();
+        let decided = format!("{refused} of {} in the last minute found no host", counted(decisions, "decision"));
+        let seam = first(&|about, _| about == About::Judgement).map(|text| format!("yes: {text}"));
+        let seam = seam.or_else(|| first(&|about, _| about == About::Agent).map(|text| format!("possibly: {text}")));
+        let seam = seam.unwrap_or_else(|| {
+            let took = route_us.checked_div(routes).map(|us| format!(", and a route takes {:.1} ms", us as f64 / 1e3));
+            format!(
+                "no: path scoring is not keeping requests from hosts with capacity{}{unheard}",
+                took.unwrap_or_default()
+            )
+        });
+        let decodes = || self.hosts.iter().filter(|host| host.is(Role::Decode));
+        let (taking, all) = (decodes().filter(|host| host.takes_work()).count(), decodes().count());
+        let admitted = first(&|about, _| about <= About::Admission).unwrap_or_else(|| {
+            format!("requests are admitted: {taking} of {all} decode hosts accept requests, and {decided}{unheard}")
+        });
+        let drain = first(&|_, finding| finding.next.as_ref().is_some_and(|next| next.action == Action::Drain));
+        [
+            (
+                "Which path is bad, and whose fault is it?",
+                first(&|about, _| about == About::Paths).unwrap_or_else(|| self.sound() + &unheard),
+            ),
+            ("Is Seam the problem?", seam),
+            ("Why is nothing admitted?", admitted),
+            ("Which host do I drain?", drain.unwrap_or_else(|| format!("none: no drain would help{unheard}"))),
+            ("What changed?", self.changes()),
+        ]
+        .map(|(question, answer)| Answer { question: question.to_owned(), answer })
+        .into()
+    }
+
+    fn sound(&self) -> String {
+        let cells = || self.rows.iter().flat_map(|row| &row.cells);
+        let some = |is: fn(&Cell) -> bool, how: &str| match cells().filter(|cell| is(cell)).count() {
+            0 => String::new(),
+            number => format!(", {number} {how}"),
+        };
+        let out = some(|cell| cell.taken_out, "taken out");
+        let doubted = some(|cell| !cell.taken_out && cell.doubt.is_some(), "unproven or stale");
+        let away = some(Cell::is_bad, "with a host that does not answer or is frozen");
+        format!("none of {} of hosts{out}{doubted}{away}", counted(cells().count() as u64, "pair"))
+    }
+
+    fn changes(&self) -> String {
+        let (paths, others): (Vec<_>, Vec<_>) = self.history.iter().partition(|one| one.kind == Kind::Path);
+        let newest = others.iter().take(NEWEST).map(|one| format!("{} {}", clock(one.ts), one.text));
+        let more = others.len().checked_sub(NEWEST).filter(|more| *more > 0).map(|more| format!("{more} more"));
+        let paths = paths
+            .first()
+            .map(|last| format!("{} of paths, the last at {}", counted(paths.len() as u64, "change"), clock(last.ts)));
+        let said: Vec<String> = newest.chain(more).chain(paths).collect();
+        if said.is_empty() { "nothing in the last hour".to_owned() } else { said.join("; ") }
+    }
+}
+
+/// Sorts events newest first, removes duplicates, and applies the age and count limits.
+fn last_hour(mut history: Vec<Happening>, now_ms: u64) -> Vec<Happening> {
+    history.sort_by(|one, other| other.cmp(one));
+    history.dedup();
+    let (mut paths, mut others) = (0, 0);
+    history.retain(|one| {
+        let shown = if one.kind == Kind::Path { &mut paths } else { &mut others };
+        *shown += 1;
+        *shown <= MAX_SHOWN && now_ms.saturating_sub(one.ts) <= HISTORY_MS
+    });
+    history
+}

@@ -1,0 +1,162 @@
+//! The details behind a path's state, and the matrix cell that summarises the paths between two hosts.
+
+use std::collections::BTreeMap;
+use std::ops::Not;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::api::OverrideLine;
+use crate::base::model::{Blame, NodeName, PathHealth, PathId, PathState, coded};
+use crate::cores::health::Thresholds;
+use crate::cores::health::state::{BAD_ABOVE, QUARANTINE_ABOVE, RESTRICTED_ABOVE};
+use crate::cores::health::window::Point;
+
+/// The drop rate from which a path is called lossy rather than slow.
+const LOSSY_FROM: f64 = 0.5;
+
+coded!(
+    /// The reason a path's state cannot be trusted.
+    Doubt {
+        /// It has too few samples.
+        Unproven = "unproven",
+        /// Its newest sample is too old.
+        Stale = "stale",
+    }
+);
+
+/// One path, as its source knows it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PathDetail {
+    /// The path's id.
+    pub path: PathId,
+    /// The path's measurements.
+    pub health: PathHealth,
+    /// Set if the measurements cannot be trusted.
+    pub doubt: Option<Doubt>,
+    /// The start of its degradation, or else of its current state, in milliseconds since the Unix epoch; `None` if it
+    /// never changed state.
+    pub since_ms: Option<u64>,
+    /// The location of the fault, if the path is degraded and it can be determined.
+    pub blame: Option<Blame>,
+    /// The bandwidth of its rails, in Gb/s. `health.bandwidth_ratio` is the fraction achieved.
+    pub gbps: f64,
+    /// An operator's override, which decisions use instead of the measured state.
+    pub overridden: Option<OverrideLine>,
+    /// Its small samples, oldest first. Only set when the query names a destination.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub samples: Vec<Point>,
+    /// The rules behind its state and each class's latest verdict, as text. Set together with `samples`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<String>,
+}
+
+/// Describes a path's measurements next to the thresholds that determine its state.
+#[must_use]
+pub fn reading(path: &PathDetail, thresholds: &Thresholds) -> Vec<String> {
+    let PathHealth { gfs, p99_latency_ms, jitter_ms, mean_drop_rate, sample_count, .. } = path.health;
+    let Thresholds { latency_quarantine_ms, jitter_restricted_ms, drop_quarantine, .. } = thresholds;
+    let mut lines = vec![
+        format!(
+            "gray failure score {gfs:.2} from {sample_count} samples: bad above {BAD_ABOVE}, restricted above \
+             {RESTRICTED_ABOVE}, quarantined above {QUARANTINE_ABOVE}"
+        ),
+        format!(
+            "score terms: latency {p99_latency_ms:.2} ms (max at {latency_quarantine_ms}), jitter {jitter_ms:.2} ms \
+             (max at {}), loss {:.1} % (max at {:.1})",
+            2.0 * jitter_restricted_ms,
+            100.0 * mean_drop_rate,
+            100.0 * drop_quarantine
+        ),
+    ];
+    lines.extend(path.health.bandwidth_ratio.map(|ratio| {
+        let Thresholds { bandwidth_degraded, bandwidth_restricted, bandwidth_quarantine, .. } = thresholds;
+        format!(
+            "bandwidth is {ratio:.2} of expected: degraded below {bandwidth_degraded}, \
+             restricted below {bandwidth_restricted}, quarantined below {bandwidth_quarantine}"
+        )
+    }));
+    let failed = Some(path.health.failed_bytes).filter(|bytes| *bytes > 0);
+    lines.extend(
+        failed.map(|bytes| format!("a transfer of {bytes} bytes failed, and none of that size has succeeded since")),
+    );
+    lines.extend(
+        path.overridden.iter().map(|word| format!("overridden to {} by an operator: {}", word.state, word.reason)),
+    );
+    lines
+}
+
+/// `GET /v1/mesh/paths`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Paths {
+    /// The paths, sorted by id.
+    pub paths: Vec<PathDetail>,
+    /// Members that did not respond, or whose version has no console.
+    pub not_asked: Vec<NodeName>,
+}
+
+/// The paths from one host to another, represented by the worst one that is not taken out.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Cell {
+    /// The destination host.
+    pub to: NodeName,
+    /// The state of the worst path.
+    pub state: PathState,
+    /// As in [`PathDetail`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub doubt: Option<Doubt>,
+    /// As in `PathDetail`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since_ms: Option<u64>,
+    /// As in `PathDetail`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blame: Option<Blame>,
+    /// As in `PathDetail`.
+    pub gbps: f64,
+    /// The fraction of `gbps` achieved, if large samples have measured it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ratio: Option<f64>,
+    /// The drop rate is 50% or more.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub lossy: bool,
+    /// All paths of the pair are taken out.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub taken_out: bool,
+    /// The worst path's rail, if that path is degraded and another of the pair is not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only_rail: Option<String>,
+}
+
+impl Cell {
+    /// Groups one source's paths into cells, sorted by destination.
+    #[must_use]
+    pub fn all(paths: &[PathDetail]) -> Vec<Self> {
+        let mut pairs: BTreeMap<&NodeName, Vec<&PathDetail>> = BTreeMap::new();
+        paths.iter().for_each(|path| pairs.entry(&path.path.destination).or_default().push(path));
+        pairs.values().filter_map(|paths| Self::of(paths)).collect()
+    }
+
+    fn of(paths: &[&PathDetail]) -> Option<Self> {
+        let is_out = |path: &PathDetail| path.overridden.as_ref().is_some_and(|word| !word.state.carries());
+        let worst = paths.iter().max_by_key(|path| (!is_out(path), path.health.state, path.doubt))?;
+        let health = &worst.health;
+        let is_alone = health.state.is_degraded() && paths.iter().any(|path| !path.health.state.is_degraded());
+        Some(Self {
+            to: worst.path.destination.clone(),
+            state: health.state,
+            doubt: worst.doubt,
+            since_ms: worst.since_ms,
+            blame: worst.blame.filter(|_| health.state.is_degraded()),
+            gbps: worst.gbps,
+            ratio: health.bandwidth_ratio.map(|ratio| libm::round(ratio * 100.0) / 100.0),
+            lossy: health.mean_drop_rate >= LOSSY_FROM,
+            taken_out: is_out(worst),
+            only_rail: is_alone.then(|| worst.path.rail.to_string()),
+        })
+    }
+
+    /// Whether the pair is degraded and has not been taken out.
+    #[must_use]
+    pub fn is_bad(&self) -> bool {
+        self.state.is_degraded() && !self.taken_out
+    }
+}

@@ -1,0 +1,280 @@
+//! Tracks one path's health under the mesh profile. There are four tracks, and the worst gives the path's state.
+//!
+//! ```text
+//! small samples ──▶ fresh window ──▶ GFS ─────────▶ latency track ─┐
+//! large samples ──▶ achieved / expected bandwidth ─▶ bandwidth track ─┼─▶ worst ─▶ state
+//! engines' handovers ──▶ usual / actual time ──────▶ handover track ─┤
+//! what failed, and what worked of its size ────────▶ transfer track ─┘
+//! ```
+//!
+//! Samples can arrive late, especially engines' reports. Each track orders its own samples, so that the probes sent
+//! every second do not make every delayed transfer report look out of order.
+
+mod bandwidth;
+mod flaps;
+mod handovers;
+mod latency;
+mod proven;
+mod silence;
+mod transfers;
+mod window;
+
+use serde::{Deserialize, Serialize};
+
+use super::sample::Measured;
+use super::score::gfs;
+use super::window::Point;
+use super::{Discard, Handover, Sample, SampleKind, SampleOutcome, Settings, Thresholds};
+use crate::base::core::Mono;
+use crate::base::model::{PathHealth, PathState};
+
+pub use bandwidth::{
+    BANDWIDTH_HYSTERESIS, BULK_FRESH_MS, BULK_SAMPLES, BandwidthTrack, COLLAPSE_MS, LONG_WIRE_MS, MIN_BULK_SAMPLES,
+    MIN_BULK_WIRE_MS, PROOF_SAMPLES, bandwidth_state,
+};
+pub use flaps::{Flaps, MAX_SLOWDOWN};
+pub use latency::LatencyTrack;
+pub use proven::{PROVEN_FOR_MS, Proven};
+pub use silence::SILENCE_MS;
+pub use transfers::{Stage, TransferTrack};
+use window::FreshStats;
+pub use window::FreshWindow;
+
+/// One path under the mesh profile.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct MeshTrack {
+    window: FreshWindow,
+    latency: LatencyTrack,
+    bandwidth: BandwidthTrack,
+    transfers: TransferTrack,
+    /// The time of the newest sample of any kind.
+    newest: Option<Mono>,
+    /// Separate from `bandwidth`, because engines may use a different network than probes do.
+    #[serde(default)]
+    handovers: BandwidthTrack,
+    #[serde(default)]
+    usual: handovers::Usual,
+    #[serde(default)]
+    silence: silence::Silence,
+}
+
+impl MeshTrack {
+    /// Creates a track in `state`, without samples.
+    pub(super) fn in_state(state: PathState) -> Self {
+        Self { latency: LatencyTrack::in_state(state), ..Self::default() }
+    }
+
+    /// Adds a small, size-normalised sample and returns the resulting health. An out-of-order sample is ignored.
+    pub fn feed(&mut self, settings: &Settings, taken: Mono, point: Point) -> PathHealth {
+        self.newest = self.newest.max(Some(taken));
+        self.small(settings, taken, point, false);
+        self.settled(&settings.thresholds)
+    }
+
+    /// Adds a validated sample to the track for its kind and size. A sample with unreliable timing only shows that its
+    /// bytes arrived.
+    pub(super) fn take(
+        &mut self,
+        settings: &Settings,
+        now: Mono,
+        sample: &Sample,
+        measured: &Measured,
+        rail: &mut Proven,
+    ) -> Result<PathHealth, Discard> {
+        let taken = sample.ended(now);
+        if now.ms_since(taken) >= BULK_FRESH_MS {
+            return Err(Discard::Reordered);
+        }
+        let answers = sample.outcome == SampleOutcome::Ok && self.worked(settings, taken, measured.size_bytes);
+        if let Some(reason) = measured.doubt {
+            return Err(reason);
+        }
+        // Safe even if the sample is discarded below, since it is then older than a stored one.
+        self.newest = self.newest.max(Some(taken));
+        let large = measured.alone_ms >= MIN_BULK_WIRE_MS;
+        let counts = match (sample.kind, sample.outcome) {
+            (SampleKind::Probe, outcome) => {
+                self.small(settings, taken, measured.point, outcome == SampleOutcome::Failed)
+            }
+            (SampleKind::Transfer | SampleKind::Reported | SampleKind::Bulk, SampleOutcome::Ok) if large => {
+                let base_ms = self.stats(&settings.thresholds).base_latency_ms;
+                let moving_ms = (sample.elapsed_ms - base_ms).max(measured.explained_ms);
+                let share = measured.explained_ms / moving_ms;
+                // Only Seam's own transfers: an engine need not report its concurrent traffic.
+                if sample.kind == SampleKind::Transfer && measured.alone_ms >= LONG_WIRE_MS {
+                    if sample.inflight_bytes == 0 && rail.share(now).is_none() {
+                        rail.note(now, share);
+                    }
+                    self.bandwidth.expect(rail.share(now));
+                    self.bandwidth.collapse(&settings.thresholds, taken, share, moving_ms);
+                }
+                self.bandwidth.add(taken, share)
+            }
+            (SampleKind::Transfer | SampleKind::Reported | SampleKind::Bulk, SampleOutcome::Ok) => {
+                self.small(settings, taken, measured.point, false)
+            }
+            (
+                SampleKind::Transfer | SampleKind::Reported | SampleKind::Bulk,
+                outcome @ (SampleOutcome::Lost | SampleOutcome::Failed),
+            ) => {
+                let lost = outcome == SampleOutcome::Lost;
+                let began = Mono(taken.0.saturating_sub((sample.elapsed_ms * 1e6) as u64));
+                let bytes = measured.size_bytes.max(1);
+                let counts = self.transfers.failed(settings, transfers::Failure { began, ended: taken, bytes, lost });
+                if counts && lost && large {
+                    self.bandwidth.add(taken, 0.0);
+                }
+                counts
+            }
+        };
+        if !(counts || answers) {
+            return Err(Discard::Reordered);
+        }
+        if let Some(share) = self.bandwidth.achieved() {
+            rail.note(now, share);
+        }
+        self.bandwidth.expect(rail.share(now));
+        Ok(self.settled(&settings.thresholds))
+    }
+
+    /// Notes whether a small probe was answered; `judged` is the result of `take`. Even a frozen host accepts a probe
+    /// that shows a silence or the recovery from one.
+    pub(super) fn heed_silence(
+        &mut self,
+        settings: &Settings,
+        now: Mono,
+        probe: &Sample,
+        is_frozen: bool,
+        mut judged: Result<PathHealth, Discard>,
+    ) -> Result<PathHealth, Discard> {
+        let (thresholds, taken) = (&settings.thresholds, probe.ended(now));
+        if !(matches!(judged, Ok(_) | Err(Discard::Late | Discard::Frozen)) && self.silence.is_news(taken)) {
+            return judged;
+        }
+        let point = |latency_ms, drop_rate| Point { latency_ms, drop_rate, bytes: probe.bytes };
+        let counts = match probe.outcome {
+            SampleOutcome::Ok => {
+                let timed_ms = judged.ok().and(self.window.points().next_back()).map(|point| point.latency_ms);
+                self.silence.answered(thresholds, probe, timed_ms).map(|latency_ms| point(latency_ms, 0.0))
+            }
+            SampleOutcome::Lost | SampleOutcome::Failed => {
+                self.silence.unanswered(thresholds, probe, &self.window).then(|| point(probe.elapsed_ms, 1.0))
+            }
+        };
+        if let Some(point) = counts.filter(|_| is_frozen && judged.is_err())
+            && self.small(settings, taken, point, probe.outcome == SampleOutcome::Failed)
+        {
+            self.newest = self.newest.max(Some(taken));
+            // Bandwidth is not settled: its samples would expire while no new one counts.
+            judged = Ok(self.health(thresholds));
+        }
+        // These two tracks need small samples to heal.
+        let is_healthy = worse(self.latency.state(), self.transfers.state()) == PathState::Healthy;
+        if probe.outcome == SampleOutcome::Ok && is_healthy {
+            self.silence.end();
+        }
+        judged
+    }
+
+    /// Adds a handover between engines. Returns the resulting health, or `None` if it is inconclusive.
+    pub(crate) fn hand_over(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<PathHealth> {
+        self.handovers.add(now, self.usual.judge(thresholds, now, handover)?);
+        self.handovers.expect(Some(1.0));
+        self.handovers.settle(thresholds, now);
+        Some(self.health(thresholds))
+    }
+
+    /// The state that follows from handovers alone, after dropping those that are too old by `now`.
+    pub(crate) fn settle_handovers(&mut self, thresholds: &Thresholds, now: Mono) -> PathState {
+        self.handovers.settle(thresholds, now);
+        self.handovers.state()
+    }
+
+    /// The health after the last sample; [`PathHealth::UNKNOWN`] before the first.
+    #[must_use]
+    pub fn health(&self, thresholds: &Thresholds) -> PathHealth {
+        let stats = self.stats(thresholds).stats;
+        PathHealth {
+            state: self.state(),
+            gfs: gfs(thresholds, &stats),
+            p99_latency_ms: stats.p99_latency_ms,
+            jitter_ms: stats.jitter_ms,
+            mean_drop_rate: stats.mean_drop_rate,
+            sample_count: stats.sample_count,
+            bandwidth_ratio: self.bandwidth.ratio().into_iter().chain(self.handovers.ratio()).reduce(f64::min),
+            failed_bytes: self.transfers.failed_bytes(),
+        }
+    }
+
+    /// The worst of the four tracks' states.
+    #[must_use]
+    pub fn state(&self) -> PathState {
+        worse(
+            worse(self.latency.state(), self.bandwidth.state()),
+            worse(self.handovers.state(), self.transfers.state()),
+        )
+    }
+
+    /// The track of latency, jitter and losses.
+    #[must_use]
+    pub fn latency(&self) -> &LatencyTrack {
+        &self.latency
+    }
+
+    /// The time of the newest sample.
+    pub(super) fn newest(&self) -> Option<Mono> {
+        self.newest
+    }
+
+    /// The time at which a canary is due, if any.
+    pub(super) fn canary_due(&self) -> Option<Mono> {
+        self.transfers.due()
+    }
+
+    /// Starts a due canary. Returns its size in bytes and the path's base latency in milliseconds.
+    pub(super) fn canary(&mut self, settings: &Settings, now: Mono) -> Option<(u64, f64)> {
+        let bytes = self.transfers.canary(settings, now)?;
+        Some((bytes, self.stats(&settings.thresholds).base_latency_ms))
+    }
+
+    /// The samples without their times, oldest first.
+    pub(super) fn points(&self) -> impl Iterator<Item = Point> {
+        self.window.points()
+    }
+
+    /// Returns the statistics of the small samples that were fresh at the newest sample of any kind.
+    fn stats(&self, thresholds: &Thresholds) -> FreshStats {
+        self.window.stats(thresholds, self.newest.unwrap_or_default())
+    }
+
+    /// Adds a small sample. Returns false if it is out of order.
+    fn small(&mut self, settings: &Settings, taken: Mono, point: Point, failed: bool) -> bool {
+        if self.window.newest().is_some_and(|newest| taken < newest) {
+            return false;
+        }
+        self.window.push(taken, point);
+        let window = self.stats(&settings.thresholds);
+        self.latency.observe(&settings.thresholds, taken, &window, failed);
+        self.transfers.window(settings, taken, self.latency.is_clean());
+        true
+    }
+
+    fn worked(&mut self, settings: &Settings, taken: Mono, bytes: u64) -> bool {
+        let answers = self.transfers.worked(settings, taken, bytes);
+        if answers {
+            self.bandwidth.forgive();
+        }
+        answers
+    }
+
+    fn settled(&mut self, thresholds: &Thresholds) -> PathHealth {
+        self.bandwidth.settle(thresholds, self.newest.unwrap_or_default());
+        self.handovers.settle(thresholds, self.newest.unwrap_or_default());
+        self.health(thresholds)
+    }
+}
+
+/// The worse of two states.
+fn worse(one: PathState, other: PathState) -> PathState {
+    if other.severity() > one.severity() { other } else { one }
+}

@@ -1,0 +1,67 @@
+//! Detects a path that stops answering probes, even on a host that stalls too much to measure latency.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use super::window::FreshWindow;
+use crate::base::core::Mono;
+use crate::cores::health::{Sample, SampleOutcome, Thresholds};
+
+/// A path is silent once its small probes have gone unanswered for this many milliseconds, excluding this host's own
+/// stalls. A stalling host misses shorter deadlines through its own fault.
+pub const SILENCE_MS: f64 = 1_000.0;
+
+/// The state of silence detection for one path.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Silence {
+    /// The end time of the newest probe.
+    newest: Mono,
+    /// Time waited since the last response, in milliseconds.
+    waited_ms: f64,
+    /// From a silence until the path is healthy again: its last measured latencies, in milliseconds, at most one window
+    /// of them. There are several so that a jittery path stays jittery.
+    timed_ms: VecDeque<f64>,
+    /// Number of responses to skip before they count again. If good ones counted while bad ones do not, a lossy or slow
+    /// path would look healthy.
+    doubted: u32,
+}
+
+impl Silence {
+    /// Records a probe's end time. Returns true if it is the newest.
+    pub(super) fn is_news(&mut self, ended: Mono) -> bool {
+        self.newest = self.newest.max(ended);
+        self.newest == ended
+    }
+
+    /// Records a lost or refused probe. Returns true if it counts even on a frozen host. It does not on a path without
+    /// a measured latency, which could then not recover.
+    pub(super) fn unanswered(&mut self, thresholds: &Thresholds, probe: &Sample, window: &FreshWindow) -> bool {
+        // A single refusal may come from a connection that timed out while this host stalled.
+        let is_refused = probe.outcome == SampleOutcome::Failed && probe.late_ms < SILENCE_MS;
+        self.waited_ms += (probe.elapsed_ms - probe.late_ms).max(if is_refused { SILENCE_MS / 2.0 } else { 0.0 });
+        let is_silent = self.waited_ms >= SILENCE_MS;
+        if is_silent && self.timed_ms.is_empty() {
+            self.timed_ms = window.usual_ms(thresholds).into();
+        }
+        self.doubted = if is_silent { 0 } else { thresholds.candidate_window };
+        is_silent && !self.timed_ms.is_empty()
+    }
+
+    /// Records an answered probe, with its latency in milliseconds if that is reliable. If it counts towards recovery,
+    /// returns that latency, or else the next stored one in rotation.
+    pub(super) fn answered(&mut self, thresholds: &Thresholds, probe: &Sample, timed_ms: Option<f64>) -> Option<f64> {
+        self.waited_ms = 0.0;
+        let oldest_ms = self.timed_ms.pop_front()?;
+        let latency_ms = timed_ms.unwrap_or(oldest_ms);
+        self.timed_ms.push_back(latency_ms);
+        let is_slow = probe.elapsed_ms - probe.late_ms > thresholds.latency_quarantine_ms;
+        self.doubted = if is_slow { thresholds.candidate_window } else { self.doubted.saturating_sub(1) };
+        (self.doubted == 0).then_some(latency_ms)
+    }
+
+    /// Resets the state once the path is healthy.
+    pub(super) fn end(&mut self) {
+        *self = Self { newest: self.newest, ..Self::default() };
+    }
+}

@@ -1,0 +1,158 @@
+//! The health core's differences between profiles: which samples count, and which track evaluates them.
+
+use serde::{Deserialize, Serialize};
+
+use super::live::Proven;
+use super::sample::{Measured, RAIL_QUEUE_BYTES};
+use super::state::StateTrack;
+use super::window::Point;
+use super::{Discard, Handover, MeshTrack, Sample, SampleKind, Settings, Thresholds, Track};
+use crate::base::core::Mono;
+use crate::base::model::{PathHealth, PathState, Profile};
+
+impl Settings {
+    /// Whether samples are discarded if taken during a stall of this host, or for an earlier incarnation of the peer.
+    pub(super) fn doubts(&self) -> bool {
+        match self.profile {
+            Profile::Reference => false,
+            Profile::Mesh => true,
+        }
+    }
+
+    /// Returns the other bytes in flight that account for part of the sample's time.
+    pub(super) fn beside_bytes(&self, sample: &Sample) -> u64 {
+        match (self.profile, sample.kind) {
+            (Profile::Mesh, SampleKind::Probe) => sample.inflight_bytes.min(RAIL_QUEUE_BYTES),
+            (Profile::Mesh, SampleKind::Bulk | SampleKind::Transfer | SampleKind::Reported)
+            | (
+                Profile::Reference,
+                SampleKind::Probe | SampleKind::Bulk | SampleKind::Transfer | SampleKind::Reported,
+            ) => sample.inflight_bytes,
+        }
+    }
+}
+
+/// One path under the rules of its profile.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ProfileTrack {
+    /// The rules of the published prototype.
+    Reference(Track),
+    /// The rules of the mesh profile.
+    Mesh(Box<MeshTrack>),
+}
+
+impl ProfileTrack {
+    /// Creates a track without samples.
+    #[must_use]
+    pub fn new(profile: Profile) -> Self {
+        match profile {
+            Profile::Reference => Self::Reference(Track::default()),
+            Profile::Mesh => Self::Mesh(Box::default()),
+        }
+    }
+
+    /// Converts the track to `profile`, keeping its state. The reference profile also keeps the samples. The mesh
+    /// profile needs their times, so the path becomes unproven.
+    pub(super) fn under(self, profile: Profile) -> Self {
+        match (self, profile) {
+            (Self::Mesh(track), Profile::Reference) => {
+                let state = StateTrack { state: track.state(), ..StateTrack::default() };
+                Self::Reference(Track::resumed(track.points().collect(), state))
+            }
+            (Self::Reference(track), Profile::Mesh) => Self::Mesh(Box::new(MeshTrack::in_state(track.state().state))),
+            (same @ Self::Reference(_), Profile::Reference) | (same @ Self::Mesh(_), Profile::Mesh) => same,
+        }
+    }
+
+    /// Adds a small, size-normalised sample without validation, as from a history or a what-if.
+    pub fn feed(&mut self, settings: &Settings, taken: Mono, point: Point) -> PathHealth {
+        match self {
+            Self::Reference(track) => track.feed(&settings.thresholds, point),
+            Self::Mesh(track) => track.feed(settings, taken, point),
+        }
+    }
+
+    /// Adds a validated sample, whose timing may be marked unreliable.
+    pub(super) fn take(
+        &mut self,
+        settings: &Settings,
+        now: Mono,
+        sample: &Sample,
+        measured: &Measured,
+        rail: &mut Proven,
+    ) -> Result<PathHealth, Discard> {
+        match self {
+            Self::Reference(track) => match measured.doubt {
+                Some(reason) => Err(reason),
+                None => Ok(track.feed(&settings.thresholds, measured.point)),
+            },
+            Self::Mesh(track) => track.take(settings, now, sample, measured, rail),
+        }
+    }
+
+    /// Applies silence detection to a small probe; `judged` is the result of `take`.
+    pub(super) fn heed_silence(
+        &mut self,
+        settings: &Settings,
+        now: Mono,
+        probe: &Sample,
+        is_frozen: bool,
+        judged: Result<PathHealth, Discard>,
+    ) -> Result<PathHealth, Discard> {
+        match self {
+            Self::Reference(_) => judged,
+            Self::Mesh(track) => track.heed_silence(settings, now, probe, is_frozen, judged),
+        }
+    }
+
+    /// Adds a handover between engines. Returns the resulting health, or `None` if it is ignored or inconclusive.
+    pub(super) fn hand_over(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<PathHealth> {
+        match self {
+            Self::Reference(_) => None,
+            Self::Mesh(track) => track.hand_over(thresholds, now, handover),
+        }
+    }
+
+    /// The health after the last sample.
+    #[must_use]
+    pub fn health(&self, thresholds: &Thresholds) -> PathHealth {
+        match self {
+            Self::Reference(track) => track.health(thresholds),
+            Self::Mesh(track) => track.health(thresholds),
+        }
+    }
+
+    /// The state after the last sample.
+    #[must_use]
+    pub fn state(&self) -> PathState {
+        match self {
+            Self::Reference(track) => track.state().state,
+            Self::Mesh(track) => track.state(),
+        }
+    }
+
+    /// The time of the newest sample; `None` in the reference profile.
+    pub(super) fn newest(&self) -> Option<Mono> {
+        match self {
+            Self::Reference(_) => None,
+            Self::Mesh(track) => track.newest(),
+        }
+    }
+
+    /// The time at which a canary is due, if any.
+    pub(super) fn canary_due(&self) -> Option<Mono> {
+        match self {
+            Self::Reference(_) => None,
+            Self::Mesh(track) => track.canary_due(),
+        }
+    }
+
+    /// Starts a due canary. Returns its size in bytes and the path's base latency in milliseconds.
+    pub(super) fn canary(&mut self, settings: &Settings, now: Mono) -> Option<(u64, f64)> {
+        match self {
+            Self::Reference(_) => None,
+            Self::Mesh(track) => track.canary(settings, now),
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Turns the policy's outputs into steps: lease calls, stopping an attempt, and prioritising probes of a chosen path.
+
+use super::Step;
+use super::lease_calls::Call;
+use crate::base::model::LeaseCall;
+use crate::cores::policy::record::DecisionRecord;
+use crate::cores::policy::{Input, Output};
+
+/// Appends the steps for one policy output. Responses produce none: the caller delivers them by key.
+pub fn policy_said(output: Output, out: &mut Vec<Step>) {
+    match output {
+        Output::Decided(record) => {
+            let leased = record.lease.as_ref().and(record.chosen.as_ref());
+            out.extend(leased.and_then(|chosen| chosen.path.clone()).map(Step::Used));
+        }
+        Output::Ask { node, ask, timeout_ms } => out.push(Step::Call(Call::ask(node, ask, timeout_ms))),
+        Output::Renew { lease, ttl_ms } => {
+            out.push(Step::Call(Call::about(lease.node.clone(), LeaseCall::Renew { lease, ttl_ms })));
+        }
+        Output::GiveBack(lease) => {
+            out.push(Step::Call(Call::about(lease.node.clone(), LeaseCall::Release(lease))));
+        }
+        // Delivered data stays with its engine; an unused lease expires by its TTL.
+        Output::GiveUp(lease) => out.push(Step::Call(Call::about(lease.node.clone(), LeaseCall::GiveUp(lease)))),
+        Output::Stop { transfer, lease, cancelled } => out.push(Step::Stop { transfer, lease, cancelled }),
+        Output::Answer { .. } | Output::Plan { .. } | Output::Done { .. } | Output::OverrideEnded(_) => {}
+    }
+}
+
+/// The policy input for a decision whose caller went away before the response.
+#[must_use]
+pub fn unheard(record: &DecisionRecord) -> Option<Input> {
+    record.lease.as_ref().map(|lease| Input::Unheard { lease: lease.id.clone() })
+}

@@ -1,0 +1,63 @@
+//! Publishes a decode host's load and state, as its ledger reports them, to its own policy and to the mesh.
+
+use super::{Step, Told};
+use crate::base::model::{Generation, HostRecord, NodeName};
+use crate::cores::ledger::{Ledger, Output, Stage};
+use crate::cores::{mesh, policy};
+
+/// The publisher of one incarnation's load and host records.
+#[derive(Clone, Debug)]
+pub struct Headroom {
+    node: NodeName,
+    generation: Generation,
+    word: HostRecord,
+    /// The host record has been published at least once.
+    introduced: bool,
+}
+
+impl Headroom {
+    /// `word` is the initial host record.
+    #[must_use]
+    pub fn new(node: NodeName, generation: Generation, word: HostRecord) -> Self {
+        Self { node, generation, word, introduced: false }
+    }
+
+    /// Appends the steps for one ledger output. `ledger` is in its state after the step. Responses produce no steps:
+    /// the caller delivers them by key.
+    pub fn ledger_said(&mut self, ledger: &Ledger, output: Output, out: &mut Vec<Step>) {
+        match output {
+            Output::Load(record) => {
+                let word = HostRecord {
+                    recovering: ledger.is_recovering(),
+                    engine_silent: ledger.engine_is_silent(),
+                    ..self.word.clone()
+                };
+                self.say(word, out);
+                let (node, generation) = (self.node.clone(), self.generation);
+                let own = policy::Input::Load { node, generation, record: record.clone() };
+                out.push(Step::Tell(Told::Policy(own)));
+                out.push(Step::Tell(Told::Mesh(mesh::Input::PublishLoad(record))));
+            }
+            Output::Staged { lease, to: Some(Stage::Fenced) | None, .. } => out.push(Step::Void(lease)),
+            Output::Staged { .. }
+            | Output::Reply { .. }
+            | Output::Opened { .. }
+            | Output::Accepted { .. }
+            | Output::Longest(_) => {}
+        }
+    }
+
+    /// Publishes the host record, the first time and whenever it changes.
+    fn say(&mut self, word: HostRecord, out: &mut Vec<Step>) {
+        let changed = word != self.word;
+        self.word = word;
+        let introduced = std::mem::replace(&mut self.introduced, true);
+        if changed || !introduced {
+            out.push(Step::Tell(Told::Mesh(mesh::Input::PublishHost(self.word.clone()))));
+        }
+        if changed {
+            let (node, generation, record) = (self.node.clone(), self.generation, self.word.clone());
+            out.push(Step::Tell(Told::Policy(policy::Input::Host { node, generation, record })));
+        }
+    }
+}

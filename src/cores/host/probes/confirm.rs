@@ -1,0 +1,288 @@
+//! Confirms a slow probe before health sees it.
+//!
+//! Health judges by the p99 of a short window, so one slow sample degrades a path. But a probe is also slow when the
+//! agent at either end is not scheduled, or is busy with a bulk probe. So a probe that is slower than usual starts a
+//! *round* of further probes, and health gets at most one sample for the whole round.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::f64::consts::FRAC_1_SQRT_2;
+
+use crate::base::core::Mono;
+use crate::base::model::Profile;
+use crate::cores::health::state::RELEASE_BELOW;
+use crate::cores::health::{RAIL_QUEUE_BYTES, SampleKind, Settings};
+use crate::cores::host::transfers::{Ended, Measured};
+
+/// A delay is confirmed once this many of the path's last 32 small probes were slow.
+const SLOW_TO_CONFIRM: u32 = 4;
+/// Further probes after a slow one, and after one that is merely suspect.
+const REPEATS_IF_SLOW: u32 = 8;
+const REPEATS_IF_SUSPECT: u32 = 2;
+/// A path's usual round trip is the shortest of this many samples.
+const BASELINE_SAMPLES: usize = 10;
+/// A bulk probe is suspect if it takes this share longer than the path's previous one.
+const BULK_MARGIN: f64 = 0.25;
+/// Other bulk probes explain this multiple of the usual time at most. On a slow link all of them overlap.
+const MAX_CROWDING: f64 = 16.0;
+/// Agents notice stalls by a timer, which misses the start of each and all of a short one. So measured lateness may
+/// explain this multiple of itself: in a small probe, and in a bulk probe, which spans many time slices.
+const LATENESS_FACTOR: f64 = 2.0;
+const BULK_LATENESS_FACTOR: f64 = 4.0;
+
+/// Confirmation thresholds, derived from the health settings.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Limits {
+    /// The largest delay that keeps a window clean however many samples have it, in milliseconds.
+    slow_ms: f64,
+    /// Health discards a sample during which this host was later, in milliseconds.
+    max_late_ms: f64,
+}
+
+impl Limits {
+    /// None under the reference profile, where every probe is a sample.
+    pub(crate) fn of(settings: &Settings) -> Option<Self> {
+        let thresholds = &settings.thresholds;
+        // The standard deviation of samples between 0 and x is at most x / √2.
+        let gfs_per_ms = thresholds.w_latency / thresholds.latency_quarantine_ms
+            + thresholds.w_jitter * FRAC_1_SQRT_2 / (2.0 * thresholds.jitter_restricted_ms);
+        match settings.profile {
+            Profile::Reference => None,
+            Profile::Mesh => Some(Self { slow_ms: RELEASE_BELOW / gfs_per_ms, max_late_ms: settings.max_late_ms }),
+        }
+    }
+}
+
+/// Causes of delay other than the network and this host's own lateness.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Interference {
+    /// The responder's stall time during the probe, in milliseconds.
+    pub(crate) responder_late_ms: f64,
+    /// Whether another bulk probe was in flight at either end.
+    pub(crate) has_bulk_probe: bool,
+}
+
+/// A probe's expected duration.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Expected {
+    usual_ms: f64,
+    margin_ms: f64,
+    limits: Limits,
+}
+
+impl Expected {
+    /// Whether the verdict on a probe depends on [`Interference`], so that the responder is worth asking.
+    pub(crate) fn needs_explanation(&self, kind: SampleKind, measured: &Measured) -> bool {
+        match measured.ended {
+            Ended::Landed => self.is_exceeded_by(measured.elapsed_ms) && !self.is_late(measured),
+            Ended::TimedOut => kind == SampleKind::Bulk,
+            _ => false,
+        }
+    }
+
+    /// Whether health would discard an answer because this host was late.
+    pub(super) fn is_late(&self, measured: &Measured) -> bool {
+        measured.late_ms > self.limits.max_late_ms
+    }
+
+    fn is_exceeded_by(&self, elapsed_ms: f64) -> bool {
+        elapsed_ms > self.usual_ms + self.margin_ms
+    }
+}
+
+/// One answered probe, compared with what was expected.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reading {
+    /// The measurement without the responder's stall.
+    measured: Measured,
+    /// Its time without that of this host's other bytes on the rail, in milliseconds; infinite if this host was late.
+    time_ms: f64,
+    /// The probe took longer than expected, for whatever reason.
+    is_suspect: bool,
+    /// As a sample, it could degrade the path.
+    is_harmful: bool,
+    /// The probe is harmful, and only the network explains that.
+    is_slow: bool,
+}
+
+impl Reading {
+    pub(super) fn new(
+        kind: SampleKind,
+        expected: &Expected,
+        mut measured: Measured,
+        interference: Interference,
+        bandwidth_gbps: f64,
+    ) -> Self {
+        let (shared_bytes, slow_ms, factor) = if kind == SampleKind::Probe {
+            (measured.shared_here.min(RAIL_QUEUE_BYTES), expected.limits.slow_ms, LATENESS_FACTOR)
+        } else {
+            // Echoing a bulk probe makes any responder a little late.
+            let was_stalled = interference.responder_late_ms > expected.limits.max_late_ms;
+            (measured.shared_here, expected.margin_ms, if was_stalled { BULK_LATENESS_FACTOR } else { 0.0 })
+        };
+        let time_ms = (measured.elapsed_ms - wire_ms(shared_bytes, bandwidth_gbps)).max(0.0);
+        let excess_ms = (time_ms - expected.usual_ms).max(0.0);
+        let unexplained_ms = excess_ms - factor * (measured.late_ms + interference.responder_late_ms);
+        // A stall need not have delayed the probe, so it never makes one faster than usual.
+        let stalled_ms = interference.responder_late_ms.min(excess_ms);
+        measured.elapsed_ms -= stalled_ms;
+        // Health would discard it, so it can neither confirm a delay nor be its round's sample.
+        let is_late = expected.is_late(&measured);
+        let is_crowded = interference.has_bulk_probe
+            && (kind == SampleKind::Probe || time_ms < MAX_CROWDING * expected.usual_ms.max(expected.margin_ms));
+        Self {
+            measured,
+            time_ms: if is_late { f64::INFINITY } else { time_ms - stalled_ms },
+            is_suspect: expected.is_exceeded_by(time_ms),
+            is_harmful: excess_ms - stalled_ms > slow_ms,
+            is_slow: unexplained_ms > slow_ms && !is_crowded && !is_late,
+        }
+    }
+
+    fn faster(self, other: Self) -> Self {
+        if other.time_ms < self.time_ms { other } else { self }
+    }
+
+    fn slower(self, other: Self) -> Self {
+        if other.time_ms > self.time_ms { other } else { self }
+    }
+}
+
+/// The action after a reading.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Step {
+    /// Health gets this sample.
+    Report(Measured),
+    /// Another probe decides.
+    Repeat,
+    /// Health gets nothing.
+    Withhold,
+}
+
+/// The small probes of one path.
+#[derive(Debug, Default)]
+pub(super) struct LatencyFilter {
+    /// The times of the newest samples, in milliseconds.
+    reported_ms: VecDeque<f64>,
+    /// One bit for each of the last 32 probes, set if it was slow.
+    slow_history: u32,
+    round: Option<Round>,
+    /// The last round gave no sample. The next must, or the path would go stale.
+    has_withheld: bool,
+}
+
+#[derive(Debug)]
+struct Round {
+    started: Mono,
+    repeats_left: u32,
+    slow_probes: u32,
+    fastest: Reading,
+    slowest: Option<Reading>,
+}
+
+impl LatencyFilter {
+    /// `wire_ms` is the time of the probe's bytes, which stands in for a baseline at first.
+    pub(super) fn expected(&self, limits: Limits, wire_ms: f64) -> Expected {
+        let usual_ms = self.reported_ms.iter().copied().reduce(f64::min).unwrap_or(wire_ms);
+        // Starting a round at half the harmful delay finds jitter sooner, which makes up for the round's time.
+        Expected { usual_ms, margin_ms: limits.slow_ms / 2.0, limits }
+    }
+
+    /// When the round in progress started.
+    pub(super) fn round_started(&self) -> Option<Mono> {
+        self.round.as_ref().map(|round| round.started)
+    }
+
+    /// Ends the round in progress without a sample.
+    pub(super) fn cancel(&mut self) {
+        self.round = None;
+    }
+
+    /// Takes a reading. `may_repeat` is false once the round is out of time or budget.
+    pub(super) fn observe(&mut self, reading: Reading, may_repeat: bool) -> Step {
+        self.slow_history = self.slow_history << 1 | u32::from(reading.is_slow);
+        let mut round = match self.round.take() {
+            Some(round) => Round { repeats_left: round.repeats_left.saturating_sub(1), ..round },
+            None if reading.is_suspect => Round {
+                started: reading.measured.at,
+                repeats_left: REPEATS_IF_SUSPECT,
+                slow_probes: 0,
+                fastest: reading,
+                slowest: None,
+            },
+            None => return self.report(reading),
+        };
+        round.fastest = round.fastest.faster(reading);
+        if reading.is_slow {
+            let slowest = round.slowest.map_or(reading, |slowest| slowest.slower(reading));
+            if self.slow_history.count_ones() >= SLOW_TO_CONFIRM {
+                return self.report(slowest);
+            }
+            round.slowest = Some(slowest);
+            round.slow_probes += 1;
+            round.repeats_left = REPEATS_IF_SLOW;
+        }
+        if may_repeat && (round.repeats_left > 0 || round.fastest.is_harmful) {
+            self.round = Some(round);
+            return Step::Repeat;
+        }
+        // A very slow path runs out of time after two probes.
+        if !round.fastest.is_harmful || round.slow_probes > 1 || self.has_withheld {
+            return self.report(round.fastest);
+        }
+        self.has_withheld = true;
+        Step::Withhold
+    }
+
+    fn report(&mut self, reading: Reading) -> Step {
+        if self.reported_ms.len() == BASELINE_SAMPLES {
+            self.reported_ms.pop_front();
+        }
+        self.reported_ms.push_back(reading.time_ms);
+        self.has_withheld = false;
+        Step::Report(reading.measured)
+    }
+}
+
+/// The scheduled bulk probes of one path. They are expensive, so a slow one is repeated only once.
+#[derive(Debug, Default)]
+pub(super) struct BulkFilter {
+    /// The time of the newest sample, in milliseconds.
+    reported_ms: Option<f64>,
+    /// The slow probe that is being repeated.
+    unconfirmed: Option<Reading>,
+}
+
+impl BulkFilter {
+    /// `wire_ms` is the time of the probe's bytes, which stands in for a baseline at first.
+    pub(super) fn expected(&self, limits: Limits, wire_ms: f64) -> Expected {
+        let usual_ms = self.reported_ms.unwrap_or(wire_ms);
+        Expected { usual_ms, margin_ms: (limits.slow_ms / 2.0).max(usual_ms * BULK_MARGIN), limits }
+    }
+
+    /// Forgets the probe that was being repeated.
+    pub(super) fn cancel(&mut self) {
+        self.unconfirmed = None;
+    }
+
+    pub(super) fn observe(&mut self, reading: Reading) -> Step {
+        let reading = match self.unconfirmed.take() {
+            _ if !reading.is_suspect => reading,
+            _ if !reading.is_slow => return Step::Withhold,
+            Some(first) => first.faster(reading),
+            None => {
+                self.unconfirmed = Some(reading);
+                return Step::Repeat;
+            }
+        };
+        self.reported_ms = Some(reading.time_ms);
+        Step::Report(reading.measured)
+    }
+}
+
+/// The time that `bytes` take on an idle link, in milliseconds.
+pub(super) fn wire_ms(bytes: u64, bandwidth_gbps: f64) -> f64 {
+    bytes as f64 * 8.0 / (bandwidth_gbps * 1e6)
+}

@@ -1,0 +1,98 @@
+//! Handles a finished probe: reports a sample, or sends another probe to [confirm](super::confirm) it.
+
+use super::confirm::{Interference, Limits, Reading, Step};
+use super::{Probe, Probed, Prober};
+use crate::base::core::Mono;
+use crate::cores::health::{self, SampleKind};
+use crate::cores::host::transfers::{Ended, Measured};
+
+/// From a small probe's answer to the next probe of its round, in milliseconds: several time slices of a scheduler.
+const REPEAT_AFTER_MS: u64 = 20;
+/// A round sends no further probes after half a probe interval, or this many milliseconds.
+const MAX_ROUND_MS: u64 = 500;
+/// A bulk probe that has been in flight for longer is stuck, and loads nothing, in milliseconds.
+const BULK_LOAD_MS: u64 = 1_000;
+
+/// The action after a probe has ended.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Verdict {
+    /// Record this, and give health its sample.
+    Report(Probed),
+    /// Send this probe at that time.
+    Repeat { probe: Probe, at: Mono },
+    /// Give health nothing.
+    Withhold,
+}
+
+impl Prober {
+    /// From now on, [`conclude`](Self::conclude) confirms what would degrade a path under these settings.
+    pub(crate) fn confirm_for(&mut self, settings: &health::Settings) {
+        self.limits = Limits::of(settings);
+    }
+
+    /// As [`ended`](Self::ended), but a slow answer is confirmed first. `remote` is what the responder reported.
+    pub(crate) fn conclude(&mut self, probe: &Probe, measured: Measured, remote: Interference) -> Verdict {
+        let Some(probed) = self.ended(probe, measured) else { return Verdict::Withhold };
+        let is_small = probe.kind == SampleKind::Probe;
+        let is_suspect = probe.expected.is_some_and(|expected| expected.needs_explanation(probe.kind, &measured));
+        let has_bulk_probe = remote.has_bulk_probe || (is_suspect && self.overlaps_bulk_probe(&measured));
+        if !is_small && measured.ended == Ended::Landed {
+            self.bulk_ended = self.bulk_ended.max(Some(measured.at));
+        }
+        let Self { paths, rates, probes, bytes, sent, limits, .. } = self;
+        let Some(path) = paths.get_mut(&probe.path.id) else { return Verdict::Withhold };
+        let round_started = path.latency.round_started().filter(|_| is_small);
+        // Health discards what this host measured late, and has to count it to notice that the host is frozen.
+        let expected = probe.expected.filter(|expected| {
+            let is_late = expected.is_late(&measured);
+            measured.ended == Ended::Landed && !probed.first && (!is_late || round_started.is_some())
+        });
+        let Some(expected) = expected else {
+            if is_small {
+                path.latency.cancel();
+            } else {
+                path.bandwidth.cancel();
+            }
+            // Health excuses a timeout if this host was stalled for most of it. The same goes for the responder of a
+            // bulk probe, which needs its CPU throughout.
+            let is_excused = is_suspect && remote.responder_late_ms > measured.elapsed_ms / 2.0;
+            return if is_excused && !is_small { Verdict::Withhold } else { Verdict::Report(probed) };
+        };
+        let interference = Interference { has_bulk_probe, ..remote };
+        let reading = Reading::new(probe.kind, &expected, measured, interference, path.spec.bandwidth_gbps);
+        let step = if is_small {
+            let round_ms = (rates.interval_ms / 2).min(MAX_ROUND_MS);
+            let has_time = round_started.is_none_or(|started| measured.at.ms_since(started) < round_ms);
+            // Repeats may overdraw the budget by a second's worth, which scheduled probes then wait for.
+            path.latency.observe(reading, has_time && probes.has(1.0 - f64::from(rates.budget_per_s.max(1))))
+        } else {
+            path.bandwidth.observe(reading)
+        };
+        match step {
+            // Dated at the end of its round: health refuses a sample that is older than the path's newest.
+            Step::Report(sample) => {
+                Verdict::Report(Probed { measured: Measured { at: measured.at, ..sample }, ..probed })
+            }
+            Step::Withhold => Verdict::Withhold,
+            Step::Repeat => {
+                let at = if is_small {
+                    probes.take(1.0);
+                    measured.at.plus_ms(REPEAT_AFTER_MS.min(rates.interval_ms / 2))
+                } else {
+                    bytes.take(f64::from(probe.bytes));
+                    measured.at
+                };
+                let repeat = path.send(probe.kind, probe.bytes, probe.deadline_ms, sent, *limits, at);
+                repeat.map_or(Verdict::Withhold, |probe| Verdict::Repeat { probe, at })
+            }
+        }
+    }
+
+    /// Whether a bulk probe of this host was in flight during a measurement. Any rail counts: they share the CPU.
+    fn overlaps_bulk_probe(&self, measured: &Measured) -> bool {
+        let began = Mono(measured.at.0.saturating_sub((measured.elapsed_ms * 1e6) as u64));
+        let mut in_flight = self.paths.values().filter(|path| path.bulk.is_some());
+        self.bulk_ended.is_some_and(|ended| ended > began)
+            || in_flight.any(|path| path.bulk_sent <= measured.at && began.ms_since(path.bulk_sent) < BULK_LOAD_MS)
+    }
+}

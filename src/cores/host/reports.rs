@@ -1,0 +1,85 @@
+//! Routes the health core's outputs: every path report goes to the policy, and unhealthy paths also go to the mesh.
+
+use super::{Step, Told};
+use crate::base::core::{Mono, Now};
+use crate::base::model::{ObservedPath, PathState};
+use crate::cores::health::{HealthCore, Output};
+use crate::cores::mesh::{self, chunk_paths};
+use crate::cores::policy;
+
+/// Minimum interval between publications to the mesh, in milliseconds.
+const TELL_INTERVAL_MS: u64 = 200;
+
+/// The rate limiter for publishing path states to the mesh.
+#[derive(Clone, Debug, Default)]
+pub struct Reports {
+    told: Option<Mono>,
+    /// A path has changed state or gone since the last publication.
+    untold: bool,
+}
+
+impl Reports {
+    /// Appends the steps for one output of the health core. `core` is in its state after the step.
+    pub fn health_said(&mut self, core: &HealthCore, now: Now, output: Output, out: &mut Vec<Step>) {
+        match output {
+            Output::Report(report) => {
+                self.tell_mesh(core, now, out);
+                out.push(Step::Offer(policy::Input::Report(report)));
+            }
+            // The report that follows triggers the publication.
+            Output::Transition { .. } => self.untold = true,
+            Output::Gone(_) => {
+                self.untold = true;
+                // If it was the only path, no report follows, so publish at once.
+                if core.paths().next().is_none() {
+                    self.told = None;
+                }
+                self.tell_mesh(core, now, out);
+            }
+            Output::Canary(canary) => out.push(Step::Canary(canary)),
+            Output::Discarded { .. } | Output::Refused(_) | Output::Frozen(_) => {}
+        }
+    }
+
+    /// Publishes all unhealthy paths, if something has changed and the interval has passed.
+    fn tell_mesh(&mut self, core: &HealthCore, now: Now, out: &mut Vec<Step>) {
+        if !self.untold || self.told.is_some_and(|told| now.mono < told.plus_ms(TELL_INTERVAL_MS)) {
+            return;
+        }
+        let unhealthy = core.paths().filter(|(_, health)| health.state != PathState::Healthy);
+        let observed: Vec<ObservedPath> =
+            unhealthy.map(|(path, health)| ObservedPath { path: path.clone(), health }).collect();
+        out.push(Step::Tell(Told::Mesh(mesh::Input::PublishPaths(chunk_paths(&observed)))));
+        (self.untold, self.told) = (false, Some(now.mono));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::core::Mono;
+    use crate::base::model::{PathHealth, PathId};
+    use crate::cores::health::PathReport;
+
+    #[test]
+    fn publishing_is_rate_limited_except_when_the_last_path_goes() {
+        let path: PathId = "p0>d0/r0/quic".parse().unwrap();
+        let report = PathReport { path: path.clone(), version: 1, age_ms: 0, health: PathHealth::UNKNOWN };
+        let (from, to) = (PathState::Healthy, PathState::DegradedUsable);
+        let changed = Output::Transition { path: path.clone(), from, to };
+        let mut reports = Reports::default();
+        let mut tells_mesh = |ms, output| {
+            let (now, mut out) = (Now { mono: Mono(0).plus_ms(ms), wall_ms: 0 }, Vec::new());
+            reports.health_said(&HealthCore::default(), now, output, &mut out);
+            out.iter().any(|step| matches!(step, Step::Tell(Told::Mesh(_))))
+        };
+        assert!(!tells_mesh(0, Output::Report(report.clone())), "nothing has changed");
+        assert!(!tells_mesh(0, changed.clone()));
+        assert!(tells_mesh(0, Output::Report(report.clone())));
+        assert!(!tells_mesh(50, changed));
+        assert!(!tells_mesh(50, Output::Report(report.clone())));
+        assert!(tells_mesh(200, Output::Report(report.clone())));
+        assert!(!tells_mesh(400, Output::Report(report)), "nothing has changed since");
+        assert!(tells_mesh(410, Output::Gone(path)));
+    }
+}

@@ -1,0 +1,113 @@
+//! Detects an engine that has stopped reporting its status.
+//!
+//! Some engines report periodically, others only on change. Silence is meaningful only for the first kind, which is
+//! recognised by repeated reports or by a regular interval. Their last report must expire, or a host whose engine died
+//! idle would look like the best one.
+
+use serde::{Deserialize, Serialize};
+
+use super::{EngineWord, Ledger};
+use crate::base::core::{Mono, Now};
+
+/// Number of consecutive identical reports that mark an engine as periodic. One that reports on change also repeats
+/// itself occasionally.
+const REPEATS: u32 = 3;
+/// Number of intervals, each within a quarter of the previous one, that also mark it as periodic. A busy engine never
+/// repeats a report.
+const BEATS: u32 = 8;
+/// Shorter intervals, in milliseconds, are treated as a burst of changes.
+const MIN_BEAT_MS: u64 = 50;
+/// An engine is silent after this multiple of its longest interval, and at least `SILENT_MS` milliseconds.
+const PAUSES: u64 = 5;
+const SILENT_MS: u64 = 10_000;
+
+/// The engine's reporting pattern.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Habit {
+    /// The time of its last report.
+    last: Option<Mono>,
+    /// Number of consecutive identical reports; latches at `REPEATS`.
+    repeats: u32,
+    /// Its last interval, in milliseconds, followed by a score of recent regular intervals that survives one irregular
+    /// one.
+    beat_ms: u64,
+    beats: u32,
+    /// Its longest recent interval, in milliseconds.
+    pause_ms: u64,
+    /// The engine counts as silent.
+    silent: bool,
+}
+
+impl Habit {
+    /// Returns the milliseconds since the last report.
+    pub(super) fn quiet_ms(&self, now: Mono) -> u64 {
+        self.last.map_or(0, |last| now.ms_since(last))
+    }
+
+    /// Returns the time at which the engine will count as silent. Changes can be regular too, so a regular interval
+    /// counts only while sessions run, whose end would trigger another report.
+    fn silent_at(&self, runs: bool) -> Option<Mono> {
+        let last = self.last.filter(|_| self.repeats >= REPEATS || (runs && self.beats >= BEATS))?;
+        Some(last.plus_ms(self.pause_ms.saturating_mul(PAUSES).max(SILENT_MS)))
+    }
+}
+
+impl EngineWord {
+    /// Whether this report equals `before` except for its timestamp.
+    pub(super) fn repeats(&self, before: &Self) -> bool {
+        let untimed = |word: &Self| Self { as_of_ms: None, ..word.clone() };
+        untimed(self) == untimed(before)
+    }
+}
+
+impl Ledger {
+    /// Whether a periodically reporting engine has stopped reporting.
+    #[must_use]
+    pub fn engine_is_silent(&self) -> bool {
+        self.habit.silent
+    }
+
+    /// Returns the milliseconds since the engine's last report, if it counts as silent.
+    #[must_use]
+    pub fn engine_silent_ms(&self, now: Now) -> Option<u64> {
+        let last = self.habit.last.filter(|_| self.habit.silent)?;
+        Some(now.mono.ms_since(last))
+    }
+
+    /// Updates the reporting pattern with a new report; `repeats` is set if it equals the previous one.
+    pub(super) fn spoke(&mut self, now: Now, repeats: bool) {
+        let habit = &mut self.habit;
+        let silent = std::mem::take(&mut habit.silent);
+        if let Some(last) = habit.last.replace(now.mono)
+            && !silent
+        {
+            // Decay, so that one long interval is forgotten after a few reports.
+            let faded = habit.pause_ms - habit.pause_ms / 8;
+            let pause_ms = now.mono.ms_since(last);
+            habit.pause_ms = faded.max(pause_ms);
+            let is_alike = std::mem::replace(&mut habit.beat_ms, pause_ms).abs_diff(pause_ms) < pause_ms / 4;
+            habit.beats = if is_alike && pause_ms >= MIN_BEAT_MS {
+                (habit.beats + 1).min(2 * BEATS)
+            } else {
+                habit.beats.saturating_sub(2)
+            };
+        }
+        if habit.repeats < REPEATS {
+            habit.repeats = if repeats { habit.repeats + 1 } else { 0 };
+        }
+        self.quoted |= silent;
+    }
+
+    pub(super) fn silence_at(&self) -> Option<Mono> {
+        self.habit.silent_at(self.engine.active_sessions > 0).filter(|_| !self.habit.silent)
+    }
+
+    /// Marks the engine as silent once its deadline has passed, and forces a publication.
+    pub(super) fn listen(&mut self, now: Now) {
+        if self.silence_at().is_some_and(|at| at <= now.mono) {
+            self.habit.silent = true;
+            self.quoted = true;
+        }
+    }
+}

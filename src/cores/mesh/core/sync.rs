@@ -1,0 +1,377 @@
+//! Anti-entropy exchanges: two members compare hashes of their state, and each fetches what it lacks.
+//!
+//! ```text
+//! asker                                   asked
+//!   │── Roots: two hashes of everything ──▶│ the same? Same, and that is all
+//!   │◀── Buckets: 64 hashes, of what differs│
+//!   │── Entries: of the buckets that differ▶│
+//!   │◀── Delta: what the asker lacks; names │
+//!   │── Push: what was named ──────────────▶│
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use rand::RngExt;
+
+use super::super::membership::Effects;
+use super::super::size::Beat;
+use super::super::summary::{BUCKETS, BucketSet, Entry, Summary};
+use super::super::wire::{Aged, Form, MAX_SYNC, SyncAsk, SyncPush, SyncReply};
+use super::super::{MAX_MEMBERS, MAX_ORIGINS, Member, Output, Refusal};
+use super::{MeshCore, departures, refusal_of, refuse};
+use crate::base::core::{Mono, Now};
+use crate::base::model::NodeName;
+
+/// Timeout of a round, in milliseconds.
+const PATIENCE_MS: u64 = 5_000;
+/// Maximum number of this node's exchanges in flight.
+const MAX_UNDER_WAY: usize = 8;
+/// Bytes of a message available for records; members take the rest.
+const RECORD_BUDGET: usize = MAX_SYNC / 2;
+/// Bytes of a message available for record versions; members take less than half of it.
+const DIGEST_BUDGET: usize = MAX_SYNC / 4;
+/// After this many bad signatures or certificates, the rest of a message is ignored.
+const MAX_FORGERIES: usize = 16;
+/// One in this many exchanges with a 0.1 agent tests whether it understands the named form.
+const TRY_AGAIN: u32 = 16;
+/// Updates on more members than this are not gossiped, but left to the other members' exchanges.
+const SPREAD_AT_MOST: usize = 16;
+
+/// This node's exchanges.
+#[derive(Debug, Default)]
+pub(super) struct Syncs {
+    next_exchange: u64,
+    under_way: BTreeMap<u64, Round>,
+    due: Option<Mono>,
+    hurry_until: Option<Mono>,
+    /// Members that did not respond to the named form, like a 0.1 agent. They get the positional form, except one time
+    /// in [`TRY_AGAIN`], since the request may just have been lost.
+    first: BTreeSet<NodeName>,
+}
+
+/// A round that this node opened.
+#[derive(Debug)]
+struct Round {
+    to: NodeName,
+    addr: SocketAddr,
+    until: Mono,
+    /// Whether this is the first round of its exchange.
+    first: bool,
+    form: Form,
+}
+
+impl Syncs {
+    pub(super) fn due(&self) -> Option<Mono> {
+        self.due
+    }
+
+    /// Drops rounds that have timed out, since both the response and the failure notice can be lost.
+    fn give_up(&mut self, now: Now) {
+        self.under_way.retain(|_, round| round.until > now.mono);
+    }
+
+    /// Forgets a member's wire form, since its next incarnation may be another version.
+    pub(super) fn forget(&mut self, name: &NodeName) {
+        self.first.remove(name);
+    }
+
+    /// After a join or a new record, exchanges more often for a while, until the records have spread.
+    pub(super) fn soon(&mut self, now: Now, beat: &Beat) {
+        self.hurry(now, beat, beat.sync * 2);
+    }
+
+    /// After a departure, runs a few extra exchanges for the members that rumours miss.
+    pub(super) fn a_few(&mut self, now: Now, beat: &Beat) {
+        self.hurry(now, beat, beat.sync / 2);
+    }
+
+    fn hurry(&mut self, now: Now, beat: &Beat, for_ms: u64) {
+        let first = now.mono.plus_ms(beat.sync / 8);
+        self.due = Some(self.due.map_or(first, |due| due.min(first)));
+        self.hurry_until = self.hurry_until.max(Some(now.mono.plus_ms(for_ms)));
+    }
+}
+
+impl MeshCore {
+    pub(super) fn seed_seen(&mut self, now: Now, node: NodeName, addr: SocketAddr, out: &mut Vec<Output>) {
+        self.syncs.give_up(now);
+        let asked = self.syncs.under_way.values().any(|round| round.to == node);
+        if node != self.settings.node && !self.live.contains_key(&node) && !asked {
+            self.open(now, node, addr, out);
+        }
+    }
+
+    pub(super) fn sync_if_due(&mut self, now: Now, out: &mut Vec<Output>) {
+        if self.live.is_empty() || self.syncs.due.is_some_and(|due| due > now.mono) {
+            return;
+        }
+        self.syncs.give_up(now);
+        let hurry = self.syncs.hurry_until.is_some_and(|until| until > now.mono);
+        let pause = if hurry { self.beat.sync / 8 } else { self.beat.sync };
+        // Jitter, so that nodes that started together do not stay in step.
+        let pause = pause - pause / 8 + self.rng.random_range(0..=pause / 4);
+        self.syncs.due = Some(now.mono.plus_ms(pause));
+        // Host records spread only among agents newer than 0.1, so in a mixed mesh those prefer each other.
+        let later = |member: &&Member| !self.syncs.first.contains(&member.name);
+        let (all, few) = (self.live.len(), self.live.values().filter(later).count());
+        let chosen = match few > 0 && few < all && self.rng.random_range(0..2) == 0 {
+            true => self.live.values().filter(later).nth(self.rng.random_range(0..few)),
+            false => self.live.values().nth(self.rng.random_range(0..all)),
+        };
+        if let Some((name, addr)) = chosen.map(|member| (member.name.clone(), member.addr)) {
+            self.open(now, name, addr, out);
+        }
+    }
+
+    pub(super) fn sync_asked(&mut self, now: Now, exchange: u64, from: &NodeName, bytes: &[u8], out: &mut Vec<Output>) {
+        let form = Form::of(bytes);
+        let ask = match Form::decode::<SyncAsk>(bytes) {
+            Ok(ask) => ask,
+            Err(error) => return refuse(out, refusal_of(&error), from),
+        };
+        self.heard_from(now, out);
+        if form == Form::Named {
+            self.syncs.first.remove(from);
+        }
+        let reply = match ask {
+            SyncAsk::Roots { members, records } => {
+                let mine = self.members_summary();
+                let buckets = |differs: bool, summary: &Summary| if differs { summary.buckets() } else { Vec::new() };
+                match (mine.root() != members, self.records.summary(form).root() != records) {
+                    (false, false) => SyncReply::Same,
+                    (members, records) => SyncReply::Buckets {
+                        members: buckets(members, &mine),
+                        records: buckets(records, self.records.summary(form)),
+                    },
+                }
+            }
+            SyncAsk::Entries { member_buckets, members, record_buckets, digest } => {
+                self.learn(now, from, members, out);
+                let buckets = BucketSet(record_buckets);
+                let (records, want) = self.records.compare(now.mono, form, buckets, &digest, RECORD_BUDGET);
+                SyncReply::Delta { members: self.members_in(BucketSet(member_buckets)), records, want }
+            }
+        };
+        match form.encode(&reply) {
+            Ok(bytes) => out.push(Output::SyncReply { exchange, bytes }),
+            Err(error) => refuse(out, refusal_of(&error), from),
+        }
+    }
+
+    /// Handles a failed round. If it used the named form, the peer may be a 0.1 agent, so it is retried at once in the
+    /// positional form.
+    pub(super) fn sync_failed(&mut self, now: Now, exchange: u64, out: &mut Vec<Output>) {
+        let Some(round) = self.syncs.under_way.remove(&exchange) else { return };
+        if round.first && round.form == Form::Named && !self.records.speaks_named(&round.to) {
+            if self.live.contains_key(&round.to) {
+                self.syncs.first.insert(round.to.clone());
+            }
+            self.open_in(Form::First, now, round.to, round.addr, out);
+        }
+    }
+
+    pub(super) fn sync_replied(
+        &mut self,
+        now: Now,
+        exchange: u64,
+        from: &NodeName,
+        bytes: &[u8],
+        out: &mut Vec<Output>,
+    ) {
+        let round = match self.syncs.under_way.remove(&exchange) {
+            Some(round) if round.to == *from => round,
+            _ => return refuse(out, Refusal::Unasked, from),
+        };
+        let reply = match Form::decode::<SyncReply>(bytes) {
+            Ok(reply) => reply,
+            Err(error) => return refuse(out, refusal_of(&error), from),
+        };
+        match (round.first, reply) {
+            (true, SyncReply::Same) => self.heard_from(now, out),
+            (true, SyncReply::Buckets { members, records }) => {
+                let fits = |buckets: &[u64]| buckets.is_empty() || buckets.len() == BUCKETS;
+                if !fits(&members) || !fits(&records) {
+                    return refuse(out, Refusal::Malformed, from);
+                }
+                self.heard_from(now, out);
+                let differing =
+                    (self.members_summary().differing(&members), self.records.summary(round.form).differing(&records));
+                self.go_on(now, round, differing, out);
+            }
+            (false, SyncReply::Delta { members, records, want }) => {
+                self.learn(now, from, members, out);
+                self.take_records(now, from, records, out);
+                if want.is_empty() {
+                    return;
+                }
+                let push = SyncPush { records: self.records.take(now.mono, &want, RECORD_BUDGET) };
+                match round.form.encode(&push) {
+                    Ok(bytes) => out.push(Output::SyncPush { exchange, bytes }),
+                    Err(error) => refuse(out, refusal_of(&error), from),
+                }
+            }
+            (true, SyncReply::Delta { .. }) | (false, SyncReply::Same | SyncReply::Buckets { .. }) => {
+                refuse(out, Refusal::Unasked, from);
+            }
+        }
+    }
+
+    pub(super) fn sync_pushed(&mut self, now: Now, from: &NodeName, bytes: &[u8], out: &mut Vec<Output>) {
+        match Form::decode::<SyncPush>(bytes) {
+            Ok(push) => self.take_records(now, from, push.records, out),
+            Err(error) => refuse(out, refusal_of(&error), from),
+        }
+    }
+
+    /// Opens an exchange in the form that the peer is known or assumed to understand.
+    fn open(&mut self, now: Now, to: NodeName, addr: SocketAddr, out: &mut Vec<Output>) {
+        let first = self.syncs.first.contains(&to) && !self.records.speaks_named(&to);
+        let form = if first && self.rng.random_range(0..TRY_AGAIN) > 0 { Form::First } else { Form::Named };
+        self.open_in(form, now, to, addr, out);
+    }
+
+    fn open_in(&mut self, form: Form, now: Now, to: NodeName, addr: SocketAddr, out: &mut Vec<Output>) {
+        if self.syncs.under_way.len() >= MAX_UNDER_WAY {
+            return;
+        }
+        let records = self.records.summary(form).root();
+        let ask = SyncAsk::Roots { members: self.members_summary().root(), records };
+        self.ask(Round { to, addr, until: now.mono.plus_ms(PATIENCE_MS), first: true, form }, &ask, out);
+    }
+
+    /// Starts the second round, for the member and record buckets that differ.
+    fn go_on(&mut self, now: Now, round: Round, differing: (BucketSet, BucketSet), out: &mut Vec<Output>) {
+        // Start at a random bucket, so that those that do not fit get their turn later.
+        let first = self.rng.random_range(0..BUCKETS);
+        let (record_buckets, digest) = self.records.digest(round.form, differing.1, first, DIGEST_BUDGET);
+        let ask = SyncAsk::Entries {
+            member_buckets: differing.0.0,
+            members: self.members_in(differing.0),
+            record_buckets: record_buckets.0,
+            digest,
+        };
+        self.ask(Round { until: now.mono.plus_ms(PATIENCE_MS), first: false, ..round }, &ask, out);
+    }
+
+    fn ask(&mut self, round: Round, ask: &SyncAsk, out: &mut Vec<Output>) {
+        match round.form.encode(ask) {
+            Ok(bytes) => {
+                let exchange = self.syncs.next_exchange;
+                self.syncs.next_exchange += 1;
+                out.push(Output::SyncAsk { exchange, to: round.to.clone(), addr: round.addr, bytes });
+                self.syncs.under_way.insert(exchange, round);
+            }
+            Err(error) => out.push(Output::Refused { reason: refusal_of(&error), from: None }),
+        }
+    }
+
+    /// Returns the summary of all members that are not down.
+    fn members_summary(&self) -> Summary {
+        let up = |member: &foca::Member<Member>| {
+            (member.state() != foca::State::Down).then(|| Entry::of_member(member.id(), member.state()))
+        };
+        let me = Entry::of_member(self.membership.identity(), foca::State::Alive);
+        self.membership.known().filter_map(up).chain([me]).collect()
+    }
+
+    /// Returns the members in `buckets`, including those that are down.
+    fn members_in(&self, buckets: BucketSet) -> Vec<foca::Member<Member>> {
+        let me = foca::Member::alive(self.membership.identity().clone());
+        let is_in = |member: &foca::Member<Member>| Entry::of_member(member.id(), member.state()).is_in(buckets);
+        std::iter::once(me).chain(self.membership.known().cloned()).filter(is_in).collect()
+    }
+
+    /// Merges a peer's member list, keeping only claims that are new and plausible.
+    fn learn(&mut self, now: Now, from: &NodeName, members: Vec<foca::Member<Member>>, out: &mut Vec<Output>) {
+        self.heard_from(now, out);
+        let known: BTreeMap<_, _> =
+            self.membership.known().map(|member| (member.id().name.clone(), member.clone())).collect();
+        let mut room = MAX_MEMBERS.saturating_sub(known.len());
+        let mut farewells = departures::farewells(&members, None);
+        farewells.retain(|(member, _)| known.contains_key(&member.name));
+        let mut news = Vec::new();
+        let mut about_me = Vec::new();
+        for member in members.into_iter().take(MAX_MEMBERS) {
+            if let Err(reason) = super::in_time(now, member.id()) {
+                refuse(out, reason, from);
+            } else if member.id().name == self.settings.node {
+                about_me.push(member);
+            } else if known.get(&member.id().name) == Some(&member) {
+                // Nothing new.
+            } else if known.contains_key(&member.id().name) {
+                news.extend(self.judge(now, from, member, out));
+            } else if member.state() == foca::State::Down {
+                // Ignore unknown members that are down; otherwise their tombstones would circulate forever.
+            } else if room > 0 {
+                room -= 1;
+                news.push(member);
+            } else {
+                refuse(out, Refusal::TooManyMembers, from);
+            }
+        }
+        for claim in &about_me {
+            self.rival(claim, out);
+            self.outrank(now, claim.id(), out);
+        }
+        for claim in about_me {
+            news.extend(self.judge(now, from, claim, out));
+        }
+        let spread = news.len() <= SPREAD_AT_MOST;
+        let mut effects = Effects::default();
+        self.membership.learn(now.mono, news, spread, &mut effects);
+        self.follow(now, &mut effects, out);
+        self.record_farewells(now, farewells);
+    }
+
+    fn take_records(&mut self, now: Now, from: &NodeName, records: Vec<Aged>, out: &mut Vec<Output>) {
+        let mut forgeries = 0;
+        for record in records.into_iter().take(MAX_ORIGINS * 4) {
+            if let Err(reason) = self.record(now, record, None, out) {
+                refuse(out, reason, from);
+                // Verification is expensive, and an honest relay sends only records that it has verified.
+                forgeries += usize::from(matches!(reason, Refusal::BadSignature | Refusal::BadCertificate));
+                if forgeries >= MAX_FORGERIES {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::{Input, MeshSize, Settings};
+    use super::*;
+    use crate::base::core::Core;
+
+    #[test]
+    fn lone_node_opens_another_round_after_a_timeout() {
+        let name = |text: &str| NodeName::new(text).unwrap();
+        let addr = "127.0.0.1:1".parse().unwrap();
+        let mut core = MeshCore::new(Settings {
+            node: name("p0"),
+            cluster: "c".to_owned(),
+            ca_der: Vec::new(),
+            addr,
+            generation: 7,
+            size: MeshSize::Lan,
+            seed: 1,
+        });
+        let mut opened = |ms: u64, seed: &str| -> usize {
+            let mut out = Vec::new();
+            let now = Now { mono: Mono(0).plus_ms(ms), wall_ms: 1_800_000_000_000 };
+            core.step(now, Input::SeedSeen { node: name(seed), addr }, &mut out);
+            out.iter().filter(|output| matches!(output, Output::SyncAsk { .. })).count()
+        };
+        assert_eq!(opened(0, "d0"), 1);
+        assert_eq!(opened(PATIENCE_MS - 1, "d0"), 0, "one is under way");
+        assert_eq!(opened(PATIENCE_MS, "d0"), 1);
+        // Timed-out rounds do not count towards the limit either.
+        for seed in 1..MAX_UNDER_WAY {
+            assert_eq!(opened(PATIENCE_MS, &format!("d{seed}")), 1);
+        }
+        assert_eq!(opened(PATIENCE_MS, "d8"), 0, "the limit");
+        assert_eq!(opened(2 * PATIENCE_MS, "d8"), 1);
+    }
+}

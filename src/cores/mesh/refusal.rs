@@ -1,0 +1,46 @@
+//! The reason codes for mesh messages that are rejected.
+
+use serde::{Deserialize, Serialize};
+
+crate::base::model::coded!(
+    /// The reason that a packet, a record or a membership claim was rejected, leaving the state unchanged.
+    Refusal {
+        /// The message cannot be decoded, or has an impossible value.
+        Malformed = "malformed",
+        /// The sender named in the packet differs from the one in its certificate.
+        WrongSource = "wrong_source",
+        /// A generation more than a day in the future.
+        FutureGeneration = "future_generation",
+        /// A record that is from an earlier incarnation, superseded or expired.
+        Stale = "stale",
+        /// A sequence number absurdly far ahead of the last one.
+        SequenceJump = "sequence_jump",
+        /// The signature is not the origin's.
+        BadSignature = "bad_signature",
+        /// The certificate was not issued for this cluster and node, or has expired.
+        BadCertificate = "bad_certificate",
+        /// A record from a node, or an incarnation, that is not a live member.
+        UnknownOrigin = "unknown_origin",
+        /// A record whose origin's node record, and so its key, is not known yet.
+        UnknownKey = "unknown_key",
+        /// A record in this node's own name that it never wrote.
+        OwnName = "own_name",
+        /// An observation of a path of which the observer is neither end.
+        ForeignPath = "foreign_path",
+        /// A record that does not fit its limit.
+        TooLarge = "too_large",
+        /// More origins than are kept.
+        TooManyOrigins = "too_many_origins",
+        /// More chunks of one origin than are kept.
+        TooManyChunks = "too_many_chunks",
+        /// More members than are kept.
+        TooManyMembers = "too_many_members",
+        /// A response that matches no request in flight.
+        Unasked = "unasked",
+        /// A claim that a member is down without a prior suspicion, or that this node is down too soon after its last
+        /// rejoin.
+        UnprovenDown = "unproven_down",
+        /// The membership protocol reported an error and continued.
+        Protocol = "protocol",
+    }
+);

@@ -1,0 +1,100 @@
+//! Admission: decides whether a candidate may carry a class. The first rule that applies gives the verdict.
+
+use super::candidate::{Candidate, Load, Verdict};
+use super::demand::Demand;
+pub use super::demand::{JITTER_JUDGED_BELOW, JITTER_SCALE_MS};
+use super::full::may_have_room;
+use super::rules::Rules;
+use crate::base::model::{PathState, Reason};
+
+/// The highest effective criticality admitted on a DEGRADED_RESTRICTED path.
+pub const RESTRICTED_CRITICALITY: f64 = 0.50;
+/// The highest effective criticality admitted on a DEGRADED_USABLE path. A release-path class is never below it.
+pub const USABLE_CRITICALITY: f64 = 0.85;
+/// The highest effective criticality admitted on a RESTORED path.
+pub const RESTORED_CRITICALITY: f64 = 0.60;
+
+/// Returns the verdict on `candidate`, whose propagation risk is `prs`. `dark` is set if no candidate has fresh
+/// telemetry and the class tolerates that.
+#[inline]
+pub(super) fn judge(
+    rules: &Rules<'_>,
+    demand: &Demand,
+    candidate: &Candidate,
+    load: &Load,
+    prs: f64,
+    dark: bool,
+) -> Verdict {
+    if let Some(barred) = candidate.barred {
+        return barred;
+    }
+    let health = &candidate.health;
+    if load.hard_saturated && !may_have_room(candidate, demand.full_for_ms) {
+        let (active, max) = (f64::from(load.active_sessions), f64::from(load.max_capacity));
+        return Verdict::compared(Reason::RejectedCapacity, active, max);
+    }
+    let unknown = rules.live.and_then(|live| live.unknown(candidate));
+    if let Some(unknown) = unknown
+        && !dark
+    {
+        return unknown;
+    }
+    if !health.state.carries() {
+        return refused_state(rules, candidate);
+    }
+    if prs > rules.prs_limit {
+        return Verdict::compared(Reason::RejectedPrsTooHigh, prs, rules.prs_limit);
+    }
+    if health.p99_latency_ms > demand.latency_sla_ms {
+        return Verdict::compared(Reason::RejectedLatencySlaViolation, health.p99_latency_ms, demand.latency_sla_ms);
+    }
+    if let Some(limit) = demand.jitter_limit_ms
+        && health.jitter_ms > limit
+    {
+        return Verdict::compared(Reason::RejectedJitterIntolerance, health.jitter_ms, limit);
+    }
+    if let (Some(mesh_budget_ms), Some(predicted_ms), Some(_)) =
+        (demand.transfer_budget_ms, candidate.predicted_ms, rules.live)
+        && predicted_ms > mesh_budget_ms
+    {
+        return Verdict::compared(Reason::RejectedTransferBudget, predicted_ms, mesh_budget_ms);
+    }
+    let limit = match health.state {
+        PathState::Healthy => match (unknown, rules.live) {
+            (Some(_), Some(live)) => live.blackout_criticality(),
+            _ => return Verdict { code: Reason::Admitted, observed: None, limit: None },
+        },
+        PathState::Restored => RESTORED_CRITICALITY,
+        PathState::DegradedUsable => USABLE_CRITICALITY,
+        // The two quarantine states were already refused above.
+        PathState::DegradedRestricted | PathState::QuarantineCandidate | PathState::Quarantined => {
+            RESTRICTED_CRITICALITY
+        }
+    };
+    if demand.effective_criticality <= limit {
+        return Verdict::compared(Reason::AdmittedDespiteDegradation, demand.effective_criticality, limit);
+    }
+    if candidate.overridden {
+        return Verdict::compared(Reason::RejectedOverride, demand.effective_criticality, limit);
+    }
+    by_bandwidth(rules, candidate).unwrap_or_else(|| {
+        Verdict::compared(Reason::RejectedCriticalityTooHighForState, demand.effective_criticality, limit)
+    })
+}
+
+/// Returns the verdict on a path whose state admits no traffic.
+fn refused_state(rules: &Rules<'_>, candidate: &Candidate) -> Verdict {
+    let (severity, limit) = (candidate.health.state.severity(), PathState::DegradedRestricted.severity());
+    if candidate.overridden {
+        return Verdict::compared(Reason::RejectedOverride, severity, limit);
+    }
+    by_bandwidth(rules, candidate).unwrap_or_else(|| Verdict::compared(Reason::RejectedPoolState, severity, limit))
+}
+
+/// Returns a bandwidth verdict if low bandwidth alone explains the path's state.
+fn by_bandwidth(rules: &Rules<'_>, candidate: &Candidate) -> Option<Verdict> {
+    let ratio = candidate.health.bandwidth_ratio?;
+    let (state, below) = rules.live?.bandwidth_step(ratio)?;
+    let leads = state.severity() >= candidate.health.state.severity();
+    leads.then(|| Verdict::compared(Reason::RejectedBandwidth, ratio, below))
+}

@@ -1,0 +1,64 @@
+//! The policy core as an agent runs it. The released [`Input`] cannot gain fields, so the gateway's costs are passed
+//! alongside it.
+
+use std::fmt;
+use std::ops::Deref;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Costs, Input, Output, Policy};
+use crate::base::core::{Core, Mono, Now};
+
+/// An input of the policy, with the gateway's costs if it is [`Input::Route`] or [`Input::Serve`].
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct CostedInput {
+    pub(crate) input: Input,
+    pub(crate) costs: Costs,
+}
+
+/// Replay prints only the start of an input, so the variant's name must come first.
+impl fmt::Debug for CostedInput {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.input.fmt(f)?;
+        if self.costs.is_empty() { Ok(()) } else { write!(f, " with {:?}", self.costs) }
+    }
+}
+
+impl From<Input> for CostedInput {
+    fn from(input: Input) -> Self {
+        Self { input, costs: Costs::default() }
+    }
+}
+
+/// A [`Policy`] that takes [`CostedInput`]. It has no state of its own.
+pub(crate) struct CostedPolicy(pub(crate) Policy);
+
+impl Deref for CostedPolicy {
+    type Target = Policy;
+
+    fn deref(&self) -> &Policy {
+        &self.0
+    }
+}
+
+impl Core for CostedPolicy {
+    type Input = CostedInput;
+    type Output = Output;
+    type Snapshot = Policy;
+
+    fn step(&mut self, now: Now, CostedInput { input, costs }: CostedInput, out: &mut Vec<Output>) {
+        self.0.step_with_costs(now, input, costs, out);
+    }
+
+    fn deadline(&self) -> Option<Mono> {
+        self.0.deadline()
+    }
+
+    fn snapshot(&self) -> Policy {
+        self.0.snapshot()
+    }
+
+    fn restore(snapshot: Policy) -> Self {
+        Self(Policy::restore(snapshot))
+    }
+}

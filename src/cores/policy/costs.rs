@@ -1,0 +1,138 @@
+//! The gateway's cost of a request on each decode host, which decides among candidates that are equal in health.
+//!
+//! Only the gateway knows where a prompt is cached, and only the agent knows its paths. So the agent decides as it would
+//! without costs, which settles how healthy the chosen path is, and then takes the cheapest host that is as healthy.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::decide::{Candidate, Decision};
+use super::record::{CandidateRecord, DecisionRecord};
+use super::rules::{GFS_BAND, LiveRules, banded};
+use super::select::{Rank, Skipped};
+use super::slow::is_slow;
+use crate::base::model::{Mover, NodeName, PathId};
+
+/// Costs of further hosts are dropped.
+const MAX_HOSTS: usize = 1_000;
+/// Prefix of a cost in a candidate's `detail`. The released record has no field for it.
+const LABEL: &str = "gateway cost ";
+
+/// The cost of one request on each decode host, in milliseconds. Sorted by host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<(NodeName, u32)>")]
+pub(crate) struct Costs(Vec<(NodeName, u32)>);
+
+impl From<Vec<(NodeName, u32)>> for Costs {
+    /// Of several costs for one host, the lowest counts.
+    fn from(mut costs: Vec<(NodeName, u32)>) -> Self {
+        costs.sort_unstable();
+        costs.dedup_by(|next, kept| next.0 == kept.0);
+        costs.truncate(MAX_HOSTS);
+        Self(costs)
+    }
+}
+
+impl Costs {
+    pub(crate) fn as_slice(&self) -> &[(NodeName, u32)] {
+        &self.0
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.as_slice().is_empty()
+    }
+
+    fn of(&self, host: &NodeName) -> Option<u32> {
+        let index = self.0.binary_search_by(|(known, _)| known.cmp(host)).ok()?;
+        self.0.get(index).map(|(_, ms)| *ms)
+    }
+
+    /// The costs of two hosts, if both have one and they differ.
+    pub(super) fn unequal(&self, one: &NodeName, other: &NodeName) -> Option<(u32, u32)> {
+        self.of(one).zip(self.of(other)).filter(|(one, other)| one != other)
+    }
+}
+
+/// A candidate whose path has the same state as the one chosen without costs, and is neither slow nor a last resort.
+struct Contender<'a> {
+    index: usize,
+    path: &'a PathId,
+    rank: &'a Rank,
+    cost_ms: Option<u32>,
+    /// Its GFS is in the same band too.
+    is_equal: bool,
+}
+
+impl Contender<'_> {
+    /// A host without a cost comes after all that have one.
+    fn key(&self) -> u64 {
+        self.cost_ms.map_or(u64::MAX, u64::from)
+    }
+}
+
+fn cheapest<'a, 'b>(among: impl Iterator<Item = &'a Contender<'b>>) -> Option<&'a Contender<'b>> {
+    among.min_by(|left, right| left.key().cmp(&right.key()).then_with(|| left.rank.compare(right.rank)))
+}
+
+/// Changes the choice in `record` to the cheapest candidate that is as healthy, and returns the paths whose hosts are to
+/// be asked for a lease. Changes nothing and returns `None` if no such candidate has a cost.
+pub(super) fn choose(
+    costs: &Costs,
+    live: &LiveRules<'_>,
+    mover: Mover,
+    (candidates, decision): (&[Candidate], &Decision),
+    record: &mut DecisionRecord,
+) -> Option<Vec<PathId>> {
+    let chosen = decision.choice.chosen?;
+    let (healthy, verdict) = (candidates.get(chosen)?, decision.assessments.get(chosen)?.verdict.code);
+    let band = |candidate: &Candidate| banded(candidate.health.gfs, GFS_BAND);
+    let mut contenders = Vec::new();
+    for (index, (candidate, assessment)) in candidates.iter().zip(&decision.assessments).enumerate() {
+        if let (Some(path), Some(rank)) = (&candidate.target.path, &assessment.rank)
+            && !rank.last_resort
+            && !is_slow(live, candidate)
+            && candidate.health.state == healthy.health.state
+            && assessment.verdict.code == verdict
+        {
+            let (cost_ms, is_equal) = (costs.of(&path.destination), band(candidate) == band(healthy));
+            contenders.push(Contender { index, path, rank, cost_ms, is_equal });
+        }
+    }
+    // A slow engine or a last resort was chosen by rules that costs do not override.
+    contenders.iter().find(|one| one.index == chosen)?;
+    let best = cheapest(contenders.iter().filter(|one| one.is_equal)).filter(|best| best.cost_ms.is_some())?;
+
+    record.choose(best.path, Skipped::SlowerQuote);
+    for one in &contenders {
+        let Some(line) = record.candidates.get_mut(one.index) else { continue };
+        line.detail = one.cost_ms.map(describe);
+        if one.is_equal && one.index != best.index {
+            let is_costlier = one.key() > best.key();
+            line.skipped_reason = Some(if is_costlier { Skipped::SlowerQuote } else { one.rank.behind(best.rank) });
+            line.detail.get_or_insert_with(|| "the gateway sent no cost for it".into());
+        }
+    }
+    // A second host is asked only if its offer can win. As without costs, GFS does not rule it out where engines move
+    // the bytes: a millisecond of jitter must not take a conversation away from its cache.
+    let second = cheapest(contenders.iter().filter(|one| {
+        (one.is_equal || mover == Mover::Engine)
+            && one.key() <= best.key()
+            && one.path.destination != best.path.destination
+    }));
+    Some(std::iter::once(best).chain(second).map(|one| one.path.clone()).collect())
+}
+
+fn describe(cost_ms: u32) -> Arc<str> {
+    format!("{LABEL}{cost_ms} ms").into()
+}
+
+/// Describes why a host lost to a cheaper one. The text is journaled.
+pub(super) fn describe_loss(cost_ms: u32, best_ms: u32) -> String {
+    format!("{LABEL}{cost_ms} ms > {best_ms} ms")
+}
+
+/// The cost that a record notes for a candidate, in milliseconds. For explanations only; no decision reads it.
+pub(super) fn noted_ms(candidate: &CandidateRecord) -> Option<u32> {
+    candidate.detail.as_deref()?.strip_prefix(LABEL)?.strip_suffix(" ms")?.parse().ok()
+}

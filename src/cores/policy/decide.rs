@@ -1,0 +1,157 @@
+//! One decision, as a pure function: scores, admits and ranks the candidates for a class, and chooses the best.
+
+use super::alternates::WaysOut;
+pub use super::assessment::Assessment;
+pub use super::candidate::{Candidate, Load, Target, Verdict};
+use super::demand::Demand;
+pub use super::demand::Terms;
+use super::round::round4;
+use super::rules::{GFS_BAND, Rules, banded};
+use super::select::{Rank, SelectionPolicy, lexical};
+use super::{admit, exclude, late, score, slow};
+use crate::base::model::{Outcome, Reason};
+
+/// Default for the fraction of a pool that may be excluded.
+pub const MAX_EXCLUDED_FRACTION: f64 = 0.5;
+
+/// The result of choosing among candidates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Choice {
+    /// The outcome.
+    pub outcome: Outcome,
+    /// The chosen candidate's index, if any.
+    pub chosen: Option<usize>,
+}
+
+/// One decision.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Decision {
+    /// The outcome and the chosen candidate.
+    pub choice: Choice,
+    /// One assessment per candidate, in their order.
+    pub assessments: Vec<Assessment>,
+}
+
+impl Decision {
+    /// Returns the indices of the admissible candidates, best first.
+    #[must_use]
+    pub fn ranking(&self) -> Vec<usize> {
+        let ranked = |(index, assessment): (usize, &Assessment)| Some((assessment.rank?, index));
+        let mut order: Vec<_> = self.assessments.iter().enumerate().filter_map(ranked).collect();
+        order.sort_by(|(left, _), (right, _)| left.compare(right));
+        order.into_iter().map(|(_, index)| index).collect()
+    }
+}
+
+/// Chooses one of `candidates` for the class in `terms`.
+///
+/// The cost grows with the number of candidates and nothing else.
+#[must_use]
+pub fn decide(terms: &Terms<'_>, candidates: &[Candidate]) -> Decision {
+    decide_for(terms, Demand::of(terms), candidates)
+}
+
+/// Like `decide`, for a request that will ask for a lease, so that the host itself confirms its capacity. A host is not
+/// refused as full if that report is at least `full_for_ms` old.
+pub(super) fn decide_to_ask(terms: &Terms<'_>, full_for_ms: Option<u64>, candidates: &[Candidate]) -> Decision {
+    decide_for(terms, Demand { asks: true, full_for_ms, ..Demand::of(terms) }, candidates)
+}
+
+fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> Decision {
+    let rules = Rules::of(terms.profile, terms.thresholds);
+    let policy = SelectionPolicy::of(&rules, &demand);
+    let ways_out = WaysOut::among(&rules, candidates);
+    let dark = ways_out.dark && rules.live.is_some_and(|live| live.bears_blackout(&demand));
+
+    let assess = |(index, candidate): (usize, &Candidate)| {
+        let health = &candidate.health;
+        let load = Load::of(&candidate.capacity);
+        let alternates = ways_out.beside(index);
+        let severity = health.state.severity();
+        let prs = score::prs(demand.effective_criticality, severity, &load, &alternates);
+        let fae = score::fae(&rules, terms.thresholds, &demand, health.gfs, &load, &alternates);
+        let verdict = admit::judge(&rules, &demand, candidate, &load, prs, dark);
+        Assessment { prs, fae, verdict, load, alternates, rank: None }
+    };
+    let mut assessments: Vec<Assessment> = candidates.iter().enumerate().map(assess).collect();
+    // A separate pass: in the first, every score would be spilled to the stack around the hash call.
+    for (candidate, assessment) in candidates.iter().zip(&mut assessments) {
+        if assessment.verdict.admits() {
+            assessment.rank = Some(Rank::of(policy, &rules, candidate, &assessment.load, terms.tie));
+        }
+    }
+    if let Some(live) = &rules.live {
+        late::put_last(live, candidates, &mut assessments);
+        let mut taken = exclude::beyond_the_share(terms.max_excluded_fraction, candidates, &assessments);
+        if demand.takes_least_bad && taken.is_empty() && assessments.iter().all(|one| one.rank.is_none()) {
+            taken.extend(exclude::least_bad(live, terms.tie, candidates, &assessments, |_, _| true));
+            let first = taken.first().and_then(|index| candidates.get(*index)).filter(|_| demand.asks);
+            taken.extend(first.and_then(|first| exclude::as_bad(live, terms.tie, first, candidates, &assessments)));
+        }
+        for index in taken {
+            if let (Some(candidate), Some(assessment)) = (candidates.get(index), assessments.get_mut(index)) {
+                let rank = Rank::of(policy, &rules, candidate, &assessment.load, terms.tie);
+                assessment.verdict.code = Reason::AdmittedLeastBad;
+                assessment.rank = Some(Rank { last_resort: true, ..rank });
+            }
+        }
+    }
+    let mut choice = Choice::among(&rules, candidates, &assessments);
+    if let Some(live) = &rules.live
+        && let Some(chosen) = choice.chosen.filter(|_| demand.takes_least_bad)
+        && let Some(index) = slow::way_around(live, terms.tie, chosen, candidates, &assessments)
+        && let (Some(candidate), Some(assessment)) = (candidates.get(index), assessments.get_mut(index))
+    {
+        if assessment.rank.is_none() {
+            assessment.verdict.code = Reason::AdmittedLeastBad;
+            assessment.rank = Some(Rank::of(policy, &rules, candidate, &assessment.load, terms.tie));
+        }
+        for (candidate, assessment) in candidates.iter().zip(&mut assessments) {
+            assessment.rank.iter_mut().for_each(|rank| rank.last_resort |= slow::is_slow(live, candidate));
+        }
+        choice = Choice::among(&rules, candidates, &assessments);
+    }
+    Decision { choice, assessments }
+}
+
+impl Choice {
+    /// Chooses the best-ranked admissible candidate, the first one on a tie. The outcome is a reroute if another is
+    /// healthier.
+    fn among(rules: &Rules<'_>, candidates: &[Candidate], assessments: &[Assessment]) -> Self {
+        let ranks = assessments.iter().enumerate().filter_map(|(index, one)| Some((index, one.rank.as_ref()?)));
+        let best = ranks.reduce(|best, next| if next.1.compare(best.1).is_lt() { next } else { best });
+        let Some((chosen, best, Some(candidate), Some(assessment))) =
+            best.map(|(index, rank)| (index, rank, candidates.get(index), assessments.get(index)))
+        else {
+            return Self { outcome: Outcome::NoAdmissiblePool, chosen: None };
+        };
+        let own = wellness(rules, candidate, &assessment.load);
+        let is_healthier = |(candidate, one): (&Candidate, &Assessment)| {
+            one.rank.as_ref().is_some_and(|rank| rank.last_resort == best.last_resort)
+                && lexical(&wellness(rules, candidate, &one.load), &own).is_lt()
+        };
+        let outcome = match assessment.verdict.code {
+            Reason::AdmittedLeastBad => Outcome::AdmittedLeastBad,
+            // No candidate can be healthier than a healthy, idle one.
+            _ if own != [0.0; 3] && candidates.iter().zip(assessments).any(is_healthier) => {
+                Outcome::ReroutedToAlternate
+            }
+            Reason::Admitted => Outcome::Admitted,
+            _ => Outcome::AdmittedDespiteDegradation,
+        };
+        Self { outcome, chosen: Some(chosen) }
+    }
+}
+
+/// Returns severity, GFS and utilization at the profile's resolution. Lower is healthier.
+#[inline]
+fn wellness(rules: &Rules<'_>, candidate: &Candidate, load: &Load) -> [f64; 3] {
+    let severity = candidate.health.state.severity();
+    match &rules.live {
+        None => [severity, round4(candidate.health.gfs), load.utilization],
+        Some(live) => [severity, banded(candidate.health.gfs, GFS_BAND), live.ranked_load(load)],
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,72 @@
+//! The parameters of one decision, and the limits that its class imposes on a candidate.
+
+use crate::base::model::{Mode, OnNoAdmissible, Profile, Workload};
+use crate::cores::health::Thresholds;
+
+/// Jitter limit of a class with zero tolerance, in milliseconds.
+pub const JITTER_SCALE_MS: f64 = 5.0;
+/// Jitter is limited only for classes whose tolerance is below this.
+pub const JITTER_JUDGED_BELOW: f64 = 0.4;
+/// The parameters of one decision.
+#[derive(Clone, Copy, Debug)]
+pub struct Terms<'a> {
+    /// The rule set.
+    pub profile: Profile,
+    /// The thresholds, already validated.
+    pub thresholds: &'a Thresholds,
+    /// The request's class, already validated.
+    pub workload: &'a Workload,
+    /// Time limit for the transfer, in milliseconds; `None` skips that check.
+    pub transfer_budget_ms: Option<f64>,
+    /// The share of a pool that may be excluded, in [0, 1].
+    pub max_excluded_fraction: f64,
+    /// Seed of the tie-break hash.
+    pub tie: u64,
+}
+
+impl<'a> Terms<'a> {
+    /// Terms without a transfer budget, that may exclude a whole pool.
+    #[must_use]
+    pub fn new(profile: Profile, thresholds: &'a Thresholds, workload: &'a Workload) -> Self {
+        Self { profile, thresholds, workload, transfer_budget_ms: None, max_excluded_fraction: 1.0, tie: 0 }
+    }
+}
+
+/// The limits of a class, derived once per decision.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Demand {
+    pub(super) effective_criticality: f64,
+    pub(super) latency_sla_ms: f64,
+    /// The jitter limit; `None` if unlimited.
+    pub(super) jitter_limit_ms: Option<f64>,
+    pub(super) is_release_path: bool,
+    pub(super) transfer_budget_ms: Option<f64>,
+    /// Use the least bad candidate if none is admissible. Set if the class asks for it or is in advise mode.
+    pub(super) takes_least_bad: bool,
+    /// The decision will be followed by a lease request.
+    pub(super) asks: bool,
+    /// How long a host's report that it is full is trusted; `None` means until its next report.
+    pub(super) full_for_ms: Option<u64>,
+}
+
+impl Demand {
+    pub(super) fn of(terms: &Terms<'_>) -> Self {
+        let workload = terms.workload;
+        let tolerance = workload.jitter_tolerance;
+        let judged = tolerance < JITTER_JUDGED_BELOW;
+        Self {
+            effective_criticality: workload.effective_criticality(),
+            latency_sla_ms: workload.latency_sla_ms,
+            jitter_limit_ms: judged.then_some(JITTER_SCALE_MS * (1.0 - tolerance)),
+            is_release_path: workload.is_release_path,
+            transfer_budget_ms: terms.transfer_budget_ms,
+            takes_least_bad: takes_least_bad(workload),
+            asks: false,
+            full_for_ms: None,
+        }
+    }
+}
+
+pub(super) fn takes_least_bad(workload: &Workload) -> bool {
+    workload.on_no_admissible == OnNoAdmissible::LeastBad || workload.mode == Mode::Advise
+}

@@ -1,0 +1,383 @@
+//! Renders a decision record as text for `seamctl explain`: the choice, its reason, and each candidate's numbers.
+
+use std::cmp::Ordering;
+use std::fmt::Write as _;
+
+use super::costs;
+use super::record::{CandidateRecord, DecisionRecord};
+use super::round::round4;
+use super::select::{SelectionPolicy, Skipped};
+use crate::base::model::{Blame, Mode, Outcome, PathId, PathState, Profile, Reason, Workload};
+
+pub use crate::base::page::MAX_COLUMNS;
+use crate::base::page::Page;
+
+/// Renders `record` as text, in lines at most [`MAX_COLUMNS`] wide.
+#[must_use]
+pub fn explain(record: &DecisionRecord) -> String {
+    let mut page = Page::default();
+    page.line(0, &headline(record));
+    page.line(2, &conclusion(record));
+    page.line(2, &demand(&record.workload));
+    if let Some(policy) = record.candidates.iter().find_map(|candidate| candidate.selection_policy) {
+        page.line(2, ranking(record.profile, policy));
+    }
+    if record.candidates.iter().any(|candidate| costs::noted_ms(candidate).is_some()) {
+        page.line(2, "among equally healthy candidates, the gateway's cost decides instead of load and tie-break");
+    }
+    if let Some(lease) = &record.lease {
+        page.line(2, &format!("lease {} for {} bytes, {} ms to deliver", lease.id, lease.kv_bytes, lease.ttl_ms));
+    }
+    if record.attempt > 1 {
+        let earlier = record.parent.as_ref().map_or_else(String::new, |parent| format!(", after decision {parent}"));
+        page.line(2, &format!("attempt {}{earlier}", record.attempt));
+    }
+    match record.candidates.len() {
+        0 => page.line(0, "no candidates: no path to any decode host is known"),
+        1 => page.line(0, "1 candidate:"),
+        many => page.line(0, &format!("{many} candidates:")),
+    }
+    for candidate in &record.candidates {
+        page.line(2, &verdict(record, candidate));
+        page.line(6, &evidence(candidate));
+    }
+    page.text()
+}
+
+/// Renders the verdict on the candidate for `path` as one line. Returns `None` if there is no such candidate.
+#[must_use]
+pub fn explain_candidate(record: &DecisionRecord, path: &PathId) -> Option<String> {
+    let on_path = |candidate: &&CandidateRecord| candidate.target.path.as_ref() == Some(path);
+    record.candidates.iter().find(on_path).map(|candidate| verdict(record, candidate))
+}
+
+fn headline(record: &DecisionRecord) -> String {
+    let request = record.request_id.as_ref().map_or_else(String::new, |id| format!(", request {id}"));
+    let node = record.node.as_ref().map_or_else(String::new, |node| format!(" by {node}"));
+    let mode = match record.mode {
+        Mode::Enforce => "",
+        Mode::Advise => ", advisory",
+        Mode::Observe => ", observed only",
+    };
+    format!(
+        "decision {}{node}{request}: {} ({}, policy {}, profile {}{mode})",
+        record.id, record.outcome, record.workload.name, record.policy, record.profile
+    )
+}
+
+/// Summarises the choice and its reason in one line.
+pub(crate) fn conclusion(record: &DecisionRecord) -> String {
+    let Some(chosen) = record.candidates.iter().find(|candidate| candidate.chosen) else {
+        return match record.candidates.len() {
+            0 => "nothing was chosen: there were no candidates".to_owned(),
+            many => format!("nothing was chosen: none of {many} is admissible for class {}", record.workload.name),
+        };
+    };
+    let name = name(record, chosen);
+    let why = match record.outcome {
+        Outcome::Admitted => "it is healthy, and no admissible candidate is healthier".to_owned(),
+        Outcome::AdmittedDespiteDegradation if chosen.path_state == PathState::Healthy => {
+            format!("no path has fresh telemetry, and class {} does not require it", record.workload.name)
+        }
+        Outcome::AdmittedDespiteDegradation => {
+            format!(
+                "it is {}, class {} tolerates that, and no admissible candidate is healthier",
+                chosen.path_state, record.workload.name
+            )
+        }
+        Outcome::ReroutedToAlternate => rerouted(record, chosen),
+        Outcome::AdmittedLeastBad if record.candidates.iter().any(is_left_for_its_engine) => {
+            "the admissible candidates have slow engines, and it is the least bad of the rest".to_owned()
+        }
+        Outcome::AdmittedLeastBad => "nothing was admissible, and it is the least bad".to_owned(),
+        Outcome::NoAdmissiblePool => "although nothing was admissible".to_owned(),
+    };
+    format!("{name} was chosen: {why}")
+}
+
+/// Whether the candidate is a last resort only because its engine is slow.
+fn is_left_for_its_engine(candidate: &CandidateRecord) -> bool {
+    candidate.skipped_reason == Some(Skipped::LastResort)
+        && candidate.code != Reason::AdmittedLeastBad
+        && candidate.detail.is_none()
+}
+
+fn slower_tokens(candidate: &CandidateRecord) -> String {
+    match candidate.capacity.token_time_ratio {
+        Some(ratio) => format!("its token time is {ratio:.1} times its pool's median"),
+        None => "its token time is above its pool's median".to_owned(),
+    }
+}
+
+fn rerouted(record: &DecisionRecord, chosen: &CandidateRecord) -> String {
+    let wellness = |candidate: &CandidateRecord| {
+        [candidate.path_state.severity(), round4(candidate.gfs), candidate.capacity.utilization]
+    };
+    let admissible = record.candidates.iter().filter(|candidate| candidate.admissible);
+    let healthiest =
+        admissible.min_by(|left, right| wellness(left).partial_cmp(&wellness(right)).unwrap_or(Ordering::Equal));
+    match healthiest {
+        Some(healthiest) if !healthiest.chosen => {
+            let behind = healthiest
+                .skipped_reason
+                .map_or_else(String::new, |skipped| format!(": {}", worse(skipped, healthiest, Some(chosen))));
+            format!("{} is the healthiest, but ranks behind it{behind}", name(record, healthiest))
+        }
+        _ => "another candidate is healthier, but ranks behind it".to_owned(),
+    }
+}
+
+fn demand(workload: &Workload) -> String {
+    let effective = workload.effective_criticality();
+    let raised = if effective > workload.criticality { format!(" (counts as {effective:.2})") } else { String::new() };
+    let mut text = format!(
+        "{}: criticality {:.2}{raised}, p99 at most {} ms, jitter tolerance {:.2}",
+        workload.name, workload.criticality, workload.latency_sla_ms, workload.jitter_tolerance
+    );
+    if workload.is_release_path {
+        text.push_str(", release path");
+    }
+    if workload.is_prefill_decode_strict {
+        text.push_str(", prefill/decode strict");
+    }
+    text
+}
+
+fn ranking(profile: Profile, policy: SelectionPolicy) -> &'static str {
+    match (profile, policy) {
+        (Profile::Mesh, SelectionPolicy::HeadroomFirst) => {
+            "ranked headroom_first: spare healthy paths, then soft limit, load, token time, state, gfs band, tie"
+        }
+        (Profile::Mesh, SelectionPolicy::HealthFirst) => {
+            "ranked health_first: state, then gfs band, token time, soft limit, load, tie"
+        }
+        (Profile::Mesh, SelectionPolicy::Balanced) => {
+            "ranked balanced: soft limit, then state, token time, load, gfs band, tie"
+        }
+        (Profile::Reference, SelectionPolicy::HeadroomFirst) => {
+            "ranked headroom_first: spare healthy paths, then soft limit, utilization, state, gfs, sessions left"
+        }
+        (Profile::Reference, SelectionPolicy::HealthFirst) => {
+            "ranked health_first: state, then gfs, soft limit, utilization, sessions left"
+        }
+        (Profile::Reference, SelectionPolicy::Balanced) => {
+            "ranked balanced: soft limit, then state, utilization, gfs, sessions left"
+        }
+    }
+}
+
+fn verdict(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
+    let name = name(record, candidate);
+    if candidate.chosen {
+        format!("{name}: chosen, {}{}", candidate.code, borne(record, candidate))
+    } else if candidate.admissible {
+        let behind = candidate.skipped_reason.map_or_else(String::new, |skipped| {
+            let best = record.candidates.iter().find(|candidate| candidate.chosen);
+            format!(": {}", worse(skipped, candidate, best))
+        });
+        format!("{name}: admissible, not chosen{behind}")
+    } else {
+        match &candidate.detail {
+            Some(detail) => format!("{name}: refused, {detail}"),
+            None => format!("{name}: refused, {}", refusal(record, candidate)),
+        }
+    }
+}
+
+fn borne(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
+    match (candidate.observed, candidate.limit) {
+        (Some(observed), Some(limit))
+            if candidate.code == Reason::AdmittedDespiteDegradation && candidate.path_state == PathState::Healthy =>
+        {
+            format!(": criticality {observed:.2} of {} ≤ {limit:.2} allowed without telemetry", record.workload.name)
+        }
+        (Some(observed), Some(limit)) if candidate.code == Reason::AdmittedDespiteDegradation => format!(
+            ": criticality {observed:.2} of {} ≤ {limit:.2} allowed on {}",
+            record.workload.name, candidate.path_state
+        ),
+        _ => String::new(),
+    }
+}
+
+/// Describes why the candidate ranks behind `best`, with the numbers compared.
+fn worse(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateRecord>) -> String {
+    let Some(best) = best else { return skipped.to_string() };
+    let (cost_ms, best_ms) = (costs::noted_ms(candidate), costs::noted_ms(best));
+    if let (Skipped::SlowerQuote, Some(cost_ms), Some(best_ms)) = (skipped, cost_ms, best_ms)
+        && cost_ms > best_ms
+    {
+        return costs::describe_loss(cost_ms, best_ms);
+    }
+    match skipped {
+        // It was ranked against the best by load, which a cheaper host then replaced.
+        Skipped::HigherUtilization
+            if best_ms.is_some() && candidate.capacity.utilization <= best.capacity.utilization =>
+        {
+            format!("utilization {:.4} > that of an equally healthy host", candidate.capacity.utilization)
+        }
+        Skipped::HealthySpared => format!("healthy paths are spared while {} is sufficient", best.path_state),
+        Skipped::SoftSaturated => format!(
+            "soft saturated, {} active ≥ soft limit {}",
+            candidate.capacity.active_sessions, candidate.capacity.soft_limit
+        ),
+        Skipped::HigherUtilization => {
+            format!("utilization {:.4} > {:.4}", candidate.capacity.utilization, best.capacity.utilization)
+        }
+        Skipped::HigherSeverity => format!(
+            "state {} (severity {:.2}) > {} ({:.2})",
+            candidate.path_state,
+            candidate.path_state.severity(),
+            best.path_state,
+            best.path_state.severity()
+        ),
+        Skipped::HigherGfs => format!("gfs {:.4} > {:.4}", candidate.gfs, best.gfs),
+        Skipped::FewerRemaining => {
+            format!("{} sessions left < {}", candidate.capacity.remaining, best.capacity.remaining)
+        }
+        Skipped::LastResort if is_left_for_its_engine(candidate) => slower_tokens(candidate),
+        Skipped::LastResort => match &candidate.detail {
+            Some(detail) => format!("{detail}: used only as a last resort"),
+            None => format!("it is {}, and used only as a last resort", candidate.path_state),
+        },
+        Skipped::SlowerTokens => slower_tokens(candidate),
+        Skipped::SlowerQuote => match (&candidate.detail, candidate.predicted_ms, best.predicted_ms) {
+            (Some(detail), ..) if cost_ms.is_none() => detail.to_string(),
+            (_, Some(this), Some(that)) => format!("its quote promised {this:.2} ms > {that:.2} ms"),
+            _ => "its quote promised a later completion".to_owned(),
+        },
+        Skipped::LaterBackend => "tied with the chosen candidate, whose backend is configured first".to_owned(),
+        Skipped::TieHash => "tied with the chosen candidate, and lost the tie-break".to_owned(),
+        Skipped::LaterInList => "tied with the chosen candidate, but later in the list".to_owned(),
+    }
+}
+
+fn refusal(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
+    let class = &record.workload.name;
+    let (Some(observed), Some(limit)) = (candidate.observed, candidate.limit) else {
+        return in_words(candidate.code).to_owned();
+    };
+    match candidate.code {
+        Reason::RejectedCapacity if observed < limit => format!("{observed} KV bytes free < {limit} requested"),
+        Reason::RejectedCapacity => format!("full: {observed} active ≥ capacity {limit}"),
+        Reason::RejectedPoolState => {
+            format!("state {} admits no traffic, severity {observed:.2} > {limit:.2}", candidate.path_state)
+        }
+        Reason::RejectedPrsTooHigh => format!("propagation risk {observed:.4} > {limit:.4}"),
+        Reason::RejectedLatencySlaViolation => format!("p99 {observed:.2} ms > {limit:.2} ms allowed for {class}"),
+        Reason::RejectedJitterIntolerance => format!("jitter {observed:.2} ms > {limit:.2} ms allowed for {class}"),
+        Reason::RejectedCriticalityTooHighForState => {
+            format!("criticality {observed:.2} of {class} > {limit:.2} allowed on {}", candidate.path_state)
+        }
+        Reason::RejectedUnproven => format!("unproven: {observed} fresh samples < {limit} required"),
+        Reason::RejectedStale => format!("stale: no sample for {observed} ms > {limit} ms"),
+        Reason::RejectedBandwidth => {
+            format!("bandwidth {:.0} % of expected < {:.0} %", observed * 100.0, limit * 100.0)
+        }
+        Reason::RejectedTransferBudget => {
+            format!("predicted {observed:.2} ms > {limit:.2} ms left in the transfer budget")
+        }
+        Reason::Admitted
+        | Reason::AdmittedDespiteDegradation
+        | Reason::ReroutedToAlternate
+        | Reason::NoAdmissiblePool
+        | Reason::AdmittedLeastBad
+        | Reason::RejectedDraining
+        | Reason::RejectedRecovering
+        | Reason::RejectedIncompatible
+        | Reason::RejectedLeaseRefused
+        | Reason::RejectedOverride => {
+            format!("{} (observed {observed}, limit {limit})", in_words(candidate.code))
+        }
+    }
+}
+
+fn in_words(code: Reason) -> &'static str {
+    match code {
+        Reason::Admitted => "admitted",
+        Reason::AdmittedDespiteDegradation => "admitted despite degradation",
+        Reason::RejectedPoolState => "its state admits no traffic",
+        Reason::RejectedPrsTooHigh => "propagation risk too high",
+        Reason::RejectedLatencySlaViolation => "p99 latency too high",
+        Reason::RejectedJitterIntolerance => "jitter too high",
+        Reason::RejectedCriticalityTooHighForState => "the class is too critical for the path's state",
+        Reason::RejectedCapacity => "no free capacity",
+        Reason::ReroutedToAlternate => "admitted, though not the healthiest",
+        Reason::NoAdmissiblePool => "nothing admissible",
+        Reason::AdmittedLeastBad => "the least bad",
+        Reason::RejectedUnproven => "too few fresh samples",
+        Reason::RejectedStale => "its telemetry is stale",
+        Reason::RejectedDraining => "not accepting requests: it is draining, or its engine is down",
+        Reason::RejectedRecovering => {
+            "recovering: it restarted, and leases from before the restart may still be in use"
+        }
+        Reason::RejectedIncompatible => "different model or compatibility tag",
+        Reason::RejectedLeaseRefused => "it granted no lease",
+        Reason::RejectedTransferBudget => "too slow for the transfer budget",
+        Reason::RejectedOverride => {
+            "excluded by an operator's override, or by the caller \
+             (a gateway leaves out engines that are down, full or failing)"
+        }
+        Reason::RejectedBandwidth => "its bandwidth collapsed",
+    }
+}
+
+fn evidence(candidate: &CandidateRecord) -> String {
+    let mut text = candidate.path_state.to_string();
+    if candidate.health.sample_count == 0 {
+        text.push_str(", no samples");
+    } else {
+        // Writing to a string cannot fail.
+        let _ = write!(
+            text,
+            ", gfs {:.4}, p99 {:.2} ms, jitter {:.2} ms, drops {:.2} % in {} samples",
+            candidate.gfs,
+            candidate.health.p99_latency_ms,
+            candidate.health.jitter_ms,
+            candidate.health.mean_drop_rate * 100.0,
+            candidate.health.sample_count
+        );
+    }
+    // A recovering host reports itself as full, because 0.1 agents understand nothing else.
+    let sessions = match candidate.code {
+        Reason::RejectedRecovering => "free sessions unknown".to_owned(),
+        _ => format!("{} of {} sessions", candidate.capacity.active_sessions, candidate.capacity.max_capacity),
+    };
+    let _ = write!(
+        text,
+        "; {sessions}; prs {:.4}, fae {:.4}, {} of {} alternates available",
+        candidate.prs, candidate.fae, candidate.topology.available_alternates, candidate.topology.alternates
+    );
+    if let Some(predicted_ms) = candidate.predicted_ms {
+        let _ = write!(text, "; predicted {predicted_ms:.2} ms");
+    }
+    if let Some(cost_ms) = costs::noted_ms(candidate) {
+        let _ = write!(text, "; gateway cost {cost_ms} ms");
+    }
+    if let Some(ratio) = candidate.health.bandwidth_ratio {
+        let _ = write!(text, "; bandwidth {:.0} %", ratio * 100.0);
+    }
+    if candidate.health.failed_bytes > 0 {
+        let _ = write!(text, "; a transfer of {} bytes failed", candidate.health.failed_bytes);
+    }
+    if let Some(blame) = candidate.blame {
+        text.push_str(match blame {
+            Blame::Source => "; blame on the source, several of whose paths are degraded",
+            Blame::Destination => "; blame on the destination, which several observers report as degraded",
+            Blame::Between if candidate.path_state == PathState::Healthy => "; blame on its rail",
+            Blame::Between => "; blame on the path itself: other paths to and from both ends are healthy",
+        });
+    }
+    text
+}
+
+/// Returns the shortest unambiguous name of the candidate: its host, plus rail and backend if the host has several
+/// paths, or its pool if there is no host.
+fn name(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
+    let target = &candidate.target;
+    let Some(node) = &target.node else { return target.pool.to_string() };
+    let several = record.candidates.iter().filter(|other| other.target.node.as_ref() == Some(node)).count() > 1;
+    match &target.path {
+        Some(path) if several => format!("{node}/{}/{}", path.rail, path.backend),
+        _ => node.to_string(),
+    }
+}

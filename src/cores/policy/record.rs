@@ -1,0 +1,433 @@
+//! The decision record: all inputs and results of one routing decision, including every refused candidate. Its JSON is
+//! described by `docs/decision.schema.json`.
+//!
+//! In memory every number is as computed and every name shared; gfs, prs and fae are rounded to 4
+//! decimals only when a record is written.
+
+mod json;
+mod path_text;
+mod written;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::decide::{Assessment, Candidate, Decision, Load, Target};
+use super::select::{Rank, SelectionPolicy, SelectionVector, Skipped};
+use crate::base::model::{
+    Blame, DecisionId, Evidence, Lease, Mode, Mover, NodeName, Outcome, PathId, PathState, PoolName, Profile, Reason,
+    RequestId, RiskGroup, Workload,
+};
+use written::Written;
+
+/// The `detail` of a candidate whose engine has stopped reporting its load. The text is journaled.
+const SILENT: &str = "its engine used to report its load, and has fallen silent";
+
+/// The record's schema version.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Schema {
+    /// The only one.
+    #[default]
+    #[serde(rename = "seam.decision/1")]
+    V1,
+}
+
+/// The metadata of a decision record.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Context {
+    /// The decision's id.
+    pub id: DecisionId,
+    /// The time, in milliseconds since the Unix epoch; absent in a what-if.
+    pub ts: Option<u64>,
+    /// The deciding node; absent in a what-if.
+    pub node: Option<NodeName>,
+    /// The request's id; absent in a what-if.
+    pub request_id: Option<RequestId>,
+    /// The attempt number, from 1.
+    pub attempt: u32,
+    /// The previous attempt's decision.
+    pub parent: Option<DecisionId>,
+    /// The caller's trace context.
+    pub traceparent: Option<Arc<str>>,
+    /// The request's class.
+    pub workload: Arc<Workload>,
+    /// The rules that decided.
+    pub profile: Profile,
+    /// The policy that decided: `seam`, or the name of a baseline.
+    pub policy: Cow<'static, str>,
+    /// The configuration's fingerprint, hexadecimal.
+    pub config_hash: Option<Arc<str>>,
+    /// Whether Seam or the engines move the KV bytes.
+    pub mover: Option<Mover>,
+}
+
+impl Context {
+    /// Creates the context of a decision made outside an agent, where only the class and profile are known.
+    #[must_use]
+    pub fn offline(id: DecisionId, workload: Arc<Workload>, profile: Profile) -> Self {
+        Self {
+            id,
+            ts: None,
+            node: None,
+            request_id: None,
+            attempt: 1,
+            parent: None,
+            traceparent: None,
+            workload,
+            profile,
+            policy: Cow::Borrowed("seam"),
+            config_hash: None,
+            mover: None,
+        }
+    }
+}
+
+/// One routing decision with all the data that it was based on.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DecisionRecord {
+    /// The schema version.
+    pub schema: Schema,
+    /// The decision's id: node, generation and input number.
+    pub id: DecisionId,
+    /// The time, in milliseconds since the Unix epoch.
+    pub ts: Option<u64>,
+    /// The deciding node.
+    pub node: Option<NodeName>,
+    /// The request's id.
+    pub request_id: Option<RequestId>,
+    /// The attempt number, from 1.
+    pub attempt: u32,
+    /// The previous attempt's decision.
+    pub parent: Option<DecisionId>,
+    /// The caller's trace context.
+    pub traceparent: Option<Arc<str>>,
+    /// The request's class.
+    pub workload: Arc<Workload>,
+    /// The rules that decided.
+    pub profile: Profile,
+    /// The policy that decided.
+    pub policy: Cow<'static, str>,
+    /// The configuration's fingerprint, hexadecimal.
+    pub config_hash: Option<Arc<str>>,
+    /// Whether the decision is enforced, advisory or only observed.
+    pub mode: Mode,
+    /// Whether Seam or the engines move the KV bytes.
+    pub mover: Option<Mover>,
+    /// The outcome.
+    pub outcome: Outcome,
+    /// The outcome as a reason code.
+    pub reason: Reason,
+    /// The chosen candidate, if any.
+    pub chosen: Option<Chosen>,
+    /// The lease that the chosen host granted.
+    pub lease: Option<Lease>,
+    /// Every candidate, in the order in which it was considered.
+    pub candidates: Vec<CandidateRecord>,
+}
+
+/// The chosen candidate's names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Chosen {
+    /// The pool.
+    pub pool: PoolName,
+    /// The decode host.
+    pub node: Option<NodeName>,
+    /// The path.
+    #[serde(with = "path_text")]
+    pub path: Option<PathId>,
+}
+
+/// One candidate with its telemetry and its verdict.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(from = "Written<'_>")]
+pub struct CandidateRecord {
+    /// The destination; serialised as pool, node, path and backend.
+    pub target: Arc<Target>,
+    /// The path's state.
+    pub path_state: PathState,
+    /// Gray Failure Score in [0, 1].
+    pub gfs: f64,
+    /// Propagation Risk Score in [0, 1].
+    pub prs: f64,
+    /// Failure Amplification Estimate.
+    pub fae: f64,
+    /// Whether the candidate may carry the class.
+    pub admissible: bool,
+    /// The reason for admitting or refusing it.
+    pub code: Reason,
+    /// The observed value, if the rule compared numbers.
+    pub observed: Option<f64>,
+    /// The limit that it was compared with.
+    pub limit: Option<f64>,
+    /// Predicted transfer time, in milliseconds.
+    pub predicted_ms: Option<f64>,
+    /// The cause of its degradation, if known.
+    pub blame: Option<Blame>,
+    /// The host's session capacity.
+    pub capacity: CapacityRecord,
+    /// The candidate's alternates.
+    pub topology: TopologyRecord,
+    /// The path's health.
+    pub health: HealthRecord,
+    /// The ranking policy; absent if the candidate is not admissible.
+    pub selection_policy: Option<SelectionPolicy>,
+    /// The rank, compared lexicographically, lowest first; empty if the candidate is not admissible.
+    pub selection_vector: SelectionVector,
+    /// Whether it was chosen.
+    pub chosen: bool,
+    /// Free text on this candidate: a refused lease, a failed attempt, a silent engine or the gateway's cost.
+    pub detail: Option<Arc<str>>,
+    /// The reason that an admissible candidate ranked behind the chosen one.
+    pub skipped_reason: Option<Skipped>,
+}
+
+/// The session capacity of a candidate's host.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CapacityRecord {
+    /// Sessions in use.
+    pub active_sessions: u32,
+    /// Maximum number of sessions.
+    pub max_capacity: u32,
+    /// Number of sessions at which the host is soft saturated.
+    pub soft_limit: u32,
+    /// Sessions in use as a fraction of the maximum.
+    pub utilization: f64,
+    /// Free sessions.
+    pub remaining: u32,
+    /// At or above the soft limit.
+    pub soft_saturated: bool,
+    /// No session is free.
+    pub hard_saturated: bool,
+    /// Its time per output token over its pool's median.
+    pub token_time_ratio: Option<f64>,
+    /// Age of the capacity report, in milliseconds.
+    pub age_ms: Option<u64>,
+}
+
+/// The alternates of a candidate.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TopologyRecord {
+    /// Number of other candidates.
+    pub alternates: u32,
+    /// Number of those that are available.
+    pub available_alternates: u32,
+    /// No alternate is available.
+    pub sole_route: bool,
+    /// The host's failure domain.
+    pub risk_group: Option<RiskGroup>,
+}
+
+/// The statistics of a path's sample window.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct HealthRecord {
+    /// 99th percentile of the latency, in milliseconds.
+    pub p99_latency_ms: f64,
+    /// Standard deviation of the latency, in milliseconds.
+    pub jitter_ms: f64,
+    /// Mean drop rate, in [0, 1].
+    pub mean_drop_rate: f64,
+    /// Number of samples behind these statistics.
+    pub sample_count: u32,
+    /// Achieved over expected bandwidth of the newest large samples.
+    pub bandwidth_ratio: Option<f64>,
+    /// Size in bytes of the largest failed transfer, until one of that size succeeds.
+    pub failed_bytes: u64,
+    /// Age of the newest sample, in milliseconds.
+    pub age_ms: Option<u64>,
+    /// The origin of the samples.
+    pub evidence: Evidence,
+}
+
+impl DecisionRecord {
+    /// The record of `decision` on `candidates`, without a lease yet.
+    #[must_use]
+    pub fn new(context: Context, candidates: &[Candidate], decision: &Decision) -> Self {
+        let chosen = decision.choice.chosen;
+        let best = chosen.and_then(|index| decision.assessments.get(index)?.rank.as_ref());
+        let pairs = || candidates.iter().zip(&decision.assessments);
+        let mut records: Vec<_> =
+            pairs().map(|(candidate, assessment)| CandidateRecord::unranked(candidate, assessment)).collect();
+        for ((candidate, assessment), record) in pairs().zip(&mut records) {
+            record.rank(candidate, assessment.rank.as_ref(), best);
+        }
+        if let Some(record) = chosen.and_then(|index| records.get_mut(index)) {
+            (record.chosen, record.skipped_reason) = (true, None);
+        }
+        Self {
+            schema: Schema::V1,
+            id: context.id,
+            ts: context.ts,
+            node: context.node,
+            request_id: context.request_id,
+            attempt: context.attempt,
+            parent: context.parent,
+            traceparent: context.traceparent,
+            mode: context.workload.mode,
+            workload: context.workload,
+            profile: context.profile,
+            policy: context.policy,
+            config_hash: context.config_hash,
+            mover: context.mover,
+            outcome: decision.choice.outcome,
+            reason: reason_of(decision.choice.outcome),
+            chosen: chosen.and_then(|index| candidates.get(index)).map(|candidate| Chosen::of(&candidate.target)),
+            lease: None,
+            candidates: records,
+        }
+    }
+}
+
+impl DecisionRecord {
+    /// Records the transfer time predicted from a host's quote, in milliseconds.
+    pub(super) fn predict(&mut self, path: &PathId, predicted_ms: f64) {
+        if let Some(candidate) = self.on(path) {
+            candidate.predicted_ms = Some(predicted_ms);
+        }
+    }
+
+    /// Records why the offer for `path` was released.
+    pub(super) fn outbid(&mut self, path: &PathId, why: String) {
+        if let Some(candidate) = self.on(path) {
+            (candidate.skipped_reason, candidate.detail) = (Some(Skipped::SlowerQuote), Some(why.into()));
+        }
+    }
+
+    /// Whether a path ranks behind the chosen one for its host's load.
+    pub(super) fn is_fuller(&self, path: &PathId) -> bool {
+        let its = self.candidates.iter().find(|candidate| candidate.target.path.as_ref() == Some(path));
+        matches!(its.and_then(|its| its.skipped_reason), Some(Skipped::SoftSaturated | Skipped::HigherUtilization))
+    }
+
+    fn on(&mut self, path: &PathId) -> Option<&mut CandidateRecord> {
+        self.candidates.iter_mut().find(|candidate| candidate.target.path.as_ref() == Some(path))
+    }
+
+    /// Changes the choice to `path`. The previously chosen candidate gets `why` as its skip reason.
+    pub(super) fn choose(&mut self, path: &PathId, why: Skipped) {
+        for candidate in &mut self.candidates {
+            if candidate.target.path.as_ref() == Some(path) {
+                self.chosen = Some(Chosen::of(&candidate.target));
+                candidate.chosen = true;
+                candidate.skipped_reason = None;
+            } else if candidate.chosen {
+                candidate.chosen = false;
+                candidate.skipped_reason = Some(why);
+            }
+        }
+    }
+}
+
+/// The outcome as a reason code.
+#[must_use]
+pub fn reason_of(outcome: Outcome) -> Reason {
+    match outcome {
+        Outcome::Admitted => Reason::Admitted,
+        Outcome::AdmittedDespiteDegradation => Reason::AdmittedDespiteDegradation,
+        Outcome::ReroutedToAlternate => Reason::ReroutedToAlternate,
+        Outcome::AdmittedLeastBad => Reason::AdmittedLeastBad,
+        Outcome::NoAdmissiblePool => Reason::NoAdmissiblePool,
+    }
+}
+
+impl Chosen {
+    fn of(target: &Target) -> Self {
+        Self { pool: target.pool.clone(), node: target.node.clone(), path: target.path.clone() }
+    }
+}
+
+impl CandidateRecord {
+    // Only copies, so that the record is built in place. A call would spill every field to the stack, which costs a
+    // tenth of a decision.
+    #[inline]
+    fn unranked(candidate: &Candidate, assessment: &Assessment) -> Self {
+        let health = &candidate.health;
+        let (target, risk_group) = (Arc::clone(&candidate.target), candidate.risk_group.clone());
+        Self {
+            target,
+            path_state: health.state,
+            gfs: health.gfs,
+            prs: assessment.prs,
+            fae: assessment.fae,
+            admissible: assessment.verdict.admits(),
+            code: assessment.verdict.code,
+            observed: assessment.verdict.observed,
+            limit: assessment.verdict.limit,
+            predicted_ms: candidate.predicted_ms,
+            blame: candidate.blame,
+            capacity: CapacityRecord::of(&assessment.load, candidate),
+            topology: TopologyRecord {
+                alternates: assessment.alternates.total,
+                available_alternates: assessment.alternates.available,
+                sole_route: assessment.alternates.sole_route(),
+                risk_group,
+            },
+            health: HealthRecord {
+                p99_latency_ms: health.p99_latency_ms,
+                jitter_ms: health.jitter_ms,
+                mean_drop_rate: health.mean_drop_rate,
+                sample_count: health.sample_count,
+                bandwidth_ratio: health.bandwidth_ratio,
+                failed_bytes: health.failed_bytes,
+                age_ms: candidate.health_age_ms,
+                evidence: candidate.evidence,
+            },
+            selection_policy: None,
+            selection_vector: SelectionVector::EMPTY,
+            chosen: false,
+            detail: None,
+            skipped_reason: None,
+        }
+    }
+
+    /// Adds the rank, the reason that it is behind `best`, and why it is a last resort if it is one.
+    #[inline]
+    fn rank(&mut self, candidate: &Candidate, rank: Option<&Rank>, best: Option<&Rank>) {
+        if let Some(rank) = rank {
+            (self.selection_policy, self.selection_vector) = (Some(rank.policy), rank.vector);
+            self.skipped_reason = best.map(|best| rank.behind(best));
+            if let Some(late) = rank.late {
+                self.detail = Some(late.words().into());
+            }
+        }
+        if candidate.engine_silent {
+            self.detail = Some(SILENT.into());
+        }
+    }
+}
+
+impl Serialize for CandidateRecord {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Written::from(self).serialize(serializer)
+    }
+}
+
+impl CapacityRecord {
+    /// Converts back to the form that a decision reads.
+    #[must_use]
+    pub fn load(&self) -> Load {
+        Load {
+            active_sessions: self.active_sessions,
+            max_capacity: self.max_capacity,
+            soft_limit: self.soft_limit,
+            utilization: self.utilization,
+            remaining: self.remaining,
+            soft_saturated: self.soft_saturated,
+            hard_saturated: self.hard_saturated,
+        }
+    }
+
+    fn of(load: &Load, candidate: &Candidate) -> Self {
+        Self {
+            active_sessions: load.active_sessions,
+            max_capacity: load.max_capacity,
+            soft_limit: load.soft_limit,
+            utilization: load.utilization,
+            remaining: load.remaining,
+            soft_saturated: load.soft_saturated,
+            hard_saturated: load.hard_saturated,
+            token_time_ratio: candidate.token_time_ratio,
+            age_ms: candidate.capacity_age_ms,
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Session affinity, affinity to the engine that stored a previous response, and detection of hot prefixes, which are
+//! too popular for the endpoints that have them cached. The search for an endpoint consults all three.
+
+use serde::{Deserialize, Serialize};
+
+use super::search::Purpose;
+use super::{EndpointId, EngineId, Fleet, Target};
+use crate::base::core::Mono;
+use crate::cores::routing::Demand;
+use crate::cores::routing::recent::Recent;
+
+/// The endpoints that last served a session.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct Session {
+    prefill: Option<EndpointId>,
+    response: Option<EndpointId>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Affinity {
+    sessions: Recent<Session>,
+    /// The engine that has stored each response.
+    responses: Recent<EngineId>,
+    /// For each prefix, by its last block: the total extra wait of its requests, compared with the least loaded
+    /// endpoint, in microseconds.
+    waited_us: Recent<u64>,
+}
+
+impl Affinity {
+    pub(super) fn session_endpoint(&self, demand: &Demand, purpose: Purpose) -> Option<EndpointId> {
+        let session = self.sessions.get(demand.session?)?;
+        if purpose == Purpose::Prefill { session.prefill } else { session.response }
+    }
+
+    pub(super) fn move_session(&mut self, now: Mono, demand: &Demand, purpose: Purpose, endpoint: EndpointId) {
+        let Some(key) = demand.session else { return };
+        let mut session = self.sessions.get(key).unwrap_or_default();
+        *if purpose == Purpose::Prefill { &mut session.prefill } else { &mut session.response } = Some(endpoint);
+        self.sessions.insert(now, key, session);
+    }
+
+    /// The engine that has the response which the request continues, if that is known.
+    pub(super) fn storing_engine(&self, demand: &Demand) -> Option<EngineId> {
+        self.responses.get(demand.previous_response?)
+    }
+
+    /// Whether waiting for a prefix has cost as much as computing it once more. This is the ski-rental rule: whatever
+    /// requests follow, the total cost is at most twice the optimum.
+    pub(super) fn is_hot(&self, last_block: u64, compute_us: u64) -> bool {
+        self.waited_us.get(last_block).is_some_and(|waited_us| waited_us >= compute_us)
+    }
+
+    pub(super) fn record(&mut self, now: Mono, prefix: PrefixUse) {
+        match prefix {
+            PrefixUse::Waited { last_block, us } => {
+                let before = self.waited_us.get(last_block).unwrap_or(0);
+                self.waited_us.insert(now, last_block, before.saturating_add(us));
+            }
+            PrefixUse::Spread { last_block } => self.waited_us.remove(last_block),
+        }
+    }
+}
+
+/// The effect of a routing choice on the hot-prefix counter of the request's cached prefix.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum PrefixUse {
+    /// The request accepted a more loaded endpoint to reuse the prefix.
+    Waited { last_block: u64, us: u64 },
+    /// The prefix was hot, so another endpoint computes it too.
+    Spread { last_block: u64 },
+}
+
+impl Fleet {
+    /// Records that `target` has generated, and perhaps stored, the response with this key.
+    pub(in crate::cores::routing) fn record_response(&mut self, now: Mono, key: u64, target: &Target) {
+        self.affinity.responses.insert(now, key, target.endpoint.engine);
+    }
+
+    /// The sessions and responses that were forgotten for lack of space, since the start.
+    pub(crate) fn forgotten_sessions(&self) -> u64 {
+        self.affinity.sessions.dropped_early() + self.affinity.responses.dropped_early()
+    }
+}

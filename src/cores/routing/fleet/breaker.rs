@@ -1,0 +1,259 @@
+//! Circuit breakers for engines, ranks and pairs. When its open period ends, a breaker admits one trial request.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{EndpointId, EngineId, Target};
+use crate::base::core::Mono;
+
+/// The first open period of a breaker, in milliseconds. Doubles with each failed trial.
+const OPEN_MS: u64 = 1_000;
+const MAX_OPEN_MS: u64 = 30_000;
+/// This many error responses in a row open a breaker.
+pub(super) const MAX_ERRORS: u32 = 3;
+/// Beyond this many breakers, the one whose open period ends first is evicted.
+const MAX_BREAKERS: usize = 4_096;
+
+/// The engine, rank or pair that a breaker protects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Key {
+    Engine(EngineId),
+    Rank(EndpointId),
+    /// The KV transfer between two engines, which may both work well with others. The last variant, so that pairs sort
+    /// last.
+    Pair {
+        prefill: EngineId,
+        decode: EngineId,
+    },
+}
+
+impl Key {
+    pub(super) fn pair(prefill: &Target, decode: &Target) -> Self {
+        Self::Pair { prefill: prefill.endpoint.engine, decode: decode.endpoint.engine }
+    }
+
+    /// The keys of all breakers that apply to a leg on `target`; `source` is the prefill endpoint of a decode leg.
+    pub(super) fn all(target: &Target, source: Option<&Target>) -> impl Iterator<Item = Self> {
+        let own = [Self::Engine(target.endpoint.engine), Self::Rank(target.endpoint)];
+        own.into_iter().chain(source.map(|prefill| Self::pair(prefill, target)))
+    }
+
+    /// The target's rank if the request selected one of several, and otherwise its engine.
+    pub(super) fn narrowest(target: &Target) -> Self {
+        if target.has_siblings() { Self::Rank(target.endpoint) } else { Self::Engine(target.endpoint.engine) }
+    }
+}
+
+/// One breaker for each key that has failed and not succeeded since.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Breakers(BTreeMap<Key, Breaker>);
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Breaker {
+    times_opened: u32,
+    open_until: Mono,
+    has_trial: bool,
+    errors: u32,
+    /// A request that failed here was then served elsewhere, or could not even connect.
+    is_confirmed: bool,
+}
+
+impl Breakers {
+    #[inline]
+    pub(super) fn is_open(&self, now: Mono, key: Key) -> bool {
+        !self.0.is_empty() && self.0.get(&key).is_some_and(|breaker| breaker.open_until > now)
+    }
+
+    pub(super) fn has_errors(&self, key: Key) -> bool {
+        self.0.contains_key(&key)
+    }
+
+    pub(super) fn is_confirmed(&self, key: Key) -> bool {
+        self.0.get(&key).is_some_and(|breaker| breaker.is_confirmed)
+    }
+
+    pub(super) fn has_trial(&self, key: Key) -> bool {
+        self.0.get(&key).is_some_and(|breaker| breaker.has_trial)
+    }
+
+    pub(super) fn has_pairs(&self) -> bool {
+        matches!(self.0.last_key_value(), Some((Key::Pair { .. }, _)))
+    }
+
+    /// The prefill and the decode engine of each pair whose breaker is open.
+    pub(super) fn open_pairs(&self, now: Mono) -> impl Iterator<Item = (EngineId, EngineId)> {
+        self.0.iter().filter(move |(_, breaker)| breaker.open_until > now).filter_map(|(key, _)| match *key {
+            Key::Pair { prefill, decode } => Some((prefill, decode)),
+            Key::Engine(_) | Key::Rank(_) => None,
+        })
+    }
+
+    /// Starts a trial if the breaker has opened before: other requests are blocked until the outcome, for up to
+    /// `OPEN_MS`.
+    pub(super) fn start_request(&mut self, now: Mono, key: Key) {
+        if let Some(breaker) = self.0.get_mut(&key).filter(|breaker| breaker.times_opened > 0) {
+            (breaker.open_until, breaker.has_trial) = (now.plus_ms(OPEN_MS), true);
+        }
+    }
+
+    /// Opens a breaker for a failure that no request can have caused.
+    pub(super) fn open(&mut self, now: Mono, key: Key) {
+        let breaker = self.entry(now, key);
+        (breaker.errors, breaker.is_confirmed) = (breaker.errors.max(MAX_ERRORS), true);
+        self.open_shared_engine(now, key);
+        self.open_one(now, key);
+    }
+
+    /// If two failing pairs share an engine, that engine is the likelier cause.
+    fn open_shared_engine(&mut self, now: Mono, key: Key) {
+        if let Key::Pair { prefill, decode } = key {
+            let mut opened = self.0.iter().filter(|(_, breaker)| breaker.times_opened > 0);
+            let shared = opened.find_map(|(other, _)| match *other {
+                Key::Pair { prefill: p, decode: d } if p != prefill && d == decode => Some(decode),
+                Key::Pair { prefill: p, decode: d } if p == prefill && d != decode => Some(prefill),
+                Key::Pair { .. } | Key::Engine(_) | Key::Rank(_) => None,
+            });
+            if let Some(engine) = shared {
+                self.open_one(now, Key::Engine(engine));
+            }
+        }
+    }
+
+    /// Counts errors that may be a request's fault. They open the breaker only if `may_open`, or if earlier errors were
+    /// confirmed.
+    pub(super) fn count_errors(&mut self, now: Mono, key: Key, count: u32, may_open: bool) {
+        let breaker = self.entry(now, key);
+        breaker.errors = breaker.errors.saturating_add(count);
+        if breaker.errors >= MAX_ERRORS && (may_open || breaker.is_confirmed) {
+            self.open_one(now, key);
+        }
+    }
+
+    /// Confirms that the counted errors were not the request's fault.
+    pub(super) fn confirm(&mut self, now: Mono, key: Key) {
+        let Some(breaker) = self.0.get_mut(&key) else { return };
+        breaker.is_confirmed = true;
+        match (breaker.errors >= MAX_ERRORS, breaker.times_opened) {
+            (false, _) => {}
+            (true, 0) => self.open(now, key),
+            (true, _) => self.open_shared_engine(now, key),
+        }
+    }
+
+    /// Withdraws errors that may have been the request's fault. The entry stays until a success, so that retries prefer
+    /// other endpoints.
+    pub(super) fn withdraw(&mut self, now: Mono, key: Key, count: u32) {
+        let Some(breaker) = self.0.get_mut(&key) else { return };
+        breaker.errors = breaker.errors.saturating_sub(count);
+        if breaker.errors < MAX_ERRORS {
+            (breaker.times_opened, breaker.open_until, breaker.has_trial) = (0, now, false);
+        } else if breaker.is_confirmed && breaker.times_opened > 1 {
+            // The trial request was itself faulty, so allow the next trial at once.
+            (breaker.times_opened, breaker.open_until) = (breaker.times_opened - 1, now);
+        }
+    }
+
+    fn entry(&mut self, now: Mono, key: Key) -> &mut Breaker {
+        if self.0.len() >= MAX_BREAKERS && !self.0.contains_key(&key) {
+            let first_due = self.0.iter().min_by_key(|(_, breaker)| breaker.open_until).map(|(key, _)| *key);
+            first_due.and_then(|key| self.0.remove(&key));
+        }
+        self.0.entry(key).or_insert(Breaker {
+            times_opened: 0,
+            open_until: now,
+            has_trial: false,
+            errors: 0,
+            is_confirmed: false,
+        })
+    }
+
+    fn open_one(&mut self, now: Mono, key: Key) {
+        let breaker = self.entry(now, key);
+        let was_trial = std::mem::take(&mut breaker.has_trial);
+        if breaker.open_until > now && !was_trial {
+            // All requests that were in flight fail together, and count as one failure.
+            return;
+        }
+        breaker.open_until = now.plus_ms((OPEN_MS << breaker.times_opened.min(16)).min(MAX_OPEN_MS));
+        breaker.times_opened = breaker.times_opened.saturating_add(1);
+    }
+
+    pub(super) fn close(&mut self, key: Key) {
+        self.0.remove(&key);
+    }
+
+    /// Closes all breakers that involve an engine, because it has restarted or is gone.
+    pub(super) fn forget(&mut self, id: EngineId) {
+        self.0.retain(|key, _| match *key {
+            Key::Engine(engine) | Key::Rank(EndpointId { engine, .. }) => engine != id,
+            Key::Pair { prefill, decode } => prefill != id && decode != id,
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ENGINE: Key = Key::Engine(EngineId(1));
+
+    fn at(ms: u64) -> Mono {
+        Mono(0).plus_ms(ms)
+    }
+
+    #[test]
+    fn simultaneous_failures_count_once_and_a_failed_trial_counts_again() {
+        let mut breakers = Breakers::default();
+        (0..30).for_each(|_| breakers.open(at(0), ENGINE));
+        assert!(breakers.is_open(at(999), ENGINE) && !breakers.is_open(at(1_000), ENGINE));
+        breakers.start_request(at(1_000), ENGINE);
+        breakers.open(at(1_100), ENGINE);
+        assert!(breakers.is_open(at(3_099), ENGINE) && !breakers.is_open(at(3_100), ENGINE));
+    }
+
+    #[test]
+    fn the_open_time_doubles_and_trials_run_one_at_a_time() {
+        let (mut breakers, mut now) = (Breakers::default(), at(0));
+        for open_ms in [1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000] {
+            breakers.open(now, ENGINE);
+            assert!(breakers.is_open(now.plus_ms(open_ms - 1), ENGINE), "{open_ms}");
+            now = now.plus_ms(open_ms);
+            assert!(!breakers.is_open(now, ENGINE), "{open_ms}");
+            breakers.start_request(now, ENGINE);
+            assert!(breakers.is_open(now, ENGINE), "others wait for the trial");
+        }
+        breakers.close(ENGINE);
+        assert!(breakers.0.is_empty());
+    }
+
+    #[test]
+    fn only_three_errors_in_a_row_open_a_breaker() {
+        let mut breakers = Breakers::default();
+        for _ in 0..2 {
+            breakers.count_errors(at(0), ENGINE, 1, true);
+            breakers.start_request(at(0), ENGINE);
+            assert!(!breakers.is_open(at(0), ENGINE));
+        }
+        breakers.close(ENGINE);
+        for is_open in [false, false, true] {
+            breakers.count_errors(at(0), ENGINE, 1, true);
+            assert_eq!(breakers.is_open(at(0), ENGINE), is_open);
+        }
+    }
+
+    #[test]
+    fn an_engine_is_ejected_once_two_of_its_pairs_fail() {
+        let [p0, p1, d0, d1] = [1, 2, 3, 4].map(EngineId);
+        let pair = |prefill, decode| Key::Pair { prefill, decode };
+        let keys = [pair(p0, d0), pair(p0, d1), Key::Engine(p0), Key::Engine(d0)];
+        let mut breakers = Breakers::default();
+        breakers.open(at(0), pair(p0, d0));
+        assert_eq!(keys.map(|key| breakers.is_open(at(1), key)), [true, false, false, false]);
+        breakers.open(at(0), pair(p1, d0));
+        assert_eq!(keys.map(|key| breakers.is_open(at(1), key)), [true, false, false, true]);
+        assert!(breakers.has_pairs());
+        breakers.forget(d0);
+        assert!(breakers.0.is_empty());
+    }
+}

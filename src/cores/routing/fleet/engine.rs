@@ -1,0 +1,297 @@
+//! One engine as the router knows it: who watches it, what it can serve, and its endpoints.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::orphans::Orphan;
+use super::{Endpoint, EngineRole};
+use crate::base::core::Mono;
+use crate::base::model::{NodeName, Role};
+use crate::cores::routing::demand::key_of;
+use crate::cores::routing::{Address, Demand, Lookup, Route};
+use crate::engines::connector::Rank;
+use crate::engines::{Credentials, EngineKind, EngineStatus, Features, Pairing, Priority, State};
+
+/// Identifies an engine within one router. Unlike its name, it stays the same when its watcher changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EngineId(pub(super) u32);
+
+/// One rank of one engine: the unit of routing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EndpointId {
+    /// The engine.
+    pub engine: EngineId,
+    /// The rank's position in that engine.
+    pub rank: u16,
+}
+
+/// What the gateway needs to send a request to an engine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contact {
+    /// Its name in records and logs.
+    pub name: NodeName,
+    /// The host whose agent watches it, if one does.
+    pub agent: Option<NodeName>,
+    /// Its base URL.
+    pub url: String,
+    /// `None` until it is detected, and for kinds that only later versions know.
+    pub kind: Option<EngineKind>,
+    /// How it transfers KV.
+    pub pairing: Pairing,
+    /// How it orders requests.
+    pub priority: Priority,
+    /// Passed through to the gateway, and left out of recordings.
+    #[serde(skip)]
+    pub credentials: Credentials,
+}
+
+/// An endpoint that was chosen for a leg.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Target {
+    /// Where the request is counted.
+    pub endpoint: EndpointId,
+    /// `None` if the engine reports no ranks, or chooses among them itself on this route.
+    pub rank: Option<Rank>,
+    /// Its engine, as it was when it was chosen.
+    pub engine: Arc<Contact>,
+    /// The prompt tokens that it has to compute or fetch.
+    pub(crate) uncached_tokens: u64,
+    /// The number of the choice that fell on it.
+    pub(super) choice: u64,
+    /// The last use of the cached prefix in its index, if the engine must have computed that by then.
+    pub(super) prefix_use: Option<u64>,
+}
+
+impl Target {
+    /// Whether the request selects one of several ranks.
+    pub(crate) fn has_siblings(&self) -> bool {
+        self.rank.is_some_and(|rank| rank.count > 1)
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.rank.filter(|rank| rank.count > 1) {
+            Some(rank) => write!(f, "{} rank {}", self.engine.name, rank.id),
+            None => self.engine.name.fmt(f),
+        }
+    }
+}
+
+/// The agent that reports an engine.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct AgentWatch {
+    pub(super) host: NodeName,
+    /// What it calls the engine.
+    pub(super) name: NodeName,
+    /// When a report, or a check by the gateway, last showed which process has the engine's address.
+    pub(super) confirmed_at: Mono,
+    /// Set once the agent is gone. The engine's status is then only its last report.
+    pub(super) orphan: Option<Box<Orphan>>,
+    /// It is not asked for placements until then, because one timed out.
+    pub(super) silent_until: Option<Mono>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Engine {
+    pub(super) id: EngineId,
+    pub(super) agent: Option<AgentWatch>,
+    /// Its configured name, if the gateway watches it whenever no agent does.
+    pub(super) direct_name: Option<NodeName>,
+    pub(super) address: Address,
+    pub(super) contact: Arc<Contact>,
+    /// Without `ranks`, which are in `endpoints`.
+    pub(super) status: EngineStatus,
+    /// The most tokens of prompt and output together; `u64::MAX` if it does not say.
+    pub(super) max_model_len: u64,
+    /// At least one.
+    pub(super) endpoints: Vec<Endpoint>,
+    /// Its host's outgoing paths are degraded by that host's own fault.
+    pub(super) is_blamed: bool,
+    /// It gets no prefill legs until then, because one returned no usable KV cache.
+    pub(super) no_kv_until: Option<Mono>,
+    /// What its kind and version cannot split, and until `learned_until`, the routes on which it returned no KV cache.
+    pub(super) unsplittable: Features,
+    pub(super) learned_until: Option<Mono>,
+    /// Since when it has been down, unless it is finishing its requests.
+    pub(super) down_since: Option<Mono>,
+    /// The fleet's count of choices when its last status arrived.
+    pub(super) choices_at_status: u64,
+}
+
+impl Engine {
+    /// The host of its agent, unless that is gone.
+    pub(super) fn live_agent(&self) -> Option<&NodeName> {
+        self.agent.as_ref().filter(|agent| agent.orphan.is_none()).map(|agent| &agent.host)
+    }
+
+    /// Whether its status is kept current.
+    pub(super) fn is_watched(&self) -> bool {
+        self.direct_name.is_some() || self.live_agent().is_some()
+    }
+
+    /// An operator has removed it. It stays only until its requests are done.
+    pub(super) fn is_removed(&self) -> bool {
+        self.agent.is_none() && self.direct_name.is_none()
+    }
+
+    pub(super) fn is_up(&self) -> bool {
+        self.status.state == State::Up && !self.is_removed()
+    }
+
+    /// Whether it accepts new requests.
+    pub(super) fn is_available(&self) -> bool {
+        self.is_up() && !self.status.draining
+    }
+
+    /// Whether it is down only because its status has been late, and not for long.
+    pub(super) fn is_only_late(&self, now: Mono) -> bool {
+        let is_recent = |since: Mono| now.ms_since(since) < self.status.patience_ms();
+        self.status.is_late && self.down_since.is_some_and(is_recent) && !self.status.draining && self.is_watched()
+    }
+
+    pub(super) fn role(&self) -> EngineRole {
+        match (self.has_role(Role::Prefill), self.has_role(Role::Decode)) {
+            (true, false) => EngineRole::Prefill,
+            (false, true) if !self.status.aggregated_only => EngineRole::Decode,
+            _ => EngineRole::Both,
+        }
+    }
+
+    pub(super) fn has_role(&self, role: Role) -> bool {
+        self.status.roles.contains(&role)
+    }
+
+    pub(super) fn has_model(&self, model: Option<&str>) -> bool {
+        model.is_none_or(|model| self.status.models.iter().any(|served| served.id == model))
+    }
+
+    /// The model that it has loaded, as opposed to adapters. Engines are compared only if theirs is the same.
+    pub(super) fn base_model(&self) -> Option<&str> {
+        self.status.models.iter().find(|model| model.parent.is_none()).map(|model| model.id.as_str())
+    }
+
+    pub(super) fn has_route(&self, route: Route) -> bool {
+        !route.is_native() || self.contact.kind.is_some_and(|kind| kind.adapter().native_route == Some(route.path()))
+    }
+
+    /// Whether it has the request's model and route.
+    pub(super) fn serves(&self, demand: &Demand) -> bool {
+        (self.has_model(demand.model.as_deref()) || self.may_load(demand)) && self.has_route(demand.route)
+    }
+
+    /// Whether it may have the request's model without listing it.
+    #[inline]
+    fn may_load(&self, demand: &Demand) -> bool {
+        let fits = match demand.lookup {
+            Lookup::Listed => return false,
+            Lookup::Unknown => self.base_model().is_some(),
+            Lookup::OnDemand(base) => self.base_model().is_some_and(|own| key_of(own.as_bytes()) == base),
+        };
+        fits && self
+            .contact
+            .kind
+            .zip(demand.model.as_deref())
+            .is_some_and(|(it, name)| (it.adapter().may_have_model)(name))
+    }
+
+    /// Whether a prompt is still cached there afterwards. An engine that exists to compute prompts may have a cache in its
+    /// connector, even without one of its own.
+    pub(super) fn keeps_prompts(&self) -> bool {
+        !self.status.lacks_prefix_cache || self.status.aggregated_only || self.has_role(Role::Prefill)
+    }
+
+    /// Whether a request goes to the rank that the router chose.
+    pub(super) fn obeys_rank(&self, demand: &Demand) -> bool {
+        let is_rank_aware = |kind: EngineKind| kind.adapter().rank_aware_routes.contains(&demand.route.path());
+        // An agent of 0.2 reports no ranks, but the bootstrap server may list several.
+        let has_one_rank = match &self.endpoints[..] {
+            [only] => only.global_rank.is_some() || self.status.pairing.ranks.len() <= 1,
+            _ => false,
+        };
+        has_one_rank || self.contact.kind.is_some_and(is_rank_aware)
+    }
+
+    pub(super) fn max_prompt_tokens(&self) -> u64 {
+        self.status.pairing.max_prompt_tokens.unwrap_or(u64::MAX)
+    }
+
+    /// The most tokens of prompt and output together that it accepts from this request.
+    pub(super) fn context(&self, demand: &Demand) -> u64 {
+        self.max_prompt_tokens().saturating_add(demand.max_output_tokens.unwrap_or(0)).min(self.max_model_len)
+    }
+
+    /// The same for a prefill leg, which has no output unless the connector sends the whole request to both engines.
+    pub(super) fn prefill_context(&self, demand: &Demand) -> u64 {
+        if self.status.pairing.connector.is_concurrent() {
+            return self.context(demand);
+        }
+        self.max_prompt_tokens().min(self.max_model_len).saturating_add(demand.max_output_tokens.unwrap_or(0))
+    }
+
+    /// Whether it can take a request's decode leg from some prefill engine.
+    pub(super) fn can_decode(&self, demand: &Demand) -> bool {
+        self.has_role(Role::Decode) && self.is_available() && self.serves(demand)
+    }
+
+    /// Whether it can take the prefill leg of a request that needs this context.
+    pub(super) fn can_prefill(&self, demand: &Demand, context: u64) -> bool {
+        self.has_role(Role::Prefill)
+            && self.is_available()
+            && self.serves(demand)
+            && !self.status.aggregated_only
+            && !self.unsplittable.intersects(demand.features)
+            && self.prefill_context(demand) >= context
+            && (self.status.pairing.connector.protocol().rank_directory.is_none() || self.obeys_rank(demand))
+    }
+
+    pub(super) fn can_aggregate(&self, demand: &Demand, context: u64) -> bool {
+        (self.status.serves_aggregated() || demand.route.only_tokenizes()) && self.context(demand) >= context
+    }
+
+    /// Whether their connectors and KV layouts match.
+    pub(super) fn is_compatible(&self, other: &Self) -> bool {
+        !self.status.aggregated_only
+            && !other.status.aggregated_only
+            && self.status.pairing.is_compatible(&other.status.pairing)
+    }
+
+    /// Whether `other` can continue from it, for a request that needs this context.
+    pub(super) fn pairs_with(&self, other: &Self, demand: &Demand, context: u64) -> bool {
+        self.prefill_context(demand).min(other.context(demand)) >= context
+            && self.is_compatible(other)
+            && !other.unsplittable.intersects(demand.features)
+            && (demand.names_one_model() || self.shares_default_model(other))
+    }
+
+    /// Whether it pairs with the same engines as `other` for this request.
+    pub(super) fn is_interchangeable(&self, other: &Self, demand: &Demand) -> bool {
+        let (ours, theirs) = (&self.status.pairing, &other.status.pairing);
+        ours.connector == theirs.connector
+            && ours.facts == theirs.facts
+            && (demand.names_one_model() || self.shares_default_model(other))
+    }
+
+    /// A request that names no model gets each engine's own, and KV of one model is garbage to another.
+    pub(super) fn shares_default_model(&self, other: &Self) -> bool {
+        let mut base_models = self.status.models.iter().filter(|model| model.parent.is_none()).peekable();
+        base_models.peek().is_none() || base_models.any(|model| other.has_model(Some(&model.id)))
+    }
+
+    /// Since when none of its ranks has counted a request.
+    pub(super) fn idle_since(&self) -> Option<Mono> {
+        self.endpoints.iter().try_fold(Mono(0), |latest, rank| Some(latest.max(rank.idle_since?)))
+    }
+
+    /// Whether no request of this gateway is in flight there.
+    pub(super) fn is_idle(&self) -> bool {
+        self.endpoints.iter().all(Endpoint::is_idle)
+    }
+
+    /// Its endpoints with their ids.
+    pub(super) fn ranks(&self) -> impl Iterator<Item = (EndpointId, &Endpoint)> + Clone {
+        (0..).zip(&self.endpoints).map(|(rank, endpoint)| (EndpointId { engine: self.id, rank }, endpoint))
+    }
+}

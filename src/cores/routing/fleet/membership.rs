@@ -1,0 +1,339 @@
+//! Engines that come and go, and who watches each.
+//!
+//! An engine has one watcher at a time. An agent is preferred, because it also has paths and leases. The gateway watches
+//! a configured engine whenever no agent does. Across a change of watcher the engine keeps its id, and with it its
+//! requests in flight and its prefix index.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::engine::AgentWatch;
+use super::{Contact, Endpoint, Engine, EngineId, Fleet};
+use crate::base::core::Mono;
+use crate::base::model::{NodeName, Role};
+use crate::cores::routing::Address;
+use crate::engines::{Credentials, EngineKind, EngineStatus, Features, MAX_RANKS, RankStatus, State};
+
+/// How long an engine holds the slot of a cancelled request at most, in milliseconds.
+const CANCELLED_SLOT_MS: u64 = 30_000;
+/// By then a prefill engine has noticed a closed connection, and a poll shows it, in milliseconds.
+const CANCEL_NOTICED_MS: u64 = 5_000;
+
+/// A watcher's report on one engine.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StatusUpdate {
+    /// What the watcher calls the engine.
+    pub name: NodeName,
+    /// The reporting agent's host; `None` if the gateway polled the engine itself.
+    pub agent: Option<NodeName>,
+    /// Tells whether an agent and the gateway mean the same engine.
+    pub address: Address,
+    /// The engine's status.
+    pub status: EngineStatus,
+    /// Passed through to the gateway, and left out of recordings.
+    #[serde(skip)]
+    pub credentials: Credentials,
+}
+
+impl Fleet {
+    pub(crate) fn update(&mut self, now: Mono, mut update: StatusUpdate) {
+        self.first_status_at.get_or_insert(now);
+        self.qualify_name(&mut update);
+        update.status.draining |= self.is_unready_pod(&update.address);
+        let id = match update.agent.clone() {
+            Some(host) => self.admit_agent(now, host, &update),
+            None => self.admit_direct(&update),
+        };
+        let Some(engine) = id.and_then(|id| self.position(id)).and_then(|at| self.engines.get_mut(at)) else { return };
+        let StatusUpdate { address, status, credentials, .. } = update;
+        (engine.address, engine.choices_at_status) = (address, self.choices);
+        // A watcher that has just started knows less than the router does.
+        if status.state != State::Unknown || engine.status.state == State::Unknown {
+            let has_recovered = engine.status.state != State::Up && status.state == State::Up;
+            // Unless it was only late, it is a new process or has lost its state.
+            let has_lost_state = has_recovered && engine.status.state.is_down() && !engine.status.is_late;
+            if has_lost_state || engine.status.incarnation.is_replaced_by(status.incarnation) {
+                engine.endpoints.iter_mut().for_each(Endpoint::reset);
+                engine.learned_until = None;
+            }
+            if has_recovered {
+                self.breakers.forget(engine.id);
+            }
+            if status.is_crashed() && !engine.status.is_crashed() {
+                self.poison.note_death(engine.id);
+            }
+            engine.set_status(now, status);
+            engine.refresh_contact(credentials);
+        } else {
+            engine.refresh_contact(engine.contact.credentials.clone());
+        }
+        let id = engine.id;
+        let holds_slots = engine.status.pairing.connector.protocol().holds_cancelled_slots;
+        if holds_slots && engine.is_up() && engine.has_role(Role::Prefill) && engine.idle_since().is_some() {
+            // It has no requests and no KV cache, so it writes to no slot.
+            self.free_cancelled_slots(|at, prefill| prefill == id && now.ms_since(at) >= CANCEL_NOTICED_MS);
+        }
+        self.on_token_times_changed();
+    }
+
+    /// Agents that are configured from one template may give their engines the same name. All but the first get their
+    /// host's name in front of it.
+    fn qualify_name(&self, update: &mut StatusUpdate) {
+        let Some(host) = update.agent.as_ref().filter(|host| **host != update.name) else { return };
+        let agent_of = |name| self.engine(*self.by_agent_name.get(name)?)?.agent.as_ref();
+        let qualified = NodeName::sanitized(&format!("{host}-{}", update.name));
+        let is_taken = agent_of(&update.name).is_some_and(|agent| agent.host != *host && agent.orphan.is_none());
+        if is_taken || agent_of(&qualified).is_some_and(|agent| agent.host == *host) {
+            update.name = qualified;
+        }
+    }
+
+    /// Keeps the status of a removed engine current while it finishes its requests, so that they end if it hangs.
+    pub(crate) fn update_removed(&mut self, now: Mono, name: &NodeName, status: EngineStatus) {
+        if let Some(engine) = self.engines.iter_mut().find(|it| it.is_removed() && it.contact.name == *name) {
+            engine.set_status(now, status);
+        }
+    }
+
+    /// Whether the engine with this name was removed, and still has requests.
+    pub(crate) fn is_finishing(&self, name: &NodeName) -> bool {
+        self.engines.iter().any(|engine| engine.is_removed() && engine.contact.name == *name)
+    }
+
+    /// Finds or adds the engine that an agent reports. Returns `None` if the report is to be ignored.
+    fn admit_agent(&mut self, now: Mono, host: NodeName, update: &StatusUpdate) -> Option<EngineId> {
+        let known = self.by_agent_name.get(&update.name).and_then(|id| self.engine(*id));
+        // An agent that has not polled yet cannot vouch for the engine that its predecessor reported.
+        if update.status.state == State::Unknown && known.is_some_and(|engine| engine.orphan().is_some()) {
+            return None;
+        }
+        let may_match = known.is_none_or(|engine| engine.direct_name.is_none() && engine.address != update.address);
+        let known = known.map(|engine| engine.id);
+        let is_match = |engine: &&Engine| {
+            engine.live_agent().is_none() && Some(engine.id) != known && engine.address.is_same_engine(&update.address)
+        };
+        // The gateway has watched it, or an agent that is gone has reported it under another name.
+        let direct = may_match.then(|| self.engines.iter().find(is_match)).flatten().map(|engine| engine.id);
+        let id = match (direct, known) {
+            // The gateway goes on watching until the agent has polled the engine.
+            (Some(_), _) if update.status.state == State::Unknown => return None,
+            (Some(direct), duplicate) => {
+                self.drop_engines(|engine| Some(engine.id) == duplicate);
+                self.by_agent_name.retain(|_, id| *id != direct);
+                direct
+            }
+            (None, Some(known)) => known,
+            (None, None) => self.add_engine(&update.name),
+        };
+        self.unreported_hosts.remove(&host);
+        self.by_agent_name.insert(update.name.clone(), id);
+        let name = update.name.clone();
+        self.engine_mut(id)?.agent =
+            Some(AgentWatch { host, name, confirmed_at: now, orphan: None, silent_until: None });
+        Some(id)
+    }
+
+    /// Finds or adds an engine that the gateway polls itself. Returns `None` while an agent watches it.
+    fn admit_direct(&mut self, update: &StatusUpdate) -> Option<EngineId> {
+        let known = self.by_direct_name.get(&update.name).and_then(|id| self.engine(*id));
+        let may_match = known.is_none_or(|engine| engine.agent.is_none() && engine.address != update.address);
+        let known = known.map(|engine| engine.id);
+        let is_match =
+            |engine: &&Engine| engine.direct_name.is_none() && engine.address.is_same_engine(&update.address);
+        let reported = may_match.then(|| self.engines.iter().find(is_match)).flatten().map(|engine| engine.id);
+        let id = match (reported, known) {
+            (Some(reported), duplicate) => {
+                self.drop_engines(|engine| Some(engine.id) == duplicate);
+                reported
+            }
+            (None, Some(known)) => known,
+            (None, None) => self.add_engine(&update.name),
+        };
+        self.by_direct_name.insert(update.name.clone(), id);
+        let engine = self.engine_mut(id)?;
+        engine.direct_name = Some(update.name.clone());
+        if engine.live_agent().is_some() {
+            return None;
+        }
+        if let Some(gone) = engine.agent.take() {
+            // Only the address is known to be the same, so the orphan's status and key must not carry over.
+            engine.status = EngineStatus::default();
+            engine.endpoints.iter_mut().for_each(Endpoint::reset);
+            self.by_agent_name.remove(&gone.name);
+        }
+        Some(id)
+    }
+
+    fn add_engine(&mut self, name: &NodeName) -> EngineId {
+        self.last_id += 1;
+        let (id, status) = (EngineId(self.last_id), EngineStatus::default());
+        self.engines.push(Engine {
+            id,
+            agent: None,
+            direct_name: None,
+            address: Address::default(),
+            contact: contact(name.clone(), None, &status, Credentials::default()),
+            status,
+            max_model_len: u64::MAX,
+            endpoints: vec![Endpoint::default()],
+            is_blamed: false,
+            no_kv_until: None,
+            unsplittable: Features::default(),
+            learned_until: None,
+            down_since: None,
+            choices_at_status: 0,
+        });
+        id
+    }
+
+    pub(super) fn drop_engines(&mut self, is_dropped: impl Fn(&Engine) -> bool) {
+        let dropped: Vec<Engine> = self.engines.extract_if(.., |it| is_dropped(it)).collect();
+        for Engine { id, status, .. } in dropped {
+            for model in status.models.into_iter().filter(|model| model.parent.is_none()) {
+                self.catalog.depart(self.now, model.id);
+            }
+            self.by_agent_name.retain(|_, known| *known != id);
+            self.by_direct_name.retain(|_, known| *known != id);
+            self.breakers.forget(id);
+            self.slowness.forget(id);
+            self.find_unreported_hosts();
+        }
+    }
+
+    /// Unless an agent reports the engine, it gets no new requests, and is dropped when those in flight are done.
+    pub(crate) fn remove_direct(&mut self, name: &NodeName) {
+        if let Some(engine) = self.by_direct_name.remove(name).and_then(|id| self.engine_mut(id)) {
+            engine.direct_name = None;
+        }
+        self.drop_engines(|engine| engine.is_removed() && engine.is_idle());
+    }
+
+    pub(crate) fn set_decode_hosts(&mut self, hosts: BTreeSet<NodeName>) {
+        self.decode_hosts = hosts;
+        self.find_unreported_hosts();
+    }
+
+    pub(super) fn find_unreported_hosts(&mut self) {
+        let reported: BTreeSet<_> =
+            self.engines.iter().filter_map(|engine| Some(&engine.agent.as_ref()?.host)).collect();
+        self.unreported_hosts = self.decode_hosts.iter().filter(|host| !reported.contains(host)).cloned().collect();
+    }
+
+    pub(crate) fn set_blamed(&mut self, hosts: &[NodeName]) {
+        for engine in &mut self.engines {
+            engine.is_blamed = engine.agent.as_ref().is_some_and(|agent| hosts.contains(&agent.host));
+        }
+    }
+
+    /// Drops what has expired.
+    pub(crate) fn expire(&mut self, now: Mono) {
+        self.now = now;
+        self.expire_orphans(now);
+        self.free_cancelled_slots(|at, _| now.ms_since(at) >= CANCELLED_SLOT_MS);
+        self.refresh_slowness(now);
+        self.refresh_paces(now);
+        self.expire_token_ratios();
+        self.queues.expire(now);
+        self.catalog.expire(now);
+        self.poison.expire(now);
+        for engine in self.engines.iter_mut().filter(|engine| engine.learned_until.is_some()) {
+            engine.refresh_limits(now);
+        }
+        let since = std::mem::replace(&mut self.last_upkeep, now);
+        self.refresh_silence(now, since);
+    }
+
+    fn free_cancelled_slots(&mut self, is_free: impl Fn(Mono, EngineId) -> bool) {
+        for endpoint in self.engines.iter_mut().flat_map(|engine| &mut engine.endpoints) {
+            endpoint.cancelled.retain(|(at, prefill)| !is_free(*at, *prefill));
+        }
+    }
+
+    /// The hosts whose agents currently report engines.
+    pub(crate) fn agent_hosts(&self) -> impl Iterator<Item = &NodeName> {
+        self.engines.iter().filter_map(Engine::live_agent)
+    }
+
+    /// The hosts whose agents last reported an engine that is up.
+    pub(crate) fn hosts_up(&self) -> BTreeSet<NodeName> {
+        self.engines
+            .iter()
+            .filter(|engine| engine.is_up())
+            .filter_map(|it| Some(it.agent.as_ref()?.host.clone()))
+            .collect()
+    }
+
+    /// Whether the engine with this name has been sent a request since its last status.
+    pub(crate) fn was_chosen_since_status(&self, name: &NodeName) -> bool {
+        self.named(name).is_some_and(|it| it.endpoints.iter().any(|rank| rank.last_chosen > it.choices_at_status))
+    }
+
+    /// The host whose agent has taken over the engine that was configured with this name.
+    pub(crate) fn agent_of_direct(&self, name: &NodeName) -> Option<&NodeName> {
+        self.engine(*self.by_direct_name.get(name)?)?.live_agent()
+    }
+}
+
+impl Engine {
+    fn set_status(&mut self, now: Mono, mut status: EngineStatus) {
+        if status.state != State::Up && status.models.is_empty() {
+            // A restarting engine lists no models yet, but will have the same again.
+            status.models = std::mem::take(&mut self.status.models);
+        }
+        let ranks = std::mem::take(&mut status.ranks);
+        let count = ranks.len().clamp(1, MAX_RANKS);
+        if self.endpoints.len() != count {
+            self.endpoints.resize_with(count, Endpoint::default);
+            self.endpoints.iter_mut().for_each(Endpoint::reset);
+        }
+        let counts_prefills = status.pairing.connector.protocol().counts_running_prefills;
+        let mut ranks = ranks.into_iter();
+        for endpoint in &mut self.endpoints {
+            let (global_rank, state, load, is_generating) = match ranks.next() {
+                Some(RankStatus { id, state, load, is_generating }) => (Some(id), state, load, is_generating),
+                None => (None, status.state, status.load.clone(), false),
+            };
+            endpoint.is_generating = is_generating || global_rank.is_none() || !load.is_read;
+            let has_no_prefill = counts_prefills || load.kv_tokens_free == load.kv_tokens;
+            let is_idle = load.is_read && load.requests() == 0 && has_no_prefill;
+            endpoint.idle_since = is_idle.then(|| endpoint.idle_since.unwrap_or(now));
+            (endpoint.unreported_responses, endpoint.ended_responses) = (0, 0);
+            (endpoint.reported_responses, endpoint.has_agent) = (endpoint.responses, self.agent.is_some());
+            endpoint.token_time.report(now, load.token_time_ms);
+            (endpoint.global_rank, endpoint.state, endpoint.load) = (global_rank, state, load);
+        }
+        self.down_since = (status.state.is_down() && !status.is_finishing).then(|| self.down_since.unwrap_or(now));
+        self.max_model_len = status.models.iter().find_map(|model| model.max_model_len).unwrap_or(u64::MAX);
+        let is_same_version = (&self.status.kind, &self.status.version) == (&status.kind, &status.version);
+        self.learned_until = self.learned_until.filter(|_| is_same_version);
+        self.status = status;
+        self.refresh_limits(now);
+    }
+
+    fn refresh_limits(&mut self, now: Mono) {
+        if self.learned_until.is_none_or(|until| until <= now) {
+            (self.unsplittable, self.learned_until) = (self.status.unsplittable(), None);
+        }
+    }
+
+    pub(super) fn refresh_contact(&mut self, credentials: Credentials) {
+        let name = self.agent.as_ref().map(|agent| &agent.name).or(self.direct_name.as_ref());
+        let name = name.unwrap_or(&self.contact.name).clone();
+        self.contact = contact(name, self.live_agent().cloned(), &self.status, credentials);
+    }
+}
+
+fn contact(name: NodeName, agent: Option<NodeName>, status: &EngineStatus, credentials: Credentials) -> Arc<Contact> {
+    let (url, kind) = (status.url.clone(), EngineKind::from_name(&status.kind));
+    Arc::new(Contact {
+        name,
+        agent,
+        url,
+        kind,
+        pairing: status.pairing.clone(),
+        priority: status.priority,
+        credentials,
+    })
+}

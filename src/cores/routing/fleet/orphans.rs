@@ -1,0 +1,271 @@
+//! Engines whose agent is gone.
+//!
+//! Such an engine may be alive, because only its agent restarts. Its address may also belong to somebody else by now. So
+//! it gets requests only while the gateway's checks prove it to be the process that the agent last reported.
+//!
+//! ```text
+//! agent gone ──▶ UNPROVEN ◀──▶ PROVEN
+//!                    └────┬──────┘  another process, a failed request, or no proof for too long
+//!                     ABANDONED ──▶ dropped: at once if the agent left cleanly, and otherwise after ten minutes
+//! ```
+//!
+//! Any report of an agent ends this. Only a proven orphan has the state `Up`, so choices need no test of their own.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Contact, Engine, EngineId, Fleet};
+use crate::base::core::Mono;
+use crate::base::model::NodeName;
+use crate::engines::{Incarnation, State};
+
+/// Beyond this many orphans, the oldest abandoned ones are dropped early.
+const MAX_ORPHANS: usize = 1_024;
+/// How long a report shows which process has the engine's address, in milliseconds. No pod is replaced that fast.
+const REPORT_VALID_MS: u64 = 1_500;
+/// How long a proof is valid unless a later check fails, in milliseconds.
+const PROOF_VALID_MS: u64 = 3_000;
+/// How long a request that has no other engine waits for a proof or for the agent, in milliseconds.
+const AWAITED_MS: u64 = 10_000;
+/// An orphan is abandoned after this many milliseconds without a proof. No engine starts and outserves it in that time.
+const MAX_UNPROVEN_MS: u64 = 30_000;
+/// How long the abandoned engine of a host that died stays listed, in milliseconds.
+const LISTED_MS: u64 = 600_000;
+
+const REPLACED: &str = "another process answers at its address";
+
+/// The result of one check of an engine whose agent is gone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Proof {
+    /// A healthy engine answers at its address.
+    Shown {
+        /// What its metrics show.
+        incarnation: Incarnation,
+        /// The names of its models and adapters.
+        models: Vec<String>,
+    },
+    /// The check timed out, or the engine is not ready.
+    Missing,
+    /// The process is gone; with the evidence.
+    Refuted(String),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Orphan {
+    /// Its agent left the mesh cleanly.
+    has_left: bool,
+    standing: Standing,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum Standing {
+    Unproven { since: Mono },
+    Proven { until: Mono },
+    Abandoned { since: Mono, why: String },
+}
+
+impl Fleet {
+    /// The gateway takes over the configured engines of this agent. Its others become orphans.
+    pub(crate) fn mark_agent_gone(&mut self, now: Mono, host: &NodeName) {
+        for engine in self.engines.iter_mut().filter(|engine| engine.live_agent() == Some(host)) {
+            if engine.direct_name.is_none() && !engine.status.models.is_empty() {
+                engine.become_orphan(now);
+            } else if let Some(agent) = engine.agent.take() {
+                self.by_agent_name.remove(&agent.name);
+                engine.is_blamed = false;
+            }
+            engine.refresh_contact(engine.contact.credentials.clone());
+        }
+        self.find_unreported_hosts();
+        self.expire_orphans(now);
+    }
+
+    /// The same for an agent that has left cleanly, also if it already counted as gone.
+    pub(crate) fn mark_agent_left(&mut self, now: Mono, host: &NodeName) {
+        self.mark_agent_gone(now, host);
+        let agents = self.engines.iter_mut().filter_map(|engine| engine.agent.as_mut());
+        for orphan in agents.filter(|agent| agent.host == *host).filter_map(|agent| agent.orphan.as_mut()) {
+            orphan.has_left = true;
+        }
+        self.expire_orphans(now);
+    }
+
+    /// The process that has to be found at an engine's address before it gets a request, because its agent is silent.
+    /// `None` if the last report is recent, or if nothing identifies the process.
+    pub(crate) fn unconfirmed_process(&self, now: Mono, name: &NodeName) -> Option<(EngineId, Incarnation)> {
+        let engine = self.named(name).filter(|engine| !engine.status.incarnation.is_unknown())?;
+        let is_stale = now.ms_since(engine.agent.as_ref()?.confirmed_at) > REPORT_VALID_MS;
+        is_stale.then_some((engine.id, engine.status.incarnation))
+    }
+
+    /// Records what that check found. If it is another process, the engine is dead until an agent reports it again.
+    pub(crate) fn record_process(&mut self, now: Mono, id: EngineId, found: Incarnation) {
+        let Some(engine) = self.engine_mut(id) else { return };
+        let Some(agent) = engine.agent.as_mut() else { return };
+        if engine.status.incarnation.is_continued_by(found) {
+            agent.confirmed_at = now;
+        } else if agent.orphan.is_some() {
+            engine.abandon(now, REPLACED);
+        } else {
+            (engine.status.state, engine.status.is_late) = (State::Dead, false);
+            engine.status.detail = format!("its agent is silent, and {REPLACED}");
+        }
+    }
+
+    /// The hosts of the orphans that are not known to have left cleanly.
+    pub(crate) fn lost_hosts(&self) -> impl Iterator<Item = &NodeName> {
+        let lost = self.engines.iter().filter(|engine| engine.orphan().is_some_and(|orphan| !orphan.has_left));
+        lost.filter_map(|engine| Some(&engine.agent.as_ref()?.host))
+    }
+
+    /// The orphans that a check could prove.
+    pub(crate) fn provable_orphans(&self) -> impl Iterator<Item = EngineId> {
+        self.engines.iter().filter(|engine| engine.is_provable()).map(|engine| engine.id)
+    }
+
+    /// The same, each with the host of its last agent.
+    pub(crate) fn provable_orphans_with_hosts(&self) -> impl Iterator<Item = (EngineId, &NodeName)> {
+        self.engines.iter().filter(|it| it.is_provable()).filter_map(|it| Some((it.id, &it.agent.as_ref()?.host)))
+    }
+
+    /// Where to check an orphan, and what has to be found there. `None` once there is no point in checking.
+    pub(crate) fn expected_process(&self, id: EngineId) -> Option<(Arc<Contact>, Incarnation)> {
+        let engine = self.engine(id).filter(|engine| engine.is_provable())?;
+        Some((engine.contact.clone(), engine.status.incarnation))
+    }
+
+    pub(crate) fn record_proof(&mut self, now: Mono, id: EngineId, proof: Proof) {
+        let Some(engine) = self.engine_mut(id).filter(|engine| engine.is_provable()) else { return };
+        match proof {
+            Proof::Shown { incarnation, .. } if !engine.status.incarnation.is_continued_by(incarnation) => {
+                engine.abandon(now, REPLACED);
+            }
+            Proof::Shown { incarnation, models } => {
+                if engine.status.models.iter().all(|model| model.parent.is_some() || models.contains(&model.id)) {
+                    engine.status.models.retain(|model| models.contains(&model.id));
+                    engine.status.incarnation = incarnation;
+                    engine.set_standing(Standing::Proven { until: now.plus_ms(PROOF_VALID_MS) });
+                } else {
+                    engine.abandon(now, "it serves other models now");
+                }
+            }
+            Proof::Missing if engine.is_up() => engine.set_standing(Standing::Unproven { since: now }),
+            Proof::Missing => {}
+            Proof::Refuted(why) => engine.abandon(now, &why),
+        }
+        self.expire_orphans(now);
+    }
+
+    /// Lets an orphan serve without proof until it fails a request. For callers of the released API, who check nothing.
+    pub(crate) fn trust_orphan(&mut self, name: &NodeName) {
+        let now = self.now;
+        if let Some(engine) = self.id_of(name).and_then(|id| self.engine_mut(id)).filter(|it| it.is_awaited(now)) {
+            engine.set_standing(Standing::Proven { until: Mono(u64::MAX) });
+        }
+    }
+
+    /// Nobody could tell when an orphan has recovered, so its first failure is final.
+    pub(super) fn abandon_if_orphan(&mut self, id: EngineId) {
+        let now = self.now;
+        if let Some(engine) = self.engine_mut(id).filter(|engine| engine.orphan().is_some()) {
+            engine.abandon(now, "a request failed there");
+        }
+    }
+
+    /// Ends the proofs and the waits that are over, and drops the removed engines that have no requests.
+    pub(super) fn expire_orphans(&mut self, now: Mono) {
+        let mut excess = self.engines.iter().filter_map(Engine::orphan).count().saturating_sub(MAX_ORPHANS);
+        for engine in &mut self.engines {
+            match engine.orphan().map(|orphan| &orphan.standing) {
+                None => continue,
+                Some(&Standing::Proven { until }) if until <= now => {
+                    engine.set_standing(Standing::Unproven { since: until });
+                }
+                Some(&Standing::Unproven { since }) if now.ms_since(since) >= MAX_UNPROVEN_MS => {
+                    engine.abandon(now, "it has not proved to be the same process");
+                }
+                Some(_) => {}
+            }
+            if let Some(&Orphan { has_left, standing: Standing::Abandoned { since, .. } }) = engine.orphan()
+                && (has_left || excess > 0 || now.ms_since(since) >= LISTED_MS)
+                && let Some(agent) = engine.agent.take()
+            {
+                self.by_agent_name.remove(&agent.name);
+                excess = excess.saturating_sub(1);
+            }
+        }
+        self.drop_engines(|engine| engine.is_removed() && engine.is_idle());
+    }
+}
+
+impl Engine {
+    pub(super) fn orphan(&self) -> Option<&Orphan> {
+        self.agent.as_ref()?.orphan.as_deref()
+    }
+
+    /// Whether it is an orphan that may serve again at any moment.
+    pub(super) fn is_awaited(&self, now: Mono) -> bool {
+        self.orphan().is_some_and(
+            |orphan| matches!(orphan.standing, Standing::Unproven { since } if now.ms_since(since) < AWAITED_MS),
+        )
+    }
+
+    /// Whether operators see it. One that has been removed or has left is no problem of theirs.
+    pub(super) fn is_listed(&self) -> bool {
+        !self.is_removed() && (self.is_up() || self.orphan().is_none_or(|orphan| !orphan.has_left))
+    }
+
+    /// What operators read about an orphan.
+    pub(super) fn orphan_detail(&self) -> Option<String> {
+        Some(match &self.orphan()?.standing {
+            Standing::Proven { .. } => {
+                "its agent is gone; it is still the same process, and the last choice".to_owned()
+            }
+            Standing::Unproven { .. } => "its agent is gone, and nothing proves that it is the same process".to_owned(),
+            Standing::Abandoned { why, .. } => format!("its agent is gone, and {why}"),
+        })
+    }
+
+    fn is_provable(&self) -> bool {
+        let is_open = |orphan: &Orphan| !matches!(orphan.standing, Standing::Abandoned { .. });
+        self.orphan().is_some_and(is_open) && !self.status.incarnation.is_unknown()
+    }
+
+    fn become_orphan(&mut self, now: Mono) {
+        let standing = if self.is_available() {
+            Standing::Unproven { since: now }
+        } else {
+            let last = if self.is_up() { "draining" } else { self.status.state.as_str() };
+            Standing::Abandoned { since: now, why: format!("it was last {last}") }
+        };
+        if let Some(agent) = &mut self.agent {
+            agent.orphan = Some(Box::new(Orphan { has_left: false, standing: standing.clone() }));
+        }
+        self.set_standing(standing);
+        // Nobody refreshes its load any more, so only the gateways' own counts apply.
+        for endpoint in &mut self.endpoints {
+            let load = &mut endpoint.load;
+            (load.is_read, load.running, load.waiting, load.kv_tokens_free) = (false, 0, 0, load.kv_tokens);
+            (endpoint.has_agent, endpoint.idle_since) = (false, None);
+        }
+    }
+
+    fn abandon(&mut self, now: Mono, why: &str) {
+        if self.orphan().is_some_and(|orphan| !matches!(orphan.standing, Standing::Abandoned { .. })) {
+            self.set_standing(Standing::Abandoned { since: now, why: why.to_owned() });
+        }
+    }
+
+    fn set_standing(&mut self, standing: Standing) {
+        let Some(orphan) = self.agent.as_mut().and_then(|agent| agent.orphan.as_mut()) else { return };
+        self.status.state = match standing {
+            Standing::Unproven { .. } => State::Unknown,
+            Standing::Proven { .. } => State::Up,
+            Standing::Abandoned { .. } if orphan.has_left => State::Unknown,
+            Standing::Abandoned { .. } if self.status.state.is_down() => self.status.state,
+            Standing::Abandoned { .. } => State::Dead,
+        };
+        orphan.standing = standing;
+    }
+}

@@ -1,0 +1,143 @@
+//! Estimates each endpoint's prefill speed (its pace) from recent prompts, for the cost function.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use super::prompts::Run;
+use super::slowness::lower_median;
+use super::{Endpoint, Engine, Fleet};
+use crate::base::core::Mono;
+use crate::base::model::Role;
+use crate::cores::routing::Demand;
+use crate::engines::Priority;
+
+/// The pace before any measurement, in microseconds per token: 10,000 tokens a second.
+const DEFAULT_US: u64 = 100;
+const MAX_US: f64 = 1e6;
+const MAX_SAMPLES: usize = 16;
+/// Fewer samples say nothing about the best rate, because an engine's first prompts are slow.
+const MIN_SAMPLES: usize = 3;
+/// Samples expire after this many milliseconds. A slow endpoint gets no requests, so it could not otherwise recover.
+const SAMPLE_EXPIRY_MS: u64 = 30_000;
+/// The time of fewer tokens is mostly the fixed cost of a request.
+const MIN_TOKENS: u64 = 256;
+/// Endpoints are compared only by samples with this many tokens, in which that cost is small.
+const COMPARABLE_TOKENS: u64 = 2_048;
+/// A smaller ratio between two endpoints is noise: attention makes the tokens of long prompts slower.
+const MIN_RATIO: f64 = 1.5;
+/// The length of slow start: the prompts that a new endpoint computes before its queue counts at the normal weight.
+const WARM_UP_PROMPTS: u8 = 4;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Sample {
+    at: Mono,
+    tokens: u64,
+    ms: u64,
+}
+
+impl Sample {
+    fn us_per_token(&self) -> f64 {
+        self.ms as f64 * 1e3 / self.tokens as f64
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Pace {
+    /// Newest first.
+    samples: VecDeque<Sample>,
+    prompts: u8,
+    /// The endpoint's time per prompt token, in microseconds.
+    pub(super) own_us: u64,
+    /// The median of all endpoints with the same model, in microseconds per token.
+    pub(super) usual_us: u64,
+}
+
+impl Default for Pace {
+    fn default() -> Self {
+        Self { samples: VecDeque::new(), prompts: 0, own_us: DEFAULT_US, usual_us: DEFAULT_US }
+    }
+}
+
+impl Pace {
+    /// Records a computed prompt; `run` is set if the gateway could time it.
+    pub(super) fn record(&mut self, now: Mono, run: Option<Run>) {
+        self.prompts = self.prompts.saturating_add(1);
+        if let Some(Run { since, tokens }) = run.filter(|run| run.tokens >= MIN_TOKENS && run.since < now) {
+            self.samples.truncate(MAX_SAMPLES - 1);
+            self.samples.push_front(Sample { at: now, tokens, ms: now.ms_since(since) });
+        }
+    }
+
+    /// An engine that has just started is slower than it will be, by an unknown factor.
+    pub(super) fn is_warming_up(&self) -> bool {
+        self.prompts < WARM_UP_PROMPTS
+    }
+
+    fn fresh(&self, now: Mono) -> impl Iterator<Item = &Sample> {
+        self.samples.iter().take_while(move |sample| now.ms_since(sample.at) < SAMPLE_EXPIRY_MS)
+    }
+
+    fn mean_us(&self) -> Option<f64> {
+        let (ms, tokens) = self.samples.iter().fold((0, 0), |(ms, tokens), it| (ms + it.ms, tokens + it.tokens));
+        (tokens > 0).then(|| ms as f64 * 1e3 / tokens as f64)
+    }
+
+    /// The median of the newest three comparable samples: a single one may be a prompt wrongly assumed to be cached.
+    fn current_us(&self, now: Mono) -> Option<f64> {
+        let mut long = self.fresh(now).filter(|it| it.tokens >= COMPARABLE_TOKENS).map(Sample::us_per_token);
+        let (first, second) = (long.next()?, long.next()?);
+        Some(long.next().unwrap_or(0.0).clamp(first.min(second), first.max(second)))
+    }
+
+    /// The milliseconds for this many tokens at the best recent rate; 0 with too few samples.
+    fn min_ms(&self, now: Mono, tokens: u64) -> u64 {
+        if self.fresh(now).count() < MIN_SAMPLES {
+            return 0;
+        }
+        // Every sample includes a fixed cost, so short prompts say little about far longer ones.
+        let max_tokens = self.fresh(now).map(|sample| sample.tokens.saturating_mul(2)).max().unwrap_or(0);
+        (tokens.min(max_tokens) as f64 * self.fresh(now).map(Sample::us_per_token).fold(f64::MAX, f64::min) / 1e3)
+            as u64
+    }
+}
+
+impl Fleet {
+    /// Sets each endpoint's pace: the usual one of its model, scaled if its own samples clearly differ.
+    pub(super) fn refresh_paces(&mut self, now: Mono) {
+        let mut by_model: BTreeMap<&str, (Vec<f64>, Vec<f64>)> = BTreeMap::new();
+        for (engine, model) in self.engines.iter().filter_map(|engine| Some((engine, engine.base_model()?))) {
+            let (means, current) = by_model.entry(model).or_default();
+            means.extend(engine.endpoints.iter().filter_map(|rank| rank.pace.mean_us()));
+            current.extend(engine.endpoints.iter().filter_map(|rank| rank.pace.current_us(now)));
+        }
+        let medians: BTreeMap<&str, _> = by_model
+            .into_iter()
+            .map(|(model, (means, now))| (model, (lower_median(means), lower_median(now))))
+            .collect();
+        let medians: Vec<_> = self.engines.iter().map(|engine| medians.get(engine.base_model()?).copied()).collect();
+        for (engine, medians) in self.engines.iter_mut().zip(medians) {
+            let (usual, current) = medians.unwrap_or_default();
+            for Endpoint { pace, prompts, .. } in &mut engine.endpoints {
+                let usual = usual.unwrap_or(DEFAULT_US as f64);
+                let ratio = pace.current_us(now).zip(current).map(|(own, median)| own / median);
+                let ratio = ratio.filter(|ratio| !(1.0 / MIN_RATIO..=MIN_RATIO).contains(ratio)).unwrap_or(1.0);
+                [pace.own_us, pace.usual_us] = [usual * ratio, usual].map(|us| us.round().clamp(1.0, MAX_US) as u64);
+                prompts.expire(now, pace.own_us);
+            }
+        }
+    }
+
+    /// The milliseconds until the fastest prefill endpoint could have computed a prompt; 0 if unknown.
+    pub(in crate::cores::routing) fn fastest_prefill_ms(&self, now: Mono, demand: &Demand) -> u64 {
+        let min_ms = |engine: &Engine, rank: &Endpoint| {
+            let own = demand.tokens - rank.cached_tokens(demand);
+            // One of the queued prompts may be almost done, and with a priority this one may overtake them all.
+            let queued = rank.queued_tokens() - rank.queued_tokens() / u64::from(rank.work().prefills.max(1));
+            rank.pace.min_ms(now, own + if engine.status.priority == Priority::None { queued } else { 0 })
+        };
+        let engines =
+            self.engines.iter().filter(|it| it.has_role(Role::Prefill) && it.is_available() && it.serves(demand));
+        engines.flat_map(|engine| engine.endpoints.iter().map(move |rank| min_ms(engine, rank))).min().unwrap_or(0)
+    }
+}

@@ -1,0 +1,135 @@
+//! State that gateways exchange so that several route as one: where prompts were sent, and the work in flight.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use super::endpoint::Work;
+use super::scaling::Backlogs;
+use super::{Endpoint, EndpointId, Fleet, Target};
+use crate::base::model::{NodeName, Role};
+use crate::cores::routing::Blocks;
+
+/// The limit on prompt blocks kept for peers, and so on those in one update: at least 4 million tokens.
+const MAX_BLOCKS: usize = 65_536;
+const MAX_PROMPTS: usize = 4_096;
+
+/// One gateway's update for another. Later versions may add fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PeerUpdate {
+    /// The prompts since the last update, with their engines.
+    sent: Vec<(NodeName, Blocks)>,
+    /// The rank of each entry of `sent`. Gateways of 0.2 know no ranks, and send none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    sent_ranks: Vec<u16>,
+    /// The work in flight on each engine. A total, not a delta, so a lost update causes no drift.
+    work: BTreeMap<NodeName, Work>,
+    /// The work in flight by rank, for engines with several.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    rank_work: BTreeMap<NodeName, Vec<Work>>,
+    /// The requests queued in the gateway itself.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    backlogs: Backlogs,
+}
+
+/// This gateway's newest prompts.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct RecentPrompts {
+    prompts: VecDeque<(NodeName, u16, Blocks)>,
+    blocks: usize,
+    /// The number of prompts before the first one here.
+    dropped: usize,
+}
+
+impl RecentPrompts {
+    pub(super) fn push(&mut self, target: &Target, blocks: &Blocks) {
+        self.blocks += blocks.len();
+        self.prompts.push_back((target.engine.name.clone(), target.endpoint.rank, blocks.clone()));
+        while (self.blocks > MAX_BLOCKS || self.prompts.len() > MAX_PROMPTS)
+            && let Some((.., oldest)) = self.prompts.pop_front()
+        {
+            self.blocks -= oldest.len();
+            self.dropped += 1;
+        }
+    }
+}
+
+impl Fleet {
+    /// The next update for a peer, and the number of prompts that it has missed. `cursor` starts as `None`.
+    pub(crate) fn peer_update(&self, cursor: &mut Option<usize>) -> (PeerUpdate, usize) {
+        let RecentPrompts { prompts, dropped, .. } = &self.recent_prompts;
+        let total = dropped + prompts.len();
+        let known = cursor.replace(total).unwrap_or(total);
+        let new = prompts.iter().skip(known.saturating_sub(*dropped));
+        let (sent, sent_ranks) = new.map(|(engine, rank, blocks)| ((engine.clone(), blocks.clone()), *rank)).unzip();
+        let mut update =
+            PeerUpdate { sent, sent_ranks, backlogs: self.demand.backlogs.clone(), ..PeerUpdate::default() };
+        for engine in &self.engines {
+            let ranks = engine.endpoints.iter().map(Endpoint::own_work);
+            let total = ranks.clone().fold(Work::default(), |total, work| total.plus(&work));
+            if total != Work::default() {
+                update.work.insert(engine.contact.name.clone(), total);
+                update
+                    .rank_work
+                    .extend((engine.endpoints.len() > 1).then(|| (engine.contact.name.clone(), ranks.collect())));
+            }
+        }
+        (update, dropped.saturating_sub(known))
+    }
+
+    pub(crate) fn apply_peer_update(&mut self, gateway: &NodeName, update: &PeerUpdate) {
+        let now = self.now;
+        self.demand.set_peer_backlogs(gateway, &update.backlogs);
+        for (at, (name, blocks)) in update.sent.iter().enumerate() {
+            let Some(engine) = self.id_of(name).and_then(|id| self.engine_mut(id)) else { continue };
+            // A peer that names no rank has left the choice to the engine.
+            let rank = update.sent_ranks.get(at).copied().or((engine.endpoints.len() == 1).then_some(0));
+            if let Some(endpoint) = rank.and_then(|rank| engine.endpoints.get_mut(usize::from(rank))) {
+                endpoint.remember_prompt(blocks);
+            }
+        }
+        for engine in &mut self.engines {
+            // A peer that does not know the engine's agent yet still uses the configured name.
+            let direct_name = engine.direct_name.as_ref().filter(|name| update.work.contains_key(*name));
+            let (name, count) = (direct_name.unwrap_or(&engine.contact.name), engine.endpoints.len());
+            let by_rank = update.rank_work.get(name).filter(|ranks| ranks.len() == count);
+            let total = update.work.get(name).copied().unwrap_or_default();
+            for (rank, endpoint) in engine.endpoints.iter_mut().enumerate() {
+                let share = |all: u32| all / count as u32 + u32::from((rank as u32) < all % count as u32);
+                let work = by_rank.and_then(|ranks| ranks.get(rank).copied()).unwrap_or_else(|| Work {
+                    prefill_tokens: share(total.prefill_tokens),
+                    prefills: share(total.prefills),
+                    responses: share(total.responses),
+                    cancelled: share(total.cancelled),
+                });
+                let before = endpoint.peer_tokens();
+                endpoint.set_peer_work(gateway, work);
+                let new_tokens = endpoint.peer_tokens().saturating_sub(before);
+                endpoint.token_time.add_prompt(now, new_tokens * endpoint.pace.own_us / 1_000);
+            }
+        }
+    }
+
+    /// The prefix index of one endpoint, for a gateway that has just started: each block with its tokens.
+    pub(crate) fn prefixes(&self, engine: &NodeName, rank: u16) -> Vec<(u64, u64)> {
+        let endpoint = self.named(engine).and_then(|engine| engine.endpoints.get(usize::from(rank)));
+        endpoint.map(|endpoint| endpoint.prefixes.entries().collect()).unwrap_or_default()
+    }
+
+    /// Merges another gateway's [`prefixes`](Self::prefixes).
+    pub(crate) fn inherit_prefixes(&mut self, engine: &NodeName, rank: u16, blocks: &[(u64, u64)]) {
+        if let Some(endpoint) = self.id_of(engine).and_then(|engine| self.endpoint_mut(EndpointId { engine, rank })) {
+            endpoint.prefixes.merge_older(blocks, endpoint.kv_capacity());
+        }
+    }
+
+    /// The available engines that exist to compute prompts, with their numbers of ranks.
+    pub(crate) fn prompt_engines(&self) -> impl Iterator<Item = (&NodeName, u16)> {
+        let engines =
+            self.engines.iter().filter(|engine| engine.has_role(Role::Prefill) || engine.status.aggregated_only);
+        engines
+            .filter(|engine| engine.is_available())
+            .map(|engine| (&engine.contact.name, engine.endpoints.len() as u16))
+    }
+}

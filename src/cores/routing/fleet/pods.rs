@@ -1,0 +1,38 @@
+//! Applies Kubernetes pod state, which neither an engine nor its agent knows, to the fleet.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use super::Fleet;
+use crate::base::model::NodeName;
+use crate::cores::routing::Address;
+use crate::engines::EngineStatus;
+
+impl Fleet {
+    /// Drains the engines at these addresses. An engine that leaves the set gets requests again after its next status.
+    pub(crate) fn set_unready_pods(&mut self, sockets: BTreeSet<SocketAddr>) {
+        for engine in &mut self.engines {
+            engine.status.draining |= engine.address.sockets().any(|socket| sockets.contains(&socket));
+        }
+        self.unready_pods = sockets;
+    }
+
+    pub(super) fn is_unready_pod(&self, address: &Address) -> bool {
+        address.sockets().any(|socket| self.unready_pods.contains(&socket))
+    }
+
+    /// The last status of the engine that the gateway lists under this name, whoever has reported it.
+    pub(crate) fn status_of_direct(&self, name: &NodeName) -> Option<&EngineStatus> {
+        Some(&self.engine(*self.by_direct_name.get(name)?)?.status)
+    }
+
+    /// Lets the engine at `socket` finish its requests, and keeps the next pod at that address from inheriting its
+    /// state. If an agent still reports the address, it counts as a new engine.
+    pub(crate) fn retire_pod(&mut self, socket: SocketAddr) {
+        let unlisted = self.engines.iter_mut().filter(|engine| engine.direct_name.is_none());
+        for engine in unlisted.filter(|engine| engine.address.sockets().any(|own| own == socket)) {
+            (engine.agent, engine.address) = (None, Address::default());
+            self.by_agent_name.retain(|_, id| *id != engine.id);
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! The autoscaling gauge `seam_gateway_demand`: the number of engines of each model and role that the load would fill.
+//!
+//! The gauge is sampled from state that routing keeps anyway, so it adds no work to a served request.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Endpoint, EndpointId, Engine, EngineRole, Fleet};
+use crate::base::core::Mono;
+use crate::base::model::NodeName;
+use crate::engines::State;
+
+/// The time constant of the EWMA, in milliseconds.
+const SMOOTHING_MS: f64 = 15_000.0;
+/// A demand that has decayed below this is zero, so that an autoscaler can scale to zero.
+const NEGLIGIBLE: f64 = 0.005;
+/// Queued prompts count as the number of engines that would compute them in this many microseconds.
+const BACKLOG_HORIZON_US: f64 = 5e6;
+/// The demand for a role without engines. Yields one replica at any usual autoscaler target.
+const FIRST_ENGINE: f64 = 0.5;
+/// The time for which a rejected request counts as demand, in milliseconds.
+const REJECTED_MS: u64 = 30_000;
+/// A batch that keeps its size for this many milliseconds while requests wait is at the engine's limit.
+const PLATEAU_MS: u64 = 2_000;
+/// Smaller batches keep their size by chance.
+const MIN_PLATEAU: u32 = 8;
+
+/// The requests for one model that a gateway has no engine for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Backlog {
+    /// The requests in its queue.
+    pub(super) requests: u64,
+    /// Their prompt tokens.
+    pub(super) tokens: u64,
+}
+
+impl Backlog {
+    fn add(&mut self, other: Self) {
+        self.requests = self.requests.saturating_add(other.requests);
+        self.tokens = self.tokens.saturating_add(other.tokens);
+    }
+}
+
+/// Backlogs by base model. An empty entry means that a request was recently rejected.
+pub(super) type Backlogs = BTreeMap<String, Backlog>;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct DemandMeter {
+    sampled_at: Option<Mono>,
+    averages: BTreeMap<(String, EngineRole), f64>,
+    /// The time of the last rejection for each known model.
+    rejected: BTreeMap<String, Mono>,
+    /// This gateway's backlogs at the last sample.
+    pub(super) backlogs: Backlogs,
+    peer_backlogs: BTreeMap<NodeName, Backlogs>,
+    /// The size at which each rank's batch has stayed while requests waited, and since when.
+    plateaus: BTreeMap<EndpointId, (u32, Mono)>,
+}
+
+impl DemandMeter {
+    pub(super) fn set_peer_backlogs(&mut self, gateway: &NodeName, backlogs: &Backlogs) {
+        if backlogs.is_empty() {
+            self.peer_backlogs.remove(gateway);
+        } else {
+            self.peer_backlogs.insert(gateway.clone(), backlogs.clone());
+        }
+    }
+
+    fn smooth(&mut self, now: Mono, mut samples: BTreeMap<(String, EngineRole), f64>) {
+        let elapsed_ms = self.sampled_at.replace(now).map_or(0, |at| now.ms_since(at)) as f64;
+        let weight = elapsed_ms / (elapsed_ms + SMOOTHING_MS);
+        self.averages.retain(|key, average| {
+            let sample = samples.remove(key);
+            *average += weight * (sample.unwrap_or(0.0) - *average);
+            if *average < NEGLIGIBLE && sample.is_none_or(|sample| sample == 0.0) {
+                *average = 0.0;
+            }
+            sample.is_some() || *average > 0.0
+        });
+        self.averages.extend(samples.into_iter().map(|(key, sample)| (key, weight * sample)));
+    }
+}
+
+impl Fleet {
+    /// The smoothed demand for each base model and role, in engines.
+    pub(crate) fn demand(&self) -> impl Iterator<Item = (&str, EngineRole, f64)> {
+        self.demand.averages.iter().map(|((model, role), engines)| (model.as_str(), *role, *engines))
+    }
+
+    /// Counts a request that was rejected on arrival as demand, unless its model is unknown.
+    #[cold]
+    pub(in crate::cores::routing) fn record_rejection(&mut self, now: Mono, model: Option<&str>) {
+        let expected = model.filter(|model| self.catalog.expects(model));
+        if let Some(model) = self.base_model_of(model).or(expected).map(str::to_owned) {
+            self.demand.rejected.insert(model, now);
+        }
+    }
+
+    /// Samples the demand. Call this a few times a second, at times that do not depend on requests.
+    pub(in crate::cores::routing) fn sample_demand(&mut self, now: Mono) {
+        // Upkeep may have run a quarter of a second ago, which is many times as long as a short prompt takes.
+        for Endpoint { prompts, pace, .. } in self.engines.iter_mut().flat_map(|engine| &mut engine.endpoints) {
+            prompts.expire(now, pace.own_us);
+        }
+        self.demand.rejected.retain(|_, at| now.ms_since(*at) < REJECTED_MS);
+        self.demand.backlogs = self.own_backlogs();
+        self.demand.plateaus = self.find_plateaus(now);
+        let mut models = BTreeMap::<&str, Deployment<'_>>::new();
+        for engine in self.engines.iter().filter(|engine| engine.is_listed() || !engine.is_idle()) {
+            if let Some(model) = engine.base_model() {
+                models.entry(model).or_default().engines.push(engine);
+            }
+        }
+        for model in &self.catalog.configured {
+            models.entry(self.base_model_of(Some(model)).unwrap_or(model)).or_default();
+        }
+        for (model, backlog) in self.demand.peer_backlogs.values().chain([&self.demand.backlogs]).flatten() {
+            models.entry(model).or_default().backlog.get_or_insert_default().add(*backlog);
+        }
+        let samples = models.into_iter().flat_map(|(model, deployment)| {
+            let demand = deployment.demand(now, &self.demand.plateaus);
+            demand.into_iter().map(move |(role, engines)| ((model.to_owned(), role), engines))
+        });
+        let samples = samples.collect();
+        self.demand.smooth(now, samples);
+    }
+
+    /// The base model of the engines that list this model, adapter or alias.
+    fn base_model_of(&self, model: Option<&str>) -> Option<&str> {
+        self.engines.iter().filter(|engine| engine.has_model(model)).find_map(Engine::base_model)
+    }
+
+    fn own_backlogs(&self) -> Backlogs {
+        let mut backlogs: Backlogs = self.demand.rejected.keys().map(|it| (it.clone(), Backlog::default())).collect();
+        for (model, backlog) in self.queues.backlogs() {
+            if let Some(model) = self.base_model_of(model).or(model) {
+                backlogs.entry(model.to_owned()).or_default().add(backlog);
+            }
+        }
+        backlogs
+    }
+
+    fn find_plateaus(&self, now: Mono) -> BTreeMap<EndpointId, (u32, Mono)> {
+        let plateau = |(id, rank): (EndpointId, &Endpoint)| {
+            let (running, is_queueing) = (rank.load.running, rank.load.waiting > 0 && rank.load.running >= MIN_PLATEAU);
+            let lasts = |&(size, since): &(u32, Mono)| {
+                // A report may fall between the end of one request and the start of the next.
+                let slack = (size / 32).max(1);
+                // Keep a detected limit after its queue has drained, or an autoscaler would undo each scale-up.
+                match now.ms_since(since) >= PLATEAU_MS {
+                    true => running <= size + slack,
+                    false => is_queueing && size.abs_diff(running) <= slack,
+                }
+            };
+            let known = self.demand.plateaus.get(&id).copied().filter(lasts);
+            Some((id, known.or(is_queueing.then_some((running, now)))?))
+        };
+        self.engines.iter().flat_map(Engine::ranks).filter_map(plateau).collect()
+    }
+}
+
+/// The engines of one base model, and the requests that all gateways have queued for them.
+#[derive(Default)]
+struct Deployment<'a> {
+    engines: Vec<&'a Engine>,
+    backlog: Option<Backlog>,
+}
+
+/// The engines of one role, summed.
+#[derive(Default)]
+struct Pool {
+    /// In engines.
+    used: f64,
+    engines: f64,
+    sessions: f64,
+    kv_tokens: f64,
+    tokens_per_us: f64,
+}
+
+impl Pool {
+    /// The further engines of the pool's mean size that a backlog would fill.
+    fn needed_for(&self, role: EngineRole, backlog: Backlog) -> f64 {
+        let (requests, tokens) = (backlog.requests as f64, backlog.tokens as f64);
+        let pools = match role {
+            EngineRole::Prefill => ratio(tokens, self.tokens_per_us * BACKLOG_HORIZON_US),
+            EngineRole::Decode | EngineRole::Both => ratio(requests, self.sessions).max(ratio(tokens, self.kv_tokens)),
+        };
+        pools * self.engines
+    }
+}
+
+impl Deployment<'_> {
+    fn demand(&self, now: Mono, plateaus: &BTreeMap<EndpointId, (u32, Mono)>) -> BTreeMap<EngineRole, f64> {
+        let held = self.share_held_by_prompts();
+        let mut pools = BTreeMap::<EngineRole, Pool>::new();
+        for engine in &self.engines {
+            let (role, pool) = (engine.role(), pools.entry(engine.role()).or_default());
+            if engine.status.state != State::Up && !engine.status.is_late {
+                continue;
+            }
+            pool.engines += 1.0;
+            for (id, rank) in engine.ranks().filter(|(_, rank)| engine.status.is_late || !rank.state.is_down()) {
+                let plateau = plateaus.get(&id).filter(|(_, since)| now.ms_since(*since) >= PLATEAU_MS);
+                let sessions = f64::from(plateau.map_or(rank.load.max_sessions, |(size, _)| *size));
+                let used = match role {
+                    EngineRole::Prefill => rank.prefill_use(),
+                    EngineRole::Decode => rank.decode_use(sessions, held),
+                    EngineRole::Both => rank.decode_use(sessions, 0.0).max(rank.prefill_use()),
+                };
+                pool.used += used / engine.endpoints.len() as f64;
+                pool.sessions += sessions;
+                pool.kv_tokens += rank.load.kv_tokens as f64;
+                pool.tokens_per_us += ratio(1.0, rank.pace.own_us as f64);
+            }
+        }
+        let mut demand: BTreeMap<_, _> = pools.iter().map(|(role, pool)| (*role, pool.used)).collect();
+        let awaited = self.awaited_role(now, held);
+        if let Some((backlog, pool)) = self.backlog.zip(pools.get(&awaited)) {
+            demand.insert(awaited, pool.used + pool.needed_for(awaited, backlog));
+        }
+        let has_requests = self.backlog.is_some() || demand.values().any(|engines| *engines > 0.0);
+        for role in EngineRole::ALL.iter().filter(|role| self.lacks(**role)) {
+            let engines = demand.entry(*role).or_default();
+            *engines = engines.max(if has_requests { FIRST_ENGINE } else { 0.0 });
+        }
+        demand
+    }
+
+    fn with_role(&self, role: EngineRole) -> impl Iterator<Item = &Engine> {
+        self.engines.iter().copied().filter(move |engine| engine.role() == role)
+    }
+
+    /// Whether the model needs this role, as far as its known engines show, and has no available engine for it.
+    fn lacks(&self, role: EngineRole) -> bool {
+        let is_split = role != EngineRole::Both;
+        let is_needed = self.engines.iter().any(|engine| (engine.role() != EngineRole::Both) == is_split);
+        (is_needed || self.engines.is_empty()) && !self.with_role(role).any(Engine::is_available)
+    }
+
+    /// The share of the decode engines' requests that only wait for their prompts, because both legs are sent at once.
+    fn share_held_by_prompts(&self) -> f64 {
+        let ranks = |role| {
+            let engines = self.with_role(role).filter(|engine| engine.status.pairing.connector.is_concurrent());
+            engines.flat_map(|engine| &engine.endpoints)
+        };
+        let prompts: f64 = ranks(EngineRole::Prefill).map(|rank| f64::from(rank.load.requests())).sum();
+        let waiting: f64 = ranks(EngineRole::Decode).map(|rank| f64::from(rank.load.waiting)).sum();
+        ratio(prompts.min(waiting), ranks(EngineRole::Decode).map(|rank| f64::from(rank.batch_size())).sum())
+    }
+
+    /// The role whose capacity the gateways' queues wait for.
+    fn awaited_role(&self, now: Mono, held: f64) -> EngineRole {
+        let available = |role| self.with_role(role).filter(|engine| engine.is_available());
+        let mut prefills = available(EngineRole::Prefill).flat_map(|engine| &engine.endpoints).peekable();
+        if prefills.peek().is_some() && (held > 0.5 || prefills.all(|rank| rank.is_backing_off(now))) {
+            EngineRole::Prefill
+        } else if available(EngineRole::Decode).next().is_some() || self.with_role(EngineRole::Both).next().is_none() {
+            EngineRole::Decode
+        } else {
+            EngineRole::Both
+        }
+    }
+}
+
+impl Endpoint {
+    /// The rank's prefill utilisation. Averaged over time, the first term is the share of time spent computing prompts.
+    fn prefill_use(&self) -> f64 {
+        let tokens = self.queued_tokens();
+        f64::from(u8::from(tokens > 0)) + tokens as f64 * self.pace.own_us as f64 / BACKLOG_HORIZON_US
+    }
+
+    /// The rank's decode utilisation. `held` is the share of its requests that count for prefill instead.
+    fn decode_use(&self, sessions: f64, held: f64) -> f64 {
+        let (load, requests) = (&self.load, f64::from(self.batch_size()));
+        // Some versions of vLLM leave their KV gauge above zero when they are idle.
+        if requests == 0.0 {
+            return 0.0;
+        }
+        let kv_used = ratio(load.kv_tokens.saturating_sub(load.kv_tokens_free) as f64, load.kv_tokens as f64);
+        let with_waiting = ratio(f64::from(load.requests()) * (1.0 - held), f64::from(load.running)).max(1.0);
+        ratio(requests * (1.0 - held), sessions).max(kv_used * with_waiting)
+    }
+}
+
+/// Divides `amount` by `capacity`; 0 if the capacity is unknown.
+fn ratio(amount: f64, capacity: f64) -> f64 {
+    if capacity > 0.0 { amount / capacity } else { 0.0 }
+}

@@ -1,0 +1,159 @@
+//! The fleet as operators see it: `GET /v1/engines`, `GET /workers`, the console and the metrics.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::breaker::Key;
+use super::{Engine, Fleet};
+use crate::base::core::Mono;
+use crate::base::model::{NodeName, coded};
+use crate::engines::State;
+
+coded!(
+    /// The legs that an engine serves.
+    EngineRole {
+        /// Computes prompts for decode engines.
+        Prefill = "prefill",
+        /// Generates responses from the KV caches of prefill engines.
+        Decode = "decode",
+        /// Serves aggregated requests.
+        Both = "both",
+    }
+);
+
+/// One engine that a gateway routes to.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct EngineView {
+    /// The engine's name in records, logs and commands.
+    pub name: NodeName,
+    /// The engine's base URL.
+    pub url: String,
+    /// The legs that the engine serves.
+    pub role: EngineRole,
+    /// The kind of engine, such as `vllm`; empty until detected.
+    pub kind: String,
+    /// The engine's health; `unknown` while its agent is gone and it has not proved to be the same process.
+    pub state: State,
+    /// The start of this state, in milliseconds since the Unix epoch.
+    pub since_ms: u64,
+    /// The engine's problem; empty if it has none.
+    pub detail: String,
+    /// The engine is out of service for new requests: an operator has drained it, or its pod is not ready.
+    pub draining: bool,
+    /// The host whose agent reports the engine, or last did. `None` if the gateway polls the engine directly.
+    pub agent: Option<NodeName>,
+    /// The names of the engine's models and adapters.
+    pub models: Vec<String>,
+    /// The engine's endpoints; at least one.
+    pub ranks: Vec<RankView>,
+}
+
+/// One endpoint of an [`EngineView`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RankView {
+    /// The data-parallel rank in the whole deployment.
+    pub rank: u32,
+    /// The rank's health.
+    pub state: State,
+    /// The circuit breaker of the rank or its engine is open, or the rank does not respond to requests.
+    pub ejected: bool,
+    /// The token time divided by the model's median, if the rank counts as slow.
+    pub slow: Option<f64>,
+    /// Running and waiting requests.
+    pub requests: u32,
+    /// The part of `requests` that waits in the engine.
+    pub waiting: u32,
+    /// The limit on `requests`; 0 means none.
+    pub max_sessions: u32,
+    /// The capacity of the KV cache in tokens; 0 if unknown.
+    pub kv_tokens: u64,
+    /// The free part of `kv_tokens`.
+    pub kv_tokens_free: u64,
+    /// The recent time per output token, in milliseconds.
+    pub token_time_ms: Option<f64>,
+}
+
+impl EngineView {
+    /// The running and waiting requests of all ranks.
+    #[must_use]
+    pub fn requests(&self) -> u32 {
+        self.ranks.iter().map(|rank| rank.requests).fold(0, u32::saturating_add)
+    }
+}
+
+impl RankView {
+    /// The values of [`condition`](Self::condition).
+    pub(crate) const CONDITIONS: [&str; 4] = ["up", "slow", "ejected", "down"];
+
+    /// The rank's condition for routing: `up`, `slow`, `ejected` or `down`.
+    #[must_use]
+    pub fn condition(&self) -> &'static str {
+        match self.state {
+            State::Up if self.ejected => "ejected",
+            State::Up if self.slow.is_some() => "slow",
+            State::Up => "up",
+            State::Dead | State::Asleep | State::Stuck | State::Unknown => "down",
+        }
+    }
+}
+
+impl Fleet {
+    /// All engines, in the order in which they became known.
+    pub(crate) fn views(&self, now: Mono) -> Vec<EngineView> {
+        self.engines.iter().filter(|engine| engine.is_listed()).map(|engine| self.view(now, engine)).collect()
+    }
+
+    /// The requests that wait for capacity, for each model that engines list.
+    pub(crate) fn waiting_by_model(&self) -> BTreeMap<String, u64> {
+        let listed = self.engines.iter().filter(|engine| engine.is_listed()).filter_map(Engine::base_model);
+        let mut counts = BTreeMap::from_iter(listed.map(|model| (model.to_owned(), 0)));
+        for (model, backlog) in self.queues.backlogs().filter_map(|(model, backlog)| Some((model?, backlog))) {
+            *counts.entry(model.to_owned()).or_default() += backlog.requests;
+        }
+        counts
+    }
+
+    /// The names of the prefill and the decode engine of each pair whose circuit breaker is open.
+    pub(crate) fn ejected_pairs(&self, now: Mono) -> impl Iterator<Item = (&NodeName, &NodeName)> {
+        let name = |id| Some(&self.engine(id)?.contact.name);
+        self.breakers.open_pairs(now).filter_map(move |(prefill, decode)| name(prefill).zip(name(decode)))
+    }
+
+    /// The decode members of the mesh that have reported no engine.
+    pub(crate) fn unreported_hosts(&self) -> usize {
+        self.unreported_hosts.len()
+    }
+
+    fn view(&self, now: Mono, engine: &Engine) -> EngineView {
+        let status = &engine.status;
+        let state = if engine.is_watched() || engine.is_up() { status.state } else { State::Unknown };
+        let detail = engine.orphan_detail().unwrap_or_else(|| status.detail.clone());
+        let ranks = engine.ranks().map(|(id, rank)| RankView {
+            rank: rank.global_rank.unwrap_or(0),
+            state: if state == State::Up { rank.state } else { state },
+            ejected: rank.silence.is_silent()
+                || [Key::Engine(engine.id), Key::Rank(id)].into_iter().any(|key| self.breakers.is_open(now, key)),
+            slow: rank.slowdown.filter(|_| rank.is_slow),
+            requests: rank.requests().max(rank.prefills),
+            waiting: rank.load.waiting,
+            max_sessions: rank.load.max_sessions,
+            kv_tokens: rank.load.kv_tokens,
+            kv_tokens_free: rank.load.kv_tokens_free,
+            token_time_ms: rank.load.token_time_ms,
+        });
+        EngineView {
+            name: engine.contact.name.clone(),
+            url: status.url.clone(),
+            role: engine.role(),
+            kind: status.kind.clone(),
+            state,
+            since_ms: status.since_ms,
+            detail,
+            draining: status.draining,
+            agent: engine.agent.as_ref().map(|agent| agent.host.clone()),
+            models: status.models.iter().map(|model| model.id.clone()).collect(),
+            ranks: ranks.collect(),
+        }
+    }
+}

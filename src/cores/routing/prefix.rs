@@ -1,0 +1,269 @@
+//! Estimates an endpoint's prefix cache from the prompts that gateways sent there recently.
+//!
+//! A prompt is identified by chained hashes of its text in blocks: each hash also covers all blocks before it. No text
+//! is kept, and no tokenizer is needed.
+
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+use std::hash::{BuildHasher, Hasher};
+
+use foldhash::fast::FixedState;
+use serde::{Deserialize, Serialize};
+
+/// The size of the first blocks: 64 tokens.
+const BLOCK_BYTES: usize = 256;
+/// Blocks double in size after this many, so that a long prompt has few.
+const BLOCKS_PER_SIZE: usize = 64;
+/// The most blocks of one prompt: 32 MiB of text.
+const MAX_BLOCKS: usize = 11 * BLOCKS_PER_SIZE;
+/// The most blocks in one index, however large the cache is.
+const MAX_INDEXED: usize = 65_536;
+/// The list of uses is compacted when it has this many more than twice the number of blocks.
+const COMPACTION_SLACK: usize = 1_024;
+
+/// The hashes of a prompt's blocks, in order.
+pub type Blocks = std::sync::Arc<[u64]>;
+
+/// The size of the block at this position.
+fn block_bytes(at: usize) -> usize {
+    BLOCK_BYTES << (at / BLOCKS_PER_SIZE)
+}
+
+fn block_tokens(at: usize) -> u64 {
+    block_bytes(at) as u64 / super::BYTES_PER_TOKEN
+}
+
+/// The tokens in the first `count` blocks of a prompt.
+#[inline]
+pub(super) fn tokens_of(count: usize) -> u64 {
+    let count = count.min(MAX_BLOCKS);
+    (block_tokens(count) - block_tokens(0)) * BLOCKS_PER_SIZE as u64
+        + (count % BLOCKS_PER_SIZE) as u64 * block_tokens(count)
+}
+
+/// The block hashes of a prompt. `context` holds the values that keep an engine's caches apart, such as the model.
+pub(super) fn blocks<'a>(context: impl IntoIterator<Item = &'a str>, prompt: &[u8]) -> Blocks {
+    let hash = |seed: u64, bytes: &[u8]| {
+        let mut hasher = FixedState::with_seed(seed).build_hasher();
+        hasher.write(bytes);
+        hasher.finish()
+    };
+    let mut last = context.into_iter().fold(0, |seed, text| hash(seed, text.as_bytes()));
+    let mut rest = prompt;
+    let chain = (0..MAX_BLOCKS).map_while(|at| {
+        let (block, after) = rest.split_at_checked(block_bytes(at))?;
+        rest = after;
+        last = hash(last, block);
+        Some(last)
+    });
+    chain.collect()
+}
+
+/// The blocks of one endpoint, with LRU eviction.
+///
+/// A prompt is inserted from its end, so each block is newer than all that follow it. A block that is present therefore
+/// has its whole prefix present too.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct PrefixIndex {
+    /// The number of each block's last use.
+    last_use: HashMap<u64, u64, FixedState>,
+    /// All uses, oldest first. Only a block's last one counts.
+    uses: VecDeque<Use>,
+    use_count: u64,
+    tokens: u64,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Use {
+    number: u64,
+    block: u64,
+    tokens: u64,
+}
+
+impl PrefixIndex {
+    /// The number of blocks in the longest cached prefix of a prompt.
+    pub(super) fn matching(&self, blocks: &Blocks) -> usize {
+        match blocks.first() {
+            Some(first) if self.last_use.contains_key(first) => {
+                blocks.partition_point(|it| self.last_use.contains_key(it))
+            }
+            _ => 0,
+        }
+    }
+
+    /// The number of a block's last use.
+    pub(super) fn last_use(&self, block: u64) -> Option<u64> {
+        self.last_use.get(&block).copied()
+    }
+
+    /// The number of the newest use.
+    pub(super) fn use_count(&self) -> u64 {
+        self.use_count
+    }
+
+    /// Whether the longest cached prefix has at least `tokens`, which is positive. Takes one lookup.
+    pub(super) fn has_at_least(&self, blocks: &Blocks, mut tokens: u64) -> bool {
+        let mut first = 0;
+        while first < blocks.len() && tokens > block_tokens(first) * BLOCKS_PER_SIZE as u64 {
+            tokens -= block_tokens(first) * BLOCKS_PER_SIZE as u64;
+            first += BLOCKS_PER_SIZE;
+        }
+        let last = first + (tokens.saturating_sub(1) >> block_tokens(first).ilog2()) as usize;
+        blocks.get(last).is_some_and(|block| self.last_use.contains_key(block))
+    }
+
+    /// Adds a prompt to a cache that holds at most `capacity` tokens.
+    pub(super) fn insert(&mut self, blocks: &Blocks, capacity: u64) {
+        let mut tokens = 0;
+        let fits = |&(at, _): &(usize, &u64)| {
+            tokens += block_tokens(at);
+            tokens <= capacity
+        };
+        let fitting = blocks.iter().take(MAX_BLOCKS).enumerate().take_while(fits).count();
+        let from_the_end = blocks.iter().enumerate().take(fitting).rev();
+        self.touch(from_the_end.map(|(at, &block)| (block, block_tokens(at))), capacity);
+    }
+
+    /// Each block with its tokens, oldest first.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (u64, u64)> {
+        let current = self.uses.iter().filter(|one| self.last_use.get(&one.block) == Some(&one.number));
+        current.map(|one| (one.block, one.tokens))
+    }
+
+    /// Adds the [`entries`](Self::entries) of another gateway, as older than all existing entries.
+    pub(super) fn merge_older(&mut self, older: &[(u64, u64)], capacity: u64) {
+        let newer = std::mem::take(self);
+        let older = older.iter().map(|&(block, tokens)| (block, tokens.min(block_tokens(MAX_BLOCKS))));
+        self.touch(older.chain(newer.entries()), capacity);
+    }
+
+    fn touch(&mut self, blocks: impl Iterator<Item = (u64, u64)>, capacity: u64) {
+        for (block, tokens) in blocks {
+            self.use_count += 1;
+            if self.last_use.insert(block, self.use_count).is_none() {
+                self.tokens += tokens;
+            }
+            self.uses.push_back(Use { number: self.use_count, block, tokens });
+        }
+        while (self.tokens > capacity || self.last_use.len() > MAX_INDEXED) && !self.uses.is_empty() {
+            self.drop_oldest_use();
+        }
+        if self.uses.len() > 2 * self.last_use.len() + COMPACTION_SLACK {
+            self.uses.retain(|one| self.last_use.get(&one.block) == Some(&one.number));
+        }
+    }
+
+    /// Removes the blocks of the `count` uses after use `number`, unless they were used again. Those blocks are the end
+    /// of the prompt that was inserted then.
+    pub(super) fn undo(&mut self, number: u64, count: u64) {
+        let first = self.uses.partition_point(|one| one.number <= number);
+        for one in self.uses.range(first..).take_while(|one| one.number <= number + count) {
+            if self.last_use.get(&one.block) == Some(&one.number) {
+                self.last_use.remove(&one.block);
+                self.tokens = self.tokens.saturating_sub(one.tokens);
+            }
+        }
+    }
+
+    /// Evicts the blocks that were not used after the use with this number.
+    pub(super) fn evict_through(&mut self, number: u64) {
+        while self.uses.front().is_some_and(|oldest| oldest.number <= number) {
+            self.drop_oldest_use();
+        }
+    }
+
+    fn drop_oldest_use(&mut self) {
+        if let Some(oldest) = self.uses.pop_front()
+            && let Entry::Occupied(last) = self.last_use.entry(oldest.block)
+            && *last.get() == oldest.number
+        {
+            last.remove();
+            self.tokens = self.tokens.saturating_sub(oldest.tokens);
+        }
+    }
+
+    /// Empties the index. Keeps the use count, because requests in flight refer to earlier uses.
+    pub(super) fn clear(&mut self) {
+        *self = Self { use_count: self.use_count, ..Self::default() };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl PrefixIndex {
+        fn cached_tokens(&self, blocks: &Blocks) -> u64 {
+            tokens_of(self.matching(blocks))
+        }
+    }
+
+    const BLOCK_TOKENS: u64 = 64;
+
+    fn prompt(parts: &[u8]) -> Blocks {
+        let text: Vec<u8> = parts.iter().flat_map(|&part| [part; BLOCK_BYTES]).collect();
+        blocks(["m", ""], &text)
+    }
+
+    #[test]
+    fn only_a_common_prefix_counts_as_cached() {
+        let mut cache = PrefixIndex::default();
+        cache.insert(&prompt(&[1, 2, 3]), 10_000);
+        assert_eq!(cache.cached_tokens(&prompt(&[1, 2, 4])), 2 * BLOCK_TOKENS);
+        assert_eq!(cache.cached_tokens(&prompt(&[2, 3])), 0, "the same text elsewhere is another");
+        assert_eq!(cache.cached_tokens(&blocks(["other", ""], &[1; BLOCK_BYTES])), 0, "of another model");
+        cache.clear();
+        assert_eq!(cache.cached_tokens(&prompt(&[1])), 0);
+    }
+
+    #[test]
+    fn the_end_of_the_oldest_prompt_is_evicted_first() {
+        let mut cache = PrefixIndex::default();
+        let capacity = 4 * BLOCK_TOKENS;
+        cache.insert(&prompt(&[1, 2, 3]), capacity);
+        cache.insert(&prompt(&[1, 9, 8]), capacity);
+        assert_eq!(cache.cached_tokens(&prompt(&[1, 9, 8])), 3 * BLOCK_TOKENS);
+        assert_eq!(cache.cached_tokens(&prompt(&[1, 2, 3])), 2 * BLOCK_TOKENS);
+        cache.insert(&prompt(&[7; 9]), capacity);
+        assert_eq!((cache.last_use.len(), cache.tokens), (4, capacity), "never more than fits");
+        assert_eq!(cache.cached_tokens(&prompt(&[7; 9])), 4 * BLOCK_TOKENS);
+        for _ in 0..1_000 {
+            cache.insert(&prompt(&[7; 4]), capacity);
+        }
+        assert!(cache.uses.len() <= 2 * 4 + COMPACTION_SLACK + 4, "old uses are compacted");
+    }
+
+    #[test]
+    fn a_long_prompt_has_few_blocks_and_counts_whole() {
+        let text = vec![b'a'; 32 << 20];
+        let long = blocks(["m"], &text);
+        assert!(long.len() <= MAX_BLOCKS);
+        let mut cache = PrefixIndex::default();
+        cache.insert(&long, u64::MAX);
+        let cached = cache.cached_tokens(&long) * crate::cores::routing::BYTES_PER_TOKEN;
+        assert!(cached > (32 << 20) * 63 / 64, "{cached}");
+        assert_eq!(
+            cache.cached_tokens(&blocks(["m"], &text[..1 << 20])),
+            cache.cached_tokens(&blocks(["m"], &text[..(1 << 20) + 7]))
+        );
+    }
+
+    #[test]
+    fn the_tokens_of_a_prefix_are_the_sum_of_its_blocks() {
+        assert!((0..=MAX_BLOCKS).all(|count| tokens_of(count) == (0..count).map(block_tokens).sum::<u64>()));
+    }
+
+    #[test]
+    fn one_lookup_agrees_with_the_full_search() {
+        let text = vec![b'a'; 100_000];
+        let whole = blocks(["m"], &text);
+        for cached_bytes in [0, 256, 16_384, 16_896, 49_152, 60_000, 100_000] {
+            let mut cache = PrefixIndex::default();
+            cache.insert(&blocks(["m"], &text[..cached_bytes]), u64::MAX);
+            let cached = cache.cached_tokens(&whole);
+            for tokens in [1, 64, 65, 4_096, 4_097, 12_288, 12_289, cached.max(1), cached + 1, 1 << 40] {
+                assert_eq!(cache.has_at_least(&whole, tokens), cached >= tokens, "{cached} cached, {tokens} asked");
+            }
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! Rejects a prompt that is certainly too long, without a tokenizer.
+
+use serde_json::Value;
+
+use super::Request;
+use crate::cores::routing::{BYTES_PER_TOKEN, RejectReason, Rejection};
+
+/// An upper bound on the mean number of letters and digits per token in a long prompt.
+const MAX_LETTERS_PER_TOKEN: usize = 16;
+
+impl Request {
+    /// The rejection of a prompt that must have more than `limit` tokens.
+    pub(crate) fn reject_if_longer_than(&self, limit: u64) -> Option<Rejection> {
+        // A word and its space have at least two bytes.
+        if self.demand.block_tokens * BYTES_PER_TOKEN / 2 < limit || self.demand.unsplittable.is_some() {
+            return None;
+        }
+        let (field, prompt) = self.prompt()?;
+        let tokens = min_tokens(&serde_json::from_slice(prompt).ok()?) as u64;
+        let message = format!("{field}: found at least {tokens} tokens, allowed at most {limit}");
+        (tokens > limit).then_some(Rejection { reason: RejectReason::PromptTooLong, message })
+    }
+}
+
+/// A number is a token id, and a word has at least one token.
+fn min_tokens(prompt: &Value) -> usize {
+    let of_word = |word: &str| word.chars().filter(|c| c.is_alphanumeric()).count().div_ceil(MAX_LETTERS_PER_TOKEN);
+    match prompt {
+        Value::Number(_) => 1,
+        Value::String(text) => text.split_whitespace().map(of_word).sum(),
+        Value::Array(items) => items.iter().map(min_tokens).sum(),
+        Value::Object(message) => message.get("content").or(message.get("text")).map_or(0, min_tokens),
+        Value::Null | Value::Bool(_) => 0,
+    }
+}

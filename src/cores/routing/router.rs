@@ -1,0 +1,268 @@
+//! The gateway's [`Core`]: every change to the fleet and every request passes through [`Router::step`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Cause, Class, Demand, EndpointId, EngineId, Fleet, PeerUpdate, Proof, RequestState, Rules, StatusUpdate, Step,
+    StepResult, Trace, Usage,
+};
+use crate::base::core::{Core, Mono, Now};
+use crate::base::model::NodeName;
+use crate::cores::health::{Handover, Thresholds};
+use crate::engines::{EngineStatus, Incarnation};
+
+/// How often expired state is dropped, in milliseconds.
+const UPKEEP_MS: u64 = 250;
+
+/// What the gateway reports to its router. No input holds text of a prompt, and credentials are not serialized.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Input {
+    /// Only time has passed. Send it a few times a second: the demand is sampled on it.
+    Tick,
+    /// The configuration, at the start and after a reload. Requests in flight keep the rules that they began with.
+    Configure(Rules, Box<Thresholds>),
+    /// A watcher reported an engine's status.
+    Status(Box<StatusUpdate>),
+    /// The gateway no longer watches the engine with this name.
+    EngineRemoved(NodeName),
+    /// The status of such an engine while it finishes its requests.
+    StatusOfRemoved(NodeName, Box<EngineStatus>),
+    /// An agent is down, or no longer reports.
+    AgentGone(NodeName),
+    /// An agent has left the mesh cleanly.
+    AgentLeft(NodeName),
+    /// The gateway has checked an engine whose agent is gone.
+    Proof(EngineId, Proof),
+    /// The gateway has read which process has the address of an engine whose agent is silent.
+    ProcessFound(EngineId, Incarnation),
+    /// The mesh members with the role decode.
+    DecodeHosts(BTreeSet<NodeName>),
+    /// The engine addresses of the discovered pods that are not ready, or are terminating.
+    UnreadyPods(BTreeSet<SocketAddr>),
+    /// The pod that served at this address was deleted, restarted or replaced. It follows [`Input::EngineRemoved`].
+    PodGone(SocketAddr),
+    /// The models of `gateway.models`.
+    ConfiguredModels(BTreeSet<String>),
+    /// The models of the mesh members whose engines are not up.
+    MemberModels(BTreeSet<String>),
+    /// An endpoint has answered a trial request of the gateway's own, or let it time out.
+    Trial {
+        /// The endpoint.
+        endpoint: EndpointId,
+        /// Which of the two.
+        is_answered: bool,
+    },
+    /// The hosts whose outgoing paths are degraded by their own fault.
+    Blamed(Vec<NodeName>),
+    /// Another gateway's newest prompts and current load. An empty update means that it is gone.
+    Peer(NodeName, PeerUpdate),
+    /// Another gateway's prefix index of one endpoint: the engine's name, the rank, and each block with its tokens.
+    PeerPrefixes(NodeName, u16, Vec<(u64, u64)>),
+    /// The time of a KV transfer between two engines.
+    Transfer {
+        /// The name of the sending engine.
+        prefill: NodeName,
+        /// The name of the receiving engine.
+        decode: NodeName,
+        /// Its duration and size.
+        handover: Handover,
+    },
+    /// A request has arrived.
+    Begin {
+        /// Identifies it in later inputs and outputs.
+        request: u64,
+        /// Unique among the requests of all gateways. Attempts are named after it.
+        name: String,
+        /// What it needs.
+        demand: Demand,
+        /// Its priority.
+        class: Class,
+        /// When its response must have begun.
+        deadline: Option<Mono>,
+    },
+    /// A request's last step has a result.
+    Result(u64, StepResult),
+    /// The prefill leg of a request's [`Step::Concurrent`] has succeeded.
+    PrefillDone(u64),
+    /// An engine has found a request invalid, and so has not computed its prompt.
+    Invalid(u64),
+    /// A request's response has begun, so it is not retried any more.
+    FirstByte(u64),
+    /// The engine of a request's current leg has reported the usage of its prompt.
+    Usage(u64, Usage),
+    /// A request's response has an id with this hash, by which later requests may continue it.
+    Stored(u64, u64),
+    /// A request's response has failed after it began.
+    Broken(u64, Cause),
+    /// A request is over. Every request that began must end, also after a rejection.
+    End(u64),
+    /// A request ends because its client has disconnected.
+    Cancel(u64),
+}
+
+/// What the router wants done.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Output {
+    /// The next step of a request, after [`Input::Begin`] and [`Input::Result`].
+    Step {
+        /// The request.
+        request: u64,
+        /// What engines and agents call its current attempt.
+        attempt: String,
+        /// What to do.
+        step: Step,
+    },
+    /// The record of a request's routing, after its first byte or its end, whichever comes first.
+    Routed(u64, Trace),
+}
+
+/// All routing state of one gateway.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Router {
+    fleet: Fleet,
+    rules: Rules,
+    /// Bounded by the gateway's limits on connections and on the parts of a request.
+    requests: BTreeMap<u64, Box<RequestState>>,
+    next_upkeep: Mono,
+}
+
+impl Router {
+    /// `seed` is for the policy `random`.
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        Self { fleet: Fleet::new(seed), ..Self::default() }
+    }
+
+    /// The engines as the router sees them.
+    #[must_use]
+    pub fn fleet(&self) -> &Fleet {
+        &self.fleet
+    }
+
+    pub(crate) fn rules(&self) -> &Rules {
+        &self.rules
+    }
+
+    /// Whether some request would be routed, now or after waiting for capacity.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.fleet.can_serve(self.rules.local)
+    }
+
+    /// The least time between two looks of a waiting request for capacity, in milliseconds.
+    pub(crate) fn pause_ms(&self, request: u64) -> u64 {
+        self.requests.get(&request).map_or(0, |state| state.pause_ms(&self.fleet))
+    }
+
+    fn end(&mut self, now: Mono, request: u64, is_cancelled: bool) -> Option<Output> {
+        let mut state = self.requests.remove(&request)?;
+        if is_cancelled {
+            state.cancel(now, &mut self.fleet);
+        } else {
+            state.complete(&mut self.fleet);
+        }
+        state.end(&mut self.fleet);
+        state.take_trace().map(|trace| Output::Routed(request, trace))
+    }
+}
+
+impl Core for Router {
+    type Input = Input;
+    type Output = Output;
+    type Snapshot = Self;
+
+    fn step(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
+        let (now, fleet) = (now.mono, &mut self.fleet);
+        fleet.now = now;
+        if now >= self.next_upkeep {
+            fleet.expire(now);
+            self.next_upkeep = now.plus_ms(UPKEEP_MS);
+        }
+        match input {
+            Input::Tick => fleet.sample_demand(now),
+            Input::Configure(rules, thresholds) => {
+                self.rules = rules;
+                fleet.set_thresholds(*thresholds);
+            }
+            Input::Status(update) => fleet.update(now, *update),
+            Input::EngineRemoved(name) => fleet.remove_direct(&name),
+            Input::StatusOfRemoved(name, status) => fleet.update_removed(now, &name, *status),
+            Input::AgentGone(host) => fleet.mark_agent_gone(now, &host),
+            Input::AgentLeft(host) => fleet.mark_agent_left(now, &host),
+            Input::Proof(engine, proof) => fleet.record_proof(now, engine, proof),
+            Input::ProcessFound(engine, found) => fleet.record_process(now, engine, found),
+            Input::DecodeHosts(hosts) => fleet.set_decode_hosts(hosts),
+            Input::UnreadyPods(sockets) => fleet.set_unready_pods(sockets),
+            Input::PodGone(socket) => fleet.retire_pod(socket),
+            Input::ConfiguredModels(models) => fleet.catalog.configured = models,
+            Input::MemberModels(models) => fleet.catalog.of_members = models,
+            Input::Trial { endpoint, is_answered } => fleet.record_trial(now, endpoint, is_answered),
+            Input::Blamed(hosts) => fleet.set_blamed(&hosts),
+            Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
+            Input::PeerPrefixes(engine, rank, blocks) => fleet.inherit_prefixes(&engine, rank, &blocks),
+            Input::Transfer { prefill, decode, handover } => fleet.record_transfer(now, &prefill, &decode, &handover),
+            Input::Begin { request, name, demand, class, deadline } => {
+                let mut state = Box::new(RequestState::new(demand, self.rules, name, class, deadline));
+                let step = state.begin(now, fleet);
+                if matches!(step, Step::Reject(_)) {
+                    fleet.record_rejection(now, state.model());
+                }
+                out.push(Output::Step { request, attempt: state.attempt_name().to_owned(), step });
+                self.requests.insert(request, state);
+            }
+            Input::Result(request, result) => {
+                if let Some(state) = self.requests.get_mut(&request) {
+                    let step = state.advance(now, fleet, result);
+                    out.push(Output::Step { request, attempt: state.attempt_name().to_owned(), step });
+                }
+            }
+            Input::PrefillDone(request) => {
+                if let Some(state) = self.requests.get_mut(&request) {
+                    state.finish_concurrent_prefill(now, fleet);
+                }
+            }
+            Input::Invalid(request) => {
+                if let Some(state) = self.requests.get_mut(&request) {
+                    state.mark_invalid(fleet);
+                }
+            }
+            Input::Broken(request, cause) => {
+                if let Some(state) = self.requests.get_mut(&request) {
+                    state.mark_broken(now, fleet, cause);
+                }
+            }
+            Input::FirstByte(request) => {
+                if let Some(state) = self.requests.get_mut(&request) {
+                    state.start_response(fleet);
+                    out.extend(state.take_trace().map(|trace| Output::Routed(request, trace)));
+                }
+            }
+            Input::Usage(request, usage) => {
+                if let Some(state) = self.requests.get(&request) {
+                    state.record_usage(fleet, usage);
+                }
+            }
+            Input::Stored(request, key) => {
+                if let Some(target) = self.requests.get(&request).and_then(|state| state.responder()) {
+                    fleet.record_response(now, key, target);
+                }
+            }
+            Input::End(request) => out.extend(self.end(now, request, false)),
+            Input::Cancel(request) => out.extend(self.end(now, request, true)),
+        }
+    }
+
+    fn deadline(&self) -> Option<Mono> {
+        Some(self.next_upkeep)
+    }
+
+    fn snapshot(&self) -> Self {
+        self.clone()
+    }
+
+    fn restore(snapshot: Self) -> Self {
+        snapshot
+    }
+}

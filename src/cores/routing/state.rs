@@ -1,0 +1,435 @@
+//! The state machine of one request: its next step, given the result of the last.
+//!
+//! ```text
+//!         short, or cannot be split                   ┌─── no capacity: WAITING ◀──┐
+//! NEW ──────────────────────────────────────────▶ AGGREGATED ───────────────────────┤
+//!  │                    no prefill engine, no path ▲  │ failed before the first byte │
+//!  ├─ decode has capacity ─▶ PREFILLING ───────────┤  └─▶ retry elsewhere ──────────┘
+//!  │                           ▲   │ computed
+//!  └─ all full ─▶ PLACING ─────┘   ▼
+//!                               DECODING ── failed before the first byte ─▶ retry from the start
+//! ```
+//!
+//! With a connector that sends both legs at once, the decode endpoint is chosen first, and CONCURRENT replaces
+//! PREFILLING. A transferred KV cache can be used only once, so a retry computes the prompt again.
+
+mod blame;
+mod failures;
+mod rejections;
+mod split;
+mod waiting;
+
+use serde::{Deserialize, Serialize};
+
+use super::fleet::{EngineId, NoEndpoint, Ticket};
+use super::{
+    Attempt, Blocks, Class, Demand, Exclusions, Fleet, NotSplit, Placement, RejectReason, Rejection, Rules,
+    ServingMode, Step, StepResult, Target, Trace, Unsplittable, Usage,
+};
+use crate::base::core::Mono;
+use blame::Suspicion;
+use failures::FailedLeg;
+pub(crate) use waiting::QUEUE_FULL;
+
+/// The most attempts kept in a request's record. One that waits for capacity may have many.
+const MAX_ATTEMPTS: usize = 8;
+
+const NO_PARTNER: &str = "no decode engine is up that is compatible with a prefill engine (see `seamctl engines`)";
+
+/// The routing state of one request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RequestState {
+    demand: Demand,
+    rules: Rules,
+    name: String,
+    class: Class,
+    deadline: Option<Mono>,
+    stage: Stage,
+    attempts: Vec<Attempt>,
+    attempt_count: u32,
+    is_traced: bool,
+    not_split: Option<NotSplit>,
+    /// The local and the split cost, in milliseconds, while a lower local cost is the reason for not splitting.
+    local_costs: Option<(u64, u64)>,
+    /// All the request's engines are aggregated engines.
+    is_pooled: bool,
+    /// The endpoints on which the prefill leg has failed.
+    failed_prefill: Exclusions,
+    /// The endpoints on which the decode leg, or the aggregated request, has failed.
+    failed_decode: Exclusions,
+    /// The prefill/decode pairs that have failed the request, where either engine may be at fault.
+    failed_pairs: Vec<(EngineId, EngineId)>,
+    failures: u32,
+    /// The failures that count against engines until the fault is attributed.
+    suspicions: Vec<Suspicion>,
+    /// The number of overload responses from engines.
+    overloads: u32,
+    /// An engine has responded that it does not have the model.
+    is_model_missing: bool,
+    outcome: Outcome,
+    /// No attempt starts before this time.
+    not_before: Mono,
+    /// The consecutive times that the request got no decode endpoint although not all were full.
+    unplaced: u32,
+    ticket: Ticket,
+    waiting_since: Option<Mono>,
+    /// The time since which the next attempt has waited for the retry budget.
+    throttled_since: Option<Mono>,
+    has_queued: bool,
+    /// The client has been charged for this request in the fair queue.
+    is_charged: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum Stage {
+    New,
+    Waiting(Resume),
+    Placing { prefill: Target },
+    Prefilling { prefill: Target, plan: DecodePlan },
+    Concurrent { prefill: Target, decode: Target },
+    Decoding { prefill: Target, decode: Target },
+    Aggregated { target: Target },
+    Done,
+}
+
+/// The outcome of a request so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Outcome {
+    Pending,
+    /// An engine has rejected the request as invalid.
+    Invalid,
+    Responding,
+    /// The response has failed after it began.
+    Broken,
+}
+
+/// The source of the decode endpoint for a request that is being prefilled.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum DecodePlan {
+    /// The prefill host's agent has chosen the host.
+    Placed(Placement),
+    /// The placement query to that agent is in flight.
+    Agent,
+    /// The router chooses when the prompt is done, by the load at that time.
+    Router,
+}
+
+/// The next attempt of a request, once it may start.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Resume {
+    split: bool,
+    /// The attempt needs a token from the retry budget.
+    is_retry: bool,
+}
+
+impl Resume {
+    const SPLIT: Self = Self { split: true, is_retry: false };
+    const AGGREGATED: Self = Self { split: false, is_retry: false };
+}
+
+impl RequestState {
+    pub(crate) fn new(demand: Demand, rules: Rules, name: String, class: Class, deadline: Option<Mono>) -> Self {
+        Self {
+            demand,
+            rules,
+            name,
+            class,
+            deadline,
+            stage: Stage::New,
+            attempts: Vec::with_capacity(1),
+            attempt_count: 0,
+            is_traced: false,
+            not_split: None,
+            local_costs: None,
+            is_pooled: false,
+            failed_prefill: Exclusions::default(),
+            failed_decode: Exclusions::default(),
+            failed_pairs: Vec::new(),
+            failures: 0,
+            suspicions: Vec::new(),
+            overloads: 0,
+            is_model_missing: false,
+            outcome: Outcome::Pending,
+            not_before: Mono(0),
+            unplaced: 0,
+            ticket: Ticket::default(),
+            waiting_since: None,
+            throttled_since: None,
+            has_queued: false,
+            is_charged: false,
+        }
+    }
+
+    /// Returns the first step.
+    pub(crate) fn begin(&mut self, now: Mono, fleet: &mut Fleet) -> Step {
+        fleet.now = now;
+        fleet.retry_budget.deposit(now);
+        fleet.suspect_retry_budget.deposit(now);
+        if !fleet.knows(&self.demand) {
+            return self.reject_unknown(now, fleet);
+        }
+        fleet.calibrate(&mut self.demand);
+        self.ticket = fleet.ticket(&self.demand, self.class.urgency);
+        let is_short = self.demand.tokens < self.rules.local_below_tokens;
+        self.is_pooled = fleet.is_pool(&self.demand);
+        if self.demand.unsplittable.is_none() {
+            let may_aggregate = || self.rules.allows_aggregated(fleet, &self.demand);
+            let feature = fleet.unsplittable_feature(&self.demand, may_aggregate);
+            self.demand.unsplittable = feature.map(Unsplittable::Feature);
+        }
+        self.not_split = match self.demand.unsplittable {
+            _ if self.is_pooled => Some(NotSplit::NoPrefill),
+            Some(_) => Some(NotSplit::CannotSplit),
+            None => (is_short && self.rules.allows_aggregated(fleet, &self.demand)).then_some(NotSplit::Short),
+        };
+        self.resume(now, fleet, Resume { split: self.not_split.is_none(), is_retry: false })
+    }
+
+    /// Returns the step that follows from the result of the last one.
+    pub(crate) fn advance(&mut self, now: Mono, fleet: &mut Fleet, result: StepResult) -> Step {
+        fleet.now = now;
+        if matches!(result, StepResult::PrefillFailed(_) | StepResult::Failed(_) | StepResult::LeaseRefused(_)) {
+            self.discard_prompt(fleet);
+        }
+        match (std::mem::replace(&mut self.stage, Stage::Done), result) {
+            (Stage::Placing { prefill }, StepResult::Placed(placed)) => self.on_placed(now, fleet, prefill, placed),
+            (Stage::Prefilling { prefill, plan }, StepResult::Prefilled(placed)) => {
+                fleet.finish_prompt(&prefill);
+                fleet.release_decode_claim(&prefill);
+                self.on_prefilled(now, fleet, prefill, plan, placed)
+            }
+            (Stage::Prefilling { prefill, .. }, StepResult::PrefillFailed(failure)) => {
+                fleet.release_prefill(&prefill);
+                self.fail(now, fleet, FailedLeg::Prefill { prefill: &prefill, decode: None }, &failure)
+            }
+            (Stage::Decoding { prefill, decode }, StepResult::Failed(failure)) => {
+                fleet.release_response(&decode);
+                match self.redirect_kv(now, fleet, &prefill, &decode, &failure) {
+                    Some(step) => step,
+                    None => self.fail(now, fleet, FailedLeg::Decode { prefill: &prefill, decode: &decode }, &failure),
+                }
+            }
+            (Stage::Concurrent { prefill, decode }, StepResult::PrefillFailed(failure)) => {
+                split::abort_concurrent(now, fleet, &prefill, &decode, &failure);
+                self.fail(now, fleet, FailedLeg::Prefill { prefill: &prefill, decode: Some(&decode) }, &failure)
+            }
+            (Stage::Concurrent { prefill, decode }, StepResult::Failed(failure)) => {
+                split::abort_concurrent(now, fleet, &prefill, &decode, &failure);
+                self.fail(now, fleet, FailedLeg::Decode { prefill: &prefill, decode: &decode }, &failure)
+            }
+            (Stage::Aggregated { target }, StepResult::Failed(failure)) => {
+                release_aggregated(fleet, &target);
+                self.fail(now, fleet, FailedLeg::Aggregated(&target), &failure)
+            }
+            (Stage::Aggregated { target }, StepResult::LeaseRefused(message)) => {
+                release_aggregated(fleet, &target);
+                fleet.mark_lease_refused(now, &target);
+                self.note(|attempt| attempt.failed = Some(message));
+                self.try_elsewhere(now, fleet, Resume::AGGREGATED)
+            }
+            (Stage::Waiting(resume), StepResult::Waited) => self.on_waited(now, fleet, resume),
+            (stage, result) => {
+                self.stage = stage;
+                self.end(fleet);
+                self.reject(RejectReason::Internal, format!("internal error: unexpected step result {result:?}"))
+            }
+        }
+    }
+
+    /// Records that the first bytes of the response have arrived.
+    pub(crate) fn start_response(&mut self, fleet: &mut Fleet) {
+        match &self.stage {
+            Stage::Decoding { prefill, decode } => fleet.record_success(decode, Some(prefill)),
+            Stage::Aggregated { target } => fleet.finish_prompt(target),
+            Stage::New
+            | Stage::Waiting(_)
+            | Stage::Placing { .. }
+            | Stage::Prefilling { .. }
+            | Stage::Concurrent { .. }
+            | Stage::Done => {}
+        }
+        if self.outcome == Outcome::Pending {
+            self.outcome = Outcome::Responding;
+            self.confirm_suspicions(fleet);
+            if let Some(target) = self.responder() {
+                fleet.record_model(&self.demand, target);
+            }
+        }
+        // A stream may last for minutes, and will not be routed again.
+        self.demand.blocks = Blocks::default();
+    }
+
+    /// Records that an engine has rejected the request as invalid.
+    pub(super) fn mark_invalid(&mut self, fleet: &mut Fleet) {
+        self.outcome = Outcome::Invalid;
+        self.discard_prompt(fleet);
+    }
+
+    /// Removes the prompt from the queue and the prefix index of an endpoint that did not compute it.
+    fn discard_prompt(&self, fleet: &mut Fleet) {
+        match &self.stage {
+            Stage::Prefilling { prefill: target, .. }
+            | Stage::Concurrent { prefill: target, .. }
+            | Stage::Aggregated { target } => fleet.discard_prompt(target),
+            Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Decoding { .. } | Stage::Done => {}
+        }
+    }
+
+    /// Records the prompt usage that the engine of the current leg reported.
+    pub(super) fn record_usage(&self, fleet: &mut Fleet, usage: Usage) {
+        let computed_on = match &self.stage {
+            Stage::Prefilling { prefill: target, .. } | Stage::Aggregated { target } => Some(target),
+            // A decode engine counts what it has fetched as cached.
+            Stage::Decoding { .. } | Stage::Concurrent { .. } => None,
+            Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Done => return,
+        };
+        fleet.record_usage(&self.demand, usage, computed_on);
+    }
+
+    /// Releases all that the request holds. Calling it again has no effect.
+    pub(crate) fn end(&mut self, fleet: &mut Fleet) {
+        self.withdraw_suspicions(fleet);
+        match std::mem::replace(&mut self.stage, Stage::Done) {
+            Stage::New | Stage::Done => {}
+            Stage::Waiting(_) => fleet.queues.leave(&self.ticket),
+            Stage::Placing { prefill } | Stage::Prefilling { prefill, .. } => fleet.release_prefill(&prefill),
+            Stage::Concurrent { prefill, decode } => {
+                fleet.release_prompt(&prefill);
+                fleet.release_response(&decode);
+            }
+            Stage::Decoding { decode, .. } => fleet.release_response(&decode),
+            Stage::Aggregated { target } => release_aggregated(fleet, &target),
+        }
+    }
+
+    pub(super) fn model(&self) -> Option<&str> {
+        self.demand.model.as_deref()
+    }
+
+    /// The id of the current attempt in engines and agents.
+    pub(crate) fn attempt_name(&self) -> &str {
+        self.attempts.last().map_or("", |attempt| &attempt.name)
+    }
+
+    pub(crate) fn attempts(&self) -> &[Attempt] {
+        &self.attempts
+    }
+
+    /// The mode of the current attempt, and why it is not split.
+    pub(crate) fn mode(&self) -> (ServingMode, Option<NotSplit>) {
+        match self.not_split {
+            _ if self.is_pooled || self.demand.route.is_auxiliary() => (ServingMode::Whole, None),
+            None => (ServingMode::Split, None),
+            // A split attempt failed, and no engine took the aggregated fallback.
+            Some(_) if self.failures > 0 && self.attempts.last().is_some_and(|last| last.prefill.is_some()) => {
+                (ServingMode::Split, None)
+            }
+            reason => (ServingMode::Local, reason),
+        }
+    }
+
+    /// Moves the attempts out. Returns `None` after the first call.
+    pub(super) fn take_trace(&mut self) -> Option<Trace> {
+        let (mode, not_split) = self.mode();
+        let is_first = !std::mem::replace(&mut self.is_traced, true);
+        is_first.then(|| Trace { mode, not_split, attempts: std::mem::take(&mut self.attempts) })
+    }
+
+    /// The endpoint that generates the response, if one does.
+    pub(crate) fn responder(&self) -> Option<&Target> {
+        match &self.stage {
+            Stage::Decoding { decode: target, .. } | Stage::Aggregated { target } => Some(target),
+            Stage::New
+            | Stage::Waiting(_)
+            | Stage::Placing { .. }
+            | Stage::Prefilling { .. }
+            | Stage::Concurrent { .. }
+            | Stage::Done => None,
+        }
+    }
+
+    /// Starts an attempt on one endpoint.
+    fn aggregate(&mut self, now: Mono, fleet: &mut Fleet, reason: NotSplit) -> Step {
+        self.not_split = Some(reason);
+        if !self.rules.allows_aggregated(fleet, &self.demand) {
+            return match reason {
+                NotSplit::Short => self.split(now, fleet),
+                NotSplit::NoPrefill | NotSplit::NoPath if self.may_outwait(now, fleet) => {
+                    self.wait(now, fleet, Resume::SPLIT, None)
+                }
+                _ => self.reject_aggregated(fleet, reason),
+            };
+        }
+        let (is_long, policy) = (self.is_long(), self.rules.policy);
+        let (target, why) = match fleet.reserve_aggregated(now, &self.demand, is_long, policy, &self.failed_decode) {
+            Ok(chosen) => chosen,
+            // Engines that serve only in pairs may still have capacity.
+            Err(_) if reason == NotSplit::Short && fleet.has_paired_only_decode(&self.demand) => {
+                return self.resume(now, fleet, Resume::SPLIT);
+            }
+            Err(NoEndpoint::Busy) => return self.wait(now, fleet, Resume::AGGREGATED, None),
+            Err(NoEndpoint::None) if self.may_outwait(now, fleet) => {
+                let split = !self.is_pooled && self.demand.unsplittable.is_none() && reason != NotSplit::Short;
+                return self.wait(now, fleet, Resume { split, is_retry: false }, None);
+            }
+            Err(NoEndpoint::None) => return self.reject_no_engine(fleet),
+        };
+        let not_split = match reason {
+            _ if self.is_pooled => "",
+            NotSplit::Short => "the prompt is short",
+            NotSplit::NoPrefill => "no prefill engine is available",
+            NotSplit::NoPath if fleet.has_only_unpaired_prefill(&self.demand) => NO_PARTNER,
+            NotSplit::NoPath => "no decode engine could take the KV cache",
+            NotSplit::CannotSplit => self.demand.unsplittable.map_or("it cannot be split", |why| why.as_str()),
+        };
+        let not_split = self.local_costs.map_or_else(
+            || not_split.to_owned(),
+            |(local, split)| {
+                format!("most of the prompt is cached on a decode engine: cost {local} ms there, {split} ms split")
+            },
+        );
+        self.start_attempt();
+        self.note(|attempt| {
+            attempt.prefill_why = not_split;
+            (attempt.decode, attempt.decode_why) = (Some(target.engine.name.clone()), why);
+        });
+        self.stage = Stage::Aggregated { target: target.clone() };
+        Step::Aggregated { target }
+    }
+
+    /// Whether nothing has failed yet and an engine is only late with its status, so that it may soon serve again.
+    fn may_outwait(&self, now: Mono, fleet: &Fleet) -> bool {
+        self.failures == 0 && !self.is_model_missing && fleet.has_late_engine(now, &self.demand)
+    }
+
+    fn reject(&mut self, reason: RejectReason, message: String) -> Step {
+        self.stage = Stage::Done;
+        Step::Reject(Rejection { reason, message })
+    }
+
+    fn is_long(&self) -> bool {
+        !self.demand.route.is_auxiliary() && self.demand.tokens >= self.rules.local_below_tokens
+    }
+
+    fn start_attempt(&mut self) {
+        self.attempt_count += 1;
+        if self.attempts.len() >= MAX_ATTEMPTS {
+            // Keep the first and the newest.
+            self.attempts.remove(1);
+        }
+        let name = [&self.name, ".", &self.attempt_count.to_string()].concat();
+        self.attempts.push(Attempt { name, ..Attempt::default() });
+    }
+
+    /// Changes the record of the current attempt.
+    fn note(&mut self, change: impl FnOnce(&mut Attempt)) {
+        if let Some(attempt) = self.attempts.last_mut() {
+            change(attempt);
+        }
+    }
+}
+
+fn release_aggregated(fleet: &mut Fleet, target: &Target) {
+    fleet.release_prompt(target);
+    fleet.release_response(target);
+}

@@ -1,0 +1,116 @@
+//! Attributes a failure to the engine or to the request. Network paths are blamed in `policy/blame.rs`.
+//!
+//! One failure is ambiguous. It counts against its endpoint at once, so that other requests avoid a broken engine, but
+//! only as a *suspicion*, which is confirmed when another engine serves the request, and withdrawn when none does.
+
+use serde::{Deserialize, Serialize};
+
+use super::failures::FailedLeg;
+use super::{Outcome, RequestState};
+use crate::base::core::Mono;
+use crate::cores::routing::fleet::{Charge, EngineId};
+use crate::cores::routing::{Cause, Failure, Fleet, RejectReason, Step};
+
+/// The wait after one of two concurrent legs has broken, in milliseconds, so that the next poll can show whether the
+/// other engine has crashed too.
+const NEXT_POLL_MS: u64 = 750;
+
+/// One failure of a request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Suspicion {
+    charges: Vec<Charge>,
+    engine: EngineId,
+    /// The prefill engine of a decode leg.
+    source: Option<EngineId>,
+    /// The error's signature; `None` if the endpoint was known to be broken, so the error says nothing about the
+    /// request.
+    signature: Option<u64>,
+}
+
+impl Suspicion {
+    pub(super) fn shares_source(&self, leg: FailedLeg<'_>) -> bool {
+        leg.source().is_some_and(|source| self.source == Some(source.endpoint.engine))
+    }
+}
+
+impl RequestState {
+    pub(super) fn suspect(&mut self, now: Mono, fleet: &mut Fleet, leg: FailedLeg<'_>, failure: &Failure) {
+        let (target, source) = (leg.target(), leg.source());
+        self.suspicions.push(Suspicion {
+            signature: failure.signature.filter(|_| !fleet.is_known_broken(target, source)),
+            charges: fleet.charge(now, target, source, failure.cause),
+            engine: target.endpoint.engine,
+            source: source.map(|prefill| prefill.endpoint.engine),
+        });
+    }
+
+    /// An earlier failure with the same signature on another engine, if any.
+    pub(super) fn repeats_error(&self, fleet: &Fleet, leg: FailedLeg<'_>, failure: &Failure) -> Option<Suspicion> {
+        let signature = failure.signature.filter(|_| !fleet.is_known_broken(leg.target(), leg.source()))?;
+        let is_alike = |it: &&Suspicion| it.signature == Some(signature) && it.engine != leg.target().endpoint.engine;
+        self.suspicions.iter().find(is_alike).cloned()
+    }
+
+    /// Whether the request itself may have caused its last failure.
+    pub(super) fn may_be_faulty(&self) -> bool {
+        self.suspicions.last().is_some_and(|last| last.signature.is_some())
+    }
+
+    pub(super) fn confirm_suspicions(&mut self, fleet: &mut Fleet) {
+        for suspicion in std::mem::take(&mut self.suspicions) {
+            fleet.confirm(&suspicion.charges, suspicion.engine, suspicion.signature.is_some());
+        }
+    }
+
+    pub(super) fn withdraw_suspicions(&mut self, fleet: &mut Fleet) {
+        self.suspicions.drain(..).for_each(|suspicion| fleet.withdraw(&suspicion.charges));
+    }
+
+    /// Remembers that the request was on an engine that may have crashed.
+    pub(super) fn suspect_crash(&mut self, now: Mono, fleet: &mut Fleet, leg: FailedLeg<'_>, cause: Cause) {
+        if self.rules.poison_ttl_ms == 0 {
+            return;
+        }
+        let (fingerprint, until) = (self.demand.fingerprint, now.plus_ms(self.rules.poison_ttl_ms));
+        let is_certain = match cause {
+            Cause::Lost => fleet.has_hung(now, leg.target()),
+            _ => matches!(cause, Cause::Disconnected | Cause::StaleConnection),
+        };
+        fleet.record_crash(now, (fingerprint, until), (leg.target(), is_certain), leg.partner());
+        if leg.partner().is_some() && cause != Cause::ServerError {
+            self.not_before = now.plus_ms(NEXT_POLL_MS);
+        }
+    }
+
+    /// Rejects a request that has crashed two engines.
+    pub(super) fn reject_if_poison(&mut self, now: Mono, fleet: &Fleet) -> Option<Step> {
+        let seconds = fleet.poison.refused_until(self.demand.fingerprint)?.ms_since(now).div_ceil(1_000);
+        let message = format!(
+            "two engines failed while they served this request, so it may have crashed them; it is refused for \
+             {seconds} s (gateway.poison_ttl), unless it is changed"
+        );
+        Some(
+            self.reject(
+                if self.attempt_count == 0 { RejectReason::Poison } else { RejectReason::EnginesFailed },
+                message,
+            ),
+        )
+    }
+
+    /// Records that the response has failed after it began.
+    pub(in crate::cores::routing) fn mark_broken(&mut self, now: Mono, fleet: &mut Fleet, cause: Cause) {
+        self.outcome = Outcome::Broken;
+        if let Some(target) = self.responder().cloned() {
+            self.suspect_crash(now, fleet, FailedLeg::Aggregated(&target), cause);
+        }
+    }
+
+    /// Finishes a request whose client is still connected. A served request is cleared of suspected crashes.
+    pub(in crate::cores::routing) fn complete(&self, fleet: &mut Fleet) {
+        if self.outcome == Outcome::Responding {
+            fleet.poison.acquit(self.demand.fingerprint);
+        } else if self.is_model_missing && self.outcome == Outcome::Pending {
+            fleet.catalog.forget_adapter(&self.demand);
+        }
+    }
+}

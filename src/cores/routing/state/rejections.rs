@@ -1,0 +1,73 @@
+//! The errors of requests that no engine can serve.
+
+use super::{NO_PARTNER, RequestState};
+use crate::base::core::Mono;
+use crate::cores::routing::{Fleet, NotSplit, RejectReason, Step};
+
+impl RequestState {
+    /// Rejects a request for which no known engine has both the model and the route.
+    pub(super) fn reject_unknown(&mut self, now: Mono, fleet: &Fleet) -> Step {
+        if let Some(model) = self.demand.model.as_ref().filter(|it| fleet.catalog.expects(it) && !fleet.has_model(it)) {
+            let message = format!("the model `{model}` is still loading, or has no engine at present; retry later");
+            return self.reject(RejectReason::ModelUnavailable, message);
+        }
+        if fleet.models().is_empty() || fleet.is_starting(now) {
+            return self.reject_no_engine(fleet);
+        }
+        match &self.demand.model {
+            Some(model) if !fleet.has_model(model) => self.reject_model(fleet),
+            _ => {
+                let route = self.demand.route.path();
+                let message = format!("{route} belongs to another kind of engine than those here; use /v1/completions");
+                self.reject(RejectReason::UnknownRoute, message)
+            }
+        }
+    }
+
+    pub(super) fn reject_model(&mut self, fleet: &Fleet) -> Step {
+        let model = self.demand.model.as_deref().unwrap_or_default();
+        let known: Vec<_> = fleet.models().into_iter().take(20).map(|model| model.id).collect();
+        let message = format!("the model `{model}` does not exist here; known are {}", known.join(", "));
+        self.reject(RejectReason::UnknownModel, message)
+    }
+
+    pub(super) fn reject_no_engine(&mut self, fleet: &Fleet) -> Step {
+        if self.is_model_missing {
+            return self.reject_model(fleet);
+        }
+        let problems = fleet.problems();
+        let problems = if problems.is_empty() { problems } else { format!(" ({problems})") };
+        let message = format!("no engine that could serve this request is up{problems}; `seamctl engines` shows why");
+        self.reject(RejectReason::NoEngine, message)
+    }
+
+    /// Rejects a request that could not be split for `reason`, and may not be aggregated.
+    pub(super) fn reject_aggregated(&mut self, fleet: &Fleet, reason: NotSplit) -> Step {
+        if self.is_model_missing {
+            return self.reject_model(fleet);
+        }
+        if self.failures > 0 {
+            let last = self.attempts.iter().rev().find_map(|attempt| attempt.failed.as_deref()).unwrap_or_default();
+            let message = format!("no other pair of engines is left after {last}");
+            return self.reject(RejectReason::EnginesFailed, message);
+        }
+        let obstacle = match fleet.needs_pair(&self.demand) {
+            true => "no engine that serves aggregated requests is up",
+            false => "gateway.local is false",
+        };
+        let problem = match reason {
+            NotSplit::CannotSplit if self.rules.local && fleet.knows_aggregated(&self.demand) => {
+                return self.reject_no_engine(fleet);
+            }
+            NotSplit::CannotSplit => {
+                let why = self.demand.unsplittable.map_or("it cannot be split", |why| why.as_str());
+                let message = format!("this request needs a single engine because {why}, but {obstacle}");
+                return self.reject(RejectReason::CannotSplit, message);
+            }
+            NotSplit::NoPrefill => "no prefill engine is available",
+            NotSplit::NoPath if fleet.has_only_unpaired_prefill(&self.demand) => NO_PARTNER,
+            NotSplit::NoPath | NotSplit::Short => "no path leads to a decode engine with capacity",
+        };
+        self.reject(RejectReason::NoPair, format!("{problem}, and {obstacle}"))
+    }
+}

@@ -1,0 +1,229 @@
+//! The terms of the cost, and the choice between splitting and serving locally.
+
+use super::*;
+use crate::cores::health::Handover;
+
+/// Lets both engines of a pool compute four prompts each, at 100 and `w1_us` microseconds per token.
+fn measured_pool(w1_us: u64) -> Gateway {
+    let mut gateway = pool();
+    for letter in "abcdefgh".chars() {
+        // Only the engine whose turn it is accepts requests.
+        let (engine, other, us) = if letter as u8 % 2 == 1 { ("w0", "w1", 100) } else { ("w1", "w0", w1_us) };
+        gateway.change(other, |status| status.draining = true);
+        assert_eq!(gateway.serve(&runs(&[(letter, 4_000)]), 4 * us), format!("aggregated {engine}"));
+        gateway.change(other, |status| status.draining = false);
+    }
+    gateway
+}
+
+fn why(gateway: &mut Gateway, demand: &Demand) -> String {
+    let (request, _) = gateway.begin_as(demand, Class::FIRST, None);
+    gateway.end(request).attempts[0].decode_why.clone()
+}
+
+#[test]
+fn an_explanation_names_the_terms_and_what_they_came_from() {
+    let mut gateway = measured_pool(100);
+    gateway.start(&runs(&[('a', 6_000)]));
+    let expected = "lowest cost of 2: 765 ms = queue 203 + compute 103 + cache 413 + stall 6 + batch 40, with 1 requests, \
+                    2032 tokens queued at 10000 a second, 3968 of 5000 cached";
+    assert_eq!(why(&mut gateway, &runs(&[('a', 4_000), ('z', 1_000)])), expected);
+}
+
+#[test]
+fn a_prompt_that_is_almost_computed_counts_less_than_a_shorter_one_just_begun() {
+    let mut gateway = measured_pool(100);
+    gateway.begin(&runs(&[('x', 20_000)]), "aggregated w0");
+    gateway.after(1_900).begin(&runs(&[('y', 5_000)]), "aggregated w1");
+    assert_eq!(gateway.clone().route(&long('z')), "aggregated w0");
+    assert_eq!(gateway.after(400).route(&long('z')), "aggregated w1", "w0 is overdue by more than w1 has left");
+}
+
+#[test]
+fn an_endpoint_that_computes_slowly_gets_prompts_only_when_the_others_have_a_queue() {
+    let mut gateway = measured_pool(400);
+    // With two engines, the usual pace is the faster one.
+    let steps = ['s', 't', 'u', 'v'].map(|letter| gateway.start(&long(letter)));
+    assert_eq!(steps, ["aggregated w0", "aggregated w0", "aggregated w0", "aggregated w1"]);
+    let mut gateway = measured_pool(400);
+    assert_eq!(['s', 't'].map(|letter| gateway.after(15_000).route(&long(letter))), ["aggregated w0", "aggregated w1"]);
+}
+
+#[test]
+fn a_small_difference_in_pace_is_noise() {
+    let mut gateway = measured_pool(140);
+    assert_eq!(['s', 't'].map(|letter| gateway.route(&long(letter))), ["aggregated w0", "aggregated w1"]);
+}
+
+#[test]
+fn a_prompt_that_an_engine_rejects_measures_no_pace() {
+    let mut gateway = Gateway::direct([("w0", unlimited(worker()))]);
+    let request = gateway.begin(&runs(&[('a', 50_000)]), "aggregated w0");
+    gateway.after(5).send(Input::Invalid(request));
+    gateway.send(Input::FirstByte(request));
+    assert!(why(gateway.after(250), &long('b')).contains(" 0 tokens queued at 10000 a second"));
+}
+
+#[test]
+fn a_new_endpoint_gets_its_share_of_a_burst_slowly() {
+    let mut gateway = measured_pool(100);
+    gateway.poll("w2", unlimited(worker()));
+    let on_new = ('A'..='T').filter(|letter| gateway.start(&long(*letter)) == "aggregated w2").count();
+    assert_eq!(on_new, 4, "against 8 on each of the others");
+}
+
+#[test]
+fn tokens_that_a_prompt_stalls_do_not_make_an_endpoint_slow() {
+    let set_token_time =
+        |gateway: &mut Gateway, engine, ms| gateway.change(engine, |it| it.load.token_time_ms = Some(ms));
+    let mut gateway = measured_pool(100);
+    gateway.after(2_000);
+    for _ in 0..4 {
+        ["w0", "w1"].into_iter().for_each(|engine| gateway.change(engine, |_| {}));
+        gateway.after(500);
+    }
+    ["w0", "w1"].into_iter().for_each(|engine| set_token_time(&mut gateway, engine, 10.0));
+    let request = gateway.begin(&runs(&[('x', 20_000)]), "aggregated w0");
+    set_token_time(gateway.after(1_000), "w0", 70.0);
+    gateway.after(1_000).send(Input::FirstByte(request));
+    for _ in 0..4 {
+        set_token_time(gateway.after(500), "w0", 70.0);
+        assert_eq!(gateway.conditions(), ["up", "up"], "the same figure is no new measurement");
+    }
+    set_token_time(gateway.after(500), "w0", 40.0);
+    assert_eq!(gateway.conditions(), ["slow", "up"]);
+}
+
+#[test]
+fn a_moderate_slowdown_counts_only_once_it_has_lasted() {
+    let mut gateway = pool();
+    gateway.change("w1", |it| it.load.token_time_ms = Some(10.0));
+    let conditions = [25.0, 26.0, 12.0, 25.0, 26.0, 25.0, 26.0].map(|ms| {
+        gateway.after(1_000).change("w0", |it| it.load.token_time_ms = Some(ms));
+        gateway.conditions()[0]
+    });
+    assert_eq!(conditions, ["up", "up", "up", "up", "up", "up", "slow"]);
+}
+
+fn by_cost(engines: [(&str, EngineStatus); 4]) -> Gateway {
+    let engines = engines.map(|(engine, status)| (engine, unlimited(status)));
+    Gateway::direct(engines).with_rules(Rules { splits_by_cost: true, ..Rules::default() })
+}
+
+/// Serves the first turn of a conversation, of 10,000 tokens.
+fn first_turn(gateway: &mut Gateway) {
+    let request = gateway.begin(&runs(&[('a', 10_000)]), "prefill p0");
+    assert_eq!(gateway.after(1_000).next(request, prefilled()), "decode d0 from p0");
+    gateway.end(request);
+}
+
+#[test]
+fn a_turn_that_adds_little_to_what_a_decode_engine_has_needs_no_prefill_leg() {
+    let mut gateway = by_cost(two_pairs());
+    first_turn(&mut gateway);
+    assert_eq!(gateway.clone().route(&runs(&[('a', 10_000), ('b', 5_000)])), "prefill p0");
+    let request = gateway.begin(&runs(&[('a', 10_000), ('b', 300)]), "aggregated d0");
+    let trace = gateway.end(request);
+    assert_eq!(trace.not_split, Some(NotSplit::Short));
+    assert_eq!(
+        trace.attempts[0].prefill_why,
+        "most of the prompt is cached on a decode engine: cost 184 ms there, 199 ms split"
+    );
+}
+
+#[test]
+fn such_a_turn_is_split_if_it_would_stall_many_streams() {
+    let mut gateway = by_cost(two_pairs());
+    first_turn(&mut gateway);
+    ["d0", "d1"].into_iter().for_each(|engine| gateway.change(engine, |status| status.load.running = 30));
+    assert_eq!(gateway.route(&runs(&[('a', 10_000), ('b', 300)])), "prefill p0");
+}
+
+#[test]
+fn such_a_turn_is_split_after_its_decode_engine_has_failed_it() {
+    let mut gateway = by_cost(two_pairs());
+    first_turn(&mut gateway);
+    let request = gateway.begin(&runs(&[('a', 10_100)]), "aggregated d0");
+    assert_eq!(gateway.next(request, failed(Cause::ServerError)), "prefill p0");
+}
+
+#[test]
+fn such_a_turn_is_split_with_a_fixed_threshold_or_without_a_prefix_cache() {
+    let uncached = by_cost(two_pairs().map(|(engine, it)| (engine, EngineStatus { lacks_prefix_cache: true, ..it })));
+    for mut gateway in [by_cost(two_pairs()).with_rules(Rules::default()), uncached] {
+        first_turn(&mut gateway);
+        assert_eq!(gateway.route(&runs(&[('a', 10_100)])), "prefill p0");
+    }
+}
+
+#[test]
+fn a_cold_prompt_is_split_however_busy_the_prefill_engines_are() {
+    let mut gateway = by_cost(two_pairs());
+    assert!(('a'..='z').all(|letter| gateway.start(&long(letter)).starts_with("prefill")));
+}
+
+#[test]
+fn a_decode_leg_goes_where_less_has_to_be_transferred() {
+    let mut gateway = by_cost(two_pairs()).with_rules(Rules::default());
+    first_turn(&mut gateway);
+    for (running, expected) in [(1, "decode d0 from p0"), (3, "decode d1 from p0")] {
+        let mut gateway = gateway.clone();
+        gateway.change("d0", |status| status.load.running = running);
+        let request = gateway.begin(&runs(&[('a', 10_100)]), "prefill p0");
+        assert_eq!(gateway.next(request, prefilled()), expected);
+    }
+}
+
+#[test]
+fn one_slow_transfer_raises_the_cost_of_its_pair_for_a_while() {
+    let mut gateway = by_cost(two_pairs());
+    let handover = Handover { least_ms: 900.0, most_ms: 950.0, bytes: 30_000, new_bytes: 30_000, beside_bytes: 0 };
+    gateway.send(Input::Transfer { prefill: name("p0"), decode: name("d0"), handover });
+    for (ms, expected) in [(0, "decode d1 from p0"), (30_000, "decode d0 from p0")] {
+        let mut gateway = gateway.clone();
+        let request = gateway.at(ms).begin(&long('a'), "prefill p0");
+        assert_eq!(gateway.next(request, prefilled()), expected);
+    }
+}
+
+#[test]
+fn an_agent_is_told_the_cost_of_each_decode_host() {
+    let mut gateway = mesh();
+    let first = gateway.begin(&runs(&[('a', 10_000)]), "prefill p0");
+    assert_eq!(gateway.query(first).unwrap().costs, [(name("d0"), 60), (name("d1"), 60)]);
+    gateway.next(first, prefilled_for("d1"));
+    let second = gateway.begin(&runs(&[('a', 10_000)]), "prefill p0");
+    assert_eq!(gateway.query(second).unwrap().costs, [(name("d0"), 60), (name("d1"), 40)]);
+}
+
+#[test]
+fn a_stream_that_is_overtaken_measures_nothing_and_stops_counting() {
+    let mut gateway = Gateway::direct([("w0", unlimited(worker()))]);
+    let downloading = gateway.begin(&long('a'), "aggregated w0");
+    for letter in ['b', 'c', 'd'] {
+        gateway.after(5_000).serve(&runs(&[(letter, 3_000)]), 300);
+    }
+    gateway.after(5_000).send(Input::FirstByte(downloading));
+    assert!(why(gateway.after(250), &long('z')).contains(" 0 tokens queued at 10000 a second"));
+}
+
+#[test]
+fn with_agents_slow_transfers_raise_the_cost_and_leave_the_verdict_to_them() {
+    let mut gateway = mesh();
+    for least_ms in [20.0; 16].into_iter().chain([500.0; 5]) {
+        let handover = Handover { least_ms, most_ms: least_ms, bytes: 20_000, new_bytes: 20_000, beside_bytes: 0 };
+        gateway.send(Input::Transfer { prefill: name("p0"), decode: name("d0"), handover });
+    }
+    let request = gateway.begin(&long('a'), "prefill p0");
+    assert_eq!(gateway.query(request).unwrap().costs, [(name("d0"), 262), (name("d1"), 24)]);
+    assert_eq!(gateway.fleet().slow_pairs().count(), 0);
+}
+
+#[test]
+fn a_shared_prefix_spreads_to_an_idle_prefill_engine_despite_decode_cache_hits() {
+    let mut gateway = by_cost(two_pairs());
+    first_turn(&mut gateway);
+    gateway.send(peer_input(json!({"work": {"p0": {"tokens": 2_000}}})));
+    let steps = ['b', 'c', 'd', 'e'].map(|letter| gateway.route(&runs(&[('a', 10_000), (letter, 1_000)])));
+    assert_eq!(steps, ["aggregated d0", "aggregated d0", "aggregated d0", "prefill p1"]);
+}

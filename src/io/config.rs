@@ -1,0 +1,281 @@
+//! The agent's configuration: one TOML file, parsed and validated as a whole at startup and at each reload. A loaded
+//! [`Config`] is always valid. An error lists every problem, each with its key, the value found and the values allowed.
+
+mod address;
+pub(crate) mod agent;
+mod check;
+pub(crate) mod discovery;
+mod engine;
+mod engines;
+mod gateway;
+pub mod plan;
+mod policy_file;
+mod reader;
+mod secret;
+mod sections;
+pub(crate) mod source;
+mod suggest;
+mod thresholds;
+mod units;
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::model::{Role, Workload};
+
+pub(crate) use agent::AgentConfig;
+pub use engine::{EngineUrl, LocalEngineConfig, LocalEngineKind};
+pub(crate) use engine::{MAX_SESSIONS as DEFAULT_SESSIONS_PER_RANK, probe_port};
+pub(crate) use engines::{EngineEntry, EngineSpec};
+pub(crate) use gateway::GatewayOptions;
+pub use gateway::{ClassRule, GatewayConfig};
+pub use policy_file::{PolicyText, Said};
+pub use sections::{
+    ApiConfig, ApiTls, ArenaConfig, DecodeConfig, EngineConfig, EngineKind, JournalConfig, MeshConfig, MetricsConfig,
+    NodeConfig, PolicyConfig, ProbeConfig, RailConfig, RecordsConfig, TlsConfig, TransferConfig, WorkloadConfig,
+};
+pub(crate) use source::ConfigSource;
+pub(crate) use suggest::unknown_key;
+pub use units::{format_size, parse_duration, parse_size};
+
+/// Maximum number of engines that one agent watches.
+pub(crate) const MAX_ENGINES: usize = 4_096;
+/// Maximum size of a configuration file, in bytes.
+const MAX_FILE_BYTES: u64 = 1024 * 1024;
+
+/// The configuration of one agent.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Config {
+    /// The agent's identity and roles.
+    pub node: NodeConfig,
+    /// Mesh membership and failure detection.
+    #[serde(default)]
+    pub mesh: MeshConfig,
+    /// Mutual TLS between agents.
+    #[serde(default)]
+    pub tls: TlsConfig,
+    /// The HTTP API.
+    #[serde(default)]
+    pub api: ApiConfig,
+    /// The inference engine beside this agent. Settings that the engine reports need not be configured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub engine: Option<LocalEngineConfig>,
+    /// The OpenAI-compatible gateway for all engines of the mesh.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<GatewayConfig>,
+    /// This host's decode capacity; only for the role `decode`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub decode: Option<DecodeConfig>,
+    /// This host's network attachments, in order of preference.
+    #[serde(default)]
+    pub rails: Vec<RailConfig>,
+    /// Path probing.
+    #[serde(default)]
+    pub probe: ProbeConfig,
+    /// The routing policy.
+    #[serde(default)]
+    pub policy: PolicyConfig,
+    /// The KV mover, and the time limits of transfers.
+    #[serde(default)]
+    pub transfer: TransferConfig,
+    /// This host's registered KV memory; needed when Seam moves the bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arena: Option<ArenaConfig>,
+    /// The metrics endpoint and its limits.
+    #[serde(default)]
+    pub metrics: MetricsConfig,
+    /// The on-disk journal of every core's inputs; disabled without this section.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub journal: Option<JournalConfig>,
+    /// Decision records as JSON lines; disabled without this section.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub records: Option<RecordsConfig>,
+}
+
+/// The source of an agent's certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Credentials {
+    /// Files provided by the operator.
+    Files {
+        /// The CA's certificate, PEM.
+        ca: PathBuf,
+        /// This node's certificate, PEM.
+        cert: PathBuf,
+        /// The certificate's private key, PEM.
+        key: PathBuf,
+    },
+    /// A development CA, which is created if it does not exist.
+    Dev {
+        /// The CA's directory.
+        dir: PathBuf,
+    },
+}
+
+impl Config {
+    /// Parses `text`; `origin` names it in errors.
+    ///
+    /// # Errors
+    /// Lists every problem found. Unknown and malformed keys are reported first; ranges and cross-key rules are checked
+    /// only once every key parses.
+    pub fn from_toml(text: &str, origin: &str) -> Result<Self, ConfigError> {
+        let document = reader::read::<Self>(text, origin)?;
+        let (config, problems) = Self::settle(&document, false);
+        if problems.is_empty() { Ok(config) } else { Err(document.refuse(problems)) }
+    }
+
+    /// Fills in the defaults that depend on other keys, and checks the result.
+    fn settle(document: &reader::Document<'_, Self>, has_secret: bool) -> (Self, Vec<Problem>) {
+        let mut config = document.value.clone();
+        config.policy.settle(document.names(policy_file::PRS_LIMIT));
+        let missing = config.settle_engine(|key| document.names(key));
+        // A missing key would also be reported as out of range.
+        let problems = if missing.is_empty() { check::check(&config, has_secret) } else { missing };
+        (config, problems)
+    }
+
+    /// Reads a file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or as [`Config::from_toml`].
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        let (text, origin) = read_file(path)?;
+        Self::from_toml(&text, &origin)
+    }
+
+    /// Validates a configuration that was built in memory.
+    ///
+    /// # Errors
+    /// Every problem found.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        let problems = check::check(self, false);
+        if problems.is_empty() { Ok(()) } else { Err(ConfigError { origin: "configuration".to_owned(), problems }) }
+    }
+
+    /// The effective configuration, with every default written out. It parses back to an equal value.
+    #[must_use]
+    pub fn to_toml(&self) -> String {
+        // Serialisation fails only for a map with non-string keys or an integer beyond i64. The types have no such map,
+        // and `validate` bounds every integer.
+        let written = match &self.engine {
+            None => toml::to_string(self),
+            // `[engine]` supersedes `decode.engine`, and validation rejects the two together.
+            Some(_) => toml::Table::try_from(self).and_then(|mut table| {
+                if let Some(decode) = table.get_mut("decode").and_then(toml::Value::as_table_mut) {
+                    decode.remove("engine");
+                }
+                toml::to_string(&table)
+            }),
+        };
+        written.unwrap_or_else(|error| format!("# cannot be written: {error}\n"))
+    }
+
+    /// A short fingerprint of the effective configuration, 16 hexadecimal digits.
+    #[must_use]
+    pub fn hash(&self) -> String {
+        fingerprint(&self.to_toml())
+    }
+
+    /// Whether this agent has a role.
+    #[must_use]
+    pub fn has_role(&self, role: Role) -> bool {
+        self.node.roles.contains(&role)
+    }
+
+    /// All classes: the built-in ones, each replaced by a configured class of the same name, then the other configured
+    /// ones.
+    #[must_use]
+    pub fn workloads(&self) -> Vec<Workload> {
+        self.policy.classes()
+    }
+
+    /// The source of the agent's certificate.
+    #[must_use]
+    pub fn credentials(&self) -> Credentials {
+        match (&self.tls.ca, &self.tls.cert, &self.tls.key) {
+            (Some(ca), Some(cert), Some(key)) if !self.tls.dev => {
+                Credentials::Files { ca: ca.clone(), cert: cert.clone(), key: key.clone() }
+            }
+            _ => {
+                Credentials::Dev { dir: self.tls.dev_dir.clone().unwrap_or_else(|| self.node.data_dir.join("dev-ca")) }
+            }
+        }
+    }
+}
+
+fn fingerprint(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_hex().chars().take(16).collect()
+}
+
+/// Returns the file's text and its name for error messages.
+fn read_file(path: &Path) -> Result<(String, String), ConfigError> {
+    let origin = path.display().to_string();
+    let unreadable = |detail: String| ConfigError::of(&origin, "", detail);
+    let size = std::fs::metadata(path).map_err(|error| unreadable(format!("cannot be read: {error}")))?.len();
+    if size > MAX_FILE_BYTES {
+        return Err(unreadable(format!("found {size} bytes, allowed at most {MAX_FILE_BYTES}")));
+    }
+    let text = std::fs::read_to_string(path).map_err(|error| unreadable(format!("cannot be read: {error}")))?;
+    Ok((text, origin))
+}
+
+/// One problem in a configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    /// The 1-based line number, if known.
+    pub line: Option<usize>,
+    /// The key, as `section.key` or `section[index].key`; empty for the file as a whole.
+    pub key: String,
+    /// The value found and the values allowed.
+    pub detail: String,
+}
+
+/// An invalid configuration, with all of its problems.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfigError {
+    /// The name of the file or other source.
+    pub origin: String,
+    /// Every problem found, at least one.
+    pub problems: Vec<Problem>,
+}
+
+impl ConfigError {
+    fn of(origin: &str, key: &str, detail: String) -> Self {
+        Self { origin: origin.to_owned(), problems: vec![Problem { line: None, key: key.to_owned(), detail }] }
+    }
+
+    /// Merges the problems of several passes over one text, without duplicates and in line order.
+    fn merge(origin: &str, errors: impl Iterator<Item = Self>) -> Self {
+        let mut problems: Vec<Problem> = Vec::new();
+        for problem in errors.flat_map(|error| error.problems) {
+            if !problems.contains(&problem) {
+                problems.push(problem);
+            }
+        }
+        problems.sort_by_key(|problem| (problem.line.is_none(), problem.line));
+        Self { origin: origin.to_owned(), problems }
+    }
+}
+
+impl fmt::Display for ConfigError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, problem) in self.problems.iter().enumerate() {
+            if index > 0 {
+                f.write_str("\n")?;
+            }
+            f.write_str(&self.origin)?;
+            if let Some(line) = problem.line {
+                write!(f, ":{line}")?;
+            }
+            if !problem.key.is_empty() {
+                write!(f, ": {}", problem.key)?;
+            }
+            write!(f, ": {}", problem.detail)?;
+        }
+        Ok(())
+    }
+}
+
+impl std::error::Error for ConfigError {}

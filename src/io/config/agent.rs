@@ -1,0 +1,349 @@
+//! An agent's complete configuration: the released [`Config`], which cannot gain fields, and the keys that it lacks.
+
+use std::ops::Deref;
+use std::path::Path;
+
+use serde::Deserialize;
+
+use super::engines::derived_name;
+use super::gateway::{GatewayOptions, Span};
+use super::secret::{SECRET_VARIABLE, TlsOptions};
+use super::source::Fallbacks;
+use super::{Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, check, reader};
+use crate::base::model::{RailName, Role};
+use crate::cores::routing::Rules;
+use crate::io::net::Secrets;
+
+/// The keys that [`Config`] does not have.
+pub(super) const ADDED_KEYS: [&str; 17] = [
+    "engines",
+    "gateway.policy",
+    "gateway.prefill_policy",
+    "gateway.decode_policy",
+    "gateway.retries",
+    "gateway.allow_worker_changes",
+    "gateway.models",
+    "gateway.max_body",
+    "gateway.keep_alive",
+    "gateway.poison_ttl",
+    "gateway.connect_timeout",
+    "gateway.read_timeout",
+    "gateway.idle_timeout",
+    "gateway.tls",
+    "gateway.discovery",
+    "tls.secret_file",
+    "tls.renew_every",
+];
+
+/// [`ADDED_KEYS`], and whether `decode.max_sessions` is set. All other keys are skipped.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Added {
+    engines: Vec<EngineEntry>,
+    gateway: GatewayOptions,
+    decode: SessionLimit,
+    tls: TlsOptions,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct SessionLimit {
+    max_sessions: Option<u32>,
+}
+
+/// A valid configuration of one agent.
+#[derive(Clone, Debug)]
+pub struct AgentConfig {
+    pub(crate) base: Config,
+    pub(crate) engines: Vec<EngineEntry>,
+    pub(crate) gateway_options: GatewayOptions,
+    pub(crate) tls_options: TlsOptions,
+    /// From the environment, unless `[tls]` names other credentials.
+    pub(super) env_secrets: Option<Secrets>,
+    /// `decode.max_sessions`, if the text sets it.
+    pub(crate) max_sessions: Option<u32>,
+    /// Whether `gateway.local_below_tokens` is set. If it is not, cost decides whether a request is split.
+    pub(super) has_split_threshold: bool,
+    /// Whether `decode.pool` is set. If it is not, the host's pool is named after its engine's model.
+    pub(crate) has_pool: bool,
+    /// The rails whose `bandwidth_gbps` is set. The others have a default that may not match their network.
+    pub(crate) rails_with_bandwidth: Vec<RailName>,
+    /// Whether `base.engine` is only a placeholder for the first of `engines` that this agent hosts.
+    pub(crate) has_implied_engine: bool,
+    /// Settings that were dropped or ignored, with the reasons.
+    pub warnings: Vec<String>,
+    /// The source to read again at a reload.
+    pub(crate) source: ConfigSource,
+    pub(crate) fallbacks: Fallbacks,
+}
+
+impl Deref for AgentConfig {
+    type Target = Config;
+
+    fn deref(&self) -> &Config {
+        &self.base
+    }
+}
+
+impl From<Config> for AgentConfig {
+    fn from(base: Config) -> Self {
+        Self {
+            max_sessions: base.decode.as_ref().map(|decode| decode.max_sessions),
+            // A `Config` does not know which keys were set, so all keep their released meaning.
+            has_split_threshold: true,
+            has_pool: true,
+            rails_with_bandwidth: base.rails.iter().map(|rail| rail.name.clone()).collect(),
+            base,
+            engines: Vec::new(),
+            gateway_options: GatewayOptions::default(),
+            tls_options: TlsOptions::default(),
+            env_secrets: None,
+            has_implied_engine: false,
+            warnings: Vec::new(),
+            source: ConfigSource::default(),
+            fallbacks: Fallbacks::default(),
+        }
+    }
+}
+
+fn rails_with_bandwidth(text: &str) -> Vec<RailName> {
+    let table: toml::Table = text.parse().unwrap_or_default();
+    let rails = table.get("rails").and_then(toml::Value::as_array).into_iter().flatten();
+    let rails = rails.filter(|rail| rail.get("bandwidth_gbps").is_some());
+    rails.filter_map(|rail| rail.get("name")?.as_str()?.parse().ok()).collect()
+}
+
+impl AgentConfig {
+    /// Reads a file, and the secret in the environment.
+    ///
+    /// # Errors
+    /// The file cannot be read, or as [`from_toml`](Self::from_toml).
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        let mut source = ConfigSource::file(path);
+        source.read_env()?;
+        source.load()
+    }
+
+    /// Parses `text`; `origin` names it in errors.
+    ///
+    /// # Errors
+    /// Every problem found.
+    pub fn from_toml(text: &str, origin: &str) -> Result<Self, ConfigError> {
+        Self::parse(text, origin, None)
+    }
+
+    pub(super) fn parse(text: &str, origin: &str, env_secrets: Option<&Secrets>) -> Result<Self, ConfigError> {
+        let added = reader::read::<Added>(text, origin);
+        let skipped = ADDED_KEYS.into_iter().chain(is_gateway_with_session_limit(text).then_some("decode"));
+        let (Added { engines, gateway, decode, tls }, mut document) =
+            match (added, reader::read_without(text, origin, skipped)) {
+                (Ok(added), Ok(base)) => (added.value, base),
+                (added, base) => return Err(ConfigError::merge(origin, base.err().into_iter().chain(added.err()))),
+            };
+        let base: &mut Config = &mut document.value;
+        let first_hosted = engines.iter().find(|entry| base.has_role(entry.mesh_role()));
+        let has_implied_engine = base.engine.is_none() && first_hosted.is_some();
+        base.engine = base.engine.take().or_else(|| first_hosted.map(EngineEntry::to_section));
+        let ignores_env = base.tls.names_certificates() || tls.secret_file.is_some();
+        let warning = || format!("ignoring {SECRET_VARIABLE}: the configuration names other credentials in [tls]");
+        let warnings = Vec::from_iter(env_secrets.filter(|_| ignores_env).map(|_| warning()));
+        let env_secrets = env_secrets.filter(|_| !ignores_env).cloned();
+        let (base, mut problems) = Config::settle(&document, tls.secret_file.is_some() || env_secrets.is_some());
+        let mut config = Self {
+            engines,
+            gateway_options: gateway,
+            tls_options: tls,
+            env_secrets,
+            warnings,
+            max_sessions: decode.max_sessions,
+            has_split_threshold: document.names("gateway.local_below_tokens"),
+            has_pool: document.names("decode.pool"),
+            rails_with_bandwidth: rails_with_bandwidth(text),
+            has_implied_engine,
+            ..base.into()
+        };
+        problems.extend(check::check_added(&config));
+        if !problems.is_empty() {
+            return Err(document.refuse(problems));
+        }
+        config.drop_duplicates();
+        Ok(config)
+    }
+
+    /// Drops repeated URLs with a warning. They are usually a mistake in a generated list, and no reason to refuse to
+    /// start.
+    fn drop_duplicates(&mut self) {
+        let section = self.base.engine.as_ref().filter(|_| !self.has_implied_engine);
+        let mut seen: Vec<_> = section.map(|engine| engine.url.clone()).into_iter().collect();
+        self.engines.retain(|entry| {
+            let is_new = !seen.contains(&entry.url);
+            match is_new {
+                true => seen.push(entry.url.clone()),
+                false => self.warnings.push(format!(
+                    "duplicate engine {}: it is listed again with the role {}; using the first entry",
+                    entry.url, entry.role
+                )),
+            }
+            is_new
+        });
+    }
+
+    /// The part of the configuration that 0.2 also had.
+    #[must_use]
+    pub fn base(&self) -> &Config {
+        &self.base
+    }
+
+    /// The effective configuration. Keys added since 0.2, `gateway.local_below_tokens` and `decode.pool` are written
+    /// only if they are set.
+    #[must_use]
+    pub fn to_toml(&self) -> String {
+        let text = self.base.to_toml();
+        let has_own_limit = self.base.decode.is_none() && self.max_sessions.is_some();
+        let has_added_keys = !self.engines.is_empty()
+            || self.gateway_options != GatewayOptions::default()
+            || self.tls_options != TlsOptions::default()
+            || has_own_limit;
+        let has_unset_keys = self.rules().splits_by_cost || (self.base.decode.is_some() && !self.has_pool);
+        if !has_added_keys && !has_unset_keys {
+            return text;
+        }
+        let extended = || {
+            let mut table: toml::Table = text.parse().ok()?;
+            if self.has_implied_engine {
+                table.remove("engine");
+            }
+            if !self.engines.is_empty() {
+                table.insert("engines".to_owned(), toml::Value::try_from(&self.engines).ok()?);
+            }
+            if let Some(toml::Value::Table(gateway)) = table.get_mut("gateway") {
+                gateway.extend(toml::Table::try_from(&self.gateway_options).ok()?);
+                if !self.has_split_threshold {
+                    gateway.remove("local_below_tokens");
+                }
+            }
+            if let Some(toml::Value::Table(tls)) = table.get_mut("tls") {
+                tls.extend(toml::Table::try_from(&self.tls_options).ok()?);
+            }
+            if let Some(toml::Value::Table(decode)) = table.get_mut("decode").filter(|_| !self.has_pool) {
+                decode.remove("pool");
+            }
+            if let Some(limit) = self.max_sessions.filter(|_| has_own_limit) {
+                table.insert("decode".to_owned(), toml::toml! { max_sessions = limit }.into());
+            }
+            toml::to_string(&table).ok()
+        };
+        extended().unwrap_or(text)
+    }
+
+    /// A short fingerprint of the effective configuration.
+    pub(crate) fn hash(&self) -> String {
+        super::fingerprint(&self.to_toml())
+    }
+
+    pub(crate) fn rules(&self) -> Rules {
+        let (options, defaults) = (&self.gateway_options, Rules::default());
+        let Some(gateway) = &self.base.gateway else { return defaults };
+        let policy = options.policy.unwrap_or(defaults.policy);
+        Rules {
+            local: gateway.local,
+            local_below_tokens: gateway.local_below_tokens,
+            splits_by_cost: !self.has_split_threshold,
+            wait_ms: u64::try_from(gateway.wait.as_millis()).unwrap_or(u64::MAX),
+            retries: options.retries.unwrap_or(defaults.retries),
+            poison_ttl_ms: options.poison_ttl.map_or(defaults.poison_ttl_ms, |Span(ttl)| ttl.as_millis() as u64),
+            policy,
+            prefill_policy: options.prefill_policy.unwrap_or(policy),
+            decode_policy: options.decode_policy.unwrap_or(policy),
+        }
+    }
+
+    /// Whether this agent reports the engine to the mesh, rather than watching it for its own gateway.
+    pub(crate) fn hosts(&self, entry: &EngineEntry) -> bool {
+        self.has_role(entry.mesh_role())
+    }
+
+    /// The engines that this agent reports to the mesh: `[engine]`, and the entries whose role `node.roles` has.
+    pub(crate) fn hosted_engines(&self) -> Vec<EngineSpec> {
+        let section = self.base.engine.as_ref().filter(|_| !self.has_implied_engine);
+        let listed = || self.engines.iter().filter(|entry| self.hosts(entry));
+        let has_one = section.is_none() && listed().count() == 1;
+        let hosted = |entry: EngineEntry, name, roles, is_section| EngineSpec {
+            name,
+            address: self.advertised(&entry.url, entry.advertise.as_ref()),
+            roles,
+            max_sessions: self.max_sessions,
+            is_section,
+            entry,
+        };
+        let node = &self.node.name;
+        let section =
+            section.map(|it| hosted(EngineEntry::from_section(it), node.clone(), self.node.roles.clone(), true));
+        let listed = listed().map(|entry| {
+            let derived = || if has_one { node.clone() } else { derived_name(Some(node), &entry.url) };
+            hosted(entry.clone(), entry.name.clone().unwrap_or_else(derived), vec![entry.mesh_role()], false)
+        });
+        section.into_iter().chain(listed).collect()
+    }
+
+    /// The engines that this agent's gateway watches itself.
+    pub(crate) fn direct_engines(&self) -> Vec<EngineSpec> {
+        self.engines.iter().filter(|entry| !self.hosts(entry)).map(|entry| self.direct_engine(entry.clone())).collect()
+    }
+
+    pub(crate) fn direct_engine(&self, entry: EngineEntry) -> EngineSpec {
+        EngineSpec {
+            name: entry.name.clone().unwrap_or_else(|| derived_name(None, &entry.url)),
+            address: entry.url.clone(),
+            roles: vec![entry.mesh_role()],
+            max_sessions: self.max_sessions,
+            is_section: false,
+            entry,
+        }
+    }
+
+    /// Applies the reloadable added keys from `new`: all except the set of engines that this agent hosts.
+    pub(crate) fn reload_added(&mut self, new: &Self) {
+        let identity =
+            |entry: &EngineEntry| (entry.url.clone(), entry.role, entry.name.clone(), entry.advertise.clone());
+        let hosted = |config: &Self| Vec::from_iter(config.engines.iter().filter(|it| self.hosts(it)).map(identity));
+        if hosted(self) == hosted(new) {
+            self.engines.clone_from(&new.engines);
+        } else {
+            let kept = self.engines.iter().filter(|entry| self.hosts(entry));
+            self.engines = kept.chain(new.engines.iter().filter(|entry| !self.hosts(entry))).cloned().collect();
+        }
+        if self.uses_secret() && new.uses_secret() {
+            (self.tls_options, self.env_secrets) = (new.tls_options.clone(), new.env_secrets.clone());
+        }
+        // A gateway whose section was removed keeps its settings until the next start.
+        if new.gateway.is_some() {
+            self.gateway_options.clone_from(&new.gateway_options);
+            self.has_split_threshold = new.has_split_threshold;
+        }
+        if self.has_role(Role::Decode) == new.has_role(Role::Decode) {
+            self.max_sessions = new.max_sessions;
+        }
+        (self.warnings, self.source) = (new.warnings.clone(), new.source.clone());
+    }
+
+    /// Validates a configuration that a reload has merged.
+    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+        let mut problems = check::check(&self.base, self.uses_secret());
+        problems.extend(check::check_added(self));
+        if problems.is_empty() { Ok(()) } else { Err(ConfigError { origin: "configuration".to_owned(), problems }) }
+    }
+}
+
+/// A gateway without the role decode has no section `[decode]`, but takes `max_sessions` for the engines that it watches.
+fn is_gateway_with_session_limit(text: &str) -> bool {
+    let Ok(table) = text.parse::<toml::Table>() else { return false };
+    let roles = table.get("node").and_then(|node| node.get("roles")?.as_array());
+    let decode = table.get("decode").and_then(toml::Value::as_table);
+    table.contains_key("gateway")
+        && roles.is_some_and(|roles| !roles.contains(&"decode".into()))
+        && decode.is_some_and(|decode| decode.keys().eq(["max_sessions"]))
+}
+
+#[cfg(test)]
+mod tests;

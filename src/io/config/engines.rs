@@ -1,0 +1,130 @@
+//! `[[engines]]`: any number of engines, on this host or elsewhere.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::engine::{default_bytes_per_token, default_stuck_after};
+use super::units::{duration, size};
+use super::{EngineUrl, LocalEngineConfig};
+use crate::base::model::{NodeName, Role};
+use crate::cores::routing::EngineRole;
+use crate::engines::{Connector, EngineKind, Facts};
+
+/// One entry of `[[engines]]`. Apart from `name`, `role` and the default of `kind`, its keys are those of `[engine]`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct EngineEntry {
+    pub(crate) url: EngineUrl,
+    #[serde(default = "default_role")]
+    pub(crate) role: EngineRole,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<NodeName>,
+    /// Detected if missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) kind: Option<EngineKind>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) advertise: Option<EngineUrl>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) token_file: Option<PathBuf>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ca: Option<PathBuf>,
+    #[serde(default = "default_stuck_after", with = "duration")]
+    pub(crate) stuck_after: Duration,
+    #[serde(default = "default_bytes_per_token", with = "size")]
+    pub(crate) kv_bytes_per_token: u64,
+    #[serde(default)]
+    pub(crate) priority: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "connector")]
+    pub(crate) connector: Option<Connector>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) bootstrap: Option<EngineUrl>,
+    #[serde(default, skip_serializing_if = "Facts::is_empty")]
+    pub(crate) facts: Facts,
+}
+
+fn default_role() -> EngineRole {
+    EngineRole::Both
+}
+
+pub(super) fn connector<'de, D: Deserializer<'de>, C: From<Connector>>(from: D) -> Result<Option<C>, D::Error> {
+    let connector: Connector = String::deserialize(from)?.parse().map_err(serde::de::Error::custom)?;
+    Ok(Some(connector.into()))
+}
+
+impl EngineEntry {
+    /// The mesh role of a host that has such an engine.
+    pub(super) fn mesh_role(&self) -> Role {
+        match self.role {
+            EngineRole::Prefill => Role::Prefill,
+            EngineRole::Decode | EngineRole::Both => Role::Decode,
+        }
+    }
+
+    /// The engine's connector: the one that its kind implies, the configured one, or the default.
+    pub(crate) fn connector_for(&self, kind: Option<EngineKind>) -> Connector {
+        kind.and_then(|kind| kind.adapter().fixed_connector).or(self.connector).unwrap_or_default()
+    }
+
+    /// `[engine]` as an entry. Its roles are those of its node.
+    pub(crate) fn from_section(section: &LocalEngineConfig) -> Self {
+        let section = section.clone();
+        Self {
+            url: section.url,
+            role: EngineRole::Decode,
+            name: None,
+            kind: Some(section.kind.into()),
+            advertise: section.advertise,
+            token_file: section.token_file,
+            ca: section.ca,
+            stuck_after: section.stuck_after,
+            kv_bytes_per_token: section.kv_bytes_per_token,
+            priority: section.priority,
+            connector: section.connector.map(Into::into),
+            bootstrap: section.bootstrap,
+            facts: section.facts,
+        }
+    }
+
+    /// A section `[engine]` with this entry's address, for the defaults that follow from having an engine.
+    pub(super) fn to_section(&self) -> LocalEngineConfig {
+        LocalEngineConfig {
+            kind: Default::default(),
+            url: self.url.clone(),
+            advertise: self.advertise.clone(),
+            token_file: None,
+            ca: None,
+            stuck_after: default_stuck_after(),
+            kv_bytes_per_token: default_bytes_per_token(),
+            priority: false,
+            connector: None,
+            bootstrap: None,
+            facts: Facts::new(),
+        }
+    }
+}
+
+/// The resolved settings with which a watcher polls one engine.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct EngineSpec {
+    /// Unique in the mesh.
+    pub(crate) name: NodeName,
+    pub(crate) entry: EngineEntry,
+    /// The URL at which gateways reach the engine.
+    pub(crate) address: EngineUrl,
+    pub(crate) roles: Vec<Role>,
+    /// `decode.max_sessions`, if that is set.
+    pub(crate) max_sessions: Option<u32>,
+    /// Whether it comes from `[engine]`, whose role does not indicate how the engine was started.
+    pub(crate) is_section: bool,
+}
+
+/// A name for the engine at `url`, such as `gpu-0-8000`. An agent puts its own name first, and leaves out loopback.
+pub(super) fn derived_name(agent: Option<&NodeName>, url: &EngineUrl) -> NodeName {
+    let host = (agent.is_none() || !url.is_loopback()).then(|| url.host());
+    let port = url.port().to_string();
+    let parts = agent.map(NodeName::as_str).into_iter().chain(host).chain([&*port]).chain(url.path().split('/'));
+    let name = parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-");
+    NodeName::sanitized(&name)
+}

@@ -1,0 +1,171 @@
+//! `[gateway]`: the listener for clients, and the rules that classify their requests.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::address::bind;
+use super::discovery::DiscoveryConfig;
+use super::units::{duration, size};
+use super::{AgentConfig, ApiTls, EngineUrl};
+use crate::base::model::WorkloadName;
+use crate::cores::routing::Policy;
+
+/// `[gateway]`: the OpenAI-compatible gateway for all engines of the mesh.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct GatewayConfig {
+    /// The TCP listen address. Port 0 picks a free port.
+    #[serde(deserialize_with = "bind")]
+    pub bind: SocketAddr,
+    /// The class of a request without an `x-seam-workload` header.
+    pub workload: WorkloadName,
+    /// Whether a decode engine may serve a whole request, including its prefill.
+    pub local: bool,
+    /// Prompts with fewer tokens than this go straight to a decode engine. A token is estimated as four bytes.
+    pub local_below_tokens: u64,
+    /// A file of client keys, with a name and a key on each line. Without it, anyone who can reach the gateway may use
+    /// it, and a client's own key is forwarded to the engines.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<PathBuf>,
+    /// The queue timeout: how long a request waits for an engine with capacity before it gets 503.
+    #[serde(with = "duration")]
+    pub wait: Duration,
+    /// The time at shutdown during which new requests are still served while `/health` returns 503.
+    #[serde(with = "duration")]
+    pub notice: Duration,
+    /// The time after `notice` that responses in flight have to finish.
+    #[serde(with = "duration")]
+    pub drain: Duration,
+    /// An OTLP/HTTP collector that receives a span for each request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub otlp: Option<EngineUrl>,
+    /// For each class, the share of the decode hosts' sessions and KV that less critical classes must leave free; at
+    /// most 0.9 in total.
+    pub reserve: BTreeMap<WorkloadName, f64>,
+    /// Rules that assign classes by key, model or route. The first match wins.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub classes: Vec<ClassRule>,
+}
+
+impl Default for GatewayConfig {
+    fn default() -> Self {
+        // The literal is a valid name, so the fallback never runs.
+        let workload = WorkloadName::new("interactive").unwrap_or_else(|_| unreachable!("a valid literal"));
+        Self {
+            bind: SocketAddr::from(([127, 0, 0, 1], 7985)),
+            reserve: BTreeMap::from([(workload.clone(), 0.2)]),
+            classes: Vec::new(),
+            workload,
+            local: true,
+            local_below_tokens: 256,
+            token_file: None,
+            otlp: None,
+            wait: Duration::from_secs(30),
+            notice: Duration::from_secs(5),
+            drain: Duration::from_secs(20),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Span(#[serde(with = "duration")] pub(super) Duration);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Size(#[serde(with = "size")] pub(super) u64);
+
+/// The keys of `[gateway]` that [`GatewayConfig`] does not have. Those that are not set are not written either.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct GatewayOptions {
+    pub(super) policy: Option<Policy>,
+    pub(super) prefill_policy: Option<Policy>,
+    pub(super) decode_policy: Option<Policy>,
+    pub(super) retries: Option<u32>,
+    /// Whether `POST` and `DELETE /workers` work without the API's token.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) allow_worker_changes: bool,
+    /// Models that are treated as known even while no engine lists them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) models: Vec<String>,
+    pub(super) max_body: Option<Size>,
+    pub(super) keep_alive: Option<Span>,
+    pub(super) poison_ttl: Option<Span>,
+    pub(super) connect_timeout: Option<Span>,
+    pub(super) read_timeout: Option<Span>,
+    pub(super) idle_timeout: Option<Span>,
+    /// The gateway's server certificate. Without it the gateway serves plain HTTP.
+    pub(crate) tls: Option<ApiTls>,
+    pub(crate) discovery: Option<DiscoveryConfig>,
+}
+
+impl GatewayOptions {
+    /// The limit on a request body in bytes, before and after decompression. The default fits a conversation with
+    /// images.
+    pub(crate) fn max_body(&self) -> usize {
+        self.max_body.map_or(32 << 20, |Size(bytes)| bytes as usize)
+    }
+
+    /// The interval between SSE keep-alive comments before a stream's first token; zero disables them.
+    pub(crate) fn keep_alive(&self) -> Duration {
+        seconds_or(self.keep_alive, 10)
+    }
+
+    pub(crate) fn connect_timeout(&self) -> Duration {
+        seconds_or(self.connect_timeout, 2)
+    }
+
+    /// The timeout for reading a client's request body.
+    pub(crate) fn read_timeout(&self) -> Duration {
+        seconds_or(self.read_timeout, 60)
+    }
+
+    /// The idle timeout of client connections. The default outlasts those of load balancers, because a request can be
+    /// lost if the gateway closes first.
+    pub(crate) fn idle_timeout(&self) -> Duration {
+        seconds_or(self.idle_timeout, 620)
+    }
+}
+
+impl AgentConfig {
+    /// Whether the gateway serves HTTPS.
+    #[must_use]
+    pub fn gateway_has_tls(&self) -> bool {
+        self.gateway_options.tls.is_some()
+    }
+}
+
+fn seconds_or(set: Option<Span>, default: u64) -> Duration {
+    set.map_or(Duration::from_secs(default), |Span(duration)| duration)
+}
+
+/// `[[gateway.classes]]`: assigns a class to the requests that match all fields that are set.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClassRule {
+    /// The class to assign.
+    pub workload: WorkloadName,
+    /// The name of a key in `gateway.token_file`. That client cannot request a more critical class.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client: Option<String>,
+    /// A model or an adapter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub model: Option<String>,
+    /// A path, such as `/v1/embeddings`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub route: Option<String>,
+}
+
+impl ClassRule {
+    /// Whether the rule matches a request with these properties.
+    #[must_use]
+    pub fn meets(&self, client: Option<&str>, model: Option<&str>, route: &str) -> bool {
+        let pairs = [(&self.client, client), (&self.model, model), (&self.route, Some(route))];
+        pairs.into_iter().all(|(named, found)| named.is_none() || named.as_deref() == found)
+    }
+}

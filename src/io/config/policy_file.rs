@@ -1,0 +1,121 @@
+//! Loads only the `policy` table, for `seamctl replay --config`: from a full configuration, or from a file with nothing
+//! else.
+
+use std::path::Path;
+
+use serde::Deserialize;
+
+use super::{ConfigError, PolicyConfig, ProbeConfig, Problem, WorkloadConfig, check, read_file, reader};
+use crate::base::model::{Profile, Workload, builtin_workloads};
+use crate::cores::health::Thresholds;
+use crate::cores::health::score::ThresholdField;
+
+/// A file that contains only the policy table.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PolicyFile {
+    policy: PolicyConfig,
+}
+
+/// A policy table, and which of its keys the file set explicitly.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PolicyText {
+    /// The effective policy: the file's values, and defaults for the rest.
+    pub policy: PolicyConfig,
+    /// The explicit keys of a file that has only this table. `None` for a full configuration, whose defaults apply too.
+    pub said: Option<Said>,
+    /// Whether the file sets the threshold whose default depends on the profile.
+    names_limit: bool,
+}
+
+/// The keys that a policy-only file sets explicitly.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Said {
+    /// Whether `policy.profile` is set.
+    pub profile: bool,
+    /// Whether `policy.max_excluded_fraction` is set.
+    pub max_excluded_fraction: bool,
+    /// The names of the thresholds that are set.
+    pub thresholds: Vec<&'static str>,
+}
+
+impl PolicyText {
+    /// Switches to another profile, and updates the threshold whose default depends on it.
+    #[must_use]
+    pub fn under(mut self, profile: Profile) -> Self {
+        self.policy.profile = profile;
+        self.policy.settle(self.names_limit);
+        self
+    }
+}
+
+impl PolicyConfig {
+    /// Parses the table from `text`; `origin` names it in errors. If `text` has no other tables, the policy is
+    /// validated against their defaults.
+    ///
+    /// # Errors
+    /// Every problem found, including those of other tables.
+    pub fn from_toml(text: &str, origin: &str) -> Result<PolicyText, ConfigError> {
+        match reader::tables(text).as_deref() {
+            Some([table]) if table == "policy" => {
+                let mut document = reader::read::<PolicyFile>(text, origin)?;
+                let names_limit = document.names(PRS_LIMIT);
+                document.value.policy.settle(names_limit);
+                let problems = check::check_policy(&document.value.policy, ProbeConfig::default().interval);
+                if !problems.is_empty() {
+                    return Err(document.refuse(problems));
+                }
+                let fields = ThresholdField::ALL.iter().map(|field| field.name);
+                let said = Said {
+                    profile: document.names("policy.profile"),
+                    max_excluded_fraction: document.names("policy.max_excluded_fraction"),
+                    thresholds: fields.filter(|name| document.names(&format!("policy.thresholds.{name}"))).collect(),
+                };
+                Ok(PolicyText { policy: document.value.policy, said: Some(said), names_limit })
+            }
+            Some([]) => {
+                let detail = "found nothing, allowed a [policy] table, or an agent's whole configuration".to_owned();
+                let problems = vec![Problem { line: None, key: String::new(), detail }];
+                Err(ConfigError { origin: origin.to_owned(), problems })
+            }
+            _ => {
+                let policy = super::AgentConfig::from_toml(text, origin)?.base.policy;
+                let names_limit = reader::read::<toml::Table>(text, origin)?.names(PRS_LIMIT);
+                Ok(PolicyText { policy, said: None, names_limit })
+            }
+        }
+    }
+
+    /// Reads the table from a file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or as [`PolicyConfig::from_toml`].
+    pub fn load(path: &Path) -> Result<PolicyText, ConfigError> {
+        let (text, origin) = read_file(path)?;
+        Self::from_toml(&text, &origin)
+    }
+
+    /// All classes: the built-in ones, each replaced by a configured class of the same name, then the other configured
+    /// ones.
+    #[must_use]
+    pub fn classes(&self) -> Vec<Workload> {
+        let mut classes = builtin_workloads();
+        for configured in self.workloads.iter().map(WorkloadConfig::workload) {
+            match classes.iter_mut().find(|class| class.name == configured.name) {
+                Some(class) => *class = configured,
+                None => classes.push(configured),
+            }
+        }
+        classes
+    }
+
+    /// Applies the one profile-dependent default, unless the text sets that threshold (`names_limit`).
+    pub(super) fn settle(&mut self, names_limit: bool) {
+        if !names_limit {
+            self.thresholds.prs_reject_threshold = Thresholds::of(self.profile).prs_reject_threshold;
+        }
+    }
+}
+
+/// The key of the threshold whose default depends on the profile.
+pub(super) const PRS_LIMIT: &str = "policy.thresholds.prs_reject_threshold";

@@ -1,0 +1,50 @@
+//! The keys of `[tls]` for joining by a cluster secret.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::gateway::Span;
+use super::{AgentConfig, TlsConfig};
+use crate::io::net::{MAX_RENEWAL_INTERVAL, Secrets, TlsError};
+
+/// The environment variable with the secret, for an agent whose `[tls]` names no credentials.
+pub(super) const SECRET_VARIABLE: &str = "SEAM_SECRET";
+
+/// The keys of `[tls]` that [`TlsConfig`] does not have.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct TlsOptions {
+    pub(crate) secret_file: Option<PathBuf>,
+    pub(super) renew_every: Option<Span>,
+}
+
+impl TlsOptions {
+    pub(crate) fn renewal_interval(&self) -> Duration {
+        self.renew_every.map_or(MAX_RENEWAL_INTERVAL, |Span(interval)| interval)
+    }
+}
+
+impl TlsConfig {
+    /// Whether `dev` or any of the three files is set. If not, a valid configuration has a secret.
+    pub(crate) fn names_certificates(&self) -> bool {
+        self.dev || self.ca.is_some() || self.cert.is_some() || self.key.is_some()
+    }
+}
+
+impl AgentConfig {
+    /// Whether the agent issues its own certificate from a cluster secret.
+    #[must_use]
+    pub fn uses_secret(&self) -> bool {
+        self.tls_options.secret_file.is_some() || self.env_secrets.is_some()
+    }
+
+    /// Reads the cluster's secrets, if the agent uses any.
+    pub(crate) fn secrets(&self) -> Result<Option<Secrets>, TlsError> {
+        match &self.tls_options.secret_file {
+            Some(path) => Secrets::load(path).map(Some),
+            None => Ok(self.env_secrets.clone()),
+        }
+    }
+}

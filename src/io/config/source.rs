@@ -1,0 +1,233 @@
+//! Merges a configuration from a file, the command line, or both.
+
+mod defaults;
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use toml::{Table, Value};
+
+use super::secret::SECRET_VARIABLE;
+use super::{AgentConfig, ConfigError, EngineEntry, EngineUrl, GatewayConfig, Problem, check, read_file};
+use crate::cores::routing::EngineRole;
+use crate::io::net::Secrets;
+pub(crate) use defaults::Fallbacks;
+
+const COMMAND_LINE: &str = "command line";
+
+/// A file, and the flags that override it.
+#[derive(Clone, Debug, Default)]
+pub struct ConfigSource {
+    /// The configuration file. Without one, the agent needs no certificate and writes nothing.
+    pub file: Option<PathBuf>,
+    /// The gateway's IP address.
+    pub host: Option<IpAddr>,
+    /// The gateway's port.
+    pub port: Option<u16>,
+    engines: Vec<Table>,
+    /// Engines that the agent reports to the mesh. Unlike `engines`, they do not make it a gateway.
+    hosted: Vec<Table>,
+    env_secrets: Option<Secrets>,
+    /// Dotted keys with their values, in order.
+    settings: Vec<(String, Value)>,
+}
+
+impl ConfigSource {
+    /// A file without overrides.
+    #[must_use]
+    pub fn file(path: &Path) -> Self {
+        Self { file: Some(path.to_owned()), ..Self::default() }
+    }
+
+    /// Adds an entry to `[[engines]]`.
+    pub fn add_engine(&mut self, url: &EngineUrl, role: EngineRole, name: Option<&str>, bootstrap_port: Option<u16>) {
+        let mut entry = engine_table(url, role, bootstrap_port);
+        entry.extend(name.map(|name| ("name".to_owned(), name.into())));
+        self.engines.push(entry);
+    }
+
+    /// Adds an entry to `[[engines]]` for an engine beside this agent. `node.roles` must cover its role.
+    pub fn add_hosted_engine(&mut self, url: &EngineUrl, role: EngineRole, bootstrap_port: Option<u16>) {
+        self.hosted.push(engine_table(url, role, bootstrap_port));
+    }
+
+    /// Takes the cluster secret from `SEAM_SECRET`, unless that is unset or empty.
+    ///
+    /// # Errors
+    /// The variable does not hold a valid secret.
+    pub fn read_env(&mut self) -> Result<(), ConfigError> {
+        let text = std::env::var_os(SECRET_VARIABLE).filter(|text| !text.is_empty());
+        let secrets = text.map(|text| text.to_string_lossy().parse::<Secrets>()).transpose();
+        self.env_secrets = secrets.map_err(|error| ConfigError::of(SECRET_VARIABLE, "", error.to_string()))?;
+        Ok(())
+    }
+
+    /// Overrides a key, given as `KEY=VALUE`. A value that is not valid TOML is taken as a string.
+    ///
+    /// # Errors
+    /// There is no `=`, or no key before it.
+    pub fn set(&mut self, assignment: &str) -> Result<(), String> {
+        let parts = assignment.split_once('=').map(|(key, value)| (key.trim(), value.trim()));
+        let Some((key, text)) = parts.filter(|(key, _)| key.split('.').all(|part| !part.is_empty())) else {
+            return Err(format!("found {assignment:?}, allowed KEY=VALUE, such as gateway.wait=10s"));
+        };
+        let value = text.parse::<Value>().ok().filter(|value| !value.is_datetime());
+        self.settings.push((key.to_owned(), value.unwrap_or_else(|| text.into())));
+        Ok(())
+    }
+
+    /// Whether any engine is given outside the file.
+    #[must_use]
+    pub fn has_engines(&self) -> bool {
+        !self.engines.is_empty() || !self.hosted.is_empty()
+    }
+
+    /// Reads the file, applies the overrides, and checks the result.
+    ///
+    /// # Errors
+    /// Every problem found.
+    pub fn load(&self) -> Result<AgentConfig, ConfigError> {
+        let (text, origin) = match &self.file {
+            Some(path) => read_file(path)?,
+            None => (String::new(), COMMAND_LINE.to_owned()),
+        };
+        let has_overrides =
+            self.host.is_some() || self.port.is_some() || self.has_engines() || !self.settings.is_empty();
+        let Some(mut table) = text.parse::<Table>().ok().filter(|_| has_overrides || self.file.is_none()) else {
+            // Errors keep their line numbers.
+            return Ok(AgentConfig {
+                source: self.clone(),
+                ..AgentConfig::parse(&text, &origin, self.env_secrets.as_ref())?
+            });
+        };
+        let origin = if self.file.is_some() { format!("{origin} and the {COMMAND_LINE}") } else { origin };
+        let refuse = |key: &str, detail| ConfigError::of(&origin, key, detail);
+        self.apply(&mut table).map_err(|(key, detail)| refuse(&key, detail))?;
+        let fallbacks = match self.file {
+            Some(_) => Fallbacks::default(),
+            None => self.fill_in(&mut table, &defaults::ThisHost).map_err(|detail| refuse("", detail))?,
+        };
+        let merged = toml::to_string(&table).map_err(|error| refuse("", error.to_string()))?;
+        match AgentConfig::parse(&merged, &origin, self.env_secrets.as_ref()) {
+            Ok(config) => Ok(AgentConfig { source: self.clone(), fallbacks, ..config }),
+            Err(error) => Err(self.in_terms_of_flags(error)),
+        }
+    }
+
+    fn apply(&self, table: &mut Table) -> Result<(), (String, String)> {
+        // `engine.…` is for all entries of `[[engines]]`, unless there is a section of that name.
+        let sets_section = table.contains_key("engine") || self.settings.iter().any(|(key, _)| key == "engine.url");
+        let mut defaults = Table::new();
+        for (key, value) in &self.settings {
+            match key.strip_prefix("engine.").filter(|_| !sets_section) {
+                Some(key) => set(&mut defaults, key, value.clone()),
+                None => set(table, key, value.clone()),
+            }
+            .map_err(|detail| (key.clone(), detail))?;
+        }
+        for entry in table.get_mut("engines").and_then(Value::as_array_mut).into_iter().flatten() {
+            entry.as_table_mut().into_iter().for_each(|entry| entry.extend(defaults.clone()));
+        }
+        if self.has_engines() {
+            let listed = table.entry("engines").or_insert_with(|| Value::Array(Vec::new()));
+            let listed = listed.as_array_mut().ok_or_else(|| ("engines".to_owned(), "allowed an array".to_owned()))?;
+            let with_defaults = |own: &Table| Value::Table(defaults.clone().into_iter().chain(own.clone()).collect());
+            listed.extend(self.engines.iter().chain(&self.hosted).map(with_defaults));
+        }
+        if !self.engines.is_empty() {
+            table.entry("gateway").or_insert_with(|| Table::new().into());
+        }
+        if get(table, "gateway.discovery").is_some() {
+            for (key, value) in &defaults {
+                set(table, &format!("gateway.discovery.engine.{key}"), value.clone())
+                    .map_err(|detail| (format!("engine.{key}"), detail))?;
+            }
+        } else if !defaults.is_empty() && !table.contains_key("engines") {
+            self.check_defaults(&defaults)?;
+        }
+        if self.host.is_some() || self.port.is_some() {
+            let bind = gateway_bind(table);
+            let bind = SocketAddr::new(self.host.unwrap_or(bind.ip()), self.port.unwrap_or(bind.port()));
+            set(table, "gateway.bind", bind.to_string().into()).map_err(|detail| ("gateway".to_owned(), detail))?;
+        }
+        Ok(())
+    }
+
+    /// Without a listed engine, `engine.…` applies only to those that are added at run time.
+    fn check_defaults(&self, defaults: &Table) -> Result<(), (String, String)> {
+        if defaults.contains_key("token_file") {
+            let detail = "no engine is listed, and one that is added at run time gets only its own key";
+            return Err(("engine.token_file".to_owned(), detail.to_owned()));
+        }
+        let entry = "https://engine:8000".parse().and_then(|url| self.added_engine(&url, EngineRole::Prefill, None));
+        entry.map(drop).map_err(|detail| ("engine".to_owned(), detail))
+    }
+
+    /// Restates errors in terms of flags. The merged text has no lines that a user could look up, and repeats each
+    /// `engine.…` for every engine.
+    fn in_terms_of_flags(&self, error: ConfigError) -> ConfigError {
+        let mut problems: Vec<Problem> = Vec::new();
+        for Problem { key, detail, .. } in error.problems {
+            let shared =
+                key.strip_prefix("engines[").and_then(|rest| Some(format!("engine.{}", rest.split_once("].")?.1)));
+            let key = shared.filter(|shared| self.settings.iter().any(|(key, _)| key == shared)).unwrap_or(key);
+            let problem = Problem { line: None, key, detail };
+            if !problems.contains(&problem) {
+                problems.push(problem);
+            }
+        }
+        ConfigError { problems, ..error }
+    }
+
+    /// The entry of an engine that is added at run time. It gets the command line's `engine.…` except for the key.
+    pub(crate) fn added_engine(
+        &self,
+        url: &EngineUrl,
+        role: EngineRole,
+        bootstrap_port: Option<u16>,
+    ) -> Result<EngineEntry, String> {
+        let mut table = Table::new();
+        for (key, value) in &self.settings {
+            let inherits = |key: &&str| !matches!(*key, "token_file" | "name") && (*key != "ca" || url.is_tls());
+            if let Some(key) = key.strip_prefix("engine.").filter(inherits) {
+                set(&mut table, key, value.clone())?;
+            }
+        }
+        table.extend(engine_table(url, role, bootstrap_port));
+        let entry: EngineEntry = table.try_into().map_err(|error: toml::de::Error| error.message().to_owned())?;
+        check::check_entry(&entry)
+            .first()
+            .map_or(Ok(entry), |problem| Err(format!("{}: {}", problem.key, problem.detail)))
+    }
+}
+
+fn engine_table(url: &EngineUrl, role: EngineRole, bootstrap_port: Option<u16>) -> Table {
+    let mut entry =
+        Table::from_iter([("url".to_owned(), url.to_string().into()), ("role".to_owned(), role.as_str().into())]);
+    let bootstrap = bootstrap_port.map(|port| crate::agent::http::origin(url.host(), port));
+    entry.extend(bootstrap.map(|url| ("bootstrap".to_owned(), url.into())));
+    entry
+}
+
+fn set(mut table: &mut Table, key: &str, value: Value) -> Result<(), String> {
+    let (sections, leaf) = key.rsplit_once('.').unwrap_or(("", key));
+    for section in sections.split('.').filter(|section| !section.is_empty()) {
+        let inner = table.entry(section).or_insert_with(|| Table::new().into()).as_table_mut();
+        table = inner.ok_or_else(|| format!("{section} is not a table; set all of it at once"))?;
+    }
+    table.insert(leaf.to_owned(), value);
+    Ok(())
+}
+
+fn get<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {
+    match key.split_once('.') {
+        Some((section, rest)) => get(table.get(section)?.as_table()?, rest),
+        None => table.get(key),
+    }
+}
+
+/// An invalid address is reported when the whole configuration is checked.
+fn gateway_bind(table: &Table) -> SocketAddr {
+    let bind = get(table, "gateway.bind").and_then(Value::as_str).and_then(|bind| bind.parse().ok());
+    bind.unwrap_or(GatewayConfig::default().bind)
+}

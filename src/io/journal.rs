@@ -1,0 +1,221 @@
+//! The journal's file format: the inputs and outputs of each core in one incarnation of one node.
+//!
+//! ```text
+//! segment   = magic, format │ frame │ frame │ …          frame.rs: lengths and checksums
+//! frames    = Header, then Entries, packed               pack.rs; of the first format: first.rs
+//! entry     = Snapshot of a core │ Turn of a core │ Gap │ Panicked │ Heard │ Closed
+//!                                                        this file: the types; stored.rs: their encoding
+//! directory = numbered segments of each incarnation      files.rs
+//! ```
+//!
+//! Each core has its own input log (tape) in the journal: a snapshot, then every step (`Turn`) in order. A core's
+//! snapshot precedes all steps that it took after a segment was opened, and follows every gap, so a reader can start at
+//! any segment. A log continues across the segments of one incarnation; steps that were queued when a segment was
+//! opened may precede its snapshots.
+//!
+//! A step holds its whole input, and its outputs in two forms: the notable ones ([`Said`]) in full, and all of them as
+//! a digest. A replay can therefore detect any differing output, and name a differing decision, without the journal
+//! storing every output. `docs/journal.md` describes the bytes.
+
+mod entry;
+mod error;
+mod files;
+mod first;
+mod frame;
+mod pack;
+mod read;
+mod said;
+mod stored;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use serde::{Deserialize, Serialize};
+
+pub use error::{Damage, JournalError};
+pub use files::{EXTENSION, Segment, list, named, segment_name};
+pub use frame::{FORMAT, MAX_ENTRY};
+pub use read::Reader;
+pub use said::{Said, Taped, digest};
+pub use stored::Skipped;
+pub use write::Writer;
+
+use crate::base::core::Now;
+use crate::base::model::{Generation, NodeName, coded};
+use crate::cores::host::Heard;
+use crate::cores::ledger::Ledger;
+use crate::cores::policy::Policy;
+use crate::cores::{health, ledger, mesh, policy};
+
+coded!(
+    /// A journaled core.
+    Part {
+        /// Path health.
+        Health = "health",
+        /// The policy.
+        Policy = "policy",
+        /// The ledger of a decode host.
+        Ledger = "ledger",
+        /// The mesh.
+        Mesh = "mesh",
+    }
+);
+
+/// The header at the start of a segment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Header {
+    /// The node's name.
+    pub node: NodeName,
+    /// The incarnation.
+    pub generation: Generation,
+    /// The segment's number in that incarnation, from 0.
+    pub segment: u64,
+    /// The writer's [`BUILD`](crate::BUILD).
+    pub build: String,
+    /// The fingerprint of the configuration when the segment was opened.
+    pub config_hash: String,
+    /// The time when the segment was opened.
+    pub opened: Now,
+    /// The writer's [`Said::KINDS`]; empty in the first format.
+    #[serde(default)]
+    pub says: Vec<String>,
+}
+
+impl Header {
+    /// Whether this exact build wrote the segment. Only then can digests be compared.
+    #[must_use]
+    pub fn is_of_this_build(&self) -> bool {
+        self.build == crate::BUILD
+    }
+
+    /// Whether the writer may know types that this build does not: it is another commit of the same version, or a later
+    /// version.
+    #[must_use]
+    pub fn may_know_more(&self) -> bool {
+        let version = |build: &str| {
+            let numbers = build.split(['+', '-']).next().unwrap_or_default().split('.').map(str::parse::<u64>);
+            numbers.collect::<Result<Vec<_>, _>>().ok()
+        };
+        !self.is_of_this_build() && version(&self.build).is_none_or(|theirs| Some(theirs) >= version(crate::BUILD))
+    }
+
+    /// Whether the writer recorded outputs of this kind in full.
+    pub(crate) fn says(&self, kind: &str) -> bool {
+        match self.says.is_empty() {
+            true => Said::FIRST_KINDS.contains(&kind),
+            false => self.says.iter().any(|known| known == kind),
+        }
+    }
+}
+
+/// One entry of a journal.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Entry {
+    /// A core's state, from which its input log continues.
+    Snapshot(Snapshot),
+    /// One step of a core.
+    Turn(Turn),
+    /// Steps of a core are missing here.
+    Gap(Gap),
+    /// A core panicked in this step, and the process exited.
+    Panicked(Input, Now),
+    /// The agent shut down cleanly; nothing follows.
+    Closed(Now),
+    /// An external event.
+    Heard(Heard, Now),
+    /// An entry of a later build that this one cannot decode. It is only read, never written.
+    Unknown(Unknown),
+}
+
+/// The decodable parts of an unknown entry.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Unknown {
+    /// The core that the step or snapshot belongs to.
+    pub part: Part,
+    /// The step's time; `None` for a snapshot.
+    pub now: Option<Now>,
+    /// The outputs that could be decoded.
+    pub said: Vec<Said>,
+    /// The core panicked in this step, and the process exited.
+    pub panicked: bool,
+}
+
+/// The state of one core. [Restore](crate::base::core::Core::restore) it before use, because the journal omits derived data.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Snapshot {
+    /// The health core's state.
+    Health(Box<health::Snapshot>),
+    /// The policy's state.
+    Policy(Box<Policy>),
+    /// The ledger's state.
+    Ledger(Box<Ledger>),
+    /// The state of a mesh core before its first step. A running one cannot be serialised.
+    Mesh(Box<mesh::Snapshot>),
+    /// A placeholder for a running mesh core, whose log can be replayed only from the start of the incarnation.
+    MeshRunning,
+}
+
+/// An input to a core.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Input {
+    /// The health core.
+    Health(health::Input),
+    /// The policy.
+    Policy(policy::Input),
+    /// The ledger.
+    Ledger(ledger::Input),
+    /// The mesh core.
+    Mesh(mesh::Input),
+}
+
+/// One step of a core.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Turn {
+    /// The step's time, on the clock that all cores of an incarnation share.
+    pub now: Now,
+    /// The input.
+    pub input: Input,
+    /// The notable outputs, in order.
+    pub said: Vec<Said>,
+    /// The [`digest`] of all outputs.
+    pub digest: u64,
+}
+
+/// A run of steps that were dropped.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gap {
+    /// The core.
+    pub part: Part,
+    /// The number of steps.
+    pub lost: u64,
+    /// The time of the first.
+    pub since: Now,
+    /// The time when recording resumed.
+    pub until: Now,
+}
+
+impl Snapshot {
+    /// The core that this snapshot belongs to.
+    #[must_use]
+    pub fn part(&self) -> Part {
+        match self {
+            Self::Health(_) => Part::Health,
+            Self::Policy(_) => Part::Policy,
+            Self::Ledger(_) => Part::Ledger,
+            Self::Mesh(_) | Self::MeshRunning => Part::Mesh,
+        }
+    }
+}
+
+impl Input {
+    /// The core that this input belongs to.
+    #[must_use]
+    pub fn part(&self) -> Part {
+        match self {
+            Self::Health(_) => Part::Health,
+            Self::Policy(_) => Part::Policy,
+            Self::Ledger(_) => Part::Ledger,
+            Self::Mesh(_) => Part::Mesh,
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! The reader for one segment.
+
+use std::io::Read;
+
+use super::first::{self, First};
+use super::frame::{FIRST, Frames, read_prologue};
+use super::pack::Unpacker;
+use super::stored::Reading;
+use super::{Damage, Entry, Header, JournalError, Skipped};
+use crate::base::codec::{self, Blob, CodecError};
+use crate::cores::policy::Costs;
+
+/// Reads one segment of any format, entry by entry, in memory bounded by one entry.
+pub struct Reader<R> {
+    header: Header,
+    entries: Entries<R>,
+    reading: Reading,
+    /// The end or damage has been reached.
+    ended: bool,
+}
+
+/// The entries of a segment by its format.
+enum Entries<R> {
+    First(First<R>),
+    Packed(Box<Unpacker<R>>),
+}
+
+impl<R: Read> Reader<R> {
+    /// Reads a segment's header. `source` should be buffered.
+    ///
+    /// # Errors
+    /// The file is not a journal, has a later format, or is damaged before its first entry.
+    pub fn open(mut source: R) -> Result<Self, JournalError> {
+        let (format, at) = read_prologue(&mut source)?;
+        let mut frames = Frames::new(source, at);
+        let mut bytes = Vec::new();
+        if !frames.read(&mut bytes).map_err(JournalError::Header)? {
+            return Err(JournalError::Header(Damage::Torn { at, bytes: 0 }));
+        }
+        let unreadable = |source: CodecError| JournalError::Header(Damage::Entry { at, source });
+        let (header, entries) = if format == FIRST {
+            (first::header(&bytes).map_err(unreadable)?, Entries::First(First::new(frames)))
+        } else {
+            let header: Header = codec::decode_named("journal header", &bytes).map_err(unreadable)?;
+            (header, Entries::Packed(Box::new(Unpacker::new(frames))))
+        };
+        let reading = Reading::new(!header.is_of_this_build(), header.may_know_more());
+        Ok(Self { header, entries, reading, ended: false })
+    }
+
+    /// The segment's header.
+    pub fn header(&self) -> &Header {
+        &self.header
+    }
+
+    /// The byte offset of the next entry, or of its pack.
+    pub fn at(&self) -> u64 {
+        match &self.entries {
+            Entries::First(first) => first.at(),
+            Entries::Packed(unpacker) => unpacker.at(),
+        }
+    }
+
+    /// The next entry; `None` at the end, and after an error has been returned.
+    ///
+    /// # Errors
+    /// The position and cause of the damage.
+    pub fn next_entry(&mut self) -> Result<Option<Entry>, Damage> {
+        if self.ended {
+            return Ok(None);
+        }
+        let entry = self.read();
+        self.ended = !matches!(entry, Ok(Some(_)));
+        entry
+    }
+
+    /// Skips the next entry and returns its size in bytes; `None` at the end. The first entry of a pack accounts for
+    /// the whole pack. This only verifies checksums, and entries cannot be decoded afterwards.
+    ///
+    /// # Errors
+    /// The position and cause of the damage.
+    pub fn pass_entry(&mut self) -> Result<Option<u64>, Damage> {
+        if self.ended {
+            return Ok(None);
+        }
+        let passed = match &mut self.entries {
+            Entries::First(first) => first.pass(),
+            Entries::Packed(unpacker) => unpacker.pass(),
+        };
+        self.ended = !matches!(passed, Ok(Some(_)));
+        passed
+    }
+
+    /// Data skipped so far because a later version wrote it.
+    pub fn skipped(&self) -> &Skipped {
+        &self.reading.skipped
+    }
+
+    /// The raw outputs of the last step, with the fields that the writing build had. Empty if this build wrote it.
+    pub(crate) fn take_said(&mut self) -> Vec<Blob> {
+        std::mem::take(&mut self.reading.said)
+    }
+
+    /// The gateway's costs in the last step.
+    pub(crate) fn take_costs(&mut self) -> Costs {
+        std::mem::take(&mut self.reading.costs)
+    }
+
+    fn read(&mut self) -> Result<Option<Entry>, Damage> {
+        loop {
+            let at = self.at();
+            let entry = match &mut self.entries {
+                Entries::First(first) => {
+                    let Some(bytes) = first.next()? else { return Ok(None) };
+                    first::stored(bytes).and_then(|(stored, state)| self.reading.understood(stored, &state))
+                }
+                Entries::Packed(unpacker) => {
+                    let Some((head, body)) = unpacker.next()? else { return Ok(None) };
+                    self.reading.entry(head, body)
+                }
+            };
+            // Entries of an unknown kind are skipped.
+            if let Some(entry) = entry.map_err(|source| Damage::Entry { at, source })? {
+                return Ok(Some(entry));
+            }
+        }
+    }
+}
+
+impl<R: Read> Iterator for Reader<R> {
+    type Item = Result<Entry, Damage>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.next_entry().transpose()
+    }
+}

@@ -1,0 +1,107 @@
+//! The writer for one segment.
+
+use std::io::{self, Write};
+
+use super::frame::{write_entry, write_prologue};
+use super::pack::Packer;
+use super::{Entry, Header, stored};
+use crate::base::codec;
+use crate::cores::policy::Costs;
+
+/// Writes one segment. Entries are buffered into packs: they are certain to be written only after the next
+/// [`flush`](Self::flush), and may be lost if the writer is dropped before it.
+#[must_use]
+pub struct Writer<W> {
+    out: W,
+    written: u64,
+    packer: Packer,
+    pieces: Vec<u8>,
+    bytes: Vec<u8>,
+}
+
+/// Buffers that grew beyond this are freed after the entry.
+const KEPT: usize = 1024 * 1024;
+
+impl<W: Write> Writer<W> {
+    /// Writes the prologue and the header. `out` should be buffered.
+    ///
+    /// # Errors
+    /// Writing to `out` fails.
+    pub fn begin(mut out: W, header: &Header) -> io::Result<Self> {
+        let mut bytes = Vec::new();
+        codec::append_named("journal header", header, &mut bytes).map_err(io::Error::other)?;
+        let written = write_prologue(&mut out)? + write_entry(&mut out, &bytes)?;
+        Ok(Self { out, written: written as u64, packer: Packer::new(), pieces: Vec::new(), bytes })
+    }
+
+    /// Appends one entry, and returns its uncompressed size in bytes. An oversized entry is not written.
+    ///
+    /// # Errors
+    /// Writing to `out` fails. An entry of more than [`MAX_ENTRY`](super::MAX_ENTRY) bytes is
+    /// [`InvalidInput`](io::ErrorKind::InvalidInput).
+    pub fn append(&mut self, entry: &Entry) -> io::Result<u64> {
+        self.append_with_costs(entry, &Costs::default())
+    }
+
+    /// As [`append`](Self::append), for a policy step that came with the gateway's costs.
+    pub(crate) fn append_with_costs(&mut self, entry: &Entry, costs: &Costs) -> io::Result<u64> {
+        self.bytes.clear();
+        stored::append(entry, costs, &mut self.pieces, &mut self.bytes)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        let before = self.packer.appended();
+        let written = match entry {
+            // A snapshot may be large, so it is streamed.
+            Entry::Snapshot(snapshot) => self
+                .packer
+                .append_with(&mut self.out, &self.bytes, |body| codec::write_named("snapshot", snapshot, body))?,
+            _ => self.packer.append(&mut self.out, &self.bytes)?,
+        };
+        self.written += written as u64;
+        let bytes = self.packer.appended() - before;
+        for buffer in [&mut self.bytes, &mut self.pieces] {
+            if buffer.capacity() > KEPT {
+                *buffer = Vec::new();
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Writes all appended entries to `out`.
+    ///
+    /// # Errors
+    /// Writing to `out` fails.
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.written += self.packer.flush(&mut self.out)? as u64;
+        Ok(())
+    }
+
+    /// The segment's size so far, in bytes. Unflushed entries count uncompressed.
+    pub fn written(&self) -> u64 {
+        self.written + self.packer.waiting() as u64
+    }
+
+    /// The underlying writer.
+    pub fn get_ref(&self) -> &W {
+        &self.out
+    }
+
+    /// The underlying writer.
+    pub fn get_mut(&mut self) -> &mut W {
+        &mut self.out
+    }
+
+    /// Flushes, and returns the underlying writer.
+    ///
+    /// # Errors
+    /// Writing to `out` fails.
+    pub fn finish(mut self) -> io::Result<W> {
+        self.flush()?;
+        Ok(self.out)
+    }
+
+    /// As [`finish`](Self::finish), but ignores errors. Use it for a writer that cannot fail.
+    pub fn into_inner(mut self) -> W {
+        let _ = self.flush();
+        self.out
+    }
+}

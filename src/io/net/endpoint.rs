@@ -1,0 +1,523 @@
+//! QUIC endpoints whose every connection is between two verified nodes of the cluster.
+
+mod recheck;
+mod refusals;
+mod single;
+mod tuning;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use quinn::{ClientConfig, ConnectionError, EndpointConfig, ServerConfig, TransportErrorCode, VarInt};
+use rustls::pki_types::CertificateDer;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, Semaphore, mpsc};
+use tokio::time::timeout;
+
+use super::NodeIdentity;
+use super::host_port::reaches;
+use super::tls::{Expected, refusal_in};
+use crate::base::model::NodeName;
+use recheck::OpenConnections;
+use refusals::RefusalLog;
+pub use tuning::{EndpointOptions, Traffic};
+
+/// Maximum connections of one endpoint, inbound and outbound together.
+const MAX_CONNECTIONS: usize = 4_096;
+/// Maximum concurrent inbound handshakes; half of them may be from unvalidated addresses.
+const MAX_HANDSHAKES: usize = 256;
+/// Maximum verified connections queued for `accept`.
+const MAX_UNACCEPTED: usize = 256;
+/// The handshake timeout, including the greeting.
+const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
+/// The server's first byte to a verified client: until it comes, the client does not know whether
+/// its own certificate was accepted.
+const GREETING: [u8; 1] = [1];
+/// Peers are verified by the URI in their certificates, not by this.
+const SERVER_NAME: &str = "seam.invalid";
+
+const CODE_CLOSING: VarInt = VarInt::from_u32(0);
+const CODE_FULL: VarInt = VarInt::from_u32(1);
+const CODE_IDENTITY: VarInt = VarInt::from_u32(2);
+
+/// A failure to bind an endpoint or to connect.
+#[derive(Debug, thiserror::Error)]
+pub enum NetError {
+    /// The address could not be bound.
+    #[error("failed to listen on {addr}: {source}")]
+    Bind {
+        /// The address.
+        addr: SocketAddr,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The identity does not yield a valid TLS configuration.
+    #[error("TLS: {0}")]
+    Tls(String),
+    /// The peer timed out, closed the connection, or is at its connection limit.
+    #[error("no connection to {addr}: {detail}")]
+    Unreachable {
+        /// The address.
+        addr: SocketAddr,
+        /// The transport's error message.
+        detail: String,
+    },
+    /// One side did not accept the other's certificate.
+    #[error("no connection to {addr}: identity refused: {detail}")]
+    Identity {
+        /// The address.
+        addr: SocketAddr,
+        /// The reason for the refusal.
+        detail: String,
+    },
+    /// This endpoint is at its connection limit.
+    #[error("connection limit reached: {limit} are open")]
+    Full {
+        /// The limit.
+        limit: usize,
+    },
+    /// This endpoint is closed.
+    #[error("the endpoint is closed")]
+    Closed,
+}
+
+/// A failure to renew an endpoint's certificate. The previous one stays in use.
+#[derive(Debug, thiserror::Error)]
+pub enum RenewError {
+    /// A running endpoint cannot change its name, cluster or CA.
+    #[error("{field}: the new certificate has {found}, this node runs with {expected}; changing it takes a restart")]
+    OtherIdentity {
+        /// The config key that differs.
+        field: &'static str,
+        /// The new certificate's value.
+        found: String,
+        /// The running node's value.
+        expected: String,
+    },
+    /// The identity does not yield a valid TLS configuration.
+    #[error(transparent)]
+    Unfit(#[from] NetError),
+}
+
+/// Counters of inbound connections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EndpointCounters {
+    /// Verified and queued for `accept`.
+    pub accepted: u64,
+    /// Refused because a limit was reached.
+    pub refused: u64,
+    /// Handshakes that failed, for a wrong certificate among other things.
+    pub failed: u64,
+}
+
+/// A connection to a verified node. Clones share it; it closes when the last is dropped.
+#[derive(Clone, Debug)]
+pub struct Connection {
+    peer: NodeName,
+    quinn: Arc<quinn::Connection>,
+}
+
+impl Connection {
+    /// The peer's name, from its certificate.
+    #[must_use]
+    pub fn peer(&self) -> &NodeName {
+        &self.peer
+    }
+
+    /// The certificate that the peer presented, DER.
+    #[must_use]
+    pub fn peer_certificate(&self) -> Option<Vec<u8>> {
+        certificate_of(&self.quinn).map(|cert| cert.to_vec())
+    }
+
+    /// Whether the connection can still be used.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.quinn.close_reason().is_none()
+    }
+
+    /// Whether the peer sent a stateless reset. The connection then belonged to an earlier incarnation, and the current
+    /// one has received nothing that was sent on it.
+    #[must_use]
+    pub fn is_of_earlier_life(&self) -> bool {
+        matches!(self.quinn.close_reason(), Some(ConnectionError::Reset))
+    }
+
+    /// The peer's address. An IPv4-mapped address from a dual-stack socket is returned as IPv4.
+    #[must_use]
+    pub fn remote(&self) -> SocketAddr {
+        let remote = self.quinn.remote_address();
+        SocketAddr::new(remote.ip().to_canonical(), remote.port())
+    }
+
+    /// Closes the connection immediately, and sends `reason` to the peer.
+    pub fn close(&self, reason: &str) {
+        self.quinn.close(CODE_CLOSING, reason.as_bytes());
+    }
+
+    pub(crate) fn quinn(&self) -> &quinn::Connection {
+        &self.quinn
+    }
+}
+
+/// A QUIC client and server on one UDP socket. Clones share it; it closes when the last is dropped.
+#[derive(Clone)]
+pub struct Endpoint {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    quinn: quinn::Endpoint,
+    runtime: Handle,
+    local: SocketAddr,
+    credentials: Credentials,
+    traffic: Traffic,
+    options: EndpointOptions,
+    counters: Arc<Counters>,
+    accepted: Mutex<mpsc::Receiver<Connection>>,
+}
+
+/// The identity for new connections, and the list of open ones.
+#[derive(Clone)]
+struct Credentials {
+    presented: Arc<RwLock<Arc<Presented>>>,
+    open: Arc<OpenConnections>,
+}
+
+struct Presented {
+    identity: NodeIdentity,
+    server: ServerConfig,
+    servers: tuning::ServerConfigs,
+}
+
+impl Credentials {
+    fn get(&self) -> Arc<Presented> {
+        // Nothing panics under the lock, and the value is replaced as a whole.
+        Arc::clone(&self.presented.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn set(&self, presented: Presented) {
+        *self.presented.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(presented);
+    }
+
+    /// Names and registers a connection whose handshake under `identity`, and so the verifier, has succeeded.
+    fn admit(&self, identity: &NodeIdentity, quinn: quinn::Connection) -> Result<Connection, String> {
+        let cert = certificate_of(&quinn).ok_or_else(|| "no certificate".to_owned());
+        let name = cert.and_then(|cert| identity.member_name(&cert));
+        let peer = name.inspect_err(|detail| quinn.close(CODE_IDENTITY, detail.as_bytes()))?;
+        let connection = Connection { peer, quinn: Arc::new(quinn) };
+        // In this order, either this check or the recheck sees a secret that is dropped during the handshake.
+        self.open.insert(&connection);
+        recheck::refuse_if_dropped(&connection, identity, &self.get().identity)?;
+        Ok(connection)
+    }
+}
+
+#[derive(Default)]
+struct Counters {
+    accepted: AtomicU64,
+    refused: AtomicU64,
+    failed: AtomicU64,
+    refusal_log: RefusalLog,
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.quinn.close(CODE_CLOSING, b"endpoint dropped");
+    }
+}
+
+impl Endpoint {
+    /// Listens on `addr` (port 0: any) as `identity`. Must be called within a tokio runtime, which
+    /// then drives the endpoint.
+    ///
+    /// # Errors
+    /// [`NetError::Bind`] if the address cannot be bound, [`NetError::Tls`] if the identity is unusable.
+    pub fn bind(addr: SocketAddr, identity: &NodeIdentity, traffic: Traffic) -> Result<Self, NetError> {
+        Self::bind_with(addr, identity, traffic, EndpointOptions::default())
+    }
+
+    /// As [`bind`](Self::bind), with an operator's options.
+    ///
+    /// # Errors
+    /// As [`bind`](Self::bind).
+    pub fn bind_with(
+        addr: SocketAddr,
+        identity: &NodeIdentity,
+        traffic: Traffic,
+        options: EndpointOptions,
+    ) -> Result<Self, NetError> {
+        let mut server = ServerConfig::with_crypto(server_crypto(identity, traffic)?);
+        server.migration(false).max_incoming(MAX_HANDSHAKES);
+        let servers = tuning::ServerConfigs::new(&server, traffic, options);
+        let presented = Presented { identity: identity.clone(), server: server.clone(), servers };
+        let credentials = Credentials { presented: Arc::new(RwLock::new(Arc::new(presented))), open: Arc::default() };
+
+        let bind = |source| NetError::Bind { addr, source };
+        let socket = traffic.socket(addr).map_err(bind)?;
+        let runtime = quinn::default_runtime().ok_or_else(|| bind(io::Error::other("no tokio runtime")))?;
+        let mut config = EndpointConfig::default();
+        config
+            .max_udp_payload_size(traffic.max_payload())
+            .map_err(|error| bind(io::Error::other(error.to_string())))?;
+        let local = socket.local_addr().map_err(bind)?;
+        if let Some(secret) = identity.reset_secret() {
+            secret.apply(&mut config, traffic.alpn(), local);
+        }
+        let socket = match traffic {
+            Traffic::Mesh | Traffic::Fabric => single::wrap(&*runtime, socket),
+            Traffic::Rail => runtime.wrap_udp_socket(socket),
+        };
+        let quinn = quinn::Endpoint::new_with_abstract_socket(config, Some(server), socket.map_err(bind)?, runtime);
+        let quinn = quinn.map_err(bind)?;
+        let counters = Arc::new(Counters::default());
+        let (sender, receiver) = mpsc::channel(MAX_UNACCEPTED);
+        tokio::spawn(accept_loop(quinn.clone(), credentials.clone(), Arc::clone(&counters), sender));
+        let accepted = Mutex::new(receiver);
+        let inner =
+            Inner { quinn, runtime: Handle::current(), local, credentials, traffic, options, counters, accepted };
+        Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// Presents `identity` in all further handshakes. It must be a renewed certificate of the same node, from the same
+    /// CA unless both come from cluster secrets. Open connections stay, unless the peer's secret was dropped. May be
+    /// called from any thread, even outside a runtime.
+    ///
+    /// # Errors
+    /// See [`RenewError`]; the identity is then unchanged.
+    pub fn set_identity(&self, identity: &NodeIdentity) -> Result<(), RenewError> {
+        let Inner { credentials, traffic, options, .. } = &*self.inner;
+        let current = credentials.get();
+        same_node(&current.identity, identity)?;
+        let mut server = current.server.clone();
+        server.crypto = server_crypto(identity, *traffic)?;
+        let servers = tuning::ServerConfigs::new(&server, *traffic, *options);
+        credentials.set(Presented { identity: identity.clone(), server, servers });
+        if !identity.accepts_all_cas_of(&current.identity) {
+            self.inner.runtime.spawn(self.clone().recheck_connections());
+        }
+        Ok(())
+    }
+
+    /// The current identity.
+    pub(crate) fn identity(&self) -> NodeIdentity {
+        self.inner.credentials.get().identity.clone()
+    }
+
+    /// Connects to `addr` and waits until both sides have accepted each other. With `expected`, the peer must be that
+    /// node; otherwise it may be any node of the cluster. Times out after five seconds; dropping the future cancels it.
+    ///
+    /// # Errors
+    /// [`NetError::Identity`] if a certificate was refused, [`NetError::Unreachable`] on a timeout or transport error,
+    /// and [`NetError::Full`] or [`NetError::Closed`] for this endpoint's own state.
+    pub async fn connect(&self, addr: SocketAddr, expected: Option<&NodeName>) -> Result<Connection, NetError> {
+        if self.inner.quinn.open_connections() >= MAX_CONNECTIONS {
+            return Err(NetError::Full { limit: MAX_CONNECTIONS });
+        }
+        if !reaches(self.inner.local.ip(), addr.ip()) {
+            let detail = format!("{} cannot reach that address family; bind to [::] to reach both", self.inner.local);
+            return Err(NetError::Unreachable { addr, detail });
+        }
+        let identity = &self.inner.credentials.get().identity;
+        let config = self.client_config(identity, addr, expected, self.inner.traffic.alpn())?;
+        let dial = async {
+            let connecting = self.inner.quinn.connect_with(config, addr, SERVER_NAME).map_err(|error| match error {
+                quinn::ConnectError::EndpointStopping => NetError::Closed,
+                other => NetError::Unreachable { addr, detail: other.to_string() },
+            })?;
+            let quinn = connecting.await.map_err(|error| connect_error(addr, error))?;
+            let mut greeting = [0; GREETING.len()];
+            let mut stream = quinn.accept_uni().await.map_err(|error| connect_error(addr, error))?;
+            stream.read_exact(&mut greeting).await.map_err(|error| match error {
+                quinn::ReadExactError::ReadError(quinn::ReadError::ConnectionLost(error)) => connect_error(addr, error),
+                other => NetError::Unreachable { addr, detail: other.to_string() },
+            })?;
+            self.inner.credentials.admit(identity, quinn).map_err(|detail| NetError::Identity { addr, detail })
+        };
+        let result = timeout(HANDSHAKE_LIMIT, dial).await.unwrap_or_else(|_| {
+            Err(NetError::Unreachable { addr, detail: format!("timeout after {} s", HANDSHAKE_LIMIT.as_secs()) })
+        });
+        // Without `expected` the peer is a seed, and the caller logs the failure.
+        if let (Err(NetError::Identity { detail, .. }), Some(_)) = (&result, expected) {
+            self.inner.counters.refusal_log.report(addr, detail);
+        }
+        result
+    }
+
+    /// The next verified incoming connection; `None` once the endpoint is closed.
+    pub async fn accept(&self) -> Option<Connection> {
+        self.inner.accepted.lock().await.recv().await
+    }
+
+    /// The listen address.
+    #[must_use]
+    pub fn local_addr(&self) -> SocketAddr {
+        self.inner.local
+    }
+
+    /// Counters of inbound connections.
+    #[must_use]
+    pub fn counters(&self) -> EndpointCounters {
+        let counters = &self.inner.counters;
+        EndpointCounters {
+            accepted: counters.accepted.load(Ordering::Relaxed),
+            refused: counters.refused.load(Ordering::Relaxed),
+            failed: counters.failed.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Closes every connection, stops accepting, and waits up to a second for the peers to be notified.
+    pub async fn close(&self) {
+        self.close_now();
+        // Peers that miss the notification rely on their idle timeout.
+        let _ = timeout(Duration::from_secs(1), self.inner.quinn.wait_idle()).await;
+    }
+
+    /// Closes every connection and accepts no more, without waiting.
+    pub(crate) fn close_now(&self) {
+        self.inner.quinn.close(CODE_CLOSING, b"closing");
+    }
+
+    fn client_config(
+        &self,
+        identity: &NodeIdentity,
+        addr: SocketAddr,
+        expected: Option<&NodeName>,
+        alpn: &[u8],
+    ) -> Result<ClientConfig, NetError> {
+        let expected = expected.map_or(Expected::AnyMember, |node| Expected::Node(node.clone()));
+        let Inner { traffic, options, .. } = &*self.inner;
+        let tls = identity.client_config(alpn, expected).map_err(|error| NetError::Tls(error.to_string()))?;
+        let crypto = QuicClientConfig::try_from(tls).map_err(|error| NetError::Tls(error.to_string()))?;
+        let mut config = ClientConfig::new(Arc::new(crypto));
+        config.transport_config(Arc::new(traffic.transport(addr.ip(), *options)));
+        Ok(config)
+    }
+}
+
+fn server_crypto(identity: &NodeIdentity, traffic: Traffic) -> Result<Arc<QuicServerConfig>, NetError> {
+    let tls =
+        identity.server_config(&[traffic.alpn(), recheck::ALPN]).map_err(|error| NetError::Tls(error.to_string()))?;
+    QuicServerConfig::try_from(tls).map(Arc::new).map_err(|error| NetError::Tls(error.to_string()))
+}
+
+/// Checks that `new` is another certificate of the same node.
+fn same_node(current: &NodeIdentity, new: &NodeIdentity) -> Result<(), RenewError> {
+    let same = |field, found: &str, expected: &str| {
+        if found == expected {
+            return Ok(());
+        }
+        Err(RenewError::OtherIdentity { field, found: format!("{found:?}"), expected: format!("{expected:?}") })
+    };
+    same("node.cluster", new.cluster(), current.cluster())?;
+    same("node.name", new.node().as_str(), current.node().as_str())?;
+    if new.accepts_all_cas_of(current) || new.secrets().is_some() && current.secrets().is_some() {
+        return Ok(());
+    }
+    let (found, expected) = ("another CA, by its name or its key".to_owned(), "the one it was started with".to_owned());
+    Err(RenewError::OtherIdentity { field: "tls.ca", found, expected })
+}
+
+/// Accepts inbound connections until the endpoint closes. Handshakes run concurrently.
+async fn accept_loop(
+    endpoint: quinn::Endpoint,
+    credentials: Credentials,
+    counters: Arc<Counters>,
+    accepted: mpsc::Sender<Connection>,
+) {
+    let slots = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+    while let Some(incoming) = endpoint.accept().await {
+        let slot = Arc::clone(&slots).try_acquire_owned();
+        let Ok(slot) = slot else {
+            counters.refused.fetch_add(1, Ordering::Relaxed);
+            incoming.refuse();
+            continue;
+        };
+        if endpoint.open_connections() >= MAX_CONNECTIONS {
+            counters.refused.fetch_add(1, Ordering::Relaxed);
+            incoming.refuse();
+            continue;
+        }
+        if !incoming.remote_address_validated() && slots.available_permits() < MAX_HANDSHAKES / 2 {
+            // A QUIC Retry costs a real client one round trip, and stops a spoofed address. It cannot fail, because the
+            // address is not validated yet.
+            let _ = incoming.retry();
+            continue;
+        }
+        let (credentials, counters, accepted) = (credentials.clone(), Arc::clone(&counters), accepted.clone());
+        tokio::spawn(async move {
+            let _slot = slot;
+            let peer = incoming.remote_address();
+            match timeout(HANDSHAKE_LIMIT, greet(incoming, &credentials)).await {
+                Ok(Ok(None)) => {}
+                Ok(Ok(Some(connection))) => match accepted.try_reserve() {
+                    Ok(place) => {
+                        counters.accepted.fetch_add(1, Ordering::Relaxed);
+                        place.send(connection);
+                    }
+                    Err(_) => {
+                        counters.refused.fetch_add(1, Ordering::Relaxed);
+                        connection.quinn.close(CODE_FULL, b"too many connections wait here");
+                    }
+                },
+                Ok(Err(detail)) => {
+                    counters.failed.fetch_add(1, Ordering::Relaxed);
+                    match refusal_in(&detail) {
+                        Some(reason) => counters.refusal_log.report(peer, &reason),
+                        None => tracing::debug!(%detail, "incoming connection failed"),
+                    }
+                }
+                Err(_) => _ = counters.failed.fetch_add(1, Ordering::Relaxed),
+            }
+        });
+    }
+}
+
+/// `None` if the peer only wanted to see this node's current certificate.
+async fn greet(incoming: quinn::Incoming, credentials: &Credentials) -> Result<Option<Connection>, String> {
+    let presented = credentials.get();
+    let server = presented.servers.for_peer(incoming.remote_address().ip());
+    let quinn =
+        incoming.accept_with(server).map_err(|error| error.to_string())?.await.map_err(|error| error.to_string())?;
+    if recheck::is_recheck(&quinn) {
+        return Ok(None);
+    }
+    let connection = credentials.admit(&presented.identity, quinn)?;
+    let mut stream = connection.quinn.open_uni().await.map_err(|error| error.to_string())?;
+    stream.write_all(&GREETING).await.map_err(|error| error.to_string())?;
+    // This fails only on a stream that was reset, which this one was not.
+    let _ = stream.finish();
+    Ok(Some(connection))
+}
+
+fn certificate_of(quinn: &quinn::Connection) -> Option<CertificateDer<'static>> {
+    let chain = quinn.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
+    chain.into_iter().next()
+}
+
+fn connect_error(addr: SocketAddr, error: ConnectionError) -> NetError {
+    match error {
+        ConnectionError::TransportError(error) if is_tls(error.code) => {
+            NetError::Identity { addr, detail: refusal_in(&error.reason).unwrap_or(error.reason) }
+        }
+        ConnectionError::ConnectionClosed(close) if is_tls(close.error_code) => {
+            let reason = String::from_utf8_lossy(&close.reason);
+            let reason = refusal_in(&reason).unwrap_or_else(|| reason.escape_debug().collect());
+            NetError::Identity { addr, detail: format!("it did not accept this node ({reason})") }
+        }
+        ConnectionError::LocallyClosed => NetError::Closed,
+        other => NetError::Unreachable { addr, detail: other.to_string() },
+    }
+}
+
+/// TLS alerts are the transport error codes 0x100 to 0x1ff.
+fn is_tls(code: TransportErrorCode) -> bool {
+    (0x100..=0x1ff).contains(&u64::from(code))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,56 @@
+//! The log of handshakes in which one side refused the other's certificate.
+
+use std::net::SocketAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::io::net::tls::OTHER_NODE;
+
+/// A refused agent retries for ever, and anyone can start a handshake.
+const INTERVAL: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub(super) struct RefusalLog(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    logged: Option<Instant>,
+    suppressed: u64,
+}
+
+impl RefusalLog {
+    pub(super) fn report(&self, peer: SocketAddr, reason: &str) {
+        // Addresses are reused all the time, and nobody has to act on that.
+        if reason.starts_with(OTHER_NODE) {
+            return;
+        }
+        let admitted = self.0.lock().unwrap_or_else(PoisonError::into_inner).admit(Instant::now());
+        if let Some(suppressed) = admitted {
+            tracing::warn!(%peer, suppressed, "handshake failed: {reason}");
+        }
+    }
+}
+
+impl State {
+    /// If a line may be logged now, how many were suppressed since the last.
+    fn admit(&mut self, now: Instant) -> Option<u64> {
+        if self.logged.is_some_and(|logged| now.duration_since(logged) < INTERVAL) {
+            self.suppressed += 1;
+            return None;
+        }
+        self.logged = Some(now);
+        Some(std::mem::take(&mut self.suppressed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_line_in_each_interval_counts_those_that_were_suppressed() {
+        let (mut state, start) = (State::default(), Instant::now());
+        let admitted = [0, 1, 29, 30, 31, 100].map(|seconds| state.admit(start + Duration::from_secs(seconds)));
+        assert_eq!(admitted, [Some(0), None, None, Some(2), None, Some(1)]);
+    }
+}

@@ -1,0 +1,118 @@
+//! Identities that a node issues to itself from the cluster's secret.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use rcgen::{KeyPair, PKCS_ED25519};
+use rustls::pki_types::CertificateDer;
+
+use super::verify::Trust;
+use super::{NodeIdentity, TlsError, content};
+use crate::base::model::NodeName;
+use crate::io::net::Secrets;
+use crate::io::net::certs::CertsError;
+use crate::io::net::secret::id_in;
+
+/// With renewal after [`MAX_RENEWAL_INTERVAL`], a peer whose clock is a day ahead still has half a day of margin.
+const VALID: Duration = Duration::from_secs(48 * 3600);
+/// The longest time between two renewals, and the default.
+pub(crate) const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(12 * 3600);
+
+/// The state needed for renewal.
+#[derive(Clone)]
+pub(super) struct SelfIssued {
+    secrets: Secrets,
+    at: SystemTime,
+}
+
+impl NodeIdentity {
+    /// Issues a certificate with the first of `secrets`, and accepts those of all.
+    ///
+    /// It keeps the key of `previous`. Signed records and open connections thus stay valid across renewals and rotations.
+    pub(crate) fn from_secrets(
+        cluster: &str,
+        node: &NodeName,
+        secrets: &Secrets,
+        previous: Option<&Self>,
+    ) -> Result<Self, TlsError> {
+        let issue = || {
+            let key = match previous {
+                Some(previous) => KeyPair::try_from(previous.private_key_pkcs8())?,
+                None => KeyPair::generate_for(&PKCS_ED25519)?,
+            };
+            let cert = secrets.issuing().ca(cluster)?.sign(node, &[], &key, VALID)?;
+            let cas = secrets.iter().map(|secret| secret.ca(cluster).map(|ca| ca.cert));
+            Ok::<_, CertsError>((cert, key, cas.collect::<Result<Vec<_>, _>>()?))
+        };
+        let failed = |detail| content(Path::new("the cluster secret"), detail);
+        let (cert, key, cas) = issue().map_err(|error| failed(error.to_string()))?;
+        Ok(Self {
+            node: node.clone(),
+            chain: vec![cert.der().clone()],
+            key_pkcs8: key.serialized_der().into(),
+            trust: Arc::new(Trust::new(cluster, cas).map_err(failed)?),
+            reset: Some(secrets.issuing().reset_secret(node)),
+            self_issued: Some(SelfIssued { secrets: secrets.clone(), at: SystemTime::now() }),
+        })
+    }
+
+    /// `None` unless it was issued from secrets.
+    pub(crate) fn secrets(&self) -> Option<&Secrets> {
+        self.self_issued.as_ref().map(|issued| &issued.secrets)
+    }
+
+    /// Whether a certificate that was verified earlier is from a secret that it still accepts.
+    pub(crate) fn accepts_secret_of(&self, certificate: &[u8]) -> bool {
+        let certificate = CertificateDer::from(certificate);
+        let (Some(secrets), Ok(parsed)) = (self.secrets(), webpki::EndEntityCert::try_from(&certificate)) else {
+            return false;
+        };
+        id_in(parsed.issuer()).is_some_and(|id| secrets.iter().any(|secret| secret.id() == id))
+    }
+
+    /// A new certificate, if this one is self-issued and at least `interval` old. It goes by the wall clock, as peers do, so
+    /// a clock that was set back or a host that was suspended renews too.
+    pub(crate) fn renew_if_due(&self, interval: Duration) -> Option<Result<Self, TlsError>> {
+        let SelfIssued { secrets, at } = self.self_issued.as_ref()?;
+        let is_fresh = at.elapsed().is_ok_and(|age| age < interval);
+        (!is_fresh).then(|| Self::from_secrets(self.cluster(), &self.node, secrets, Some(self)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::pki_types::UnixTime;
+
+    use super::super::Usage;
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    fn identity() -> NodeIdentity {
+        let secrets = Secrets::generate().unwrap().parse().unwrap();
+        NodeIdentity::from_secrets("c", &NodeName::new("n").unwrap(), &secrets, None).unwrap()
+    }
+
+    #[test]
+    fn a_certificate_is_short_lived_and_tolerates_clock_skew_until_its_renewal() {
+        let (identity, now) = (identity(), Duration::from_secs(UnixTime::now().as_secs()));
+        let is_valid = |at| {
+            identity.trust.check_chain(&identity.chain[0], &[], Usage::Client, UnixTime::since_unix_epoch(at)).is_ok()
+        };
+        assert!(is_valid(now - 23 * HOUR) && is_valid(now + MAX_RENEWAL_INTERVAL + 24 * HOUR));
+        assert!(!is_valid(now + 49 * HOUR));
+    }
+
+    #[test]
+    fn a_renewal_follows_the_wall_clock_and_keeps_the_key() {
+        let mut identity = identity();
+        assert!(identity.renew_if_due(HOUR).is_none());
+        for at in [SystemTime::now() - 2 * HOUR, SystemTime::now() + 2 * HOUR] {
+            identity.self_issued.as_mut().unwrap().at = at;
+            let renewed = identity.renew_if_due(HOUR).unwrap().unwrap();
+            assert_eq!(renewed.private_key_pkcs8(), identity.private_key_pkcs8());
+            assert!(renewed.renew_if_due(HOUR).is_none());
+        }
+    }
+}

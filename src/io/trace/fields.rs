@@ -1,0 +1,254 @@
+//! Splits CSV lines into fields and parses the numbers in them.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use super::{Lines, TraceError};
+
+/// The supported separators and their names.
+const SEPARATORS: [(char, &str); 3] = [('\t', "tab"), (';', "semicolon"), (',', "comma")];
+
+/// The fields of one line. The buffers are reused for the next.
+#[derive(Default)]
+pub(crate) struct Fields {
+    line: String,
+    /// The separator, detected from the header.
+    separator: char,
+    /// The fields' text with quotes resolved, used if the line has quotes.
+    unquoted: String,
+    spans: Vec<Range<usize>>,
+    quoted: bool,
+}
+
+impl Fields {
+    /// Reads the header, the first non-blank line, without splitting it. Returns whether there was one.
+    pub(crate) fn take_header(&mut self, lines: &mut Lines) -> Result<bool, TraceError> {
+        self.spans.clear();
+        let mut any = lines.read_line(&mut self.line)?;
+        // A file written for spreadsheets may start with a line that names the separator.
+        if self.line.len() == "sep=,".len() && self.line.starts_with("sep=") {
+            any = lines.read_line(&mut self.line)?;
+        }
+        // Take the most frequent separator, since a column name may contain another.
+        let count = |(separator, _): &(char, &str)| self.line.matches(*separator).count();
+        self.separator = SEPARATORS.into_iter().max_by_key(count).map_or(',', |(separator, _)| separator);
+        Ok(any)
+    }
+
+    /// Reads and splits the next line with a non-empty field. Returns whether there was one.
+    pub(crate) fn read(&mut self, lines: &mut Lines) -> Result<bool, TraceError> {
+        while lines.read_line(&mut self.line)? {
+            // Spreadsheets write a row that was emptied as separators alone.
+            if self.line.contains(|letter: char| letter != self.separator && !letter.is_whitespace()) {
+                self.split(lines)?;
+                return Ok(true);
+            }
+        }
+        self.spans.clear();
+        Ok(false)
+    }
+
+    /// The line itself.
+    pub(super) fn into_line(self) -> String {
+        self.line
+    }
+
+    /// Splits the current line into fields.
+    pub(crate) fn split(&mut self, lines: &Lines) -> Result<(), TraceError> {
+        self.spans.clear();
+        self.quoted = self.line.contains('"');
+        if self.quoted {
+            self.unquote(lines)?;
+        } else {
+            let mut start = 0;
+            for field in self.line.split(self.separator) {
+                self.spans.push(start..start + field.len());
+                start += field.len() + 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the line is the beginning of a JSON object or array.
+    pub(crate) fn begins_json(&self) -> bool {
+        self.line.trim_start().starts_with(['{', '['])
+    }
+
+    /// The number of fields.
+    pub(crate) fn len(&self) -> usize {
+        self.spans.len()
+    }
+
+    /// One field, trimmed; empty if `index` is past the last.
+    pub(crate) fn get(&self, index: usize) -> &str {
+        let text = if self.quoted { &self.unquoted } else { &self.line };
+        self.spans.get(index).and_then(|span| text.get(span.clone())).unwrap_or_default().trim()
+    }
+
+    /// One field, prepared for parsing as a number. In a semicolon-separated file, a comma is the decimal mark.
+    pub(crate) fn decimal(&self, index: usize) -> Cow<'_, str> {
+        let text = self.get(index);
+        match text.split_once(',') {
+            Some((whole, rest)) if self.separator == ';' && !text.contains('.') => format!("{whole}.{rest}").into(),
+            _ => text.into(),
+        }
+    }
+
+    /// Splits a line with quoted fields, in which a doubled quote stands for one.
+    fn unquote(&mut self, lines: &Lines) -> Result<(), TraceError> {
+        self.unquoted.clear();
+        // A tab may be a separator.
+        let separator = self.separator;
+        let is_blank = |letter: char| letter.is_whitespace() && letter != separator;
+        let mut rest = self.line.as_str();
+        loop {
+            let start = self.unquoted.len();
+            let mut after = rest;
+            if let Some(mut inside) = rest.trim_start_matches(is_blank).strip_prefix('"') {
+                loop {
+                    let Some((text, next)) = inside.split_once('"') else {
+                        return Err(lines.malformed("the line", "a quote that does not end", "quotes in pairs"));
+                    };
+                    self.unquoted.push_str(text);
+                    match next.strip_prefix('"') {
+                        Some(next) => {
+                            self.unquoted.push('"');
+                            inside = next;
+                        }
+                        None => {
+                            after = next;
+                            break;
+                        }
+                    }
+                }
+                if after.trim_start_matches(is_blank).chars().next().is_some_and(|next| next != separator) {
+                    let name = SEPARATORS.iter().find(|(one, _)| *one == separator).map_or("comma", |(_, name)| name);
+                    let allowed = format!("a {name} after a quoted field");
+                    return Err(lines.malformed("the line", &shown(after.trim()), &allowed));
+                }
+            }
+            let (text, next) = match after.split_once(separator) {
+                Some((text, next)) => (text, Some(next)),
+                None => (after, None),
+            };
+            self.unquoted.push_str(text);
+            self.spans.push(start..self.unquoted.len());
+            match next {
+                Some(next) => rest = next,
+                None => return Ok(()),
+            }
+        }
+    }
+}
+
+/// Whether a header field matches a column name, ignoring case and word separators.
+pub(crate) fn is_alike(field: &str, name: &str) -> bool {
+    letters(field).eq(letters(name))
+}
+
+fn letters(text: &str) -> impl Iterator<Item = u8> {
+    text.bytes().filter(|byte| !matches!(byte, b'_' | b'-' | b' ')).map(|byte| byte.to_ascii_lowercase())
+}
+
+/// Formats input for an error message: escaped, and truncated to 80 characters.
+pub(crate) fn shown(text: &str) -> String {
+    if text.is_empty() { "nothing".to_owned() } else { format!("{text:?}").chars().take(80).collect() }
+}
+
+/// A finite number of at least 0.
+pub(crate) fn number(text: &str) -> Option<f64> {
+    // Adding 0.0 turns -0.0 into 0.0.
+    text.parse::<f64>().ok().map(|number| number + 0.0).filter(|number| number.is_finite() && *number >= 0.0)
+}
+
+/// A number in [0, 1].
+pub(crate) fn share(text: &str) -> Option<f64> {
+    number(text).filter(|number| *number <= 1.0)
+}
+
+/// `true` or `false` in any case, `1` or `0`.
+pub(crate) fn flag(text: &str) -> Option<bool> {
+    if text == "1" || text.eq_ignore_ascii_case("true") {
+        Some(true)
+    } else if text == "0" || text.eq_ignore_ascii_case("false") {
+        Some(false)
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+
+    use super::*;
+    use crate::io::trace::open_lines;
+
+    fn fields(line: &str) -> Result<Vec<String>, String> {
+        let mut lines = open_lines("t", Cursor::new(line.to_owned())).unwrap();
+        let mut fields = Fields::default();
+        fields.take_header(&mut lines).and_then(|_| fields.split(&lines)).map_err(|error| error.to_string())?;
+        Ok((0..fields.len()).map(|index| fields.get(index).to_owned()).collect())
+    }
+
+    #[test]
+    fn quotes_are_resolved_and_blanks_around_a_field_dropped() {
+        for (line, expected) in [
+            ("a,b,c", vec!["a", "b", "c"]),
+            (" a , b,\tc ", vec!["a", "b", "c"]),
+            ("a,,", vec!["a", "", ""]),
+            ("a;b,c; d ;", vec!["a", "b,c", "d", ""]),
+            ("\ta\tb, c\t", vec!["", "a", "b, c", ""]),
+            ("\t\"a\tb\"\t\"\" \t", vec!["", "a\tb", "", ""]),
+            (r#""a",b,"c""#, vec!["a", "b", "c"]),
+            (r#" "a" , "b,b" ,c"#, vec!["a", "b,b", "c"]),
+            (r#""a ""quoted"" a",b"c,"""""#, vec![r#"a "quoted" a"#, r#"b"c"#, "\""]),
+            ("\"\",", vec!["", ""]),
+        ] {
+            assert_eq!(fields(line).unwrap(), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn quotes_that_do_not_pair_are_refused() {
+        for (line, found) in [
+            (r#"a,"b"#, "found a quote that does not end"),
+            (r#"""",b"#, "found a quote that does not end"),
+            (r#"a,"b"c,d"#, r#"found "c,d", allowed a comma"#),
+            ("\"a\" \u{1b}[31mred", r#"found "\u{1b}[31mred", allowed a comma"#),
+            (r#""a"b;"c""#, r#"found "b;\"c\"", allowed a semicolon"#),
+        ] {
+            let error = fields(line).unwrap_err();
+            assert!(error.contains(found), "{line}: {error}");
+        }
+    }
+
+    #[test]
+    fn input_in_errors_is_escaped_and_truncated() {
+        assert_eq!([shown(""), shown("a\tb")], ["nothing", r#""a\tb""#]);
+        assert_eq!(shown(&"\u{7}".repeat(1_000)).chars().count(), 80);
+    }
+
+    #[test]
+    fn numbers_are_finite_and_not_negative() {
+        assert_eq!([number("1.5"), number("0"), number("2e3")], [Some(1.5), Some(0.0), Some(2000.0)]);
+        assert!(number("-0").unwrap().is_sign_positive());
+        for bad in ["", "NaN", "inf", "-1", "1,5", "1e999", "x"] {
+            assert_eq!(number(bad), None, "{bad}");
+        }
+        assert_eq!([share("1"), share("1.0001")], [Some(1.0), None]);
+    }
+
+    #[test]
+    fn between_semicolons_a_comma_is_the_decimal_sign() {
+        let text = "a;b;c\n1,5;1.234,5;\"0,25\"\n;;\n\n2.5;;x,y\n";
+        let mut lines = open_lines("t", Cursor::new(text)).unwrap();
+        let mut fields = Fields::default();
+        assert!(fields.take_header(&mut lines).unwrap());
+        assert!(fields.read(&mut lines).unwrap());
+        assert_eq!([0, 1, 2].map(|at| number(&fields.decimal(at))), [Some(1.5), None, Some(0.25)]);
+        assert!(fields.read(&mut lines).unwrap());
+        assert_eq!((lines.line(), fields.get(2)), (5, "x,y"), "rows without anything in them are none");
+        assert!(!fields.read(&mut lines).unwrap());
+    }
+}

@@ -1,0 +1,102 @@
+//! The CSV formats. Columns are found by name, and extra ones are ignored.
+
+use std::time::UNIX_EPOCH;
+
+use super::fields::{Fields, is_alike, number};
+use super::lines::Lines;
+use super::{TraceError, TraceFormat, TraceRequest};
+use crate::base::codec::whole_number;
+
+/// The columns that identify each format: arrival time, input tokens and output tokens.
+const FORMATS: [(TraceFormat, [&str; 3]); 5] = [
+    (TraceFormat::Azure, ["TIMESTAMP", "ContextTokens", "GeneratedTokens"]),
+    (TraceFormat::BurstGpt, ["Timestamp", "Request tokens", "Response tokens"]),
+    (TraceFormat::ServeGen, ["timestamp", "input_tokens", "output_tokens"]),
+    (TraceFormat::ServeGen, ["timestamp", "text_tokens", "output_tokens"]),
+    (TraceFormat::ServeGen, ["arrival_s", "input_tokens", "output_tokens"]),
+];
+/// Columns that add to `text_tokens`: lists of the tokens of each image, audio clip and video in the prompt.
+const MEDIA: [&str; 3] = ["image_tokens", "audio_tokens", "video_tokens"];
+
+/// The upper bound on seconds, which rejects Unix timestamps in milliseconds.
+const SECONDS_BELOW: f64 = 1e11;
+const ARRIVAL: &str = "a number of seconds, 0 to below 100000000000, or a date like 2023-11-16 18:15:46.68";
+
+pub(super) struct Table {
+    lines: Lines,
+    fields: Fields,
+    names: [&'static str; 3],
+    places: [usize; 3],
+    media: Vec<(usize, &'static str)>,
+}
+
+impl Table {
+    /// Creates a table from the header in `fields`.
+    pub(super) fn new(lines: Lines, mut fields: Fields) -> Result<(TraceFormat, Self), TraceError> {
+        fields.split(&lines)?;
+        let place = |name: &str| (0..fields.len()).find(|at| is_alike(fields.get(*at), name));
+        for (format, names) in FORMATS {
+            if let [Some(arrival), Some(input), Some(output)] = names.map(place) {
+                let text_alone = !names.contains(&"text_tokens");
+                let media = MEDIA.into_iter().filter(|_| !text_alone).filter_map(|name| Some((place(name)?, name)));
+                let (places, media) = ([arrival, input, output], media.collect());
+                return Ok((format, Self { lines, fields, names, places, media }));
+            }
+        }
+        let mut allowed = "JSON lines (Mooncake, Qwen-Bailian), or a CSV header with".to_owned();
+        for (at, (format, names)) in FORMATS.iter().enumerate() {
+            let or = if at == 0 { "" } else { ", or" };
+            allowed += &format!("{or} {} ({})", names.join(", "), format.as_str());
+        }
+        let header: Vec<&str> = (0..fields.len()).map(|at| fields.get(at)).collect();
+        Err(lines.malformed("the first line", &header.join(","), &allowed))
+    }
+
+    pub(super) fn line(&self) -> u64 {
+        self.lines.line()
+    }
+
+    pub(super) fn next_row(&mut self) -> Result<Option<TraceRequest>, TraceError> {
+        if !self.fields.read(&mut self.lines)? {
+            return Ok(None);
+        }
+        let shown = |at: usize| Some(self.fields.get(at)).filter(|text| !text.is_empty()).unwrap_or("nothing");
+        let [arrival, input, output] = self.places;
+        let [arrival_name, input_name, output_name] = self.names;
+        let arrival_ms = arrival_ms(&self.fields.decimal(arrival))
+            .ok_or_else(|| self.lines.malformed(arrival_name, shown(arrival), ARRIVAL))?;
+        let mut input_tokens = whole_number(&self.fields.decimal(input));
+        for (at, name) in &self.media {
+            let media = sum_of(self.fields.get(*at))
+                .ok_or_else(|| self.lines.malformed(name, shown(*at), "a list of whole numbers like [384, 512]"))?;
+            input_tokens = input_tokens.and_then(|tokens| tokens.checked_add(media));
+        }
+        let output_tokens = whole_number(&self.fields.decimal(output));
+        Ok(Some(TraceRequest {
+            arrival_ms,
+            input_tokens: self.lines.tokens(input_name, shown(input), input_tokens, 1)?,
+            output_tokens: self.lines.tokens(output_name, shown(output), output_tokens, 0)?,
+            prefix_hashes: None,
+        }))
+    }
+}
+
+/// Parses an arrival as milliseconds since the trace's own origin, or since 1970 for a date, which is in UTC.
+fn arrival_ms(text: &str) -> Option<f64> {
+    if let Some(seconds) = number(text) {
+        return Some(seconds * 1_000.0).filter(|_| seconds < SECONDS_BELOW);
+    }
+    let text = text.strip_suffix("+00:00").unwrap_or(text);
+    let date = humantime::parse_rfc3339_weak(text).ok()?;
+    let since = date.duration_since(UNIX_EPOCH).ok()?;
+    Some(since.as_secs_f64() * 1_000.0)
+}
+
+/// Sums a list of integers as Python prints it, including numpy's `np.int64(…)` form.
+fn sum_of(list: &str) -> Option<u64> {
+    let items = list.strip_prefix('[')?.strip_suffix(']')?.split(',').map(str::trim).filter(|item| !item.is_empty());
+    items.into_iter().try_fold(0_u64, |sum, item| {
+        let number = item.strip_prefix("np.int64(").and_then(|rest| rest.strip_suffix(')'));
+        sum.checked_add(whole_number(number.unwrap_or(item))?)
+    })
+}

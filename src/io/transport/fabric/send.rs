@@ -1,0 +1,371 @@
+//! The sending side of a fabric rail: sets up links to peers, and probes and writes through them.
+
+use std::future::Future;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use super::rail::Shared;
+use super::wire::{Done, Outcome, Reply, Request};
+use super::{FabricError, Greeting, Link, Piece, Put};
+use crate::base::model::{Extent, LeaseId, NodeName};
+use crate::io::arena::{Arena, Run};
+use crate::io::net::RecvStream;
+use crate::io::transport::blocks::{Deadline, Late, Part, Reader};
+use crate::io::transport::dial::{Purpose, millis};
+use crate::io::transport::stream::{CODE_CANCELLED, CODE_UNFINISHED, Outgoing, gone, hear, open, say};
+use crate::io::transport::{PathError, Peer, Write, Written, check_probe};
+
+/// Bytes hashed between yields to the runtime.
+const HASHED_AT_ONCE: u64 = 256 * 1024;
+const NO_GRACE: Duration = Duration::ZERO;
+/// The time that an aborted put has to drain.
+const DRAIN: Duration = Duration::from_secs(5);
+
+/// A link to a peer, and the session that it is part of.
+pub(super) struct Outbound {
+    session: u64,
+    link: Arc<dyn Link>,
+    /// The session's stream; dropping it ends the session.
+    _stream: Outgoing,
+    /// The peer has ended the session, or the link has failed.
+    over: Arc<AtomicBool>,
+}
+
+impl Outbound {
+    fn is_over(&self) -> bool {
+        self.over.load(Ordering::Relaxed) || self.link.is_over()
+    }
+
+    /// Marks the link as unusable for new operations.
+    fn end(&self) {
+        self.over.store(true, Ordering::Relaxed);
+    }
+}
+
+pub(super) async fn probe(
+    shared: &Arc<Shared>,
+    peer: &Peer,
+    payload_bytes: u32,
+    deadline: Duration,
+) -> Result<Duration, PathError> {
+    check_probe(payload_bytes)?;
+    let deadline = Deadline::from(deadline);
+    let outbound = in_time(peer, &deadline, NO_GRACE, outbound(shared, peer, &deadline)).await?;
+    let started = Instant::now();
+    let probe = async {
+        let probed = outbound.link.probe(payload_bytes, deadline.left()).await;
+        probed.map_err(|error| path_error(&peer.node, &deadline, error))
+    };
+    let probed = in_time(peer, &deadline, NO_GRACE, probe).await;
+    let probed = probed.map_err(|error| doubted(error, || outbound.link.doubt()));
+    if matches!(probed, Err(PathError::PeerGone { .. } | PathError::TimedOut { .. })) {
+        outbound.end();
+    }
+    probed.map(|()| started.elapsed())
+}
+
+pub(super) async fn write(shared: &Arc<Shared>, peer: &Peer, write: Write) -> Result<Written, PathError> {
+    let Write { lease, blocks, deadline } = write;
+    if blocks.bytes() == 0 {
+        return Err(PathError::Local("the write is empty".to_owned()));
+    }
+    let deadline = Deadline::of_write(deadline, &blocks);
+    let mut source = blocks.read();
+    // Validate the available blocks before contacting the peer; later ones are validated as they come.
+    let first = match source.is_ready() {
+        true => Some(source.next(&shared.arena).await?),
+        false => None,
+    };
+    let cancel = CancellationToken::new();
+    let (done, outcome) = oneshot::channel();
+    let link = Arc::new(OnceLock::new());
+    let job = Job {
+        link: Arc::clone(&link),
+        shared: Arc::clone(shared),
+        peer: peer.clone(),
+        bytes: blocks.bytes(),
+        at_once: blocks.at_once(),
+        cancel: cancel.clone(),
+        deadline: deadline.clone(),
+    };
+    // Use a separate task, so that the peer still learns how the put ended if the caller drops the write.
+    shared.tasks.spawn(async move {
+        // Fails only if the caller has stopped waiting.
+        let _ = done.send(job.run(lease, first, source).await);
+    });
+    let _cancelled_when_dropped = cancel.drop_guard();
+    let closed = |_| Err(PathError::Local("the rail is closed".to_owned()));
+    let written = in_time(peer, &deadline, NO_GRACE, async { outcome.await.unwrap_or_else(closed) }).await;
+    written.map_err(|error| doubted(error, || link.get().and_then(|link| link.doubt())))
+}
+
+/// Adds the link's suspected cause to a timeout. The deadline fires before the link could report it itself.
+fn doubted(error: PathError, what: impl FnOnce() -> Option<String>) -> PathError {
+    match error {
+        PathError::TimedOut { peer, limit_ms, doubt: None } => PathError::TimedOut { peer, limit_ms, doubt: what() },
+        other => other,
+    }
+}
+
+struct Job {
+    /// The link in use, shared with the caller for error reporting.
+    link: Arc<OnceLock<Arc<dyn Link>>>,
+    shared: Arc<Shared>,
+    peer: Peer,
+    bytes: u64,
+    at_once: bool,
+    cancel: CancellationToken,
+    deadline: Deadline,
+}
+
+/// An accepted offer: the target extents and the stream to report on.
+struct Offered {
+    outbound: Arc<Outbound>,
+    out: Outgoing,
+    back: RecvStream,
+    extents: Vec<Extent>,
+    number: u64,
+}
+
+/// The combined result of a write's puts.
+struct Moved {
+    /// The hash of the whole payload.
+    result: Result<[u8; 32], FabricError>,
+    /// No further byte can land.
+    over: bool,
+}
+
+impl Job {
+    async fn run(self, lease: LeaseId, first: Option<Part>, source: Reader) -> Result<Written, PathError> {
+        let offered = tokio::select! {
+            biased;
+            // Dropping the offer resets its stream as cancelled.
+            () = self.cancel.cancelled() => Err(path_error(&self.peer.node, &self.deadline, FabricError::Cancelled)),
+            offered = in_time(&self.peer, &self.deadline, NO_GRACE, self.offered(&lease)) => offered,
+        }?;
+        // After the deadline, the put gets extra time only to drain.
+        in_time(&self.peer, &self.deadline, DRAIN, self.moved(offered, first, source)).await
+    }
+
+    /// Requests the target extents, retrying once if the session has ended meanwhile.
+    async fn offered(&self, lease: &LeaseId) -> Result<Offered, PathError> {
+        let node = &self.peer.node;
+        // A streamed source has no known duration, so the lease's expiry bounds it.
+        let deadline_ms = if self.at_once { millis(self.deadline.limit) } else { u64::MAX };
+        for _ in 0..2 {
+            let outbound = outbound(&self.shared, &self.peer, &self.deadline).await?;
+            let (session, lease) = (outbound.session, lease.clone());
+            let request = Request::Offer { session, lease, bytes: self.bytes, deadline_ms };
+            let offer = async |connection| {
+                let (mut out, mut back) = open(node, &connection).await?;
+                say(node, &mut out, &request).await?;
+                Ok((hear(node, &mut back).await?, out, back))
+            };
+            let run = self.shared.dialer.run(&self.peer, Purpose::Small, &self.deadline, offer);
+            let (reply, mut out, back) = run.await?;
+            match reply {
+                Reply::Place { extents, number } => {
+                    let extents = extents.into_iter().map(Into::into).collect();
+                    return Ok(Offered { outbound, out, back, extents, number });
+                }
+                Reply::NoSession => outbound.end(),
+                Reply::Refused(detail) => {
+                    out.answered = true;
+                    return Err(PathError::Refused { peer: node.clone(), detail });
+                }
+                Reply::Welcome { .. } => {
+                    return Err(gone(node, "unexpected response to an offer: a welcome".to_owned()));
+                }
+            }
+        }
+        Err(gone(node, "ended two sessions in a row".to_owned()))
+    }
+
+    /// Puts the bytes and waits for the receiver's verdict.
+    async fn moved(&self, offered: Offered, first: Option<Part>, source: Reader) -> Result<Written, PathError> {
+        let node = &self.peer.node;
+        let Offered { outbound, mut out, mut back, extents, number } = offered;
+        // Cannot fail: it is set once per write.
+        let _ = self.link.set(Arc::clone(&outbound.link));
+        let Ok(remote) = Run::new(&extents, self.bytes, u64::MAX) else {
+            return Err(gone(node, format!("granted extents of fewer than {} bytes", self.bytes)));
+        };
+        let begun = self.deadline.spent();
+        let cancel = self.cancel.child_token();
+        out.code = CODE_UNFINISHED;
+        let (moved, early) = {
+            let mut work = std::pin::pin!(self.put(&outbound, first, source, remote, number, &cancel));
+            tokio::select! {
+                moved = &mut work => (moved, None),
+                // An early response is a refusal, so stop sending.
+                early = hear::<Outcome>(node, &mut back) => {
+                    cancel.cancel();
+                    (work.await, Some(early))
+                }
+            }
+        };
+        if moved.over {
+            out.code = CODE_CANCELLED;
+        }
+        if !matches!(moved.result, Ok(_) | Err(FabricError::Cancelled | FabricError::Local(_))) {
+            outbound.end();
+        }
+        let outcome = match (early, moved.result) {
+            (Some(early), _) => early?,
+            (None, Err(error)) => return Err(path_error(node, &self.deadline, error)),
+            (None, Ok(hash)) => {
+                say(node, &mut out, &Done { hash }).await?;
+                out.done();
+                let outcome = hear(node, &mut back).await?;
+                out.answered = true;
+                if let Outcome::Landed { shared_bytes } = outcome {
+                    let elapsed = self.deadline.spent().saturating_sub(begun);
+                    return Ok(Written { bytes: self.bytes, hash, elapsed, shared_bytes });
+                }
+                outcome
+            }
+        };
+        Err(match outcome {
+            Outcome::Landed { .. } => gone(node, "confirmed bytes before they were sent".to_owned()),
+            Outcome::Corrupt => PathError::Corrupt { peer: node.clone() },
+            Outcome::Refused(detail) => PathError::Refused { peer: node.clone(), detail },
+        })
+    }
+
+    /// Puts each batch as the source supplies it; the last put announces `number`. Waits for the source only while
+    /// nothing is in flight.
+    async fn put(
+        &self,
+        outbound: &Outbound,
+        mut first: Option<Part>,
+        mut source: Reader,
+        mut remote: Run,
+        number: u64,
+        cancel: &CancellationToken,
+    ) -> Moved {
+        let arena = &self.shared.arena;
+        let mut hasher = blake3::Hasher::new();
+        loop {
+            let part = match first.take() {
+                Some(first) => Ok(first),
+                None => tokio::select! {
+                    biased;
+                    () = cancel.cancelled() => Err(FabricError::Cancelled),
+                    next = source.next(arena) => next.map_err(|error| FabricError::Local(error.to_string())),
+                },
+            };
+            let Part { run, last } = match part {
+                Ok(part) => part,
+                Err(error) => return Moved { result: Err(error), over: true },
+            };
+            let (pieces, number) = (pieces(run.clone(), &mut remote), last.then_some(number));
+            let put = outbound.link.put(pieces, number, self.deadline.left(), cancel);
+            let (Put { result, over }, hashed) = hashed(put, hash(arena, run, &mut hasher)).await;
+            let hashed = hashed.unwrap_or(Ok(()));
+            match result.and(hashed) {
+                Ok(()) if last => return Moved { result: Ok(hasher.finalize().into()), over },
+                Ok(()) => {}
+                Err(error) => return Moved { result: Err(error), over },
+            }
+        }
+    }
+}
+
+/// Pairs the pieces of `local` with their destinations in `remote`, which must hold at least as many bytes.
+fn pieces(mut local: Run, remote: &mut Run) -> Vec<Piece> {
+    let mut pieces = Vec::new();
+    let mut rest: Option<Extent> = None;
+    while let Some(from) = rest.take().or_else(|| local.next(u64::MAX))
+        && let Some(to) = remote.next(from.bytes)
+    {
+        pieces.push(Piece { local: from.offset, remote: to.offset, bytes: to.bytes });
+        if to.bytes < from.bytes {
+            rest = Some(Extent { offset: from.offset + to.bytes, bytes: from.bytes - to.bytes });
+        }
+    }
+    pieces
+}
+
+/// Runs a put and the hashing of its bytes concurrently. Stops hashing if the put fails.
+async fn hashed<H>(put: impl Future<Output = Put>, hash: impl Future<Output = H>) -> (Put, Option<H>) {
+    let (mut put, mut hash) = (std::pin::pin!(put), std::pin::pin!(hash));
+    tokio::select! {
+        put = &mut put => {
+            let hash = if put.result.is_ok() { Some(hash.await) } else { None };
+            (put, hash)
+        }
+        hash = &mut hash => (put.await, Some(hash)),
+    }
+}
+
+async fn hash(arena: &Arena, mut run: Run, hasher: &mut blake3::Hasher) -> Result<(), FabricError> {
+    while run.left() > 0 {
+        let bytes = run.left().min(HASHED_AT_ONCE);
+        arena.hash_run(&mut run, bytes, hasher).map_err(|error| FabricError::Local(error.to_string()))?;
+        // Hashing is CPU-bound, so let other tasks run.
+        tokio::task::yield_now().await;
+    }
+    Ok(())
+}
+
+/// Returns the cached link to a peer, or sets up a new one.
+async fn outbound(shared: &Arc<Shared>, peer: &Peer, deadline: &Deadline) -> Result<Arc<Outbound>, PathError> {
+    let slot = shared.links.slot((peer.node.clone(), peer.address.clone()));
+    let mut kept = slot.lock().await;
+    if let Some(outbound) = kept.as_ref().filter(|outbound| !outbound.is_over()) {
+        return Ok(Arc::clone(outbound));
+    }
+    *kept = None;
+    let node = &peer.node;
+    let local = |error: FabricError| path_error(node, deadline, error);
+    let Greeting { words, opening } = shared.fabric.greet(node).await.map_err(local)?;
+    let request = Request::Hello { greeting: words };
+    let hello = async |connection| {
+        let (mut out, mut back) = open(node, &connection).await?;
+        say(node, &mut out, &request).await?;
+        match hear(node, &mut back).await? {
+            Reply::Welcome { session, welcome } => Ok((session, welcome, out, back)),
+            Reply::Refused(detail) => Err(PathError::Refused { peer: node.clone(), detail }),
+            Reply::Place { .. } | Reply::NoSession => Err(gone(node, "unexpected response to a hello".to_owned())),
+        }
+    };
+    let (session, welcome, out, mut back) = shared.dialer.run(peer, Purpose::Small, deadline, hello).await?;
+    let link = opening.connect(welcome).await.map_err(local)?;
+    let over = Arc::new(AtomicBool::new(false));
+    let ended = Arc::clone(&over);
+    shared.tasks.spawn(async move {
+        // The peer sends nothing more, so any event ends the session.
+        let _ = back.read_chunk(1, true).await;
+        ended.store(true, Ordering::Relaxed);
+    });
+    let outbound = Arc::new(Outbound { session, link, _stream: out, over });
+    *kept = Some(Arc::clone(&outbound));
+    Ok(outbound)
+}
+
+async fn in_time<T>(
+    peer: &Peer,
+    deadline: &Deadline,
+    grace: Duration,
+    work: impl Future<Output = Result<T, PathError>>,
+) -> Result<T, PathError> {
+    let late = |Late| path_error(&peer.node, deadline, FabricError::TimedOut);
+    deadline.within(grace, work).await.unwrap_or_else(|elapsed| Err(late(elapsed)))
+}
+
+/// Converts a library's error to a path error.
+fn path_error(peer: &NodeName, deadline: &Deadline, error: FabricError) -> PathError {
+    match error {
+        FabricError::TimedOut => {
+            PathError::TimedOut { peer: peer.clone(), limit_ms: millis(deadline.limit), doubt: None }
+        }
+        FabricError::PeerGone(detail) | FabricError::Protection(detail) | FabricError::Skew(detail) => {
+            gone(peer, detail)
+        }
+        error @ (FabricError::Cancelled | FabricError::Local(_)) => PathError::Local(error.to_string()),
+    }
+}

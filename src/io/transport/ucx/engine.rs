@@ -1,0 +1,175 @@
+//! UCX as the worker thread drives it.
+
+use std::collections::HashMap;
+use std::os::fd::BorrowedFd;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use super::UcxConfig;
+use super::endpoint::{Closed, Closing, Endpoint};
+use super::fabric::{Expected, Keys, UcxError};
+use super::library::are_alike;
+use super::objects::{Request, Ucp, asked, sys};
+use super::transports::{Host, doubt, listed};
+use crate::base::model::NodeName;
+use crate::io::transport::bell::wait;
+use crate::io::transport::fabric::FabricError;
+use crate::io::transport::worker::{Announcement, Ends, Engine, Members, Memory, Place, Progress, Span};
+
+/// The timeout for closing all endpoints at shutdown.
+const CLOSE_LIMIT: Duration = Duration::from_secs(2);
+/// The time given to incoming connection handshakes before the worker is destroyed.
+const SETTLE: Duration = Duration::from_millis(50);
+
+/// A UCX worker with mapped memory, and its endpoints. The field order is the drop order.
+pub(crate) struct UcxEngine {
+    endpoints: HashMap<u64, Endpoint>,
+    closing: Vec<Closing>,
+    next: u64,
+    asked: Option<String>,
+    expected: Expected,
+    ucp: Rc<Ucp>,
+}
+
+impl UcxEngine {
+    /// Loads the library and maps memory. Also returns the address and keys that peers need.
+    pub(super) fn new(
+        config: &UcxConfig,
+        receives: bool,
+        expected: Expected,
+        memory: &Rc<Memory>,
+    ) -> Result<(Self, Keys), UcxError> {
+        let ucp = Rc::new(Ucp::new(config, receives, memory)?);
+        // Fail at start-up if the library has no event descriptor.
+        ucp.descriptor()?;
+        let keys = Keys { address: ucp.address()?, arena: ucp.key(Place::Arena)?, scratch: ucp.key(Place::Scratch)? };
+        let engine =
+            Self { endpoints: HashMap::new(), closing: Vec::new(), next: 0, asked: asked(config), expected, ucp };
+        Ok((engine, keys))
+    }
+
+    fn endpoint(&self, peer: u64) -> Result<&Endpoint, FabricError> {
+        self.endpoints.get(&peer).ok_or_else(|| FabricError::PeerGone("its endpoint was aborted".to_owned()))
+    }
+
+    fn close(&mut self, peer: u64) {
+        self.closing.extend(self.endpoints.remove(&peer).map(Endpoint::close));
+    }
+
+    fn close_further(&mut self) {
+        for mut closing in std::mem::take(&mut self.closing) {
+            match closing.step() {
+                Closed::NotYet => self.closing.push(closing),
+                Closed::Yes => {}
+                // This also leaks the worker and the memory that it refers to.
+                Closed::Never => std::mem::forget(closing),
+            }
+        }
+    }
+
+    /// Logs the transports that UCX chose, and warns if they are slower than expected.
+    fn report(&self, endpoint: &Endpoint, node: &NodeName) {
+        let (chosen, Expected { rail, bandwidth_gbps }) = (endpoint.transports(), &self.expected);
+        tracing::info!(%rail, peer = %node, transports = listed(&chosen), "UCX has chosen its transports");
+        if let Some(doubt) = doubt(&chosen, self.asked.as_deref(), *bandwidth_gbps, &Host::seen(sys())) {
+            tracing::warn!(%rail, peer = %node, found = doubt, "UCX chose a slower transport than expected");
+        }
+    }
+}
+
+impl Engine for UcxEngine {
+    type Peer = u64;
+    type Words = Keys;
+    type Request = Request;
+
+    const NAME: &'static str = "UCX";
+    const WELCOME: &'static str = "UCX welcome";
+    // UCX wakes the thread on progress, so this only bounds the delay in noticing a cancellation or deadline.
+    const NAP: Duration = Duration::from_millis(1);
+    const WAIT: Duration = Duration::from_millis(1);
+
+    fn refuses(ours: &str, theirs: &str) -> Option<&'static str> {
+        (!are_alike(ours, theirs)).then_some("both must have the same minor version")
+    }
+
+    fn know(&mut self, keys: &Keys, node: &NodeName, _is_used: impl Fn(&u64) -> bool) -> Result<u64, FabricError> {
+        let mut endpoint = Endpoint::new(&self.ucp, &keys.address)?;
+        let keys = [(Place::Arena, &keys.arena), (Place::Scratch, &keys.scratch)];
+        if let Err(error) = keys.into_iter().try_for_each(|(place, key)| endpoint.take(place, key)) {
+            self.closing.push(endpoint.close());
+            return Err(error);
+        }
+        self.report(&endpoint, node);
+        self.next += 1;
+        self.endpoints.insert(self.next, endpoint);
+        Ok(self.next)
+    }
+
+    fn forget(&mut self, peer: &u64) {
+        self.close(*peer);
+    }
+
+    fn give_up(&mut self, peer: &u64) {
+        self.close(*peer);
+    }
+
+    unsafe fn post(&mut self, peer: &u64, ends: Ends, spans: &[Span]) -> Result<Request, FabricError> {
+        // SAFETY: guaranteed by the caller; that memory stays mapped while this engine lives.
+        unsafe { self.endpoint(*peer)?.post(ends.place, spans) }
+    }
+
+    fn progress(&self, request: &mut Request) -> Progress {
+        request.progress()
+    }
+
+    fn flush(&mut self, peer: &u64) -> Result<Option<Request>, FabricError> {
+        self.endpoint(*peer)?.flush().map(Some)
+    }
+
+    fn announce(&mut self, peer: &u64, announcement: &Announcement) -> Result<Option<Request>, FabricError> {
+        self.endpoint(*peer)?.announce(announcement).map(Some)
+    }
+
+    fn turn(&mut self, members: &Members, _looks: bool) -> bool {
+        let moved = self.ucp.progress();
+        self.ucp.announced().into_iter().for_each(|one| members.come(one));
+        self.close_further();
+        moved
+    }
+
+    fn is_busy(&self) -> bool {
+        !self.closing.is_empty()
+    }
+
+    fn rest(&mut self, bell: BorrowedFd<'_>, limit: Option<Duration>) {
+        match self.ucp.descriptor().and_then(|descriptor| Ok((descriptor, self.ucp.arm()?))) {
+            Ok((descriptor, true)) => {
+                wait([bell, descriptor], limit);
+            }
+            // Work is already pending.
+            Ok((_, false)) => {}
+            // Without a usable descriptor, poll.
+            Err(_) => {
+                wait([bell], Some(limit.unwrap_or(Self::WAIT).min(Self::WAIT)));
+            }
+        }
+    }
+}
+
+impl Drop for UcxEngine {
+    fn drop(&mut self) {
+        self.closing.extend(self.endpoints.drain().map(|(_, endpoint)| endpoint.close()));
+        let begun = Instant::now();
+        // UCX 1.13 aborts if a worker is destroyed before its handshake reply to a peer is sent.
+        while !self.closing.is_empty() || begun.elapsed() < SETTLE {
+            if !self.ucp.progress() {
+                std::thread::sleep(Self::WAIT);
+            }
+            self.close_further();
+            if begun.elapsed() >= CLOSE_LIMIT && !self.closing.is_empty() {
+                tracing::warn!(left = self.closing.len(), "closing UCX endpoints failed: timed out; leaking them");
+                std::mem::forget(std::mem::take(&mut self.closing));
+            }
+        }
+    }
+}

@@ -1,0 +1,371 @@
+//! An open device and the memory registered in it.
+
+use std::ffi::{CStr, c_int, c_void};
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::path::Path;
+use std::sync::Arc;
+
+use rdma_sys as sys;
+use rustix::process::{Resource, getrlimit};
+
+use super::api::{Api, AsyncEvent, query_port};
+use super::inside::MIN_REQUESTS;
+use super::sysfs::{self, Address, NoPort, Port};
+use super::{VerbsConfig, words};
+
+/// The access flags for receiving: remote write, and local write, which remote write requires.
+pub(super) const RECEIVES: c_int = 1 | 2;
+/// The valid path MTUs, in the verbs encoding.
+const MTUS: std::ops::RangeInclusive<u32> = 1..=5;
+
+/// An error using verbs on this host.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum VerbsError {
+    /// The library is missing or unusable.
+    #[error(
+        "{path}: {detail}; install it with its drivers (Debian: libibverbs1 ibverbs-providers), or set \
+         rails.verbs.library"
+    )]
+    Library {
+        /// The file.
+        path: String,
+        /// The dynamic loader's message.
+        detail: String,
+    },
+    /// There is no device, or no usable port.
+    #[error(transparent)]
+    Port(#[from] NoPort),
+    /// The kernel has the device, but libibverbs has no provider for it.
+    #[error("libibverbs has no driver for {device}, only for: {there}; install its driver (Debian: ibverbs-providers)")]
+    NoDriver {
+        /// The device.
+        device: String,
+        /// The devices that libibverbs lists.
+        there: String,
+    },
+    /// The device file cannot be opened.
+    #[error("{device} cannot be opened: {detail}; let the agent's user read and write /dev/infiniband/uverbs*")]
+    Open {
+        /// The device.
+        device: String,
+        /// The operating system's error.
+        detail: String,
+    },
+    /// Registering memory failed while a locked-memory limit is in effect.
+    #[error(
+        "{bytes} bytes cannot be registered: this user may lock at most {limit} bytes (RLIMIT_MEMLOCK), this rail takes \
+         {needed}, and each other rail that registers the arena takes as much; set LimitMEMLOCK=infinity in the \
+         agent's unit, or ulimit -l unlimited"
+    )]
+    Memlock {
+        /// The size of the region that failed.
+        bytes: u64,
+        /// The limit in bytes.
+        limit: u64,
+        /// The total bytes that this rail registers.
+        needed: u64,
+    },
+    /// A libibverbs call failed.
+    #[error("{call}: {detail}")]
+    Call {
+        /// The function's name.
+        call: &'static str,
+        /// The operating system's error.
+        detail: String,
+    },
+    /// The peer is unreachable: there is no route, or its hardware address did not resolve.
+    #[error("{call}: {detail}")]
+    Unreachable {
+        /// The function that failed.
+        call: &'static str,
+        /// The operating system's error.
+        detail: String,
+    },
+    /// A system resource, such as a thread or memory, is unavailable.
+    #[error("{0}")]
+    System(String),
+}
+
+pub(super) fn failed(call: &'static str) -> VerbsError {
+    VerbsError::Call { call, detail: io::Error::last_os_error().to_string() }
+}
+
+/// Converts the result of a call that returns an errno.
+pub(super) fn answered(call: &'static str, code: c_int) -> Result<(), VerbsError> {
+    match code {
+        0 => Ok(()),
+        code => Err(VerbsError::Call { call, detail: io::Error::from_raw_os_error(code.abs()).to_string() }),
+    }
+}
+
+/// As `answered`, for a call that resolves a route to a peer. Losing the local address also counts as unreachable.
+pub(super) fn routed(call: &'static str, code: c_int) -> Result<(), VerbsError> {
+    answered(call, code).map_err(|error| match (code.abs(), error) {
+        (
+            libc::ETIMEDOUT | libc::EHOSTUNREACH | libc::ENETUNREACH | libc::ENODATA,
+            VerbsError::Call { call, detail },
+        ) => VerbsError::Unreachable { call, detail },
+        (_, error) => error,
+    })
+}
+
+/// Loads the library and resolves all its functions, as a rail does.
+///
+/// # Errors
+/// If loading fails or a symbol is missing.
+pub fn try_load(config: &VerbsConfig) -> Result<(), VerbsError> {
+    load(config).map(drop)
+}
+
+fn load(config: &VerbsConfig) -> Result<Api, VerbsError> {
+    Api::load(config.library.as_deref()).map_err(|(path, detail)| VerbsError::Library { path, detail })
+}
+
+/// An open device, one of its ports, and a protection domain. Only queue pairs of that domain can reach the memory
+/// registered in it.
+pub(super) struct Device {
+    pub(super) port: Port,
+    /// The configured GID index, if any.
+    gid_index: Option<u8>,
+    pub(super) traffic_class: u8,
+    pub(super) service_level: u8,
+    /// The largest message of the port, in bytes.
+    pub(super) max_message: u64,
+    /// The most scatter/gather entries per work request.
+    pub(super) max_places: usize,
+    pub(super) mtu: u8,
+    lid: u16,
+    pub(super) domain: *mut sys::ibv_pd,
+    pub(super) context: *mut sys::ibv_context,
+    pub(super) api: Api,
+}
+
+// SAFETY: libibverbs locks its shared state, so a context may be used from several threads at once.
+unsafe impl Send for Device {}
+// SAFETY: as above.
+unsafe impl Sync for Device {}
+
+impl Device {
+    pub(super) fn open(config: &VerbsConfig) -> Result<Self, VerbsError> {
+        let api = load(config)?;
+        let port = sysfs::choose(Path::new("/"), config)?.port;
+        let context = open(&api, &port.device)?;
+        let mut device = Self {
+            gid_index: config.gid_index,
+            traffic_class: config.traffic_class(port.is_ethernet()),
+            service_level: config.service_level.unwrap_or_default(),
+            port,
+            max_message: 0,
+            max_places: 0,
+            mtu: 0,
+            lid: 0,
+            domain: std::ptr::null_mut(),
+            context,
+            api,
+        };
+        // SAFETY: the device is open. From here on it is closed when `device` is dropped.
+        device.domain = unsafe { (device.api.alloc_pd)(context) };
+        if device.domain.is_null() {
+            return Err(failed("ibv_alloc_pd"));
+        }
+        // SAFETY: as above.
+        let port = unsafe { query_port(context, device.port.number) };
+        let port = port.or_else(|code| answered("ibv_query_port", code).and(Err(failed("ibv_query_port"))))?;
+        let mtu = Some(port.active_mtu).filter(|mtu| MTUS.contains(mtu)).and_then(|mtu| u8::try_from(mtu).ok());
+        let unknown = || VerbsError::Call { call: "ibv_query_port", detail: format!("MTU {}", port.active_mtu) };
+        device.mtu = mtu.ok_or_else(unknown)?;
+        device.lid = port.lid;
+        device.max_message = u64::from(port.max_msg_sz).max(1);
+        // SAFETY: a plain C structure, for which all zeros is valid.
+        let mut limits: sys::ibv_device_attr = unsafe { std::mem::zeroed() };
+        // SAFETY: an open device, and a structure of the size that the library knows.
+        answered("ibv_query_device", unsafe { (device.api.query_device)(context, &raw mut limits) })?;
+        device.max_places = usize::try_from(limits.max_sge).unwrap_or(1).max(1);
+        let most = limits.max_qp_wr.min(limits.max_cqe);
+        if i64::from(most) < i64::from(MIN_REQUESTS) {
+            let detail = format!("its queues hold {most} requests, {MIN_REQUESTS} are needed");
+            return Err(VerbsError::Call { call: "ibv_query_device", detail });
+        }
+        Ok(device)
+    }
+
+    /// Looks up the source address for a new connection.
+    pub(super) fn address(&self) -> Result<Address, VerbsError> {
+        Ok(self.port.address_now(self.gid_index)?)
+    }
+
+    /// Describes the local end of a link.
+    pub(super) fn end(&self, address: Address, queue_pair: u32, first_packet: u32) -> words::End {
+        words::End {
+            queue_pair,
+            first_packet,
+            mtu: self.mtu,
+            ethernet: self.port.is_ethernet(),
+            lid: self.lid,
+            gid: address.gid,
+        }
+    }
+
+    /// The descriptor for asynchronous device events.
+    pub(super) fn events(&self) -> BorrowedFd<'_> {
+        // SAFETY: open as long as the device is.
+        unsafe { BorrowedFd::borrow_raw((*self.context).async_fd) }
+    }
+
+    /// Reads the kind of the next event. Blocks unless [`events`](Self::events) is readable.
+    pub(super) fn event(&self) -> Option<c_int> {
+        let mut event = AsyncEvent { element: std::ptr::null_mut(), kind: 0 };
+        // SAFETY: an open device, and a structure that is at least as large as the library's.
+        if unsafe { (self.api.get_async_event)(self.context, &raw mut event) } != 0 {
+            return None;
+        }
+        // Acknowledge first: the event's object cannot be destroyed until then.
+        // SAFETY: it was just received.
+        unsafe { (self.api.ack_async_event)(&raw mut event) };
+        Some(event.kind)
+    }
+}
+
+impl Drop for Device {
+    fn drop(&mut self) {
+        // SAFETY: every object created from these holds this value, so all are gone.
+        unsafe {
+            if !self.domain.is_null() && (self.api.dealloc_pd)(self.domain) != 0 {
+                tracing::warn!("freeing a protection domain failed; it is leaked until exit");
+            }
+            (self.api.close_device)(self.context);
+        }
+    }
+}
+
+fn open(api: &Api, name: &str) -> Result<*mut sys::ibv_context, VerbsError> {
+    let mut count = 0;
+    // SAFETY: the library writes the number of devices.
+    let list = unsafe { (api.get_device_list)(&raw mut count) };
+    if list.is_null() {
+        // A kernel without RDMA support gives null, which only means that there is no device.
+        return Err(VerbsError::NoDriver { device: name.to_owned(), there: "none".to_owned() });
+    }
+    let mut known = Vec::new();
+    let mut opened = None;
+    for at in 0..usize::try_from(count).unwrap_or(0) {
+        // SAFETY: the list has `count` entries, each a device with a NUL-terminated name.
+        let (device, found) = unsafe {
+            let device = *list.add(at);
+            (device, CStr::from_ptr((api.get_device_name)(device)).to_string_lossy().into_owned())
+        };
+        if found == name {
+            // SAFETY: a device of the list, which is still there.
+            let context = unsafe { (api.open_device)(device) };
+            let refused =
+                || VerbsError::Open { device: name.to_owned(), detail: io::Error::last_os_error().to_string() };
+            opened = Some(if context.is_null() { Err(refused()) } else { Ok(context) });
+            break;
+        }
+        known.push(found);
+    }
+    // SAFETY: open devices outlive the list.
+    unsafe { (api.free_device_list)(list) };
+    opened.unwrap_or_else(|| {
+        let there = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+        Err(VerbsError::NoDriver { device: name.to_owned(), there })
+    })
+}
+
+/// Memory that the device may read, and that peers may write if so registered.
+pub(super) struct Region {
+    region: *mut sys::ibv_mr,
+    pub(super) address: u64,
+    pub(super) bytes: u64,
+    device: Arc<Device>,
+}
+
+impl Region {
+    /// Registers memory. `all` is the total that this rail registers, for the error about the locked-memory limit.
+    ///
+    /// # Safety
+    /// The memory must stay mapped, with no Rust reference into it, while the region lives.
+    pub(super) unsafe fn new(
+        device: &Arc<Device>,
+        address: usize,
+        bytes: u64,
+        receives: bool,
+        all: u64,
+    ) -> Result<Self, VerbsError> {
+        let length = usize::try_from(bytes).map_err(|error| VerbsError::System(error.to_string()))?;
+        let access = if receives { RECEIVES } else { 0 };
+        // SAFETY: the domain is the device's; the caller promises the memory.
+        let region = unsafe { (device.api.reg_mr)(device.domain, address as *mut c_void, length, access) };
+        if region.is_null() {
+            let error = io::Error::last_os_error();
+            return Err(not_registered(bytes, all, &error, getrlimit(Resource::Memlock).current));
+        }
+        Ok(Self { region, address: address as u64, bytes, device: Arc::clone(device) })
+    }
+
+    pub(super) fn local_key(&self) -> u32 {
+        // SAFETY: the region is there until it is dropped.
+        unsafe { (*self.region).lkey }
+    }
+
+    /// The address, size and key that a peer needs to write to it.
+    pub(super) fn memory(&self) -> words::Memory {
+        // SAFETY: as above.
+        let key = unsafe { (*self.region).rkey };
+        words::Memory { address: self.address, bytes: self.bytes, key }
+    }
+}
+
+/// Builds the registration error. Other rails' locked memory counts too, so any limit may be the cause.
+fn not_registered(bytes: u64, all: u64, error: &io::Error, limit: Option<u64>) -> VerbsError {
+    match (error.raw_os_error(), limit) {
+        (Some(libc::ENOMEM), Some(limit)) => VerbsError::Memlock { bytes, limit, needed: all },
+        _ => VerbsError::Call { call: "ibv_reg_mr", detail: format!("{bytes} bytes: {error}") },
+    }
+}
+
+impl Drop for Region {
+    fn drop(&mut self) {
+        // SAFETY: it was registered and is not used any more.
+        if unsafe { (self.device.api.dereg_mr)(self.region) } != 0 {
+            // Its pages stay pinned for the device, so nothing else in this process can reuse them.
+            tracing::warn!(bytes = self.bytes, "deregistering memory failed; it stays pinned until exit");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::inside::fault;
+    use super::*;
+    use crate::io::transport::fabric::FabricError;
+
+    #[test]
+    fn an_unreachable_peer_is_not_a_local_fault() {
+        for code in [libc::ETIMEDOUT, libc::EHOSTUNREACH, -libc::ENETUNREACH, libc::ENODATA] {
+            let error = routed("ibv_modify_qp to RTR", code).unwrap_err();
+            assert!(matches!(error, VerbsError::Unreachable { .. }), "{error:?}");
+            assert!(
+                matches!(fault(error), FabricError::PeerGone(words) if words.starts_with("ibv_modify_qp to RTR: "))
+            );
+        }
+        let error = routed("ibv_modify_qp to RTR", libc::EINVAL).unwrap_err();
+        assert!(matches!(fault(error), FabricError::Local(_)));
+        assert_eq!(routed("ibv_modify_qp to RTR", 0), Ok(()));
+    }
+
+    #[test]
+    fn a_failed_registration_names_the_memlock_limit_if_there_is_one() {
+        let refused =
+            |limit| not_registered(1_000, 3_000, &io::Error::from_raw_os_error(libc::ENOMEM), limit).to_string();
+        for limit in [2_000, 5_000] {
+            let words = refused(Some(limit));
+            assert!(
+                words.contains(&format!("lock at most {limit} bytes (RLIMIT_MEMLOCK), this rail takes 3000")),
+                "{words}"
+            );
+        }
+        assert!(refused(None).starts_with("ibv_reg_mr: 1000 bytes: "), "{}", refused(None));
+    }
+}

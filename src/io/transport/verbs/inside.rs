@@ -1,0 +1,332 @@
+//! The event loop of the thread that owns the queue pairs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::mpsc::{Receiver, TryRecvError};
+use std::time::{Duration, Instant};
+
+use memmap2::MmapRaw;
+use tokio::sync::oneshot;
+
+use super::VerbsError;
+use super::device::{Device, Region};
+use super::pair::{Receiving, Sending};
+use super::plan::Limits;
+use super::queue_pair::{Channel, Patience, QueuePair};
+use super::sysfs::Address;
+use super::window::MAX_WRITES;
+use super::words::{self, End};
+use super::worker::{Command, Ready, Shared, Unwanted};
+use crate::io::arena::Arena;
+use crate::io::transport::bell::wait;
+use crate::io::transport::fabric::{Arrivals, FabricError, Put, scratch};
+
+/// The most queue pairs open at once; further ones are refused.
+const MAX_PAIRS: usize = 4_096;
+/// The most commands per iteration, so that completions are not starved.
+const COMMANDS_AT_ONCE: usize = 64;
+/// The largest write in bytes; small enough that puts interleave.
+const MAX_WRITE_BYTES: u64 = 256 * 1024;
+/// The most scatter/gather entries per write.
+const MAX_PLACES: usize = 16;
+/// Receives kept posted for announcements; many times what arrives between two polls.
+const RECEIVES: u32 = 256;
+/// The pause after a wake-up from the device that yields no event.
+const EMPTY_PAUSE: Duration = Duration::from_millis(10);
+/// The smallest queue depth that a device must support.
+pub(super) const MIN_REQUESTS: u32 = if RECEIVES > MAX_WRITES { RECEIVES } else { MAX_WRITES };
+/// A dead peer is detected after 5 times 134 ms, two thirds of a second, with Soft-RoCE; the InfiniBand specification
+/// lets a device take up to four times as long, 2.7 s. Retries stay below 7, which some devices treat as infinite. The
+/// timeout is no shorter because a brief host stall would cause retransmission, and Soft-RoCE in Linux 6.1 then
+/// restarts a message in its middle, which its own receiver rejects as an invalid request. A peer that has run out of
+/// receives gets a quarter of a second.
+const PATIENCE: Patience = Patience { timeout: 15, retries: 4, receive_retries: 6, receive_pause: 24 };
+
+/// Logs a panic of the thread, after which every call fails.
+struct Watched;
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            tracing::error!("verbs worker thread failed with a panic; its rail is down until the agent is restarted");
+        }
+    }
+}
+
+/// Classifies an error as a path failure or a local fault.
+pub(super) fn fault(error: VerbsError) -> FabricError {
+    match error {
+        VerbsError::Unreachable { .. } | VerbsError::Port(_) => FabricError::PeerGone(error.to_string()),
+        error => FabricError::Local(error.to_string()),
+    }
+}
+
+enum Pair {
+    Sending(Sending),
+    Receiving(Receiving),
+}
+
+/// The thread's state. The field order is the drop order.
+pub(super) struct Inside {
+    pairs: BTreeMap<u64, Pair>,
+    /// Queue pairs with puts in flight.
+    busy: BTreeSet<u64>,
+    /// Queue pairs with completions left to poll.
+    ready: BTreeSet<u64>,
+    next: u64,
+    channel: Rc<Channel>,
+    _regions: [Region; 2],
+    device: Arc<Device>,
+    receives: bool,
+    limits: Limits,
+    _arena: Arc<Arena>,
+    _scratch: MmapRaw,
+    shared: Arc<Shared>,
+}
+
+impl Inside {
+    pub(super) fn new(
+        device: &Arc<Device>,
+        receives: bool,
+        arena: Arc<Arena>,
+        shared: Arc<Shared>,
+    ) -> Result<(Self, Ready), VerbsError> {
+        let scratch =
+            scratch::map().map_err(|error| VerbsError::System(format!("mapping probe memory failed: {error}")))?;
+        let scratch_bytes = scratch.len() as u64;
+        let all = arena.size() + scratch_bytes;
+        // SAFETY: both memories are fields of `Inside`, which drops the regions first; no reference into them exists.
+        let (of_arena, of_scratch) = unsafe {
+            let of_arena = Region::new(device, arena.address(), arena.size(), receives, all)?;
+            (of_arena, Region::new(device, scratch.as_mut_ptr() as usize, scratch_bytes, receives, all)?)
+        };
+        let limits =
+            Limits { bytes: device.max_message.min(MAX_WRITE_BYTES), places: device.max_places.min(MAX_PLACES) };
+        let port = &device.port;
+        let ready = Ready {
+            arena: of_arena.memory(),
+            arena_key: of_arena.local_key(),
+            scratch: of_scratch.memory(),
+            scratch_key: of_scratch.local_key(),
+            limits,
+            name: format!("verbs on port {} of {}", port.number, port.device),
+        };
+        let inside = Self {
+            pairs: BTreeMap::new(),
+            busy: BTreeSet::new(),
+            ready: BTreeSet::new(),
+            next: 1,
+            channel: Rc::new(Channel::new(device)?),
+            _regions: [of_arena, of_scratch],
+            device: Arc::clone(device),
+            receives,
+            limits,
+            _arena: arena,
+            _scratch: scratch,
+            shared,
+        };
+        Ok((inside, ready))
+    }
+
+    pub(super) fn run(mut self, commands: &Receiver<Command>) {
+        let _said_when_dropped = Watched;
+        let mut says = false;
+        loop {
+            let now = Instant::now();
+            if !self.obey(commands, now) {
+                return;
+            }
+            let heard = self.hear();
+            if says && !heard {
+                // A removed device's descriptor stays readable without yielding events, so avoid spinning.
+                std::thread::sleep(EMPTY_PAUSE);
+            }
+            let busy: Vec<u64> = self.busy.iter().copied().collect();
+            for number in busy {
+                if let Some(Pair::Sending(sending)) = self.pairs.get_mut(&number) {
+                    sending.step(now);
+                    if !sending.is_idle() {
+                        continue;
+                    }
+                }
+                self.busy.remove(&number);
+            }
+            [_, says] = wait([self.shared.bell.as_fd(), self.channel.events()], self.rest());
+            // Clear the signal before polling, so that a later one wakes the next iteration.
+            self.shared.bell.hush();
+        }
+    }
+
+    /// The time that the thread may sleep; `None` if it has no deadline to meet.
+    fn rest(&self) -> Option<Duration> {
+        if !self.ready.is_empty() {
+            return Some(Duration::ZERO);
+        }
+        let of = |number: &u64| match self.pairs.get(number) {
+            Some(Pair::Sending(sending)) => sending.wakes(),
+            _ => None,
+        };
+        self.busy.iter().filter_map(of).min().map(|until| until.saturating_duration_since(Instant::now()))
+    }
+
+    /// Handles completion events and polls the ready queues. Returns false if there was no event.
+    fn hear(&mut self) -> bool {
+        let mut heard = false;
+        while let Some(number) = self.channel.event() {
+            heard = true;
+            self.ready.insert(number);
+            if let Some(Err(error)) = self.pairs.get_mut(&number).map(|pair| pair.queue_pair().arm()) {
+                tracing::error!(%error, "rearming a completion queue failed");
+            }
+        }
+        let pairs = &mut self.pairs;
+        self.ready.retain(|number| match pairs.get_mut(number) {
+            Some(Pair::Sending(sending)) => sending.take(),
+            Some(Pair::Receiving(receiving)) => receiving.take(),
+            None => false,
+        });
+        heard
+    }
+
+    /// Runs queued commands. Returns false if the thread should exit.
+    fn obey(&mut self, commands: &Receiver<Command>, now: Instant) -> bool {
+        for _ in 0..COMMANDS_AT_ONCE {
+            match commands.try_recv() {
+                Ok(command) => self.carry_out(command),
+                Err(TryRecvError::Empty) => return self.let_go(now),
+                Err(TryRecvError::Disconnected) => return false,
+            }
+        }
+        // More may be queued, and their senders will not signal again.
+        self.shared.bell.ring();
+        true
+    }
+
+    /// Applies cancellations and releases. Must run after all queued commands, which may precede them.
+    fn let_go(&mut self, now: Instant) -> bool {
+        let Unwanted { pairs, puts, all } = std::mem::take(&mut *self.shared.unwanted());
+        for (pair, put) in puts {
+            if let Some(Pair::Sending(sending)) = self.pairs.get_mut(&pair) {
+                sending.cancel(put, now);
+            }
+        }
+        pairs.into_iter().for_each(|pair| self.destroy(pair));
+        !all
+    }
+
+    fn carry_out(&mut self, command: Command) {
+        match command {
+            Command::Greet(address, over, answer) => {
+                let made = self.sending(address, over);
+                self.answer(answer, made);
+            }
+            Command::Welcome(address, peer, arrivals, answer) => {
+                let made = self.receiving(address, &peer, arrivals);
+                self.answer(answer, made);
+            }
+            Command::Connect(number, peer, answer) => {
+                let connected = self.connect(number, &peer).map_err(fault);
+                // Fails only if the caller is gone, which also releases the pair.
+                let _ = answer.send(connected);
+            }
+            Command::Put(number, job) => match self.pairs.get_mut(&number) {
+                Some(Pair::Sending(sending)) => {
+                    sending.put(job);
+                    self.busy.insert(number);
+                }
+                _ => {
+                    let error = FabricError::PeerGone("the link is closed".to_owned());
+                    let _ = job.done.send(Put { result: Err(error), over: true });
+                }
+            },
+            Command::Close(number, answer) => {
+                self.destroy(number);
+                // Also correct for a pair that was already closed. Fails only if the caller is gone.
+                let _ = answer.send(!self.shared.stuck().contains(&number));
+            }
+        }
+    }
+
+    fn answer(
+        &mut self,
+        answer: oneshot::Sender<Result<(u64, End), FabricError>>,
+        made: Result<(u64, End), FabricError>,
+    ) {
+        // The caller is gone and will never release the pair.
+        if let Err(Ok((number, _))) = answer.send(made) {
+            self.destroy(number);
+        }
+    }
+
+    fn destroy(&mut self, number: u64) {
+        if let Some(Pair::Receiving(receiving)) = self.pairs.remove(&number)
+            && !receiving.close()
+        {
+            self.shared.stuck().insert(number);
+        }
+    }
+
+    fn sending(&mut self, address: Address, over: Arc<AtomicBool>) -> Result<(u64, End), FabricError> {
+        // This end receives nothing, but the device needs a receive queue of at least one entry.
+        let (number, queue_pair, end) = self.queue_pair(address, MAX_WRITES, 1, self.limits.places, false)?;
+        self.pairs.insert(number, Pair::Sending(Sending::new(queue_pair, end.first_packet, over)));
+        Ok((number, end))
+    }
+
+    fn receiving(&mut self, address: Address, peer: &End, arrivals: Arc<Arrivals>) -> Result<(u64, End), FabricError> {
+        let (number, mut queue_pair, end) = self.queue_pair(address, 1, RECEIVES, 1, self.receives)?;
+        // Post receives before the first announcement can arrive.
+        (0..RECEIVES).try_for_each(|_| queue_pair.receive()).map_err(fault)?;
+        queue_pair.receive_from(peer, PATIENCE).map_err(fault)?;
+        self.pairs.insert(number, Pair::Receiving(Receiving::new(queue_pair, arrivals)));
+        Ok((number, end))
+    }
+
+    fn connect(&mut self, number: u64, peer: &End) -> Result<(), VerbsError> {
+        let Some(Pair::Sending(sending)) = self.pairs.get_mut(&number) else {
+            return Err(VerbsError::System("the link is closed".to_owned()));
+        };
+        sending.connect(peer, PATIENCE)
+    }
+
+    fn queue_pair(
+        &mut self,
+        address: Address,
+        sends: u32,
+        receives: u32,
+        places: usize,
+        written: bool,
+    ) -> Result<(u64, QueuePair, End), FabricError> {
+        if self.pairs.len() >= MAX_PAIRS {
+            return Err(FabricError::Local(format!("{MAX_PAIRS} queue pairs are open")));
+        }
+        let number = self.next;
+        self.next += 1;
+        let mut queue_pair = QueuePair::new(&self.channel, address, number, sends, receives, places).map_err(fault)?;
+        queue_pair.initialise(written).map_err(fault)?;
+        queue_pair.arm().map_err(fault)?;
+        // Use a random first PSN, so that stale packets for an earlier pair with this number are dropped.
+        let mut first_packet = [0; 4];
+        getrandom::fill(&mut first_packet).map_err(|error| FabricError::Local(error.to_string()))?;
+        let end = self.device.end(address, queue_pair.number(), u32::from_le_bytes(first_packet) & words::MAX_PACKET);
+        Ok((number, queue_pair, end))
+    }
+}
+
+impl Drop for Inside {
+    fn drop(&mut self) {
+        let numbers: Vec<u64> = self.pairs.keys().copied().collect();
+        numbers.into_iter().for_each(|number| self.destroy(number));
+    }
+}
+
+impl Pair {
+    fn queue_pair(&mut self) -> &mut QueuePair {
+        match self {
+            Self::Sending(sending) => sending.queue_pair(),
+            Self::Receiving(receiving) => receiving.queue_pair(),
+        }
+    }
+}

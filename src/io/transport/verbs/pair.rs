@@ -1,0 +1,274 @@
+//! The two ends of a verbs link: outgoing puts and incoming announcements.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+
+use super::device::VerbsError;
+use super::plan::Plan;
+use super::queue_pair::{Patience, QueuePair, Request};
+use super::status;
+use super::window::Window;
+use super::words::End;
+use crate::io::transport::fabric::{Arrivals, FabricError, Put};
+
+/// The time for an aborted put's last writes to drain before the queue pair is stopped.
+const DRAIN: Duration = Duration::from_secs(3);
+/// The most completions per iteration, so that other queue pairs are not starved.
+const AT_ONCE: usize = 256;
+
+/// The parameters of a put.
+pub(super) struct Job {
+    /// The put's local number.
+    pub(super) id: u64,
+    pub(super) plan: Plan,
+    /// The local base address of the plan's offsets, and its key.
+    pub(super) source: (u64, u32),
+    /// The remote base address and key.
+    pub(super) target: (u64, u32),
+    /// Immediate data for the last write. An empty write carries it if there is no other.
+    pub(super) announces: Option<u32>,
+    pub(super) deadline: Instant,
+    pub(super) done: oneshot::Sender<Put>,
+}
+
+/// A put in flight.
+struct Transfer {
+    job: Job,
+    /// The number of its latest write; 0 before the first.
+    last: u64,
+    /// The reason for aborting, and the deadline for writes in flight to drain.
+    given_up: Option<(FabricError, Instant)>,
+}
+
+/// The sending end of a link.
+pub(super) struct Sending {
+    queue_pair: QueuePair,
+    first_packet: u32,
+    window: Window,
+    transfers: VecDeque<Transfer>,
+    /// Tells the link's owner that it has failed.
+    over: Arc<AtomicBool>,
+    failed: Option<FabricError>,
+}
+
+impl Sending {
+    pub(super) fn new(queue_pair: QueuePair, first_packet: u32, over: Arc<AtomicBool>) -> Self {
+        let (window, transfers) = (Window::default(), VecDeque::new());
+        Self { queue_pair, first_packet, window, transfers, over, failed: None }
+    }
+
+    pub(super) fn connect(&mut self, peer: &End, patience: Patience) -> Result<(), VerbsError> {
+        self.queue_pair.receive_from(peer, patience)?;
+        self.queue_pair.send_from(self.first_packet, patience)
+    }
+
+    pub(super) fn queue_pair(&mut self) -> &mut QueuePair {
+        &mut self.queue_pair
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.transfers.is_empty()
+    }
+
+    pub(super) fn put(&mut self, job: Job) {
+        match &self.failed {
+            Some(error) => {
+                let error = FabricError::PeerGone(format!("the link has already failed: {error}"));
+                // Fails only if the caller has stopped waiting.
+                let _ = job.done.send(Put { result: Err(error), over: true });
+            }
+            None => self.transfers.push_back(Transfer { job, last: 0, given_up: None }),
+        }
+    }
+
+    pub(super) fn cancel(&mut self, id: u64, now: Instant) {
+        if let Some(transfer) = self.transfers.iter_mut().find(|transfer| transfer.job.id == id) {
+            transfer.give_up(FabricError::Cancelled, now);
+        }
+    }
+
+    /// Polls completions. Returns true if there may be more.
+    pub(super) fn take(&mut self) -> bool {
+        for _ in 0..AT_ONCE {
+            let completion = match self.queue_pair.completion() {
+                Ok(Some(completion)) => completion,
+                Ok(None) => return false,
+                Err(error) => {
+                    self.fail(FabricError::Local(error.to_string()));
+                    return false;
+                }
+            };
+            if completion.status == status::SUCCESS {
+                self.window.end(completion.request);
+            } else if self.failed.is_none() {
+                // All earlier writes succeeded. Later completions only report that the pair has failed.
+                self.window.end(completion.request.saturating_sub(1));
+                self.fail(status::error(completion.status, completion.vendor));
+            }
+        }
+        true
+    }
+
+    /// Completes finished puts and posts as many writes as the window allows.
+    pub(super) fn step(&mut self, now: Instant) {
+        for transfer in &mut self.transfers {
+            if now >= transfer.job.deadline {
+                transfer.give_up(FabricError::TimedOut, now);
+            }
+        }
+        if self.transfers.iter().any(|transfer| transfer.given_up.as_ref().is_some_and(|(_, until)| now >= *until)) {
+            self.fail(FabricError::PeerGone("an aborted put did not drain in time".to_owned()));
+        }
+        let window = &self.window;
+        self.transfers.retain_mut(|transfer| !transfer.has_ended(window));
+        if let Err(error) = self.post() {
+            self.fail(FabricError::Local(error.to_string()));
+        }
+    }
+
+    /// The next deadline at which [`step`](Self::step) must run even without an event.
+    pub(super) fn wakes(&self) -> Option<Instant> {
+        let of = |transfer: &Transfer| match &transfer.given_up {
+            Some((_, until)) => *until,
+            None => transfer.job.deadline,
+        };
+        self.transfers.iter().map(of).min()
+    }
+
+    /// Posts writes from the puts in round-robin order.
+    fn post(&mut self) -> Result<(), VerbsError> {
+        // Puts in a row that had nothing to write.
+        let mut idle = 0;
+        while self.window.has_room() && idle < self.transfers.len() {
+            let Some(mut transfer) = self.transfers.pop_front() else { break };
+            let posted = transfer.post(&mut self.queue_pair, &mut self.window);
+            self.transfers.push_back(transfer);
+            idle = if posted? { 0 } else { idle + 1 };
+        }
+        Ok(())
+    }
+
+    /// Marks the link as failed and ends all its puts.
+    fn fail(&mut self, error: FabricError) {
+        if self.failed.is_some() {
+            return;
+        }
+        self.over.store(true, Ordering::Relaxed);
+        if let Err(stopped) = self.queue_pair.stop() {
+            tracing::debug!(%stopped, "stopping a broken queue pair failed");
+        }
+        for mut transfer in self.transfers.drain(..) {
+            if !transfer.has_ended(&self.window) {
+                let over = self.window.has_ended(transfer.last);
+                let error = transfer.given_up.take().map_or_else(|| error.clone(), |(error, _)| error);
+                // Fails only if the caller has stopped waiting.
+                let _ = transfer.job.done.send(Put { result: Err(error), over });
+            }
+        }
+        self.failed = Some(error);
+    }
+}
+
+impl Transfer {
+    fn give_up(&mut self, error: FabricError, now: Instant) {
+        self.job.plan.give_up();
+        self.job.announces = None;
+        self.given_up.get_or_insert((error, now + DRAIN));
+    }
+
+    /// Whether the put has ended. If so, sends its result to the caller.
+    fn has_ended(&mut self, window: &Window) -> bool {
+        if !self.job.plan.is_over() || self.job.announces.is_some() || !window.has_ended(self.last) {
+            return false;
+        }
+        let result = self.given_up.take().map_or(Ok(()), |(error, _)| Err(error));
+        let (done, _) = oneshot::channel();
+        // Fails only if the caller has stopped waiting.
+        let _ = std::mem::replace(&mut self.job.done, done).send(Put { result, over: true });
+        true
+    }
+
+    /// Posts its next write, if it has one.
+    fn post(&mut self, queue_pair: &mut QueuePair, window: &mut Window) -> Result<bool, VerbsError> {
+        let Job { plan, source, target, announces, .. } = &mut self.job;
+        let step = match plan.next() {
+            Some(step) => step,
+            // Post an empty write, to carry the announcement or to get a completion for an aborted put whose last write
+            // was unsignalled.
+            None if announces.is_some() || !window.is_told(self.last) => Default::default(),
+            None => return Ok(false),
+        };
+        let is_last = plan.is_over();
+        let ticket = window.post(step.bytes, is_last);
+        let local: Vec<(u64, u32)> = step.local.iter().map(|(at, bytes)| (source.0 + at, *bytes)).collect();
+        let request = Request {
+            number: ticket.number,
+            local: &local,
+            local_key: source.1,
+            remote: target.0.wrapping_add(step.remote),
+            remote_key: target.1,
+            signalled: ticket.signalled,
+            announces: if is_last { announces.take() } else { None },
+        };
+        self.last = ticket.number;
+        // SAFETY: jobs are made of pieces of the arena or of the scratch memory, whose regions outlive all queue pairs.
+        unsafe { queue_pair.write(&request)? };
+        Ok(true)
+    }
+}
+
+/// The receiving end of a link.
+pub(super) struct Receiving {
+    queue_pair: QueuePair,
+    arrivals: Arc<Arrivals>,
+    failed: bool,
+}
+
+impl Receiving {
+    pub(super) fn new(queue_pair: QueuePair, arrivals: Arc<Arrivals>) -> Self {
+        Self { queue_pair, arrivals, failed: false }
+    }
+
+    /// Delivers announcements and reposts their receives. Returns true if there may be more.
+    pub(super) fn take(&mut self) -> bool {
+        for _ in 0..AT_ONCE {
+            match self.queue_pair.completion() {
+                Ok(None) => return false,
+                Ok(Some(completion)) if completion.status == status::SUCCESS => {
+                    if let Some(number) = completion.announced {
+                        self.arrivals.come(u64::from(number));
+                    }
+                    if let Err(error) = self.queue_pair.receive() {
+                        self.fail(&error.to_string());
+                    }
+                }
+                Ok(Some(completion)) => self.fail(&status::error(completion.status, completion.vendor).to_string()),
+                Err(error) => {
+                    self.fail(&error.to_string());
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
+    /// Logs the first failure. The sender finds out with its next write and opens a new link.
+    fn fail(&mut self, detail: &str) {
+        if !std::mem::replace(&mut self.failed, true) {
+            tracing::debug!(detail, "the receiving end of a link has failed");
+        }
+    }
+
+    pub(super) fn queue_pair(&mut self) -> &mut QueuePair {
+        &mut self.queue_pair
+    }
+
+    /// Destroys the queue pair. Returns true if none of the peer's writes can still land.
+    pub(super) fn close(self) -> bool {
+        self.queue_pair.destroy()
+    }
+}

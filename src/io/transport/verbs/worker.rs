@@ -1,0 +1,224 @@
+//! The handle to the thread that owns the queue pairs.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{oneshot, watch};
+
+use super::device::Device;
+use super::inside::{Inside, fault};
+use super::pair::Job;
+use super::plan::Limits;
+use super::sysfs::Address;
+use super::watch::Watch;
+use super::words::{self, End, Memory};
+use super::{VerbsConfig, VerbsError};
+use crate::io::arena::Arena;
+use crate::io::transport::bell::Bell;
+use crate::io::transport::fabric::{Arrivals, FabricError, Put};
+use crate::io::transport::starting;
+
+/// The capacity of the command queue; further commands are refused.
+const MAX_WAITING: usize = 1_024;
+
+/// The registered memory and device limits, available once the thread has started.
+#[derive(Clone, Debug)]
+pub(super) struct Ready {
+    pub(super) arena: Memory,
+    pub(super) arena_key: u32,
+    pub(super) scratch: Memory,
+    pub(super) scratch_key: u32,
+    pub(super) limits: Limits,
+    pub(super) name: String,
+}
+
+pub(super) enum Command {
+    /// Creates a sending queue pair.
+    Greet(Address, Arc<AtomicBool>, oneshot::Sender<Result<(u64, End), FabricError>>),
+    /// Connects a sending queue pair to its peer.
+    Connect(u64, End, oneshot::Sender<Result<(), FabricError>>),
+    /// Creates a queue pair that receives from a peer.
+    Welcome(Address, End, Arc<Arrivals>, oneshot::Sender<Result<(u64, End), FabricError>>),
+    Put(u64, Job),
+    /// Destroys a receiving queue pair.
+    Close(u64, oneshot::Sender<bool>),
+}
+
+/// Pending releases and cancellations, bounded by the pairs and puts that exist.
+#[derive(Default)]
+pub(super) struct Unwanted {
+    pub(super) pairs: Vec<u64>,
+    pub(super) puts: Vec<(u64, u64)>,
+    pub(super) all: bool,
+}
+
+pub(super) struct Shared {
+    pub(super) bell: Bell,
+    unwanted: Mutex<Unwanted>,
+    stuck: Mutex<BTreeSet<u64>>,
+}
+
+impl Shared {
+    pub(super) fn unwanted(&self) -> MutexGuard<'_, Unwanted> {
+        // No update can panic halfway, so a poisoned lock is safe to use.
+        self.unwanted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Queue pairs that could not be destroyed, bounded by the device's own limit.
+    pub(super) fn stuck(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        // As above.
+        self.stuck.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A handle to the verbs thread.
+pub(super) struct Worker {
+    commands: SyncSender<Command>,
+    shared: Arc<Shared>,
+    puts: AtomicU64,
+    ended: watch::Receiver<()>,
+    device: Arc<Device>,
+    pub(super) port: Watch,
+}
+
+impl Worker {
+    /// Opens the device, registers the arena and starts the threads. `receives` says whether peers will put into it.
+    pub(super) fn start(config: &VerbsConfig, receives: bool, arena: Arc<Arena>) -> Result<(Self, Ready), VerbsError> {
+        let arena_bytes = arena.size();
+        let device = Arc::new(Device::open(config)?);
+        let port = Watch::start(Arc::clone(&device))?;
+        let bell = Bell::new().map_err(|error| VerbsError::System(format!("eventfd: {error}")))?;
+        let shared = Arc::new(Shared { bell, unwanted: Mutex::default(), stuck: Mutex::default() });
+        let (commands, received) = sync_channel(MAX_WAITING);
+        let (ready, started) = std::sync::mpsc::channel();
+        let (alive, ended) = watch::channel(());
+        let (opened, told) = (Arc::clone(&device), Arc::clone(&shared));
+        let run = move || {
+            let _ended_when_dropped = alive;
+            match Inside::new(&opened, receives, arena, told) {
+                Ok((inside, known)) => {
+                    // Fails only if the caller is gone, in which case the command channel is closed too.
+                    let _ = ready.send(Ok(known));
+                    inside.run(&received);
+                }
+                Err(error) => drop(ready.send(Err(error))),
+            }
+        };
+        let thread = std::thread::Builder::new().name("seam-verbs".to_owned());
+        thread.spawn(run).map_err(|error| VerbsError::System(error.to_string()))?;
+        let ready = starting::started(&started, "verbs", arena_bytes).map_err(VerbsError::System)??;
+        Ok((Self { commands, shared, puts: AtomicU64::new(1), ended, device, port }, ready))
+    }
+
+    pub(super) async fn greet(&self, over: Arc<AtomicBool>) -> Result<(u64, End), FabricError> {
+        let address = self.address().await?;
+        self.ask(|answer| Command::Greet(address, over, answer)).await
+    }
+
+    pub(super) async fn connect(&self, pair: u64, peer: End) -> Result<(), FabricError> {
+        self.ask(|answer| Command::Connect(pair, peer, answer)).await
+    }
+
+    pub(super) async fn welcome(&self, greeting: &[u8], arrivals: Arc<Arrivals>) -> Result<(u64, End), FabricError> {
+        let address = self.address().await?;
+        let peer = words::greeting(greeting, &self.device.end(address, 0, 0))?.end;
+        self.ask(|answer| Command::Welcome(address, peer, arrivals, answer)).await
+    }
+
+    /// Looks up the source address for a new connection. Reading sysfs is slow, so it runs off the verbs thread.
+    async fn address(&self) -> Result<Address, FabricError> {
+        self.carries()?;
+        let device = Arc::clone(&self.device);
+        let address = tokio::task::spawn_blocking(move || device.address()).await;
+        address.map_err(|error| FabricError::Local(error.to_string()))?.map_err(fault)
+    }
+
+    async fn ask<T>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<Result<T, FabricError>>) -> Command,
+    ) -> Result<T, FabricError> {
+        self.carries()?;
+        let (answer, answered) = oneshot::channel();
+        self.tell(command(answer))?;
+        answered.await.unwrap_or_else(|_| Err(ended()))
+    }
+
+    /// Allocates a put number.
+    pub(super) fn number(&self) -> u64 {
+        self.puts.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(super) async fn put(&self, pair: u64, job: Job, put: oneshot::Receiver<Put>) -> Put {
+        match self.carries().and_then(|()| self.tell(Command::Put(pair, job))) {
+            Ok(()) => put.await.unwrap_or_else(|_| Put { result: Err(ended()), over: false }),
+            Err(error) => Put { result: Err(error), over: true },
+        }
+    }
+
+    /// Cancels a put.
+    pub(super) fn cancel(&self, pair: u64, put: u64) {
+        self.shared.unwanted().puts.push((pair, put));
+        self.shared.bell.ring();
+    }
+
+    /// Destroys a receiving queue pair. Returns true if nothing can still land through it.
+    pub(super) async fn close_entry(&self, pair: u64) -> bool {
+        let (answer, closed) = oneshot::channel();
+        match self.commands.try_send(Command::Close(pair, answer)) {
+            Ok(()) => {
+                self.shared.bell.ring();
+                // No response means that the thread has exited, after trying to destroy every pair.
+                closed.await.unwrap_or_else(|_| !self.shared.stuck().contains(&pair))
+            }
+            Err(TrySendError::Disconnected(_)) => !self.shared.stuck().contains(&pair),
+            Err(TrySendError::Full(_)) => false,
+        }
+    }
+
+    /// Releases a queue pair.
+    pub(super) fn forget(&self, pair: u64) {
+        self.shared.unwanted().pairs.push(pair);
+        self.shared.bell.ring();
+    }
+
+    /// Stops the thread and waits until it has exited.
+    pub(super) async fn close(&self) {
+        self.end();
+        let mut ended = self.ended.clone();
+        // Nothing is ever sent; the channel closes when the thread exits.
+        while ended.changed().await.is_ok() {}
+    }
+
+    fn end(&self) {
+        self.shared.unwanted().all = true;
+        self.shared.bell.ring();
+    }
+
+    /// Returns an error if the port is down.
+    fn carries(&self) -> Result<(), FabricError> {
+        self.port.down().map_or(Ok(()), |words| Err(FabricError::PeerGone(words)))
+    }
+
+    fn tell(&self, command: Command) -> Result<(), FabricError> {
+        self.commands.try_send(command).map_err(|error| match error {
+            TrySendError::Full(_) => {
+                FabricError::Local(format!("the verbs worker's queue is full ({MAX_WAITING} calls)"))
+            }
+            TrySendError::Disconnected(_) => ended(),
+        })?;
+        self.shared.bell.ring();
+        Ok(())
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+fn ended() -> FabricError {
+    FabricError::Local("the verbs rail was closed".to_owned())
+}

@@ -1,0 +1,343 @@
+//! The worker thread that owns a single-threaded library (NIXL, UCX) for a fabric rail. It takes commands, advances
+//! puts chunk by chunk, and delivers peers' announcements.
+
+mod fabric;
+mod inside;
+mod link;
+mod members;
+mod put;
+
+use std::collections::BTreeMap;
+use std::hash::Hash;
+use std::os::fd::BorrowedFd;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use memmap2::MmapRaw;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use super::bell::{Bell, wait};
+use super::fabric::scratch;
+use super::fabric::{FabricError, Put};
+use super::starting;
+use crate::base::model::NodeName;
+use crate::io::arena::{Arena, Segment};
+pub(super) use fabric::Threaded;
+use inside::Inside;
+pub(super) use members::{Announcement, Members};
+use put::{Asker, Job};
+
+/// The capacity of the command queue; further commands are refused.
+const MAX_WAITING: usize = 1_024;
+
+/// The most peers remembered as warned about for a version mismatch. Beyond that, the warnings repeat.
+const MAX_SKEWS: usize = 1_024;
+
+/// The state of a library request.
+pub(super) enum Progress {
+    UnderWay,
+    Done,
+    Failed(FabricError),
+}
+
+/// The memory that a put reads locally and writes at the peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    Arena,
+    /// Probes go from one half of the scratch memory to the other.
+    Scratch,
+}
+
+/// The source and destination memory of a put.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Ends {
+    pub(super) place: Place,
+    pub(super) from: Segment,
+    pub(super) to: Segment,
+}
+
+/// A registered memory region.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Region {
+    pub(super) segment: Segment,
+    pub(super) address: usize,
+    pub(super) bytes: usize,
+}
+
+/// Local address, remote address and length.
+pub(super) type Span = (usize, usize, usize);
+
+/// A transfer library, as its worker thread drives it.
+pub(super) trait Engine: Sized + 'static {
+    /// The library's handle for a peer.
+    type Peer: Clone + Eq + Hash + Send + Sync + 'static;
+    /// The connection data that peers exchange.
+    type Words: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
+    /// A request in flight. Dropping it abandons it, and its bytes may still land.
+    type Request;
+
+    /// The library's name, for display.
+    const NAME: &'static str;
+    /// The name of its welcome message in errors.
+    const WELCOME: &'static str;
+    /// The longest sleep while a put is in flight.
+    const NAP: Duration;
+    /// The longest sleep while only waiting for an announcement.
+    const WAIT: Duration;
+
+    /// Returns the compatibility rule if these two versions must not be connected.
+    fn refuses(_ours: &str, _theirs: &str) -> Option<&'static str> {
+        None
+    }
+
+    /// Registers a peer with the library.
+    fn know(
+        &mut self,
+        words: &Self::Words,
+        node: &NodeName,
+        is_used: impl Fn(&Self::Peer) -> bool,
+    ) -> Result<Self::Peer, FabricError>;
+
+    /// Removes a peer and its connections. Nothing to it may be in flight.
+    fn forget(&mut self, peer: &Self::Peer);
+
+    /// Aborts a peer whose requests did not drain in time. Its remaining requests are dropped next.
+    fn give_up(&mut self, _peer: &Self::Peer) {}
+
+    /// Starts writing spans into a peer's memory. An error means that nothing was started; later failures are reported
+    /// through the request.
+    ///
+    /// # Safety
+    /// Local addresses must be within this host's memory for `ends.place`, which must stay mapped until the engine is
+    /// dropped.
+    unsafe fn post(&mut self, peer: &Self::Peer, ends: Ends, spans: &[Span]) -> Result<Self::Request, FabricError>;
+
+    /// Polls a request.
+    fn progress(&self, request: &mut Self::Request) -> Progress;
+
+    /// Starts a flush, which completes once all writes are in the peer's memory. `None` if completed writes already
+    /// guarantee that.
+    fn flush(&mut self, peer: &Self::Peer) -> Result<Option<Self::Request>, FabricError>;
+
+    /// Starts sending an announcement to a peer. `None` if it completed immediately.
+    fn announce(
+        &mut self,
+        peer: &Self::Peer,
+        announcement: &Announcement,
+    ) -> Result<Option<Self::Request>, FabricError>;
+
+    /// Drives the library's progress and delivers received announcements; `looks` says that some are expected. Returns
+    /// whether anything progressed.
+    fn turn(&mut self, members: &Members, looks: bool) -> bool;
+
+    /// Whether the library has internal work pending.
+    fn is_busy(&self) -> bool {
+        false
+    }
+
+    /// Sleeps until the bell is signalled, `limit` has passed, or the library has work.
+    fn rest(&mut self, bell: BorrowedFd<'_>, limit: Option<Duration>) {
+        wait([bell], limit);
+    }
+}
+
+/// The memory registered with a library. Stays mapped while this value lives.
+pub(super) struct Memory {
+    arena: Arc<Arena>,
+    scratch: MmapRaw,
+}
+
+impl Memory {
+    pub(super) fn region(&self, place: Place) -> Region {
+        let Self { arena, scratch } = self;
+        match place {
+            // The whole arena is mapped, so its size fits a `usize`.
+            Place::Arena => Region { segment: arena.segment(), address: arena.address(), bytes: arena.size() as usize },
+            Place::Scratch => {
+                Region { segment: Segment::Dram, address: scratch.as_mut_ptr() as usize, bytes: scratch.len() }
+            }
+        }
+    }
+
+    /// The address that peers' probes write to.
+    fn probed(&self) -> u64 {
+        self.scratch.as_mut_ptr() as u64 + u64::from(scratch::HALF)
+    }
+}
+
+/// A peer registered with the library; removed when the last reference is dropped.
+struct Remote<E: Engine>(Arc<Known<E>>);
+
+struct Known<E: Engine> {
+    peer: E::Peer,
+    /// The link to the peer has failed permanently.
+    over: Arc<AtomicBool>,
+    line: Arc<Line<E>>,
+}
+
+impl<E: Engine> Remote<E> {
+    fn is_over(&self) -> bool {
+        self.0.over.load(Ordering::Relaxed)
+    }
+}
+
+impl<E: Engine> Drop for Known<E> {
+    fn drop(&mut self) {
+        // If the command queue is full, the peer stays registered until the worker restarts.
+        let _ = self.line.tell(Command::Forget(self.peer.clone()));
+    }
+}
+
+enum Command<E: Engine> {
+    /// Registers a peer, given its connection data and its authenticated name.
+    Know(E::Words, NodeName, oneshot::Sender<Result<E::Peer, FabricError>>),
+    Forget(E::Peer),
+    Put(E::Peer, Job, Asker),
+    Close(oneshot::Sender<()>),
+}
+
+/// The command channel to the worker thread, which exits when this is dropped.
+struct Line<E: Engine> {
+    commands: Option<SyncSender<Command<E>>>,
+    bell: Arc<Bell>,
+}
+
+impl<E: Engine> Line<E> {
+    fn tell(&self, command: Command<E>) -> Result<(), FabricError> {
+        let commands = self.commands.as_ref().ok_or_else(ended::<E>)?;
+        commands.try_send(command).map_err(|error| match error {
+            TrySendError::Full(_) => {
+                FabricError::Local(format!("the {} worker's queue is full ({MAX_WAITING} calls)", E::NAME))
+            }
+            TrySendError::Disconnected(_) => ended::<E>(),
+        })?;
+        self.bell.ring();
+        Ok(())
+    }
+}
+
+impl<E: Engine> Drop for Line<E> {
+    fn drop(&mut self) {
+        self.commands = None;
+        self.bell.ring();
+    }
+}
+
+fn ended<E: Engine>() -> FabricError {
+    FabricError::Local(format!("{} was closed", E::NAME))
+}
+
+/// A handle to the worker thread.
+pub(super) struct Worker<E: Engine> {
+    line: Arc<Line<E>>,
+    members: Arc<Members>,
+    arena: Arc<Arena>,
+    /// The address that peers' probes write to.
+    scratch: u64,
+    /// Peers put into the arena.
+    receives: bool,
+    /// The library's version.
+    version: String,
+    words: E::Words,
+    /// The last version warning per peer, so that redialling does not repeat it.
+    skews: Mutex<BTreeMap<NodeName, String>>,
+}
+
+impl<E: Engine> Worker<E> {
+    /// Starts the thread, on which `make` loads the library of `version` and registers memory. `receives` says whether
+    /// peers will put into the arena. `system` wraps local system errors.
+    pub(super) fn start<X: Send + 'static>(
+        arena: Arc<Arena>,
+        receives: bool,
+        version: String,
+        system: fn(String) -> X,
+        make: impl FnOnce(&Rc<Memory>) -> Result<(E, E::Words), X> + Send + 'static,
+    ) -> Result<Arc<Self>, X> {
+        let (commands, received) = sync_channel(MAX_WAITING);
+        let bell = Arc::new(Bell::new().map_err(|error| system(error.to_string()))?);
+        let members = Arc::new(Members::default());
+        let (ready, started) = std::sync::mpsc::channel();
+        let (inner_bell, shared, registered) = (Arc::clone(&bell), Arc::clone(&members), Arc::clone(&arena));
+        let run = move || {
+            let scratch = scratch::map().map_err(|error| system(format!("mapping probe memory failed: {error}")));
+            let made = scratch.and_then(|scratch| {
+                let memory = Rc::new(Memory { arena: registered, scratch });
+                Ok((make(&memory)?, memory))
+            });
+            match made {
+                Ok(((engine, words), memory)) => {
+                    // Fails only if the caller is gone, in which case the command channel is closed too.
+                    let _ = ready.send(Ok((words, memory.probed())));
+                    Inside::new(engine, memory, shared).run(&received, &inner_bell);
+                }
+                Err(error) => drop(ready.send(Err(error))),
+            }
+        };
+        std::thread::Builder::new()
+            .name(format!("seam-{}", E::NAME.to_lowercase()))
+            .spawn(run)
+            .map_err(|error| system(error.to_string()))?;
+        let (words, scratch) = starting::started(&started, E::NAME, arena.size()).map_err(system)??;
+        let line = Arc::new(Line { commands: Some(commands), bell });
+        Ok(Arc::new(Self { line, members, arena, scratch, receives, version, words, skews: Mutex::default() }))
+    }
+
+    /// Logs a version mismatch once per peer; otherwise the operator would see only failing probes.
+    fn warn_of(&self, peer: &NodeName, skew: &str) {
+        // No update can panic halfway, so a poisoned lock is safe to use.
+        let mut skews = self.skews.lock().unwrap_or_else(PoisonError::into_inner);
+        if skews.len() >= MAX_SKEWS {
+            skews.clear();
+        }
+        if skews.insert(peer.clone(), skew.to_owned()).is_none_or(|said| said != skew) {
+            tracing::warn!(%peer, skew, "the peer's library is of another version and may be incompatible");
+        }
+    }
+
+    /// Registers a peer with the library.
+    async fn know(&self, words: E::Words, node: NodeName) -> Result<Remote<E>, FabricError> {
+        let (answer, answered) = oneshot::channel();
+        self.line.tell(Command::Know(words, node, answer))?;
+        let peer = answered.await.unwrap_or_else(|_| Err(ended::<E>()))?;
+        let over = Arc::new(AtomicBool::new(false));
+        Ok(Remote(Arc::new(Known { peer, over, line: Arc::clone(&self.line) })))
+    }
+
+    async fn put(&self, remote: &Remote<E>, job: Job, cancel: CancellationToken) -> Put {
+        let (done, put) = oneshot::channel();
+        let asker = Asker { cancel, over: Arc::clone(&remote.0.over), done: Some(done) };
+        match self.line.tell(Command::Put(remote.0.peer.clone(), job, asker)) {
+            Ok(()) => put.await.unwrap_or_else(|_| Put { result: Err(ended::<E>()), over: false }),
+            Err(error) => Put { result: Err(error), over: true },
+        }
+    }
+
+    /// Puts `bytes` from the local probe memory to the peer's, which is at `scratch`.
+    async fn probe(&self, remote: &Remote<E>, bytes: u32, scratch: u64, deadline: Duration) -> Result<(), FabricError> {
+        let job = Job {
+            pieces: scratch::pieces(bytes),
+            remote: (Segment::Dram, scratch),
+            place: Place::Scratch,
+            announcement: None,
+            deadline,
+        };
+        // Dropping this future cancels the put; chunks in flight then drain.
+        let cancel = CancellationToken::new();
+        let _cancelled_when_dropped = cancel.clone().drop_guard();
+        self.put(remote, job, cancel).await.result
+    }
+
+    /// Stops the thread and waits until it has released the library.
+    async fn close(&self) {
+        let (done, closed) = oneshot::channel();
+        if self.line.tell(Command::Close(done)).is_ok() {
+            let _ = closed.await;
+        }
+    }
+}

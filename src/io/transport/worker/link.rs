@@ -1,0 +1,153 @@
+//! Both ends of a link whose bytes a worker thread moves.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
+
+use super::fabric::Words;
+use super::members::Token;
+use super::{Announcement, Engine, Job, Place, Remote, Worker};
+use crate::base::model::NodeName;
+use crate::io::arena::Segment;
+use crate::io::transport::fabric::scratch::HALF;
+use crate::io::transport::fabric::{Arrivals, Entry, FabricError, Link, Piece, Put};
+use crate::io::transport::{BoxFuture, MAX_PROBE_BYTES};
+
+/// The library-independent part of a welcome: the addresses to write to, and the token for announcements.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Target {
+    /// The receiver's library version.
+    version: String,
+    /// The arena's kind of memory, followed by its address and size.
+    segment: Segment,
+    arena: u64,
+    arena_bytes: u64,
+    /// The address that probes write to.
+    scratch: u64,
+    token: Token,
+}
+
+impl Target {
+    /// Describes this side's memory for a peer.
+    pub(super) fn of<E: Engine>(worker: &Worker<E>, token: Token) -> Self {
+        let (arena, version, scratch) = (&worker.arena, worker.version.clone(), worker.scratch);
+        let (segment, address, arena_bytes) = (arena.segment(), arena.address() as u64, arena.size());
+        Self { version, segment, arena: address, arena_bytes, scratch, token }
+    }
+}
+
+/// The sending end.
+pub(super) struct WorkerLink<E: Engine> {
+    worker: Arc<Worker<E>>,
+    remote: Remote<E>,
+    target: Target,
+    /// A version mismatch, reported as a possible cause of timeouts.
+    skew: Option<String>,
+}
+
+impl<E: Engine> WorkerLink<E> {
+    /// Checks the peer's welcome and registers the peer with the library.
+    pub(super) async fn connect(
+        worker: Arc<Worker<E>>,
+        Words { library, target }: Words<E>,
+        peer: NodeName,
+    ) -> Result<Arc<dyn Link>, FabricError> {
+        let (ours, theirs) = (&worker.version, &target.version);
+        let skew = (ours != theirs).then(|| format!("this side's {} is {ours}, the peer's {theirs}", E::NAME));
+        if let (Some(skew), Some(rule)) = (&skew, E::refuses(ours, theirs)) {
+            let detail = format!("{skew}; {rule}");
+            worker.warn_of(&peer, &detail);
+            return Err(FabricError::Skew(detail));
+        }
+        let ends = [target.arena.checked_add(target.arena_bytes), target.scratch.checked_add(u64::from(HALF))];
+        if ends.contains(&None) {
+            return Err(FabricError::Protection(
+                "the memory range in the welcome overflows the address space".to_owned(),
+            ));
+        }
+        if let Some(skew) = &skew {
+            worker.warn_of(&peer, skew);
+        }
+        let remote = worker.know(library, peer).await.map_err(|error| match &skew {
+            Some(skew) => FabricError::Skew(format!("{error}; {skew}")),
+            None => error,
+        })?;
+        Ok(Arc::new(Self { worker, remote, target, skew }))
+    }
+}
+
+impl<E: Engine> Link for WorkerLink<E> {
+    fn put<'a>(
+        &'a self,
+        pieces: Vec<Piece>,
+        number: Option<u64>,
+        deadline: Duration,
+        cancel: &'a CancellationToken,
+    ) -> BoxFuture<'a, Put> {
+        Box::pin(async move {
+            if let Some(refused) = Put::outside(&pieces, self.target.arena_bytes) {
+                return refused;
+            }
+            let announcement = number.map(|number| Announcement { token: self.target.token, number });
+            let job = Job {
+                pieces,
+                remote: (self.target.segment, self.target.arena),
+                place: Place::Arena,
+                announcement,
+                deadline,
+            };
+            self.worker.put(&self.remote, job, cancel.clone()).await
+        })
+    }
+
+    fn probe(&self, payload_bytes: u32, deadline: Duration) -> BoxFuture<'_, Result<(), FabricError>> {
+        Box::pin(async move {
+            let bytes = payload_bytes.clamp(1, MAX_PROBE_BYTES);
+            self.worker.probe(&self.remote, bytes, self.target.scratch, deadline).await
+        })
+    }
+
+    /// Mismatched library versions are known to hang.
+    fn doubt(&self) -> Option<String> {
+        self.skew.clone()
+    }
+
+    fn is_over(&self) -> bool {
+        self.remote.is_over()
+    }
+}
+
+/// The receiving end, for a library that cannot fence a peer.
+pub(super) struct WorkerEntry<E: Engine> {
+    worker: Arc<Worker<E>>,
+    token: Token,
+    arrivals: Arc<Arrivals>,
+}
+
+impl<E: Engine> WorkerEntry<E> {
+    /// Admits a peer, with a token of its own for announcing its puts.
+    pub(super) fn admit(worker: &Arc<Worker<E>>) -> Result<(Arc<Self>, Token), FabricError> {
+        let (token, arrivals) = worker.members.admit()?;
+        Ok((Arc::new(Self { worker: Arc::clone(worker), token, arrivals }), token))
+    }
+}
+
+impl<E: Engine> Drop for WorkerEntry<E> {
+    fn drop(&mut self) {
+        self.worker.members.dismiss(&self.token);
+    }
+}
+
+impl<E: Engine> Entry for WorkerEntry<E> {
+    fn arrived(&self, number: u64) -> BoxFuture<'_, ()> {
+        Box::pin(self.arrivals.arrived(number, || self.worker.line.bell.ring()))
+    }
+
+    fn close(&self) -> BoxFuture<'_, bool> {
+        // The peer keeps its remote key, and posted writes still land. Other puts of the session may still be
+        // announced, so the token stays valid until the session ends.
+        Box::pin(std::future::ready(false))
+    }
+}

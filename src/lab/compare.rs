@@ -1,0 +1,119 @@
+//! Compares routing policies in a closed-loop simulation, where each choice affects the load that later ones see.
+//!
+//! ```text
+//! plan ──▶ requests ──┐         ┌─ agents: Seam's own cores ─┐
+//!          faults ────┴─▶ run ──┤                            ├─▶ tally ──▶ cells ──▶ report
+//!      (the same for all)       └─ balancers, and the oracle ┘
+//! ```
+//!
+//! Hosts and rails are those of [`sim`](crate::lab::sim). The same plan gives the same bytes on any machine, with any
+//! number of threads.
+
+mod agents;
+mod balancers;
+mod cells;
+mod engine;
+mod faults;
+pub mod mesh;
+pub mod report;
+mod requests;
+mod run;
+mod seen;
+mod stats;
+mod tally;
+#[cfg(test)]
+mod tests;
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+pub use cells::Results;
+pub use requests::Trace;
+pub use tally::Measure;
+
+use crate::io::config::ConfigError;
+use crate::io::config::plan::{FaultName, Fleet, Plan};
+use crate::io::trace::{KvModel, TraceError};
+
+/// An error that prevents a comparison.
+#[derive(Debug, thiserror::Error)]
+pub enum CompareError {
+    /// The plan is invalid.
+    #[error(transparent)]
+    Plan(#[from] ConfigError),
+    /// A trace cannot be read.
+    #[error(transparent)]
+    Trace(#[from] TraceError),
+    /// The plan exceeds the simulator's limits.
+    #[error("{0}")]
+    Beyond(String),
+}
+
+/// One scenario, identical for every policy.
+#[derive(Clone, Copy)]
+struct Case<'a> {
+    plan: &'a Plan,
+    trace: &'a Trace,
+    model: KvModel,
+    link_gbps: f64,
+    fault: FaultName,
+    load: u32,
+}
+
+impl Case<'_> {
+    fn fleet(&self) -> Fleet {
+        let least = if self.fault == FaultName::DeadRail { faults::RAILS_BESIDE_A_DEAD_ONE } else { 1 };
+        Fleet { rails: self.plan.fleet.rails.max(least), ..self.plan.fleet }
+    }
+}
+
+/// Runs a plan on `traces`, using every CPU. `progress` gets the number of finished parts and the total.
+///
+/// # Errors
+/// The plan is not valid, or asks for more than can be simulated.
+pub fn compare<'a>(
+    plan: &'a Plan,
+    traces: &'a [Trace],
+    progress: impl Fn(usize, usize) + Sync,
+) -> Result<Results<'a>, CompareError> {
+    plan.validate("the plan")?;
+    let mut cases = Vec::new();
+    for trace in traces {
+        for model in plan.models.iter().filter_map(|model| model.parse().ok()) {
+            for &link_gbps in &plan.link_gbps {
+                for &fault in &plan.faults {
+                    cases.extend(plan.loads.iter().map(|&load| Case { plan, trace, model, link_gbps, fault, load }));
+                }
+            }
+        }
+    }
+    let parts: Vec<_> = cases.iter().flat_map(|case| (1..=plan.seeds).map(move |seed| (case, seed))).collect();
+    let tallies = on_every_core(&parts, progress, |&(case, seed)| {
+        let script = run::Script::of(*case, seed)?;
+        plan.policies.iter().map(|&policy| Ok((policy, run::play(&script, policy)?.tally()))).collect()
+    })?;
+    Ok(Results::of(plan, &cases, tallies))
+}
+
+/// Runs `work` on all parts in parallel, and returns the results in order. No part starts after a failure.
+fn on_every_core<P: Sync, T: Send + Sync>(
+    parts: &[P],
+    progress: impl Fn(usize, usize) + Sync,
+    work: impl Fn(&P) -> Result<T, CompareError> + Sync,
+) -> Result<Vec<T>, CompareError> {
+    let slots: Vec<_> = parts.iter().map(|part| (part, OnceLock::new())).collect();
+    let (next, done, failed) = (AtomicUsize::new(0), AtomicUsize::new(0), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| {
+                while !failed.load(Ordering::Relaxed)
+                    && let Some((part, slot)) = slots.get(next.fetch_add(1, Ordering::Relaxed))
+                {
+                    failed.fetch_or(slot.get_or_init(|| work(part)).is_err(), Ordering::Relaxed);
+                    progress(done.fetch_add(1, Ordering::Relaxed) + 1, parts.len());
+                }
+            });
+        }
+    });
+    slots.into_iter().filter_map(|(_, slot)| slot.into_inner()).collect()
+}

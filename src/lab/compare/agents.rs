@@ -1,0 +1,113 @@
+//! Seam's side of a comparison: the real cores on every host, with probes, gossip and leases.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::run::{ATTEMPTS, Router, Run, Script};
+use crate::base::model::{LeaseId, OnNoAdmissible, Profile, RequestId};
+use crate::engines::TOKEN_TIME_HOLDS_MS;
+use crate::io::config::ProbeConfig;
+use crate::io::config::plan::Contender;
+use crate::lab::sim::{Notice, Settings, Then};
+
+/// Large enough that only sessions limit a decode host.
+const KV_BYTES: u64 = 1 << 60;
+
+/// Simulator settings for the script's fleet, with an agent's defaults and the plan's `[policy]`.
+pub(super) fn settings(script: &Script<'_>, contender: Contender) -> Settings {
+    let (fleet, policy) = (script.case.fleet(), &script.case.plan.policy);
+    let mut classes = policy.classes();
+    if contender == Contender::Seam {
+        classes.iter_mut().for_each(|class| class.on_no_admissible = OnNoAdmissible::LeastBad);
+    }
+    let mut settings = Settings::new(script.seed, fleet.prefill, fleet.decode);
+    (settings.rails, settings.bandwidth_gbps) = (fleet.rails, script.case.link_gbps);
+    settings.probing.interval_ms = ProbeConfig::default().interval.as_millis() as u64;
+    settings.probing.bulk_interval_ms.take_if(|_| policy.profile == Profile::Reference);
+    (settings.health.profile, settings.health.thresholds) = (policy.profile, policy.thresholds.clone());
+    (settings.policy.profile, settings.policy.thresholds) = (policy.profile, policy.thresholds.clone());
+    settings.policy.workloads = classes.into_iter().map(Arc::new).collect();
+    settings.policy.max_excluded_fraction = policy.max_excluded_fraction;
+    (settings.policy.max_kv_bytes, settings.policy.transfer_attempts) = (KV_BYTES, ATTEMPTS);
+    // Request ids are never repeated, so they can expire quickly.
+    settings.policy.request_ttl_ms = 1_000;
+    (settings.ledger.kv_bytes, settings.ledger.arena_bytes) = (KV_BYTES, None);
+    settings.ledger.max_sessions = fleet.max_sessions;
+    settings
+}
+
+#[derive(Default)]
+pub(super) struct Agents {
+    /// The requests that are being routed or transferred.
+    asked: BTreeMap<RequestId, usize>,
+    /// The lease of each request that has a session.
+    leases: BTreeMap<usize, LeaseId>,
+    /// For each engine: when it was last seen generating, and its time per token.
+    token_times_ms: BTreeMap<usize, (f64, f64)>,
+}
+
+impl Router for Agents {
+    fn ask(&mut self, run: &mut Run<'_>, number: usize) {
+        let asked = run.request(number).and_then(|request| {
+            let class = &run.script.case.plan.classes.get(request.class)?.name;
+            run.world.route(
+                request.prefill,
+                class,
+                request.bytes,
+                Some(request.budget_ms()),
+                Then::Transfer { after_ms: 0 },
+            )
+        });
+        match asked {
+            Some(id) => _ = self.asked.insert(id, number),
+            None => run.again(number),
+        }
+    }
+
+    fn hear(&mut self, run: &mut Run<'_>, notice: Notice) {
+        let now_ms = run.now_ms();
+        let Some(seen) = &mut run.seen else { return };
+        match notice {
+            Notice::Decided(record) if record.lease.is_some() => {
+                let way = seen.decided(run.script, now_ms, &record);
+                if let Some((&request, way)) = record.request_id.as_ref().and_then(|id| self.asked.get(id)).zip(way) {
+                    run.sent(request, way);
+                }
+            }
+            Notice::Broke(path) => seen.broke(run.script, now_ms, &path),
+            Notice::Refused(id) | Notice::Failed(id) => {
+                self.asked.remove(&id).into_iter().for_each(|request| run.again(request))
+            }
+            Notice::Landed(id, lease) => {
+                let is_there = |host: &usize| run.world.name(run.world.decode(*host)) == Some(&lease.node);
+                let Some(host) = (0..run.fleet.decode).find(is_there) else { return };
+                // A request is delivered twice if the response to its first attempt was lost.
+                match self.asked.remove(&id).filter(|&request| run.landed(request, host)) {
+                    Some(request) => _ = self.leases.insert(request, lease),
+                    None => run.world.session_ends(run.world.decode(host), lease),
+                }
+            }
+            Notice::Decided(_) | Notice::Written(..) => {}
+        }
+    }
+
+    fn freed(&mut self, run: &mut Run<'_>, host: usize, request: usize) {
+        if let Some(lease) = self.leases.remove(&request) {
+            run.world.session_ends(run.world.decode(host), lease);
+        }
+    }
+
+    fn read(&mut self, run: &mut Run<'_>, host: usize) {
+        let (now_ms, Some(engine)) = (run.now_ms(), run.engines.get(host)) else { return };
+        // A real engine's mean over recent tokens lags; model that as one reading's delay.
+        let known = self.token_times_ms.get(&host).filter(|(at_ms, _)| now_ms - at_ms < TOKEN_TIME_HOLDS_MS as f64);
+        run.world.engine_runs_at(run.world.decode(host), engine.others, known.map(|(_, ms)| *ms));
+        if engine.running() > 0 {
+            self.token_times_ms.insert(host, (now_ms, engine.token_ms()));
+        }
+    }
+
+    fn taken(&self, run: &Run<'_>, host: usize) -> u32 {
+        run.world.ledger(run.world.decode(host)).map_or(0, |ledger| ledger.quote().active_sessions)
+    }
+}

@@ -1,0 +1,59 @@
+//! A decode engine model: each step gives every session one token, and takes longer with more sessions.
+
+use crate::io::config::plan::Fleet;
+
+/// The rounding tolerance for a finished session, in tokens.
+const CRUMB: f64 = 1e-6;
+
+impl Fleet {
+    /// A healthy engine's time per token at this many sessions.
+    pub(super) fn token_ms(&self, sessions: u32) -> f64 {
+        self.step_ms + self.session_ms * f64::from(sessions)
+    }
+}
+
+/// One engine's true state. [Advance](Self::advance) it before changing any field.
+#[derive(Clone, Debug)]
+pub(super) struct Engine {
+    fleet: Fleet,
+    /// Each session's request, and the tokens that it has yet to get.
+    pub(super) sessions: Vec<(usize, f64)>,
+    /// Sessions of other work.
+    pub(super) others: u32,
+    /// The factor by which its steps are slower than normal.
+    pub(super) slowdown: f64,
+    /// Whether it is neither draining nor down.
+    pub(super) is_open: bool,
+    as_of_ms: f64,
+}
+
+impl Engine {
+    pub(super) fn new(fleet: Fleet) -> Self {
+        Self { fleet, sessions: Vec::new(), others: 0, slowdown: 1.0, is_open: true, as_of_ms: 0.0 }
+    }
+
+    pub(super) fn running(&self) -> u32 {
+        self.sessions.len() as u32 + self.others
+    }
+
+    pub(super) fn token_ms(&self) -> f64 {
+        self.fleet.token_ms(self.running()) * self.slowdown
+    }
+
+    /// Generates tokens up to `now_ms`.
+    pub(super) fn advance(&mut self, now_ms: f64) {
+        let made = (now_ms - std::mem::replace(&mut self.as_of_ms, now_ms)) / self.token_ms();
+        self.sessions.iter_mut().for_each(|(_, left)| *left -= made);
+    }
+
+    /// Removes and returns the requests that have all their tokens.
+    pub(super) fn done(&mut self) -> Vec<usize> {
+        self.sessions.extract_if(.., |(_, left)| *left < CRUMB).map(|(request, _)| request).collect()
+    }
+
+    /// The time at which the next session finishes, if nothing changes.
+    pub(super) fn next_ms(&self) -> Option<f64> {
+        let fewest = self.sessions.iter().map(|(_, left)| *left).reduce(f64::min)?;
+        Some(self.as_of_ms + fewest * self.token_ms())
+    }
+}

@@ -1,0 +1,149 @@
+//! The fault schedule of a run: the ground truth of when and where each fault occurs.
+
+use std::ops::Range;
+
+use rand::RngExt;
+use rand_chacha::ChaCha8Rng;
+
+use super::Case;
+use crate::base::model::Blame;
+use crate::io::config::plan::FaultName;
+use crate::lab::sim::Fault;
+
+pub(super) const RAILS_BESIDE_A_DEAD_ONE: usize = 4;
+/// Late enough for agents to have joined and proven their paths.
+const FIRST_REQUEST_MS: f64 = 5_000.0;
+const SILENCE_MS: f64 = 30_000.0;
+const FLAP_MS: Range<f64> = 5_000.0..60_000.0;
+/// The interval between bursts, how long other work occupies the sessions, and the requests' offset into a burst.
+const BURST_MS: (f64, f64, f64) = (15_000.0, 500.0, 10.0);
+
+/// A path, as indexes of its prefill host, decode host and rail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Way {
+    pub(super) prefill: usize,
+    pub(super) decode: usize,
+    pub(super) rail: usize,
+}
+
+/// An injected fault. Indexes count hosts within their role; shares are the fraction of bandwidth that remains.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Trouble {
+    Path(Way, Fault),
+    PathsTo(usize, Fault),
+    DecodeCards(usize, f64),
+    PrefillCards(usize, f64),
+    Rail(usize, f64),
+    SlowEngine(usize, f64),
+    Drains(usize),
+    Down(usize),
+    NoHeadroom,
+    NoProbes,
+    /// The first this many prefill and decode hosts are partitioned from the rest.
+    Island(usize, usize),
+    /// Other work takes every free session but one.
+    Crowd,
+}
+
+impl Trouble {
+    /// Whether the fault affects a path or its destination host.
+    pub(super) fn touches(self, way: Way) -> bool {
+        match self {
+            Self::Path(its, _) => its == way,
+            Self::PathsTo(host, _) | Self::DecodeCards(host, _) | Self::SlowEngine(host, _) | Self::Down(host) => {
+                host == way.decode
+            }
+            Self::PrefillCards(host, _) => host == way.prefill,
+            Self::Rail(rail, _) => rail == way.rail,
+            Self::Island(prefill, decode) => (way.prefill < prefill) != (way.decode < decode),
+            Self::Drains(_) | Self::NoHeadroom | Self::NoProbes | Self::Crowd => false,
+        }
+    }
+
+    /// The correct blame for the fault.
+    pub(super) fn blame(self) -> Blame {
+        match self {
+            Self::PathsTo(..) | Self::DecodeCards(..) | Self::SlowEngine(..) | Self::Down(_) => Blame::Destination,
+            Self::PrefillCards(..) => Blame::Source,
+            _ => Blame::Between,
+        }
+    }
+}
+
+/// The schedule of one run, in milliseconds since it began.
+#[derive(Clone, Debug)]
+pub(super) struct Schedule {
+    /// The period in which requests arrive.
+    pub(super) requests: Range<f64>,
+    /// The fault period. Only requests whose KV becomes ready in it are measured.
+    pub(super) fault: Range<f64>,
+    pub(super) troubles: Vec<(Range<f64>, Trouble)>,
+}
+
+impl Schedule {
+    pub(super) fn of(case: &Case<'_>, rng: &mut ChaCha8Rng) -> Self {
+        let (fleet, time) = (case.fleet(), case.plan.time);
+        let begin = FIRST_REQUEST_MS + time.before.as_millis() as f64;
+        let lasts = time.fault.as_millis() as f64;
+        let end = begin + if case.fault == FaultName::Silence { lasts.min(SILENCE_MS) } else { lasts };
+        let [prefill, decode, rail] =
+            [fleet.prefill, fleet.decode, fleet.rails].map(|count| rng.random_range(0..count as u64) as usize);
+        let throughout = |troubles: &[Trouble]| troubles.iter().map(|&trouble| (begin..end, trouble)).collect();
+        let on_a_path = |fault| throughout(&[Trouble::Path(Way { prefill, decode, rail }, fault)]);
+        let (narrow, slow) = (Trouble::DecodeCards(decode, 0.2), Trouble::SlowEngine((decode + 1) % fleet.decode, 3.0));
+        let troubles = match case.fault {
+            FaultName::None => Vec::new(),
+            FaultName::Jitter => on_a_path(Fault::Jitter { base_ms: 10.0 }),
+            FaultName::SlowPath => on_a_path(Fault::Collapse { bandwidth_gbps: case.link_gbps / 10.0 }),
+            FaultName::Drops => on_a_path(Fault::Lossy { share: 0.02 }),
+            FaultName::DecodeNic => throughout(&[narrow]),
+            FaultName::SlowEngine => throughout(&[slow]),
+            FaultName::TwoFaults => throughout(&[narrow, slow]),
+            FaultName::PrefillNic => throughout(&[Trouble::PrefillCards(prefill, 0.2)]),
+            FaultName::Stuck => throughout(&[Trouble::PathsTo(decode, Fault::Stall { from_bytes: 1 << 20 })]),
+            FaultName::DeadRail => throughout(&[Trouble::Rail(rail, 0.02)]),
+            FaultName::StaleHeadroom => throughout(&[Trouble::NoHeadroom]),
+            FaultName::Silence => throughout(&[Trouble::NoHeadroom, Trouble::NoProbes]),
+            FaultName::Partition => throughout(&[Trouble::Island(fleet.prefill / 4, (fleet.decode / 4).max(1))]),
+            FaultName::RollingRestart => {
+                let third = |count: usize| begin + lasts * count as f64 / (3 * fleet.decode) as f64;
+                let turn = |host| {
+                    let [drains, dies, starts] = [0, 2, 3].map(|step| third(3 * host + step));
+                    [(drains..dies, Trouble::Drains(host)), (dies..starts, Trouble::Down(host))]
+                };
+                (0..fleet.decode).flat_map(turn).collect()
+            }
+            FaultName::Flapping => now_and_then(begin..end, Trouble::DecodeCards(decode, 0.1), || {
+                (rng.random_range(FLAP_MS), rng.random_range(FLAP_MS))
+            }),
+            FaultName::Burst => now_and_then(begin..end, Trouble::Crowd, || (BURST_MS.1, BURST_MS.0 - BURST_MS.1)),
+        };
+        Self { requests: FIRST_REQUEST_MS..end + time.after.as_millis() as f64, fault: begin..end, troubles }
+    }
+
+    /// The times at which every prefill host gets one extra request.
+    pub(super) fn bursts_ms(&self) -> impl Iterator<Item = f64> {
+        self.troubles.iter().filter(|(_, trouble)| *trouble == Trouble::Crowd).map(|(when, _)| when.start + BURST_MS.2)
+    }
+
+    /// The last fault that affects a path at `at_ms`, or did within `grace_ms` before, with its index.
+    pub(super) fn on(&self, way: Way, at_ms: f64, grace_ms: f64) -> Option<(usize, Trouble)> {
+        let troubles = self.troubles.iter().enumerate();
+        let present = troubles.filter(|(_, (when, _))| (when.start..when.end + grace_ms).contains(&at_ms));
+        present.map(|(number, (_, trouble))| (number, *trouble)).rfind(|(_, trouble)| trouble.touches(way))
+    }
+}
+
+fn now_and_then(
+    mut rest: Range<f64>,
+    trouble: Trouble,
+    mut on_and_off_ms: impl FnMut() -> (f64, f64),
+) -> Vec<(Range<f64>, Trouble)> {
+    let mut troubles = Vec::new();
+    while !rest.is_empty() {
+        let (on_ms, off_ms) = on_and_off_ms();
+        troubles.push((rest.start..rest.end.min(rest.start + on_ms), trouble));
+        rest.start += on_ms + off_ms;
+    }
+    troubles
+}

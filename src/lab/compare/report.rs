@@ -1,0 +1,234 @@
+//! Renders comparison results as tables, a chart and CSV.
+
+use serde_json::Value;
+
+use super::cells::{BySeed, DEPLOYED, Played, RIVALS, Results, minus, pooled};
+use super::stats::Mean;
+use super::tally::{Measure, groups};
+use crate::io::config::plan::{Contender, FaultName, GROUPS, Plan};
+use crate::lab::eval::chart::{Axis, BarChart, BarSeries, ChartError};
+use crate::lab::eval::sheet::{Column, Sheet};
+
+/// The faults of paths and NICs.
+const OF_PATHS: [FaultName; 8] = [
+    FaultName::Jitter,
+    FaultName::SlowPath,
+    FaultName::DecodeNic,
+    FaultName::PrefillNic,
+    FaultName::Stuck,
+    FaultName::Drops,
+    FaultName::DeadRail,
+    FaultName::Flapping,
+];
+
+/// The cases of one trace, model and link speed.
+pub struct Part<'a> {
+    plan: &'a Plan,
+    cases: &'a [Played<'a>],
+    /// The group that headline figures use: the strict classes, if there are any.
+    group: usize,
+}
+
+impl Results<'_> {
+    /// One for each trace, model and link speed, in the plan's order.
+    pub fn parts(&self) -> impl Iterator<Item = Part<'_>> {
+        let plan = self.plan;
+        let group = groups(plan).iter().position(|(name, _)| GROUPS.contains(name)).unwrap_or(0);
+        self.cases.chunks(plan.faults.len() * plan.loads.len()).map(move |cases| Part { plan, cases, group })
+    }
+
+    /// Renders a header and one CSV line per cell. No name contains a comma or a quote, so nothing is escaped.
+    #[must_use]
+    pub fn to_csv(&self) -> String {
+        let text = |(_, value): (String, Value)| match value {
+            Value::String(text) => text,
+            other => other.as_f64().map(|number| number.to_string()).unwrap_or_default(),
+        };
+        let keys = self.cells().take(1).map(|cell| cell.into_iter().map(|(key, _)| key).collect::<Vec<_>>());
+        keys.chain(self.cells().map(|cell| cell.into_iter().map(text).collect()))
+            .map(|line| line.join(",") + "\n")
+            .collect()
+    }
+}
+
+impl Part<'_> {
+    /// A one-line description of the scenario.
+    #[must_use]
+    pub fn title(&self) -> String {
+        let Some(Played { case, .. }) = self.cases.first() else { return String::new() };
+        let (fleet, seeds) = (self.plan.fleet, self.plan.seeds);
+        format!(
+            "{}, {}, {} Gb/s, {} prefill and {} decode hosts of {} sessions, seeds 1 to {seeds}",
+            case.trace.name, case.model, case.link_gbps, fleet.prefill, fleet.decode, fleet.max_sessions
+        )
+    }
+
+    /// The tables, including those about Seam if it is among the policies.
+    #[must_use]
+    pub fn sheets(&self) -> Vec<Sheet> {
+        let mut sheets = vec![self.by_class(), self.times()];
+        if self.plan.policies.contains(&Contender::Seam) {
+            sheets.extend([self.seen(), self.in_time(), self.together()]);
+        }
+        sheets
+    }
+
+    /// Late first tokens by fault, over all loads.
+    ///
+    /// # Errors
+    /// The title is too long to be drawn.
+    pub fn chart(&self) -> Result<String, ChartError> {
+        let mut chart = BarChart::new("Late first tokens during a fault: lower is better", Axis::new("late (%)"))
+            .subtitle(self.title())
+            .groups(self.plan.faults.iter().map(|fault| fault.as_str().replace('_', " ")))
+            .footnote("Simulated. Strict classes, where there are any; the mean of the loads.");
+        let bars = [
+            ("Seam", &[Contender::Seam][..]),
+            ("best rival of each case", RIVALS),
+            ("round robin", &[Contender::RoundRobin]),
+            ("oracle", &[Contender::Oracle]),
+        ];
+        for (style, (name, among)) in bars.into_iter().enumerate() {
+            let late = |&fault| {
+                Mean::of(self.over(&[fault], |played| self.best(played, among))).map(|mean| 100.0 - mean.value)
+            };
+            chart = chart.series(BarSeries::new(name, style, self.plan.faults.iter().map(late)));
+        }
+        chart.to_svg()
+    }
+
+    fn best(&self, played: &Played<'_>, among: &[Contender]) -> BySeed {
+        match among {
+            [only] => played.of(*only, self.group, Measure::InTimePct),
+            _ => played.best(among, self.group),
+        }
+    }
+
+    /// Each seed's mean over all loads of some faults.
+    fn over(&self, faults: &[FaultName], of: impl Fn(&Played<'_>) -> BySeed) -> BySeed {
+        pooled(self.cases.iter().filter(|played| faults.contains(&played.case.fault)).map(of))
+    }
+
+    fn in_time(&self) -> Sheet {
+        let row = |played: &Played<'_>| {
+            let [seam, rival, oracle] =
+                [&[Contender::Seam], RIVALS, &[Contender::Oracle]].map(|among| self.best(played, among));
+            let (fault, load) = (played.case.fault.to_string(), played.case.load.to_string());
+            vec![fault, load, sure(&seam), plain(&rival, 1), plain(&oracle, 1), sure(&minus(&seam, &rival))]
+        };
+        sheet(
+            "First tokens in time",
+            "Per cent of the strict classes during the fault (of all, where none is strict). The best rival is chosen for \
+             each row, on other seeds than it is judged by: that takes two at least. ± is the 95 % interval over seeds.",
+            &["fault", "load %", "seam", "best rival", "oracle", "seam ahead by"],
+            self.cases.iter().map(row),
+        )
+    }
+
+    fn together(&self) -> Sheet {
+        let row = |(name, faults): (&str, &[FaultName])| {
+            let best = |among: &[Contender]| self.over(faults, |played| self.best(played, among));
+            let [seam, rival, oracle] = [&[Contender::Seam], RIVALS, &[Contender::Oracle]].map(best);
+            let deployed = pooled(DEPLOYED.iter().map(|policy| best(&[*policy])));
+            let [gained, possible] = [&seam, &oracle].map(|its| Mean::of(minus(its, &deployed)).map(|mean| mean.value));
+            // A share of less than a point is noise.
+            let closed = gained.zip(possible.filter(|points| *points >= 1.0)).map(|(gained, all)| 100.0 * gained / all);
+            let shares = [&seam, &rival, &deployed, &oracle].map(|its| plain(its, 1));
+            let differences = [sure(&minus(&seam, &rival)), plain(&vec![closed], 0)];
+            (!seam.is_empty()).then(|| [name.to_owned()].into_iter().chain(shares).chain(differences).collect())
+        };
+        sheet(
+            "All loads together",
+            "The same. Deployed is the mean of round_robin, least_loaded and p2c_ewma, as far as they played; closed \
+             is Seam's part of the way from there to the oracle.",
+            &["faults", "seam", "best rival", "deployed", "oracle", "seam ahead by", "closed %"],
+            [("none", &[FaultName::None][..]), ("of paths", &OF_PATHS), ("all", FaultName::ALL)]
+                .into_iter()
+                .filter_map(row),
+        )
+    }
+
+    fn by_class(&self) -> Sheet {
+        use Measure::{Failed, GoodputPerS, InTimePct, OnFaulty, Refused};
+        sheet(
+            "Each class",
+            "Means of all faults and loads; counts are of one run.",
+            &["class", "policy", "in time %", "goodput /s", "on faulty", "refused", "failed"],
+            self.of_each_class(&[(InTimePct, 1), (GoodputPerS, 2), (OnFaulty, 1), (Refused, 2), (Failed, 2)]),
+        )
+    }
+
+    fn times(&self) -> Sheet {
+        use Measure::{FirstTokenP50Ms, FirstTokenP99Ms, HandoverP50Ms, HandoverP99Ms, OverCommits};
+        sheet(
+            "Times",
+            "In milliseconds, means of each run's quantiles. Over-commits are of all classes and the whole run.",
+            &["class", "policy", "first token p50", "p99", "handover p50", "p99", "over-commits"],
+            self.of_each_class(&[
+                (FirstTokenP50Ms, 0),
+                (FirstTokenP99Ms, 0),
+                (HandoverP50Ms, 0),
+                (HandoverP99Ms, 0),
+                (OverCommits, 1),
+            ]),
+        )
+    }
+
+    /// One row per class and policy, with the given measures and their numbers of decimals.
+    fn of_each_class(&self, measures: &[(Measure, usize)]) -> Vec<Vec<String>> {
+        let mut rows = Vec::new();
+        for (group, class) in self.plan.classes.iter().enumerate() {
+            for &policy in &self.plan.policies {
+                let cell = |&(measure, decimals)| {
+                    plain(&self.over(FaultName::ALL, |played| played.of(policy, group, measure)), decimals)
+                };
+                rows.push(
+                    [class.name.to_string(), policy.to_string()].into_iter().chain(measures.iter().map(cell)).collect(),
+                );
+            }
+        }
+        rows
+    }
+
+    fn seen(&self) -> Sheet {
+        use Measure::{AfterFailureMs, DetectedPct, DetectionMs, FalseExclusions, Flaps, RightBlamePct};
+        let measures = [
+            (DetectedPct, 0),
+            (DetectionMs, 0),
+            (AfterFailureMs, 0),
+            (FalseExclusions, 2),
+            (RightBlamePct, 0),
+            (Flaps, 2),
+        ];
+        let row = |&fault: &FaultName| {
+            let cell = |(measure, decimals)| {
+                plain(&self.over(&[fault], |played| played.of(Contender::Seam, 0, measure)), decimals)
+            };
+            [fault.to_string()].into_iter().chain(measures.map(cell)).collect()
+        };
+        sheet(
+            "What Seam saw",
+            "Means of a run. Seen: a faulty path left HEALTHY, or a decision took a slow engine for one.",
+            &["fault", "seen %", "after ms", "ms after a failure", "false exclusions", "right blame %", "flaps"],
+            self.plan.faults.iter().map(row),
+        )
+    }
+}
+
+fn sheet(
+    title: &'static str,
+    about: &'static str,
+    heads: &[&'static str],
+    rows: impl IntoIterator<Item = Vec<String>>,
+) -> Sheet {
+    let columns = heads.iter().map(|head| Column::new(head, head)).collect();
+    Sheet { name: title, title, about, columns, rows: rows.into_iter().collect() }
+}
+
+fn sure(values: &BySeed) -> String {
+    Mean::of(values.iter().copied()).map_or_else(|| "-".to_owned(), |mean| mean.to_string())
+}
+
+fn plain(values: &BySeed, decimals: usize) -> String {
+    Mean::of(values.iter().copied()).map_or_else(|| "-".to_owned(), |mean| format!("{:.decimals$}", mean.value))
+}

@@ -1,0 +1,148 @@
+//! Experiment: Seam against baseline policies, over 90 trials of one request each.
+
+use serde::ser::{Serialize, SerializeMap, Serializer};
+
+use super::{Share, Trials, mean, rounded};
+use crate::base::model::{PathState, STRICT_FROM};
+use crate::lab::baselines::Policy;
+use crate::lab::eval::episode::{BadEpisode, Played, Routed};
+use crate::lab::replay::TOLERANT_UP_TO;
+
+/// Random policies run all trials once for each of this many seeds, and their results are pooled.
+const SEEDS: u64 = 20;
+/// All policies that need no prefix blocks, which the episodes lack.
+const POLICIES: [Policy; 9] = [
+    Policy::Seam,
+    Policy::LowestLatency,
+    Policy::BinaryHealthOnly,
+    Policy::CapacityOnly,
+    Policy::RoundRobin,
+    Policy::P2cEwma,
+    Policy::P2cSlowdownLease,
+    Policy::Prequal,
+    Policy::RailMonitor,
+];
+
+/// Each policy's results, serialised as a map keyed by its published name.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Baselines {
+    /// Seam first, then the published baselines, then the others.
+    pub standings: Vec<(Policy, Standing)>,
+}
+
+/// One policy's results.
+#[derive(Clone, Debug, PartialEq, serde::Serialize)]
+pub struct Standing {
+    /// The number of seeds that all trials were run with; 1 for a deterministic policy.
+    pub seeds: u64,
+    /// Requests, over all seeds.
+    pub trials: usize,
+    /// Requests that were placed.
+    pub admissions: usize,
+    /// Requests that were not placed.
+    pub rejections: usize,
+    /// Requests placed on a path that is not HEALTHY.
+    pub admitted_despite_degradation: usize,
+    /// Strict requests (effective criticality of at least 0.7) on HEALTHY, in percent.
+    pub strict_workload_success_rate_pct: f64,
+    /// Tolerant requests (at most 0.35) on DEGRADED_USABLE, in percent.
+    pub tolerant_degraded_utilization_rate_pct: f64,
+    /// Of the tolerant requests where a HEALTHY pool is soft saturated and a degraded one is
+    /// admissible, those that were not placed on a HEALTHY one, in percent.
+    pub healthy_headroom_preservation_rate_pct: f64,
+    /// Mean PRS of the chosen candidates.
+    pub mean_prs: f64,
+    /// Mean FAE of the chosen candidates.
+    pub mean_fae: f64,
+    /// Mean p99 latency of the path that a strict request was placed on, in milliseconds.
+    pub strict_mean_p99_ms: f64,
+    /// Mean p99 latency of the path that a tolerant request was placed on, in milliseconds.
+    pub tolerant_mean_p99_ms: f64,
+    /// Strict requests.
+    pub strict_trials: u32,
+    /// Tolerant requests.
+    pub tolerant_trials: u32,
+    /// Tolerant requests that could spare a crowded HEALTHY pool.
+    pub headroom_trials: u32,
+}
+
+impl Baselines {
+    /// The results of `policy`.
+    #[must_use]
+    pub fn of(&self, policy: Policy) -> Option<&Standing> {
+        self.standings.iter().find(|(name, _)| *name == policy).map(|(_, standing)| standing)
+    }
+}
+
+impl Serialize for Baselines {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(Some(self.standings.len()))?;
+        for (policy, standing) in &self.standings {
+            let name = if *policy == Policy::Seam { "orchestrator" } else { policy.as_str() };
+            map.serialize_entry(name, standing)?;
+        }
+        map.end()
+    }
+}
+
+pub(super) fn run(trials: &Trials) -> Result<Baselines, BadEpisode> {
+    let stand = |policy: Policy| {
+        let seeds = if policy.draws() { SEEDS } else { 1 };
+        let mut played = Vec::new();
+        for seed in 0..seeds {
+            played.extend(trials.under("baseline_comparison", policy, seed)?);
+        }
+        Ok((policy, Standing { seeds, ..standing(&played) }))
+    };
+    Ok(Baselines { standings: POLICIES.into_iter().map(stand).collect::<Result<_, _>>()? })
+}
+
+fn standing(played: &[Played]) -> Standing {
+    let (mut strict, mut tolerant, mut headroom) = (Share::default(), Share::default(), Share::default());
+    let routes = || played.iter().flat_map(|played| &played.routes);
+    for routed in routes() {
+        let on = |state: PathState| routed.on().is_some_and(|one| one.health.state == state);
+        let criticality = routed.workload.effective_criticality();
+        if criticality >= STRICT_FROM {
+            strict.count(on(PathState::Healthy));
+        }
+        if criticality <= TOLERANT_UP_TO {
+            tolerant.count(on(PathState::DegradedUsable));
+            if could_spare(routed) {
+                headroom.count(!on(PathState::Healthy));
+            }
+        }
+    }
+    let mean_p99_ms = |asks: fn(f64) -> bool| {
+        let asks = routes().filter(|routed| asks(routed.workload.effective_criticality()));
+        rounded(mean(asks.filter_map(Routed::on).map(|one| one.health.p99_latency_ms)), 1)
+    };
+    let chosen = || routes().filter_map(|routed| routed.decision.assessments.get(routed.chosen?));
+    let admissions = routes().filter(|routed| routed.chosen.is_some()).count();
+    Standing {
+        seeds: 1,
+        trials: routes().count(),
+        admissions,
+        rejections: routes().count() - admissions,
+        admitted_despite_degradation: routes()
+            .filter(|routed| routed.on().is_some_and(|one| one.health.state != PathState::Healthy))
+            .count(),
+        strict_workload_success_rate_pct: strict.pct(),
+        tolerant_degraded_utilization_rate_pct: tolerant.pct(),
+        healthy_headroom_preservation_rate_pct: headroom.pct(),
+        mean_prs: rounded(mean(chosen().map(|found| found.prs)), 3),
+        mean_fae: rounded(mean(chosen().map(|found| found.fae)), 3),
+        strict_mean_p99_ms: mean_p99_ms(|criticality| criticality >= STRICT_FROM),
+        tolerant_mean_p99_ms: mean_p99_ms(|criticality| criticality <= TOLERANT_UP_TO),
+        strict_trials: strict.of,
+        tolerant_trials: tolerant.of,
+        headroom_trials: headroom.of,
+    }
+}
+
+/// A HEALTHY pool is soft saturated, and a degraded one may take the request.
+fn could_spare(routed: &Routed) -> bool {
+    let mut both = routed.candidates.iter().zip(&routed.decision.assessments);
+    let crowded = both.clone().any(|(one, found)| one.health.state == PathState::Healthy && found.load.soft_saturated);
+    crowded && both.any(|(one, found)| one.health.state != PathState::Healthy && found.verdict.admits())
+}

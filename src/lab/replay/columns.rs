@@ -1,0 +1,171 @@
+//! Parses a CSV trace's header, and looks up columns by name.
+
+use std::borrow::Cow;
+
+use super::timestamp::parse_ms;
+use crate::io::trace::fields::{Fields, is_alike};
+use crate::io::trace::{Lines, TraceError};
+
+/// The columns that a trace must have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Column {
+    Timestamp,
+    RequestId,
+    WorkloadType,
+    PoolId,
+    LatencyMs,
+    JitterMs,
+    DropRate,
+    Occupancy,
+    MaxCapacity,
+    SoftCapacityFraction,
+    Criticality,
+    SlaMs,
+    JitterTolerance,
+    IsReleasePath,
+    IsPrefillDecodeStrict,
+    AlternateCount,
+}
+
+/// Column names, in the order of [`Column`].
+pub(super) const NAMES: [&str; 16] = [
+    "timestamp",
+    "request_id",
+    "workload_type",
+    "pool_id",
+    "latency_ms",
+    "jitter_ms",
+    "drop_rate",
+    "occupancy",
+    "max_capacity",
+    "soft_capacity_fraction",
+    "criticality",
+    "sla_ms",
+    "jitter_tolerance",
+    "is_release_path",
+    "is_prefill_decode_strict",
+    "alternate_count",
+];
+
+/// The one optional column.
+pub(super) const PREFIX_BLOCKS: &str = "prefix_blocks";
+
+impl Column {
+    /// The name in the header.
+    pub(super) fn name(self) -> &'static str {
+        // There are as many names as columns.
+        NAMES.get(self as usize).copied().unwrap_or_default()
+    }
+}
+
+/// The position of each column in a line.
+pub(super) struct Columns {
+    places: [usize; NAMES.len()],
+    prefix_blocks: Option<usize>,
+    /// The number of fields in the header, which every line must match.
+    width: usize,
+}
+
+impl Columns {
+    /// Reads the header: the first line that is not blank.
+    pub(super) fn read(lines: &mut Lines, fields: &mut Fields) -> Result<Self, TraceError> {
+        if !fields.take_header(lines)? {
+            return Err(lines.malformed("the file", "no line", "a header and at least one request"));
+        }
+        let no_trace = |lines: &Lines, found: &str| {
+            let allowed = format!("a CSV request trace, whose header has the columns {}", NAMES.join(", "));
+            lines.malformed("the first line", found, &allowed)
+        };
+        // A valid header can start like JSON, if an extra column has such a name.
+        let json = fields.begins_json();
+        fields.split(lines).map_err(|error| if json { no_trace(lines, "JSON") } else { error })?;
+        let header: Vec<&str> = (0..fields.len()).map(|index| fields.get(index)).collect();
+        let mut places = [usize::MAX; NAMES.len()];
+        let mut missing = Vec::new();
+        for (name, at) in NAMES.iter().zip(&mut places) {
+            match place(lines, &header, name)? {
+                Some(place) => *at = place,
+                None => missing.push(*name),
+            }
+        }
+        if json && !missing.is_empty() {
+            return Err(no_trace(lines, "JSON"));
+        }
+        // Other traces have a timestamp too.
+        if missing.len() >= NAMES.len() - 1 {
+            if is_row(&header) {
+                let allowed = "a header in each file, also where one trace is split into several";
+                return Err(lines.malformed("the first line", "a row and no header", allowed));
+            }
+            return Err(no_trace(lines, &what_it_is(&header)));
+        }
+        if !missing.is_empty() {
+            let found = format!("no column {}", missing.join(", "));
+            return Err(lines.malformed_whole("the header", found, "each of the columns once, in any order"));
+        }
+        Ok(Self { places, prefix_blocks: place(lines, &header, PREFIX_BLOCKS)?, width: header.len() })
+    }
+
+    /// Whether requests carry the ids of their prompts' prefix blocks.
+    pub(super) fn have_prefix_blocks(&self) -> bool {
+        self.prefix_blocks.is_some()
+    }
+
+    /// Checks that a line has as many fields as the header.
+    pub(super) fn fit(&self, lines: &Lines, fields: &Fields) -> Result<(), TraceError> {
+        if fields.len() == self.width {
+            return Ok(());
+        }
+        let found = format!("{} fields", fields.len());
+        Err(lines.malformed("the line", &found, &format!("{}, as in the header", self.width)))
+    }
+
+    /// The text in a column; empty if there is none.
+    pub(super) fn text<'a>(&self, fields: &'a Fields, column: Column) -> &'a str {
+        self.places.get(column as usize).map_or("", |place| fields.get(*place))
+    }
+
+    /// The text in a column, with a decimal comma normalised for parsing.
+    pub(super) fn decimal<'a>(&self, fields: &'a Fields, column: Column) -> Cow<'a, str> {
+        self.places.get(column as usize).map_or("".into(), |place| fields.decimal(*place))
+    }
+
+    /// The raw text of the prefix blocks; empty if the column is absent.
+    pub(super) fn prefix_blocks<'a>(&self, fields: &'a Fields) -> &'a str {
+        self.prefix_blocks.map_or("", |place| fields.get(place))
+    }
+}
+
+/// A column's position, if present. An exact match takes precedence over a loose one.
+fn place(lines: &Lines, header: &[&str], name: &str) -> Result<Option<usize>, TraceError> {
+    let places = |is_it: fn(&str, &str) -> bool| {
+        let mut places = header.iter().enumerate().filter(move |(_, field)| is_it(field, name)).map(|(at, _)| at);
+        (places.next(), places.next())
+    };
+    let found = match places(|field, name| field == name) {
+        (None, _) => places(is_alike),
+        exact => exact,
+    };
+    match found {
+        (first, None) => Ok(first),
+        _ => Err(lines.malformed("the header", &format!("{name} twice"), "each of the columns once, in any order")),
+    }
+}
+
+/// Whether a line that names no column looks like a data row.
+fn is_row(line: &[&str]) -> bool {
+    line.len() >= NAMES.len() && line.iter().any(|field| parse_ms(field).is_ok())
+}
+
+/// Guesses what the file is, for the error message.
+fn what_it_is(header: &[&str]) -> String {
+    let has = |name: &str| header.contains(&name);
+    let start: String = header.join(",").chars().take(40).collect();
+    if has("ContextTokens") || has("input_tokens") || has("Request tokens") {
+        "a trace of request lengths, without pool metrics".to_owned()
+    } else if start.chars().any(|letter| letter.is_control() && letter != '\t') {
+        "binary data".to_owned()
+    } else {
+        format!("{start:?}")
+    }
+}

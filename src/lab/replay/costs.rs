@@ -1,0 +1,20 @@
+//! Access to the gateway's costs in journal items. The released entry types have no field for them.
+
+use super::journal::{Item, What};
+use super::retrial::Retrial;
+use crate::base::model::NodeName;
+
+/// The gateway's cost of this step's request on each decode host, in milliseconds. Empty for all other items.
+#[must_use]
+pub fn gateway_costs(item: &Item) -> &[(NodeName, u32)] {
+    item.costs.as_slice()
+}
+
+/// Feeds a retrial the incarnation's next item. Unlike [`Retrial::entry`], it decides with the recorded costs.
+pub fn retry_item(retrial: &mut Retrial, item: Item) {
+    match item.what {
+        What::Segment(_) | What::Skipped(_) => {}
+        What::Entry(entry) => retrial.entry_with_costs(entry, &item.costs),
+        What::Missing(_) | What::Broken(_) => retrial.interrupted(),
+    }
+}

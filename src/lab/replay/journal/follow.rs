@@ -1,0 +1,320 @@
+//! Replays one core's recorded inputs and compares its outputs with the journal.
+
+use std::cell::Cell;
+use std::io::{BufWriter, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use serde::{Deserialize, Serialize};
+
+use super::axis::Axis;
+use super::departure::departure;
+use super::difference::{Difference, Wrong, fields};
+use super::life::Place;
+use super::outputs::{kinds, short};
+use super::report::CoreReport;
+use crate::base::codec::{self, Blob};
+use crate::base::core::{Core, Mono};
+use crate::base::model::coded;
+use crate::cores::health::HealthCore;
+use crate::cores::ledger::Ledger;
+use crate::cores::mesh::MeshCore;
+use crate::cores::policy::{CostedInput, CostedPolicy, Costs};
+use crate::io::journal::{Header, Input, Said, Snapshot, Taped, Turn, digest};
+
+coded!(
+    /// The reason why a core's state is unknown, so that a step cannot be verified.
+    Lost {
+        /// A snapshot of the core should have preceded the step, but did not.
+        NoSnapshot = "no_snapshot",
+        /// The incarnation's first segment is absent, and the step ran before the first available one was opened.
+        BegunBefore = "begun_before",
+        /// Earlier steps were not recorded.
+        Gap = "gap",
+        /// Part of an earlier segment is unreadable.
+        Damage = "damage",
+        /// An earlier segment is missing.
+        Missing = "missing",
+        /// The core's replay already differed from the recording.
+        Difference = "difference",
+        /// A running mesh core cannot be restored from a snapshot.
+        MeshRunning = "mesh_running",
+        /// The core panicked when it was recorded.
+        Panicked = "panicked",
+        /// Another build wrote the journal, and this build's rules have already diverged from it.
+        OtherRules = "other_rules",
+        /// A later build wrote this step, or an earlier entry, in a form that this build does not understand.
+        NotUnderstood = "not_understood",
+    }
+);
+
+thread_local! {
+    static IN_STEP: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether this thread is replaying a step. A panic there is caught and reported with the step, so a panic hook can
+/// stay silent.
+#[must_use]
+pub fn in_step() -> bool {
+    IN_STEP.get()
+}
+
+/// A core that can be restored from a journal and fed its recorded inputs.
+pub(super) trait Played: Taped {
+    /// `None` if the snapshot is insufficient or belongs to another core.
+    fn restored(snapshot: Snapshot) -> Option<Self>;
+
+    fn told(input: Input, costs: Costs) -> Option<Self::Input>;
+}
+
+/// The replay state of one core.
+pub(super) struct Track<C: Core> {
+    /// The core, or the reason why its state is unknown.
+    core: Result<C, Lost>,
+    report: CoreReport,
+    /// When the current segment was opened, if the incarnation's first segment is absent. Steps that were still queued
+    /// then precede their core's snapshot in the segment.
+    waited: Option<Mono>,
+    /// The current segment's header, if another build wrote it.
+    foreign: Option<Header>,
+    /// The time of the core's last step.
+    last: Mono,
+    out: Vec<C::Output>,
+    recorded: Vec<u8>,
+    replayed: Vec<u8>,
+}
+
+impl<C: Played> Track<C> {
+    pub(super) fn new() -> Self {
+        Self {
+            core: Err(Lost::NoSnapshot),
+            report: CoreReport::new(C::PART),
+            waited: None,
+            foreign: None,
+            last: Mono::default(),
+            out: Vec::new(),
+            recorded: Vec::new(),
+            replayed: Vec::new(),
+        }
+    }
+
+    pub(super) fn into_report(self) -> CoreReport {
+        self.report
+    }
+
+    /// Starts a segment. `late` means that the incarnation's first segment is absent.
+    pub(super) fn segment(&mut self, header: &Header, late: bool) {
+        self.waited = late.then_some(header.opened.mono);
+        self.foreign = (!header.is_of_this_build()).then(|| header.clone());
+    }
+
+    /// Marks the core's state as unknown until its next snapshot.
+    pub(super) fn lose(&mut self, why: Lost) {
+        self.core = Err(why);
+    }
+
+    /// Compares a recorded snapshot with the running core. If they differ, or no core is running, restores the core
+    /// from it. Returns whether the core's state is known afterwards.
+    pub(super) fn snapshot(&mut self, axis: Axis, place: &Place, snapshot: Snapshot) -> bool {
+        if self.foreign.is_some() {
+            return self.adopt(snapshot);
+        }
+        if let Ok(core) = &self.core {
+            let own = core.taped_snapshot();
+            let (recorded, replayed) = (weighed(&snapshot), weighed(&own));
+            if recorded == replayed {
+                self.report.snapshots_compared += 1;
+                return true;
+            }
+            let (fields, more) = fields(&snapshot, &own);
+            let (recorded_bytes, replayed_bytes) = (recorded.0, replayed.0);
+            let wrong = Wrong::Snapshot { fields, more, recorded_bytes, replayed_bytes };
+            self.differs(axis, self.last, place, None, wrong);
+        }
+        // Restoring from a snapshot that no real core produced may panic.
+        match guarded(|| C::restored(snapshot)) {
+            Ok(Some(core)) => self.core = Ok(core),
+            Ok(None) => self.core = Err(Lost::MeshRunning),
+            Err(message) => self.differs(axis, self.last, place, None, Wrong::Panicked { message }),
+        }
+        self.core.is_ok()
+    }
+
+    /// Restores from another build's snapshot without comparing, since its rules may differ. A running mesh core cannot
+    /// be restored, and continues as it is.
+    fn adopt(&mut self, snapshot: Snapshot) -> bool {
+        match guarded(|| C::restored(snapshot)) {
+            Ok(Some(core)) => self.core = Ok(core),
+            Ok(None) if self.core.is_ok() => {}
+            Ok(None) => self.core = Err(Lost::MeshRunning),
+            Err(_) => self.core = Err(Lost::NotUnderstood),
+        }
+        self.core.is_ok()
+    }
+
+    /// Replays one step and adds its outputs to `hash`. `recorded` holds the step's outputs if another build wrote it.
+    /// Returns a description if this build's rules diverge from those outputs.
+    pub(super) fn turn(
+        &mut self,
+        axis: Axis,
+        place: &Place,
+        turn: Turn,
+        costs: Costs,
+        recorded: &[Blob],
+        hash: &mut blake3::Hasher,
+    ) -> Option<String> {
+        self.report.turns += 1;
+        self.last = turn.now.mono;
+        let core = match &mut self.core {
+            Ok(core) => core,
+            Err(lost) => {
+                let waited = self.waited.is_some_and(|opened| turn.now.mono <= opened);
+                let lost = if waited && *lost == Lost::NoSnapshot { Lost::BegunBefore } else { *lost };
+                *self.report.not_verifiable.entry(lost).or_default() += 1;
+                return None;
+            }
+        };
+        let input = C::told(turn.input, costs)?;
+        self.out.clear();
+        let stepped = guarded(|| core.step(turn.now, input.clone(), &mut self.out));
+        if let Err(message) = stepped {
+            hash.update(&[C::PART as u8]).update(message.as_bytes());
+            if self.foreign.is_some() {
+                return self.departs(("did not panic", &format!("panic: {message}")));
+            }
+            self.differs(axis, turn.now.mono, place, Some(short(&input)), Wrong::Panicked { message });
+            return None;
+        }
+        let digest = digest(&self.out, &mut self.replayed);
+        hash.update(&[C::PART as u8]).update(&digest.to_le_bytes());
+        let said: Vec<Said> = self.out.iter().filter_map(C::said).collect();
+        if let Some(header) = &self.foreign {
+            // Ignore kinds of output that the other build could not record.
+            let said: Vec<Said> = said.into_iter().filter(|said| header.says(said.kind())).collect();
+            if let Some((said, says)) = departure(recorded, &said) {
+                return self.departs((&said, &says));
+            }
+            self.report.verified += 1;
+            return None;
+        }
+        let same_said = same(&turn.said, &said, &mut self.recorded, &mut self.replayed);
+        if same_said && digest == turn.digest {
+            self.report.verified += 1;
+            return None;
+        }
+        let wrong = if same_said {
+            Wrong::Digest { replayed: kinds(&self.out) }
+        } else {
+            let differ = |was: &Said, is: &Said| !same(was, is, &mut Vec::new(), &mut Vec::new());
+            Wrong::said(&turn.said, &said, differ)
+        };
+        self.differs(axis, turn.now.mono, place, Some(short(&input)), wrong);
+        None
+    }
+
+    /// Records a divergence from another build's rules. The core's later steps are no longer comparable.
+    fn departs(&mut self, (said, says): (&str, &str)) -> Option<String> {
+        self.report.departures += 1;
+        self.core = Err(Lost::OtherRules);
+        let build = self.foreign.as_ref().map_or("", |header| header.build.as_str());
+        let (part, turn) = (C::PART, self.report.turns);
+        Some(format!("{build} {said}, this build {says} ({part} core, step {turn})"))
+    }
+
+    /// Counts a difference, keeps the first one, and marks the core's state as unknown.
+    fn differs(&mut self, axis: Axis, at: Mono, place: &Place, input: Option<String>, wrong: Wrong) {
+        self.report.differences += 1;
+        let difference = || Difference {
+            part: C::PART,
+            turn: self.report.turns,
+            at_ms: axis.at_ms(at),
+            file: place.path.to_path_buf(),
+            at: place.at,
+            input,
+            wrong,
+        };
+        if self.report.first_difference.is_none() {
+            self.report.first_difference = Some(difference());
+        }
+        self.core = Err(Lost::Difference);
+    }
+}
+
+/// A snapshot's size in bytes and its hash, so that comparing a large core needs no two serialised copies.
+fn weighed(snapshot: &Snapshot) -> (u64, blake3::Hash) {
+    let mut hasher = blake3::Hasher::new();
+    let mut buffered = BufWriter::new(&mut hasher);
+    // An unserialisable value was never recorded, and writing to a hasher cannot fail.
+    let _ = codec::write_named("snapshot", snapshot, &mut buffered);
+    let _ = buffered.flush();
+    drop(buffered);
+    (hasher.count(), hasher.finalize())
+}
+
+/// Whether two values serialise to the same bytes. So `0.0` differs from `-0.0`, and NaN equals itself.
+fn same<T: Serialize + ?Sized>(recorded: &T, replayed: &T, was: &mut Vec<u8>, is: &mut Vec<u8>) -> bool {
+    was.clear();
+    is.clear();
+    let wrote =
+        codec::append_named("output", recorded, was).is_ok() && codec::append_named("output", replayed, is).is_ok();
+    wrote && was == is
+}
+
+/// Runs core code, and returns the panic message if it panics.
+fn guarded<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+    IN_STEP.set(true);
+    let result = catch_unwind(AssertUnwindSafe(run));
+    IN_STEP.set(false);
+    result.map_err(|payload| {
+        let text = payload.downcast_ref::<String>().map(String::as_str);
+        let text = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no panic message");
+        text.chars().take(500).collect()
+    })
+}
+
+impl Played for HealthCore {
+    fn restored(snapshot: Snapshot) -> Option<Self> {
+        let Snapshot::Health(snapshot) = snapshot else { return None };
+        Some(Self::restore(*snapshot))
+    }
+
+    fn told(input: Input, _: Costs) -> Option<Self::Input> {
+        let Input::Health(input) = input else { return None };
+        Some(input)
+    }
+}
+
+impl Played for CostedPolicy {
+    fn restored(snapshot: Snapshot) -> Option<Self> {
+        let Snapshot::Policy(snapshot) = snapshot else { return None };
+        Some(Self::restore(*snapshot))
+    }
+
+    fn told(input: Input, costs: Costs) -> Option<Self::Input> {
+        let Input::Policy(input) = input else { return None };
+        Some(CostedInput { input, costs })
+    }
+}
+
+impl Played for Ledger {
+    fn restored(snapshot: Snapshot) -> Option<Self> {
+        let Snapshot::Ledger(snapshot) = snapshot else { return None };
+        Some(Self::restore(*snapshot))
+    }
+
+    fn told(input: Input, _: Costs) -> Option<Self::Input> {
+        let Input::Ledger(input) = input else { return None };
+        Some(input)
+    }
+}
+
+impl Played for MeshCore {
+    fn restored(snapshot: Snapshot) -> Option<Self> {
+        let Snapshot::Mesh(snapshot) = snapshot else { return None };
+        Some(Self::restore(*snapshot))
+    }
+
+    fn told(input: Input, _: Costs) -> Option<Self::Input> {
+        let Input::Mesh(input) = input else { return None };
+        Some(input)
+    }
+}

@@ -1,0 +1,232 @@
+//! Verifies a whole history, and reports the results by incarnation and core.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+
+use serde::Serialize;
+
+use super::difference::Difference;
+use super::follow::Lost;
+use super::history::{History, Life};
+use super::life::Item;
+use super::note::Overview;
+use super::verify::Verifier;
+use crate::io::journal::Part;
+
+/// The verification result for one core.
+#[derive(Clone, Debug, Serialize)]
+pub struct CoreReport {
+    /// The core.
+    pub part: Part,
+    /// The number of steps.
+    pub turns: u64,
+    /// Steps that replayed as recorded. For another build's steps, only the recorded outputs are compared, in the
+    /// fields that both builds have.
+    pub verified: u64,
+    /// Steps of another build in which this build's rules diverge. The core then resumes from its next snapshot.
+    pub departures: u64,
+    /// Steps that cannot be verified, by reason.
+    pub not_verifiable: BTreeMap<Lost, u64>,
+    /// Snapshots that matched the running core.
+    pub snapshots_compared: u64,
+    /// Steps and snapshots that differed from the recording. The core then resumes from its next snapshot.
+    pub differences: u64,
+    /// The first difference.
+    pub first_difference: Option<Difference>,
+}
+
+/// The verification result for one incarnation.
+#[derive(Clone, Debug, Serialize)]
+pub struct LifeReport {
+    /// A summary of the journal's content.
+    #[serde(flatten)]
+    pub overview: Overview,
+    /// Its cores: health, policy, ledger, mesh.
+    pub cores: Vec<CoreReport>,
+    /// The BLAKE3 hash of all replayed outputs in order, in hexadecimal.
+    pub hash: String,
+}
+
+/// The verification result for a history.
+#[derive(Clone, Debug, Serialize)]
+pub struct Report {
+    /// The incarnations, ordered by node and generation.
+    pub lives: Vec<LifeReport>,
+    /// Files that cannot be assigned to an incarnation.
+    pub strays: Vec<StrayReport>,
+    /// The BLAKE3 hash of all incarnations' hashes, in hexadecimal. Equal for any two runs or builds that produce the
+    /// same outputs.
+    pub hash: String,
+}
+
+/// A file that is too damaged to be assigned to an incarnation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct StrayReport {
+    /// The file's path.
+    pub file: PathBuf,
+    /// The error message.
+    pub error: String,
+}
+
+impl CoreReport {
+    pub(super) fn new(part: Part) -> Self {
+        Self {
+            part,
+            turns: 0,
+            verified: 0,
+            departures: 0,
+            not_verifiable: BTreeMap::new(),
+            snapshots_compared: 0,
+            differences: 0,
+            first_difference: None,
+        }
+    }
+
+    /// The number of steps that cannot be verified.
+    #[must_use]
+    pub fn unverifiable(&self) -> u64 {
+        self.not_verifiable.values().sum()
+    }
+}
+
+impl LifeReport {
+    /// The number of steps and snapshots that differed, over all cores.
+    #[must_use]
+    pub fn differences(&self) -> u64 {
+        self.cores.iter().map(|core| core.differences).sum()
+    }
+}
+
+impl Report {
+    /// The number of steps and snapshots that differed.
+    #[must_use]
+    pub fn differences(&self) -> u64 {
+        self.lives.iter().map(LifeReport::differences).sum()
+    }
+
+    /// The number of steps that replayed as recorded.
+    #[must_use]
+    pub fn verified(&self) -> u64 {
+        self.lives.iter().flat_map(|life| &life.cores).map(|core| core.verified).sum()
+    }
+
+    /// The number of steps that cannot be verified.
+    #[must_use]
+    pub fn unverifiable(&self) -> u64 {
+        self.lives.iter().flat_map(|life| &life.cores).map(CoreReport::unverifiable).sum()
+    }
+
+    /// Whether recorded data is damaged or missing, apart from truncated last entries; or a core has steps without the
+    /// snapshot that must precede them in every segment.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        let no_snapshot = |core: &CoreReport| core.not_verifiable.contains_key(&Lost::NoSnapshot);
+        let damaged = |life: &LifeReport| life.overview.is_damaged() || life.cores.iter().any(no_snapshot);
+        !self.strays.is_empty() || self.lives.iter().any(damaged)
+    }
+
+    /// The number of other builds' steps in which this build's rules diverge.
+    #[must_use]
+    pub fn departures(&self) -> u64 {
+        self.lives.iter().flat_map(|life| &life.cores).map(|core| core.departures).sum()
+    }
+
+    /// Whether this build wrote every segment.
+    #[must_use]
+    pub fn is_of_this_build(&self) -> bool {
+        self.lives.iter().flat_map(|life| &life.overview.tally.builds).all(|build| build == crate::BUILD)
+    }
+
+    /// Segments of a format that this version does not read.
+    #[must_use]
+    pub fn other_formats(&self) -> u64 {
+        self.lives.iter().map(|life| life.overview.tally.other_formats).sum()
+    }
+
+    /// Whether everything replayed as recorded, with nothing missing or damaged.
+    #[must_use]
+    pub fn is_identical(&self) -> bool {
+        self.differences() == 0 && self.departures() == 0 && self.other_formats() == 0 && !self.is_damaged()
+    }
+}
+
+impl History {
+    /// Replays each incarnation in turn. `heard` is a progress callback: for each item it gets how many of the
+    /// history's [bytes](Self::bytes) have been read.
+    pub fn verify(&self, mut heard: impl FnMut(u64)) -> Report {
+        let mut hash = blake3::Hasher::new();
+        let mut before = 0;
+        let mut verified = Vec::new();
+        for life in self.lives() {
+            let mut verifier = Verifier::new(life.node.clone(), life.generation);
+            let _ = each(life, before, &mut heard, |item| {
+                verifier.take(item);
+                ControlFlow::Continue(())
+            });
+            before += life.bytes();
+            let report = verifier.finish();
+            hash.update(report.hash.as_bytes());
+            verified.push(report);
+        }
+        Report { lives: verified, strays: self.stray_reports(), hash: hash.finalize().to_hex().to_string() }
+    }
+
+    /// Passes every item to `take`, one incarnation after another, until it breaks. `heard` reports progress as in
+    /// [`verify`](Self::verify).
+    pub fn each_item(&self, mut heard: impl FnMut(u64), mut take: impl FnMut(&Life, Item) -> ControlFlow<()>) {
+        let mut before = 0;
+        for life in self.lives() {
+            if each(life, before, &mut heard, |item| take(life, item)).is_break() {
+                return;
+            }
+            before += life.bytes();
+        }
+    }
+
+    /// Summarises each incarnation without replaying it. `heard` reports progress as in [`verify`](Self::verify).
+    pub fn overviews(&self, mut heard: impl FnMut(u64)) -> Vec<Overview> {
+        let mut before = 0;
+        let mut overviews = Vec::new();
+        for life in self.lives() {
+            let mut overview = Overview::new(life.node.clone(), life.generation);
+            let _ = each(life, before, &mut heard, |item| {
+                overview.take(&item);
+                ControlFlow::Continue(())
+            });
+            before += life.bytes();
+            overviews.push(overview);
+        }
+        overviews
+    }
+
+    /// Reports the files that cannot be assigned to an incarnation.
+    #[must_use]
+    pub fn stray_reports(&self) -> Vec<StrayReport> {
+        let report = |stray: &super::Stray| StrayReport { file: stray.path.clone(), error: stray.error.to_string() };
+        self.strays().iter().map(report).collect()
+    }
+}
+
+/// Passes an incarnation's items to `take` until it breaks, and reports the bytes read to `heard`.
+fn each(
+    life: &Life,
+    before: u64,
+    heard: &mut impl FnMut(u64),
+    mut take: impl FnMut(Item) -> ControlFlow<()>,
+) -> ControlFlow<()> {
+    let mut segments = life.segments.iter();
+    let mut current = segments.next();
+    let mut behind = before;
+    for item in life.items() {
+        while let Some(segment) = current
+            && segment.path != item.place.path
+        {
+            behind += segment.bytes;
+            current = segments.next();
+        }
+        heard(behind.saturating_add(item.place.at));
+        take(item)?;
+    }
+    ControlFlow::Continue(())
+}

@@ -1,0 +1,126 @@
+//! Verifies one incarnation's journal by replaying its four cores.
+
+use super::axis::Axis;
+use super::follow::{Lost, Track};
+use super::life::{Item, Place, What};
+use super::note::{Noted, Overview};
+use super::report::LifeReport;
+use crate::base::model::{Generation, NodeName};
+use crate::cores::health::HealthCore;
+use crate::cores::ledger::Ledger;
+use crate::cores::mesh::MeshCore;
+use crate::cores::policy::CostedPolicy;
+use crate::io::journal::{Entry, Header, Input, Part, Snapshot};
+
+/// Replays the recorded inputs of one incarnation's cores and compares every step with the recording.
+///
+/// Each core is restored from a snapshot. After missing steps or a difference, its steps count as not verifiable until
+/// its next snapshot. A snapshot that arrives while the core is running is compared with the core's state.
+pub struct Verifier {
+    overview: Overview,
+    health: Track<HealthCore>,
+    policy: Track<CostedPolicy>,
+    ledger: Track<Ledger>,
+    mesh: Track<MeshCore>,
+    hash: blake3::Hasher,
+}
+
+impl Verifier {
+    /// Creates a verifier for one incarnation.
+    #[must_use]
+    pub fn new(node: NodeName, generation: Generation) -> Self {
+        let mut hash = blake3::Hasher::new();
+        hash.update(node.as_str().as_bytes()).update(&[0]).update(&generation.to_le_bytes());
+        Self {
+            overview: Overview::new(node, generation),
+            health: Track::new(),
+            policy: Track::new(),
+            ledger: Track::new(),
+            mesh: Track::new(),
+            hash,
+        }
+    }
+
+    /// Processes the incarnation's next item. Items must be given in order.
+    pub fn take(&mut self, item: Item) {
+        self.overview.take(&item);
+        let axis = self.overview.tally.axis();
+        let Item { place, what, said, costs } = item;
+        match what {
+            What::Segment(header) => self.segment(&header),
+            What::Missing(_) => self.lose_all(Lost::Missing),
+            What::Broken(_) => self.lose_all(Lost::Damage),
+            What::Entry(Entry::Snapshot(snapshot)) => self.snapshot(axis, &place, snapshot),
+            What::Entry(Entry::Turn(turn)) => {
+                let hash = &mut self.hash;
+                let departure = match &turn.input {
+                    Input::Health(_) => self.health.turn(axis, &place, turn, costs, &said, hash),
+                    Input::Policy(_) => self.policy.turn(axis, &place, turn, costs, &said, hash),
+                    Input::Ledger(_) => self.ledger.turn(axis, &place, turn, costs, &said, hash),
+                    Input::Mesh(_) => self.mesh.turn(axis, &place, turn, costs, &said, hash),
+                };
+                if let Some(departure) = departure {
+                    self.overview.note(Noted::OtherRules, &place, departure);
+                }
+            }
+            // The core's state after an unknown entry is unknown too.
+            What::Entry(Entry::Unknown(unknown)) => self.lose(unknown.part, Lost::NotUnderstood),
+            What::Skipped(_) => {}
+            What::Entry(Entry::Gap(gap)) => self.lose(gap.part, Lost::Gap),
+            What::Entry(Entry::Panicked(input, _)) => self.lose(input.part(), Lost::Panicked),
+            What::Entry(Entry::Closed(_) | Entry::Heard(..)) => {}
+        }
+    }
+
+    /// Returns the incarnation's report.
+    #[must_use]
+    pub fn finish(self) -> LifeReport {
+        LifeReport {
+            overview: self.overview,
+            cores: vec![
+                self.health.into_report(),
+                self.policy.into_report(),
+                self.ledger.into_report(),
+                self.mesh.into_report(),
+            ],
+            hash: self.hash.finalize().to_hex().to_string(),
+        }
+    }
+
+    fn segment(&mut self, header: &Header) {
+        let late = self.overview.tally.first_segment != Some(0);
+        self.health.segment(header, late);
+        self.policy.segment(header, late);
+        self.ledger.segment(header, late);
+        self.mesh.segment(header, late);
+    }
+
+    fn snapshot(&mut self, axis: Axis, place: &Place, snapshot: Snapshot) {
+        let part = snapshot.part();
+        let goes_on = match part {
+            Part::Health => self.health.snapshot(axis, place, snapshot),
+            Part::Policy => self.policy.snapshot(axis, place, snapshot),
+            Part::Ledger => self.ledger.snapshot(axis, place, snapshot),
+            Part::Mesh => self.mesh.snapshot(axis, place, snapshot),
+        };
+        let known = self.overview.notes.iter().any(|note| note.noted == Noted::MeshRunning);
+        if part == Part::Mesh && !goes_on && !known {
+            let text =
+                "the mesh core cannot be verified from here on: it has a snapshot only at the start of an incarnation";
+            self.overview.note(Noted::MeshRunning, place, text.to_owned());
+        }
+    }
+
+    fn lose(&mut self, part: Part, why: Lost) {
+        match part {
+            Part::Health => self.health.lose(why),
+            Part::Policy => self.policy.lose(why),
+            Part::Ledger => self.ledger.lose(why),
+            Part::Mesh => self.mesh.lose(why),
+        }
+    }
+
+    fn lose_all(&mut self, why: Lost) {
+        Part::ALL.iter().for_each(|part| self.lose(*part, why));
+    }
+}

@@ -1,0 +1,486 @@
+//! Decides the requests in a journal again, under changed rules and with baseline policies.
+//!
+//! ```text
+//! one incarnation's entries ──▶ World, as recorded ─┐ a dry run for ┌▶ tallies: states, observed latencies
+//!                          └──▶ World, changed ─────┼─ each request ┤
+//!                               baselines ──────────┘               └▶ changes, each with its rule
+//! ```
+//!
+//! Samples, membership and headroom stay as recorded, whatever is chosen here. After the first choice that differs, the
+//! real history would have differed too, so later choices are counted as estimates. Each choice is a first choice, made
+//! before any lease request, because the hosts' responses to other lease requests are unknown. It is therefore compared
+//! with the recorded rules' first choice, not with the final recorded decision.
+//!
+//! The requests are either the recorded ones or those of a trace. A trace's requests have no recorded decisions, and
+//! see the load of the recorded traffic.
+
+mod book;
+mod import;
+mod rules;
+mod spread;
+mod tally;
+mod world;
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+pub use book::{Change, Choice, Explained, Rule};
+pub use import::{Import, Imported};
+pub use rules::{Rules, ThresholdChange};
+pub use tally::{ClassRow, Row};
+
+use crate::base::core::Now;
+use crate::base::model::{PathId, RequestId};
+use crate::cores::health;
+use crate::cores::health::score::ThresholdError;
+use crate::cores::health::{SampleKind, SampleOutcome};
+use crate::cores::policy::record::{CandidateRecord, DecisionRecord};
+use crate::cores::policy::{self, Costs};
+use crate::io::journal::{Entry, Input, Part, Said, Snapshot, Turn};
+use crate::io::trace::TraceError;
+use crate::lab::baselines::{Ask, Choosable, Finished, Policy, Rival, Sight};
+use book::{Book, Observed, Tried};
+use import::{Arrivals, Stream};
+use tally::Tallies;
+use world::World;
+
+/// The most changes listed; the rest are counted.
+pub const MAX_CHANGES: usize = 10_000;
+/// The most paths whose best latency is kept, for baselines that compute slowdown.
+const MAX_IDEALS: usize = 65_536;
+/// The floor for a path's ideal latency, in milliseconds, because slowdown divides by it.
+const MIN_IDEAL_MS: f64 = 0.001;
+
+/// Settings for deciding a journal's requests again.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Settings {
+    /// The changes to Seam's rules.
+    pub rules: Rules,
+    /// The policies to compare; duplicates are ignored. Seam is always included.
+    pub policies: Vec<Policy>,
+    /// The paths that baseline policies may choose from, judged by the recorded rules.
+    pub rivals_see: Choosable,
+    /// Seeds the random policies.
+    pub seed: u64,
+    /// The request whose full decisions are kept, for `--explain`.
+    pub explain: Option<RequestId>,
+    /// A trace to take the requests from; `None` uses the recorded requests.
+    pub import: Option<Import>,
+}
+
+/// An error that prevents a retrial from starting.
+#[derive(Debug, thiserror::Error)]
+pub enum RetrialError {
+    /// A threshold is out of range.
+    #[error("thresholds.{0}")]
+    Threshold(#[from] ThresholdError),
+    /// A policy cannot work on a journal.
+    #[error("policy {0} needs prefix blocks, which journals do not record")]
+    PrefixBlocks(Policy),
+    /// The imported trace cannot be read.
+    #[error(transparent)]
+    Trace(#[from] TraceError),
+}
+
+/// The source of a choice: one row of the report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Chooser {
+    /// The recorded decision, after leases and quotes.
+    Recorded,
+    /// Seam's first choice under the recorded rules.
+    Seam,
+    /// Seam's first choice under the changed rules.
+    Changed,
+    /// A baseline policy.
+    #[serde(untagged)]
+    Rival(Policy),
+}
+
+impl std::fmt::Display for Chooser {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(match self {
+            Self::Recorded => "as recorded",
+            Self::Seam => "seam",
+            Self::Changed => "seam, changed",
+            Self::Rival(policy) => policy.as_str(),
+        })
+    }
+}
+
+/// The result of a retrial.
+#[derive(Clone, Debug, Serialize)]
+pub struct Report {
+    /// Requests decided again.
+    pub requests: u64,
+    /// The thresholds that differ under the changed rules, with both values.
+    pub thresholds_changed: Vec<ThresholdChange>,
+    /// Counts for the imported trace; `None` if the recorded requests were used.
+    pub imported: Option<Imported>,
+    /// Requests skipped because their node's state was unknown: its journal starts later, or has a gap.
+    pub not_tried: u64,
+    /// Requests without a recorded decision: repeats of an earlier request, or those at the end of the journal.
+    pub not_decided: u64,
+    /// Requests whose recorded decision equals the recorded rules' first choice.
+    pub as_first_chosen: u64,
+    /// Requests that followed a changed choice in the same incarnation. The real history would have differed by then.
+    pub estimates: u64,
+    /// When the first choice of the changed rules differed, in milliseconds since the Unix epoch.
+    pub first_change: Option<u64>,
+    /// By chooser, all classes together.
+    pub choosers: Vec<Row>,
+    /// By class and chooser.
+    pub classes: Vec<ClassRow>,
+    /// The requests for which the changed rules choose differently, at most [`MAX_CHANGES`].
+    pub changes: Vec<Change>,
+    /// The number of changes beyond that limit.
+    pub changes_left_out: u64,
+    /// Choices omitted from `classes` because there are too many classes.
+    pub classes_left_out: u64,
+}
+
+/// A retrial: decides a history's requests again, one incarnation at a time.
+pub struct Retrial {
+    settings: Settings,
+    rivals: Vec<(Policy, Box<dyn Rival + Send>)>,
+    recorded: World,
+    changed: Option<World>,
+    book: Book,
+    /// The lowest p99 latency seen on each path, in milliseconds.
+    ideals: BTreeMap<String, f64>,
+    began: Option<Now>,
+    tallies: Tallies,
+    explained: Vec<Explained>,
+    not_tried: u64,
+    /// The trace as opened at the start, for the first incarnation that uses it.
+    opened: Option<Arrivals>,
+    /// The trace's remaining requests for this incarnation; `None` until it can route.
+    stream: Option<Stream>,
+    imported: Option<Imported>,
+    /// The error that stopped reading the trace.
+    broken: Option<TraceError>,
+}
+
+impl Retrial {
+    /// Creates a retrial with no input yet.
+    ///
+    /// # Errors
+    /// A threshold is out of range, a policy cannot work on a journal, or the trace cannot be read, its
+    /// first request included.
+    pub fn new(settings: Settings) -> Result<Self, RetrialError> {
+        if let Some(thresholds) = &settings.rules.thresholds {
+            thresholds.validate()?;
+        }
+        if let Some(policy) = settings.policies.iter().find(|policy| policy.needs_prefix_blocks()) {
+            return Err(RetrialError::PrefixBlocks(*policy));
+        }
+        let opened = settings.import.as_ref().map(Import::open).transpose()?;
+        let mut retrial = Self {
+            rivals: Vec::new(),
+            recorded: World::new(Rules::default()),
+            changed: None,
+            book: Book::default(),
+            ideals: BTreeMap::new(),
+            began: None,
+            tallies: Tallies::new(settings.import.is_none()),
+            explained: Vec::new(),
+            not_tried: 0,
+            opened,
+            stream: None,
+            imported: settings.import.as_ref().map(|_| Imported::default()),
+            broken: None,
+            settings,
+        };
+        retrial.next_life();
+        Ok(retrial)
+    }
+
+    /// Starts the next incarnation, of the same node or another.
+    pub fn next_life(&mut self) {
+        self.end_life();
+        let mut rivals = Vec::new();
+        for policy in &self.settings.policies {
+            if rivals.iter().all(|(known, _)| known != policy) {
+                rivals.extend(policy.rival(self.settings.seed).map(|rival| (*policy, rival)));
+            }
+        }
+        self.rivals = rivals;
+        self.recorded = World::new(Rules::default());
+        let rules = Some(&self.settings.rules).filter(|rules| !rules.is_empty());
+        self.changed = rules.map(|rules| World::new(rules.clone()));
+        self.book = Book::default();
+        self.ideals.clear();
+        self.began = None;
+        self.tallies.next_life();
+    }
+
+    /// Records that entries are missing here. Every core resumes from its next snapshot.
+    pub fn interrupted(&mut self) {
+        Part::ALL.iter().for_each(|part| self.interrupt(*part));
+    }
+
+    /// Processes the incarnation's next entry.
+    pub fn entry(&mut self, entry: Entry) {
+        self.entry_with_costs(entry, &Costs::default());
+    }
+
+    pub(super) fn entry_with_costs(&mut self, entry: Entry, costs: &Costs) {
+        match entry {
+            Entry::Snapshot(snapshot) => {
+                let now = self.book.now();
+                self.recorded.begin(now, &snapshot);
+                if let Snapshot::Policy(core) = &snapshot {
+                    self.tallies.changes(self.settings.rules.changes(core.settings()));
+                }
+                if let Some(world) = &mut self.changed {
+                    world.begin(now, &snapshot);
+                }
+            }
+            Entry::Turn(turn) => self.turn(turn, costs),
+            Entry::Gap(gap) => self.interrupt(gap.part),
+            Entry::Unknown(unknown) => self.interrupt(unknown.part),
+            Entry::Panicked(..) | Entry::Heard(..) | Entry::Closed(_) => {}
+        }
+    }
+
+    /// Whether reading the trace failed. If so, the remaining entries can be skipped, and [`finish`](Self::finish)
+    /// returns the error.
+    #[must_use]
+    pub fn is_broken(&self) -> bool {
+        self.broken.is_some()
+    }
+
+    /// Returns the report, and the decisions of the request to explain.
+    ///
+    /// # Errors
+    /// The imported trace cannot be read.
+    pub fn finish(mut self) -> Result<(Report, Vec<Explained>), TraceError> {
+        self.end_life();
+        match self.broken {
+            Some(error) => Err(error),
+            None => Ok((self.tallies.report(self.not_tried, self.imported), self.explained)),
+        }
+    }
+
+    fn end_life(&mut self) {
+        self.close_until(None);
+        if let (Some(mut stream), Some(imported)) = (self.stream.take(), &mut self.imported) {
+            imported.cut_short += u64::from(stream.is_left());
+        }
+    }
+
+    fn interrupt(&mut self, part: Part) {
+        self.recorded.interrupted(part);
+        if let Some(world) = &mut self.changed {
+            world.interrupted(part);
+        }
+    }
+
+    fn turn(&mut self, turn: Turn, costs: &Costs) {
+        let Turn { now, input, said, .. } = turn;
+        self.began.get_or_insert(now);
+        if self.imported.is_some()
+            && let Err(error) = self.ask_what_has_come(now)
+        {
+            self.broken.get_or_insert(error);
+        }
+        self.book.reach(now);
+        match input {
+            Input::Health(input) => {
+                if let health::Input::Sample(sample) = &input
+                    && sample.kind == SampleKind::Probe
+                {
+                    self.observe(
+                        &sample.path,
+                        match sample.outcome {
+                            SampleOutcome::Ok => Observed::Took(sample.elapsed_ms),
+                            SampleOutcome::Lost | SampleOutcome::Failed => Observed::Lost,
+                        },
+                    );
+                }
+                if let Some(world) = &mut self.changed {
+                    world.health(now, input.clone());
+                }
+                self.recorded.health(now, input);
+            }
+            Input::Policy(question @ (policy::Input::Route { .. } | policy::Input::Serve { .. })) => {
+                if self.imported.is_none() {
+                    self.question(now, &question, costs);
+                }
+            }
+            Input::Policy(input) => {
+                if let Some(world) = &mut self.changed {
+                    world.policy(now, input.clone());
+                }
+                self.recorded.policy(now, input);
+            }
+            Input::Ledger(_) | Input::Mesh(_) => {}
+        }
+        for said in said {
+            if let Said::Decided(record) = said {
+                self.book.decided(record);
+            }
+        }
+        self.close_until(Some(now));
+    }
+
+    /// Decides the trace's requests that have arrived by `now`.
+    fn ask_what_has_come(&mut self, now: Now) -> Result<(), TraceError> {
+        if let (None, None, Some(import)) = (&self.broken, &self.stream, &self.settings.import)
+            && self.recorded.routes(now)
+        {
+            let arrivals = self.opened.take().map_or_else(|| import.open(), Ok)?;
+            self.stream = Some(Stream::begin(now, arrivals));
+            self.imported.iter_mut().for_each(|imported| imported.lives += 1);
+        }
+        // The stream is put back unless reading fails.
+        let Some(mut stream) = self.stream.take() else { return Ok(()) };
+        while let Some((at, question)) = stream.next(now)? {
+            self.book.reach(at);
+            self.question(at, &question, &Costs::default());
+            self.close_until(Some(at));
+        }
+        self.stream = Some(stream);
+        Ok(())
+    }
+
+    fn question(&mut self, now: Now, question: &policy::Input, costs: &Costs) {
+        let (policy::Input::Route { request_id, request, .. } | policy::Input::Serve { request_id, request, .. }) =
+            question
+        else {
+            return;
+        };
+        if request.dry_run || self.book.knows(request_id) {
+            return;
+        }
+        let seam = match self.recorded.decide(now, question, costs) {
+            Some(Ok(seam)) => seam,
+            Some(Err(problem)) => return self.refused(&problem),
+            None => {
+                self.not_tried += 1;
+                return;
+            }
+        };
+        let changed = match &mut self.changed {
+            Some(world) => match world.decide(now, question, costs) {
+                Some(answer) => Some(answer.map_err(|problem| words(&problem))),
+                None => {
+                    self.not_tried += 1;
+                    return;
+                }
+            },
+            None => None,
+        };
+        let mut choices = Vec::with_capacity(self.rivals.len() + 2);
+        choices.push((Chooser::Seam, chosen_path(&seam)));
+        if let Some(changed) = &changed {
+            choices.push((Chooser::Changed, changed.as_deref().ok().and_then(chosen_path)));
+        }
+        choices.extend(self.rivals_choose(now, &seam));
+        self.book.add(Tried { at: now, request_id: request_id.clone(), seam, changed, choices });
+    }
+
+    /// Counts an invalid request. A recorded one was also refused at the time.
+    fn refused(&mut self, problem: &policy::RouteProblem) {
+        let Some(imported) = &mut self.imported else {
+            self.not_tried += 1;
+            return;
+        };
+        imported.refused += 1;
+        imported.first_refusal.get_or_insert_with(|| words(problem));
+    }
+
+    /// Each baseline's choice among the candidates of `seam`.
+    fn rivals_choose(&mut self, now: Now, seam: &DecisionRecord) -> Vec<(Chooser, Option<PathId>)> {
+        let up = |candidate: &CandidateRecord| candidate.path_state.carries() && !candidate.capacity.hard_saturated;
+        let seen: Vec<(&PathId, String, &CandidateRecord)> = seam
+            .candidates
+            .iter()
+            .filter(|candidate| match self.settings.rivals_see {
+                Choosable::AdmissibleOnly => candidate.admissible,
+                Choosable::UpAndNotFull => up(candidate),
+            })
+            .filter_map(|candidate| candidate.target.path.as_ref().map(|path| (path, path.to_string(), candidate)))
+            .collect();
+        for (_, name, candidate) in &seen {
+            let latency_ms = candidate.health.p99_latency_ms.max(MIN_IDEAL_MS);
+            let room = self.ideals.len() < MAX_IDEALS;
+            match self.ideals.get_mut(name) {
+                Some(ideal) => *ideal = ideal.min(latency_ms),
+                None if room => {
+                    self.ideals.insert(name.clone(), latency_ms);
+                }
+                None => {}
+            }
+        }
+        let sights: Vec<Sight<'_>> = seen
+            .iter()
+            .map(|(_, name, candidate)| Sight {
+                name,
+                state: candidate.path_state,
+                gfs: candidate.gfs,
+                latency_ms: candidate.health.p99_latency_ms,
+                load: candidate.capacity.load(),
+            })
+            .collect();
+        let ask = Ask { at_ms: at_ms(self.began, now), prefix_blocks: None };
+        let choose = |(policy, rival): &mut (Policy, Box<dyn Rival + Send>)| {
+            let index = (!sights.is_empty()).then(|| rival.choose(&ask, &sights)).flatten();
+            let path = index.and_then(|index| seen.get(index)).map(|(path, ..)| (*path).clone());
+            (Chooser::Rival(*policy), path)
+        };
+        self.rivals.iter_mut().map(choose).collect()
+    }
+
+    /// Applies a probe's result to every choice of that path since its previous probe.
+    fn observe(&mut self, path: &PathId, observed: Observed) {
+        let at_ms = at_ms(self.began, self.book.now());
+        let told = self.book.observe(path, observed);
+        if !told.iter().any(|chooser| matches!(chooser, Chooser::Rival(_))) {
+            return;
+        }
+        let name = path.to_string();
+        let ideal_ms = self.ideals.get(&name).copied();
+        for chooser in told {
+            let Chooser::Rival(policy) = chooser else { continue };
+            let rival = self.rivals.iter_mut().find(|(known, _)| *known == policy);
+            if let (Some((_, rival)), Some(ideal_ms)) = (rival, ideal_ms) {
+                let (elapsed_ms, ok) = match observed {
+                    Observed::Took(elapsed_ms) => (elapsed_ms, true),
+                    Observed::Lost => (ideal_ms, false),
+                };
+                rival.finished(&Finished { at_ms, name: &name, elapsed_ms, ideal_ms, ok });
+            }
+        }
+    }
+
+    /// Counts the requests whose wait is over at `now`; all of them if `now` is `None`.
+    fn close_until(&mut self, now: Option<Now>) {
+        while let Some(closed) = self.book.close(now) {
+            if self.settings.explain.as_ref() == Some(&closed.tried.request_id) {
+                self.explained.push(closed.explained());
+                // Keep the newest, which are the likeliest to be wanted.
+                if self.explained.len() > MAX_EXPLAINED {
+                    self.explained.remove(0);
+                }
+            }
+            self.tallies.count(&closed);
+        }
+    }
+}
+
+/// The most decisions kept for one request id, which may recur in a later incarnation.
+const MAX_EXPLAINED: usize = 64;
+
+fn words(problem: &policy::RouteProblem) -> String {
+    problem.field().map_or_else(|| problem.to_string(), |field| format!("{field}: {problem}"))
+}
+
+fn chosen_path(record: &DecisionRecord) -> Option<PathId> {
+    record.chosen.as_ref().and_then(|chosen| chosen.path.clone())
+}
+
+fn at_ms(began: Option<Now>, now: Now) -> f64 {
+    began.map_or(0.0, |began| now.mono.0.saturating_sub(began.mono.0) as f64 / 1e6)
+}

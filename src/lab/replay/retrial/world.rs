@@ -1,0 +1,147 @@
+//! Rebuilds one node's path health and policy state from its journal, under the recorded or the changed rules.
+
+use std::sync::Arc;
+
+use super::Rules;
+use crate::base::core::{Core, Mono, Now};
+use crate::cores::health::{self, HealthCore};
+use crate::cores::policy::record::DecisionRecord;
+use crate::cores::policy::{self, Costs, Policy, RouteProblem};
+use crate::io::journal::{Part, Snapshot};
+
+/// A decision, or why there is none.
+pub(super) type Answer = Result<Arc<DecisionRecord>, RouteProblem>;
+
+/// One node's health and policy cores.
+///
+/// Health is recomputed from the recorded samples and fed to the policy. The effects of the node's decisions (leases,
+/// transfers) are not replayed: every decision here is a dry run.
+pub(super) struct World {
+    rules: Rules,
+    health: Option<HealthCore>,
+    policy: Option<Policy>,
+    now: Mono,
+    reports: Vec<health::Output>,
+    answers: Vec<policy::Output>,
+}
+
+impl World {
+    pub(super) fn new(rules: Rules) -> Self {
+        let (reports, answers) = (Vec::new(), Vec::new());
+        Self { rules, health: None, policy: None, now: Mono::default(), reports, answers }
+    }
+
+    /// Restores a core from a snapshot, unless that core is already running.
+    pub(super) fn begin(&mut self, now: Now, snapshot: &Snapshot) {
+        match snapshot {
+            Snapshot::Health(snapshot) if self.health.is_none() => {
+                let rules = self.rules.health(snapshot.settings.clone());
+                let mut core = HealthCore::restore((**snapshot).clone());
+                if rules != snapshot.settings {
+                    let now = self.forward(now);
+                    core.step(now, health::Input::Configure(rules), &mut self.reports);
+                    self.reports.clear();
+                }
+                self.health = Some(core);
+            }
+            Snapshot::Policy(snapshot) if self.policy.is_none() => {
+                let mut core = Policy::restore((**snapshot).clone());
+                core.forget_requests();
+                let rules = self.rules.policy(core.settings().clone());
+                core.step(self.forward(now), policy::Input::Configure(Box::new(rules)), &mut self.answers);
+                self.answers.clear();
+                self.policy = Some(core);
+            }
+            _ => {}
+        }
+    }
+
+    /// Drops a core whose recorded inputs have a gap.
+    pub(super) fn interrupted(&mut self, part: Part) {
+        match part {
+            Part::Health => self.health = None,
+            Part::Policy => self.policy = None,
+            Part::Ledger | Part::Mesh => {}
+        }
+    }
+
+    pub(super) fn health(&mut self, now: Now, input: health::Input) {
+        let now = self.forward(now);
+        let Some(core) = &mut self.health else { return };
+        let input = match input {
+            health::Input::Configure(settings) => health::Input::Configure(self.rules.health(settings)),
+            other => other,
+        };
+        core.step(now, input, &mut self.reports);
+        for report in self.reports.drain(..) {
+            if let (health::Output::Report(report), Some(policy)) = (report, &mut self.policy) {
+                policy.step(now, policy::Input::Report(report), &mut self.answers);
+            }
+        }
+        self.answers.clear();
+    }
+
+    /// Feeds the policy an input, unless it belongs to an individual request.
+    pub(super) fn policy(&mut self, now: Now, input: policy::Input) {
+        let now = self.forward(now);
+        let Some(core) = &mut self.policy else { return };
+        let input = match input {
+            policy::Input::Report(_) if self.health.is_some() => return,
+            policy::Input::Configure(settings) => policy::Input::Configure(Box::new(self.rules.policy(*settings))),
+            policy::Input::Route { .. }
+            | policy::Input::Serve { .. }
+            | policy::Input::LeaseAnswer { .. }
+            | policy::Input::TransferStart { .. }
+            | policy::Input::TransferFailed { .. }
+            | policy::Input::TransferEnded { .. }
+            | policy::Input::TransferWaited { .. }
+            | policy::Input::Release { .. }
+            | policy::Input::Renewed { .. }
+            | policy::Input::Unheard { .. }
+            | policy::Input::Cancel { .. } => return,
+            told @ (policy::Input::Peer { .. }
+            | policy::Input::PeerGone { .. }
+            | policy::Input::Load { .. }
+            | policy::Input::Host { .. }
+            | policy::Input::Paths { .. }
+            | policy::Input::Report(_)
+            | policy::Input::Override { .. }
+            | policy::Input::Withdraw { .. }
+            | policy::Input::Tick) => told,
+        };
+        core.step(now, input, &mut self.answers);
+        self.answers.clear();
+    }
+
+    /// Whether the node has a health report for one of its paths and knows a host's load. Until then it is starting up,
+    /// and can only refuse.
+    pub(super) fn routes(&self, now: Now) -> bool {
+        let heard = |policy: &Policy| {
+            let view = policy.view();
+            view.paths(now).any(|path| path.age_ms.is_some()) && view.loads(now).next().is_some()
+        };
+        self.health.is_some() && self.policy.as_ref().is_some_and(heard)
+    }
+
+    /// Decides a request as a dry run, or returns why it is invalid. `None` while the policy core's state is unknown.
+    pub(super) fn decide(&mut self, now: Now, question: &policy::Input, costs: &Costs) -> Option<Answer> {
+        let now = self.forward(now);
+        let mut question = question.clone();
+        let (policy::Input::Route { request, .. } | policy::Input::Serve { request, .. }) = &mut question else {
+            return None;
+        };
+        request.dry_run = true;
+        let core = self.policy.as_mut()?;
+        core.step_with_costs(now, question, costs.clone(), &mut self.answers);
+        self.answers.drain(..).find_map(|output| match output {
+            policy::Output::Answer { result, .. } => Some(result),
+            _ => None,
+        })
+    }
+
+    /// Keeps time monotonic: steps of different cores can reach the journal microseconds out of order.
+    fn forward(&mut self, now: Now) -> Now {
+        self.now = self.now.max(now.mono);
+        Now { mono: self.now, ..now }
+    }
+}

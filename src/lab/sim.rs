@@ -1,0 +1,55 @@
+//! A deterministic discrete-event simulation of a whole mesh. Every node runs the real cores, in virtual time.
+//!
+//! ```text
+//!  arrivals ─▶ policy ◀─ reports ─ health ◀─ samples ─ prober, rails
+//!                │  ▲                │                    ▲
+//!       requests │  │ responses      │ paths              │ faults of directed paths
+//!                ▼  │                ▼                    │
+//!  engines ◀─▶ ledger ── loads ──▶ mesh ◀── network (latency, loss, cuts) ── schedule
+//! ```
+//!
+//! Nothing here reads a clock or uses unseeded randomness: the same [`Settings`] and the same calls give the same run.
+//! The cores are wired together by [`host`](crate::cores::host), as in an agent. One core's output becomes another's input
+//! after a mailbox delay on the same node, or after the network's delay on another.
+//!
+//! Simplifications: a process is a single thread that is running, stopped or dead; a rail shares its bandwidth fairly
+//! among its transfers; and membership is either the real protocol ([`Gossip::Cores`]) or direct, delayed delivery of
+//! records ([`Gossip::Direct`]), with no suspicion, refutation or lost rumours.
+
+mod arrivals;
+mod audit;
+mod engines;
+mod event;
+mod fault;
+mod gossip;
+mod lease_calls;
+mod mailboxes;
+mod members;
+mod mesh;
+mod network;
+mod node;
+mod outside;
+mod prober;
+pub(crate) mod queue;
+mod rails;
+mod schedule;
+mod settings;
+mod shares;
+mod tape;
+mod transfers;
+mod wiring;
+mod world;
+
+pub use arrivals::{Arrivals, Then};
+pub use audit::{Asked, Audit, Fate, Moved, Placed};
+pub use fault::Fault;
+pub use network::Network;
+pub use node::Process;
+pub use outside::Notice;
+pub use schedule::Action;
+pub use settings::{Gossip, Key, Link, Probing, Settings};
+pub use tape::Tapes;
+pub use world::World;
+
+/// The wall time at which every run begins, in milliseconds since the Unix epoch.
+pub const START_MS: u64 = 1_800_000_000_000;

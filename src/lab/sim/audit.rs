@@ -1,0 +1,322 @@
+//! An omniscient log of a simulation: placements, transfers and invariant violations.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::arrivals::Then;
+use super::world::World;
+use crate::base::model::{
+    Extent, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, NodeName, Outcome, PathId, PathState, RequestId,
+    WorkloadName,
+};
+use crate::cores::health::{Canary, Discard};
+use crate::cores::ledger::{Held, Stage};
+use crate::cores::mesh::Refusal;
+use crate::cores::policy::record::DecisionRecord;
+use crate::cores::policy::{RouteProblem, TransferProblem};
+
+/// The most entries kept of each kind.
+const MAX_NOTES: usize = 1_000_000;
+
+/// Everything recorded since the run began, oldest first. Times are in milliseconds.
+#[derive(Debug, Default)]
+pub struct Audit {
+    /// Every decision record.
+    pub decisions: Vec<Arc<DecisionRecord>>,
+    /// Every decision that was given a lease.
+    pub placed: Vec<Placed>,
+    /// Every path state change: time, path, from, to, and whether there was a real fault between its ends at that time
+    /// or in the ten seconds before.
+    pub transitions: Vec<(u64, PathId, PathState, PathState, bool)>,
+    /// Every ledger response to a lease request.
+    pub asked: Vec<Asked>,
+    /// Every lease stage change: time, lease, from, to.
+    pub stages: Vec<(u64, LeaseId, Option<Stage>, Option<Stage>)>,
+    /// Every transfer that was announced to a decode engine, and when.
+    pub announced: Vec<(u64, LeaseId)>,
+    /// Every transfer attempt.
+    pub moved: Vec<Moved>,
+    /// The progress and outcome of each request.
+    pub requests: BTreeMap<RequestId, Fate>,
+    /// Every canary, and when it was sent.
+    pub canaries: Vec<(u64, Canary)>,
+    /// Every time that a host froze (its timers were mostly late) or recovered: time, host, frozen.
+    pub frozen: Vec<(u64, usize, bool)>,
+    /// Transfers that their sources saw delivered.
+    pub delivered: u64,
+    /// Transfers that failed.
+    pub failed: u64,
+    /// Grants that took a decode host's sessions plus leases above its capacity.
+    pub over_commits: u64,
+    /// Grants of pages that another lease held.
+    pub double_grants: u64,
+    /// Grants of pages that an earlier write could still reach.
+    pub late_writes: u64,
+    /// Samples that the health core discarded, by reason.
+    pub discarded: BTreeMap<Discard, u64>,
+    /// Messages that the mesh cores refused, by reason.
+    pub mesh_refusals: BTreeMap<Refusal, u64>,
+    /// Health settings that were refused.
+    pub settings_refused: u64,
+    /// Leases whose release failed.
+    pub not_handed_back: u64,
+    /// Attempts dropped at the simulator's limit on writes.
+    pub writes_refused: u64,
+    /// Entries dropped because a log or queue was full.
+    pub left_out: u64,
+    failures: BTreeMap<LeaseId, String>,
+    by_lease: BTreeMap<LeaseId, RequestId>,
+}
+
+/// A decision that was given a lease.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Placed {
+    /// The time of the decision.
+    pub at_ms: u64,
+    /// The class.
+    pub class: WorkloadName,
+    /// The path.
+    pub path: PathId,
+    /// The path's state as the decision saw it.
+    pub state: PathState,
+    /// Whether the path really had a fault.
+    pub faulty: bool,
+    /// The attempt's number within its request, from 1.
+    pub attempt: u32,
+}
+
+/// A ledger's response to a lease request.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Asked {
+    /// The time of the response.
+    pub at_ms: u64,
+    /// The host that requested the lease.
+    pub asker: usize,
+    /// The host that responded.
+    pub host: usize,
+    /// The reason, if the lease was refused.
+    pub refusal: Option<LeaseRefusal>,
+}
+
+/// A transfer attempt.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Moved {
+    /// The start time.
+    pub at_ms: u64,
+    /// The transfer: the lease that it was started with.
+    pub transfer: LeaseId,
+    /// The path.
+    pub path: PathId,
+    /// The transfer's size.
+    pub bytes: u64,
+}
+
+/// The progress and outcome of a request.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Fate {
+    /// The arrival time.
+    pub at_ms: u64,
+    /// The prefill host.
+    pub source: NodeName,
+    /// The class.
+    pub class: WorkloadName,
+    /// The size of the request's KV.
+    pub bytes: u64,
+    /// The client's next step once it has a lease.
+    pub then: Then,
+    /// The time of the policy's response.
+    pub answered_ms: Option<u64>,
+    /// The decision's outcome, if there was a decision.
+    pub outcome: Option<Outcome>,
+    /// The lease that it was given first.
+    pub lease: Option<LeaseId>,
+    /// When its bytes were delivered, as its source saw it.
+    pub delivered_ms: Option<u64>,
+    /// When its transfer failed for good.
+    pub failed_ms: Option<u64>,
+}
+
+impl Audit {
+    pub(super) fn decided(&mut self, now_ns: u64, record: Arc<DecisionRecord>, faulty: bool) {
+        let chosen = record.candidates.iter().find(|candidate| candidate.chosen).filter(|_| record.lease.is_some());
+        if let Some(candidate) = chosen
+            && let Some(path) = candidate.target.path.clone()
+        {
+            let placed = Placed {
+                at_ms: now_ns / 1_000_000,
+                class: record.workload.name.clone(),
+                path,
+                state: candidate.path_state,
+                faulty,
+                attempt: record.attempt,
+            };
+            note(&mut self.placed, placed, &mut self.left_out);
+        }
+        note(&mut self.decisions, record, &mut self.left_out);
+    }
+
+    pub(super) fn transition(&mut self, now_ns: u64, path: PathId, from: PathState, to: PathState, faulty: bool) {
+        note(&mut self.transitions, (now_ns / 1_000_000, path, from, to, faulty), &mut self.left_out);
+    }
+
+    pub(super) fn discarded(&mut self, reason: Discard) {
+        *self.discarded.entry(reason).or_default() += 1;
+    }
+
+    pub(super) fn canary(&mut self, now_ns: u64, canary: Canary) {
+        note(&mut self.canaries, (now_ns / 1_000_000, canary), &mut self.left_out);
+    }
+
+    pub(super) fn frozen(&mut self, now_ns: u64, node: usize, frozen: bool) {
+        note(&mut self.frozen, (now_ns / 1_000_000, node, frozen), &mut self.left_out);
+    }
+
+    pub(super) fn mesh_refused(&mut self, reason: Refusal) {
+        *self.mesh_refusals.entry(reason).or_default() += 1;
+    }
+
+    pub(super) fn asked(&mut self, now_ns: u64, asker: usize, host: usize, reply: &LeaseCallReply) {
+        let refusal = match reply {
+            LeaseCallReply::Lease(LeaseReply::Refused { refusal, .. }) => Some(*refusal),
+            LeaseCallReply::Lease(LeaseReply::Granted { .. }) | LeaseCallReply::Changed(_) => None,
+        };
+        note(&mut self.asked, Asked { at_ms: now_ns / 1_000_000, asker, host, refusal }, &mut self.left_out);
+    }
+
+    pub(super) fn staged(&mut self, now_ns: u64, lease: LeaseId, from: Option<Stage>, to: Option<Stage>) {
+        note(&mut self.stages, (now_ns / 1_000_000, lease, from, to), &mut self.left_out);
+    }
+
+    pub(super) fn announced(&mut self, now_ns: u64, lease: &LeaseId) {
+        note(&mut self.announced, (now_ns / 1_000_000, lease.clone()), &mut self.left_out);
+    }
+
+    pub(super) fn moving(&mut self, now_ns: u64, transfer: &LeaseId, path: &PathId, bytes: u64) {
+        let moved = Moved { at_ms: now_ns / 1_000_000, transfer: transfer.clone(), path: path.clone(), bytes };
+        note(&mut self.moved, moved, &mut self.left_out);
+    }
+
+    pub(super) fn requested(
+        &mut self,
+        now_ns: u64,
+        request: RequestId,
+        source: NodeName,
+        class: WorkloadName,
+        bytes: u64,
+        then: Then,
+    ) {
+        if self.requests.len() >= MAX_NOTES {
+            self.left_out += 1;
+            return;
+        }
+        let fate = Fate {
+            at_ms: now_ns / 1_000_000,
+            source,
+            class,
+            bytes,
+            then,
+            answered_ms: None,
+            outcome: None,
+            lease: None,
+            delivered_ms: None,
+            failed_ms: None,
+        };
+        self.requests.insert(request, fate);
+    }
+
+    /// Records the policy's response, and returns the client's next step.
+    pub(super) fn routed(
+        &mut self,
+        now_ns: u64,
+        request: &RequestId,
+        result: &Result<Arc<DecisionRecord>, RouteProblem>,
+    ) -> Option<Then> {
+        let fate = self.requests.get_mut(request)?;
+        fate.answered_ms = Some(now_ns / 1_000_000);
+        if let Ok(record) = result {
+            fate.outcome = Some(record.outcome);
+            fate.lease = record.lease.as_ref().map(|lease| lease.id.clone());
+            if let Some(lease) = &fate.lease {
+                self.by_lease.insert(lease.clone(), request.clone());
+            }
+        }
+        Some(fate.then)
+    }
+
+    pub(super) fn transfer_ended(&mut self, now_ns: u64, transfer: &LeaseId, delivered: bool) {
+        if delivered {
+            self.delivered += 1;
+        } else {
+            self.failed += 1;
+        }
+        if let Some(fate) = self.by_lease.get(transfer).and_then(|request| self.requests.get_mut(request)) {
+            let at = if delivered { &mut fate.delivered_ms } else { &mut fate.failed_ms };
+            *at = Some(now_ns / 1_000_000);
+        }
+    }
+
+    pub(super) fn transfer_failed(&mut self, now_ns: u64, transfer: &LeaseId, problem: &TransferProblem) {
+        self.transfer_ended(now_ns, transfer, false);
+        if self.failures.len() < MAX_NOTES {
+            self.failures.insert(transfer.clone(), problem.to_string());
+        }
+    }
+
+    pub(super) fn request_of(&self, transfer: &LeaseId) -> Option<RequestId> {
+        self.by_lease.get(transfer).cloned()
+    }
+
+    /// The error message of a failed transfer.
+    #[must_use]
+    pub fn failure(&self, transfer: &LeaseId) -> Option<&str> {
+        self.failures.get(transfer).map(String::as_str)
+    }
+
+    /// The number of times that a path left HEALTHY without a real fault between its ends.
+    #[must_use]
+    pub fn false_exclusions(&self) -> usize {
+        self.transitions.iter().filter(|(_, _, from, _, faulty)| *from == PathState::Healthy && !faulty).count()
+    }
+}
+
+fn note<T>(notes: &mut Vec<T>, entry: T, left_out: &mut u64) {
+    if notes.len() < MAX_NOTES {
+        notes.push(entry);
+    } else {
+        *left_out += 1;
+    }
+}
+
+fn overlap(one: &[Extent], other: &[Extent]) -> bool {
+    let meets = |a: &Extent, b: &Extent| {
+        a.offset < b.offset.saturating_add(b.bytes) && b.offset < a.offset.saturating_add(a.bytes)
+    };
+    one.iter().any(|a| other.iter().any(|b| meets(a, b)))
+}
+
+impl World {
+    /// Checks after a grant that the engine's real sessions, plus the undelivered leases, fit the configured capacity.
+    /// The ledger's own count and quote are not trusted. A session starts on delivery, so a delivered lease without a
+    /// running session has finished.
+    pub(super) fn audit_sessions(&mut self, node: usize) {
+        let Some(host) = self.nodes.get(node) else { return };
+        let Some(ledger) = host.cores.as_ref().and_then(|cores| cores.ledger.as_ref()) else { return };
+        let to_come = ledger.held().filter(|held| held.stage != Stage::Delivered).count();
+        let over = host.engine.is_over_committed(self.settings.ledger.max_sessions, to_come);
+        self.audit.over_commits += u64::from(over);
+    }
+
+    /// Checks that newly granted pages belong to no other lease, and that no write can still reach them.
+    pub(super) fn audit_pages(&mut self, node: usize, lease: &LeaseId) {
+        let Some(ledger) = self.cores_of(node).and_then(|cores| cores.ledger.as_ref()) else { return };
+        let Some(granted) = ledger.held().find(|held| held.lease.id == *lease) else { return };
+        let extents = granted.lease.extents.clone();
+        let doubled =
+            ledger.held().any(|held: &Held| held.lease.id != *lease && overlap(&extents, &held.lease.extents));
+        let written = self.rails.writes.values().any(|write| {
+            write.destination == node && write.receiving && write.lease != *lease && overlap(&extents, &write.extents)
+        });
+        self.audit.double_grants += u64::from(doubled);
+        self.audit.late_writes += u64::from(written);
+    }
+}

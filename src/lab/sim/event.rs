@@ -1,0 +1,143 @@
+//! The simulation's events, and the messages that they deliver to processes.
+
+use super::schedule::Action;
+use super::wiring::CoreName;
+use crate::base::model::{
+    Generation, HostRecord, LeaseCallReply, LeaseId, LoadRecord, NodeRecord, PathsRecord, WorkloadName,
+};
+use crate::cores::host::Told;
+use crate::cores::host::probes::Probe;
+use crate::cores::mesh::Input as MeshInput;
+
+/// An entry in the event queue.
+pub(super) enum Event {
+    /// Delivers a message to a process, if it is still the same incarnation (`life`).
+    At { node: usize, life: u32, heard: Heard },
+    /// Retries a message on a stream.
+    Resend { from: (usize, u32), to: (usize, u32), heard: Heard, tries: u32 },
+    /// Applies a scheduled action.
+    Act(Action),
+    /// The last byte of a write has arrived.
+    Moved { write: u64, version: u64 },
+    /// A session of a host's decode engine ends, whatever its agent's process does.
+    SessionEnds { node: usize, lease: LeaseId },
+    /// A resumed process handles the next message in its backlog.
+    WorksOff { node: usize, life: u32 },
+    /// The next request of a host's stream.
+    Arrive { node: usize, life: u32 },
+    /// The periodic reachability check of direct gossip.
+    Beat,
+}
+
+/// A message to a process. Messages to a stopped process queue until it resumes.
+#[derive(Clone)]
+pub(super) enum Heard {
+    Tick(CoreName),
+    Core(Told),
+    /// A timer of the host's own software.
+    Own(Own),
+    /// A record of another node, with direct gossip.
+    Rumour {
+        from: usize,
+        generation: Generation,
+        seq: u64,
+        record: Rumour,
+    },
+    /// A lease call arrives at its ledger.
+    LeaseCall {
+        ticket: u64,
+    },
+    /// The response to a lease call arrives.
+    LeaseReply {
+        ticket: u64,
+        reply: LeaseCallReply,
+    },
+    ProbeArrived {
+        probe: u64,
+    },
+    ProbeEcho {
+        probe: u64,
+    },
+    /// A write asks its destination for admission.
+    WriteAsked {
+        write: u64,
+    },
+    /// All of a write's bytes have arrived and been verified.
+    WriteLanded {
+        write: u64,
+    },
+    /// The sender closed a write.
+    WriteClosed {
+        write: u64,
+    },
+    /// The receiver's final response to a write.
+    WriteAnswered {
+        write: u64,
+        landed: bool,
+    },
+    /// A mesh sync request arrives.
+    MeshAsk {
+        from: usize,
+        theirs: u64,
+        bytes: Vec<u8>,
+    },
+}
+
+/// A timer or local event of a process.
+#[derive(Clone)]
+pub(super) enum Own {
+    /// The prober checks which paths are due.
+    ProbeRound,
+    /// A probe that confirms a slow one is due.
+    ProbeRepeat(Box<Probe>),
+    ProbeDeadline {
+        probe: u64,
+    },
+    LeaseTimeout {
+        ticket: u64,
+    },
+    /// Retries a lease call that got no response.
+    LeaseCallAgain {
+        ticket: u64,
+    },
+    WriteDeadline {
+        write: u64,
+    },
+    /// The receiving side stops waiting.
+    WriteGivenUp {
+        write: u64,
+    },
+    /// The receiving side has stopped writing.
+    WriteQuiet {
+        write: u64,
+    },
+    /// A client's request, which queues while the process is stopped.
+    Asked {
+        class: WorkloadName,
+        bytes: u64,
+    },
+    /// A request's bytes are ready to be moved.
+    Start {
+        lease: LeaseId,
+        bytes: u64,
+    },
+    /// A session of the decode engine is over.
+    SessionEnded {
+        lease: LeaseId,
+    },
+    EngineReads,
+    /// Contacts the seeds, and retries after `again_ms` milliseconds if none responds.
+    LooksForSeeds {
+        again_ms: u64,
+    },
+    MeshFails(MeshInput),
+}
+
+/// A record in flight, with direct gossip.
+#[derive(Clone)]
+pub(super) enum Rumour {
+    Node(std::sync::Arc<NodeRecord>),
+    Load(LoadRecord),
+    Paths(PathsRecord),
+    Host(HostRecord),
+}

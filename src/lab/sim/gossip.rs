@@ -1,0 +1,274 @@
+//! Direct gossip: a simplified mesh in which each record reaches every other node after a random delay.
+//!
+//! It is an order of magnitude cheaper than the real mesh. No record is lost and no member is suspected. A node that is
+//! unreachable, even through one relay, is removed after a fixed time; this is checked four times a second.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+use super::event::{Event, Heard, Rumour};
+use super::node::Process;
+use super::settings::Gossip;
+use super::world::World;
+use crate::base::model::{Generation, HostRecord, LoadRecord, PathsRecord};
+use crate::cores::mesh::{Input, MeshEvent};
+
+const BEAT_NS: u64 = 250_000_000;
+
+/// Identifies a record among those of its origin.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Load,
+    Paths(u16),
+    Host,
+}
+
+/// Each node's published records, and their delivery state.
+pub(super) struct Direct {
+    delay_ms: (u64, u64),
+    down_after_ns: u64,
+    rng: ChaCha8Rng,
+    seq: u64,
+    loads: BTreeMap<usize, (u64, LoadRecord)>,
+    paths: BTreeMap<(usize, u16), (u64, PathsRecord)>,
+    hosts: BTreeMap<usize, (u64, HostRecord)>,
+    /// The newest sequence number delivered, by observer, origin and kind.
+    seen: BTreeMap<(usize, usize, Kind), u64>,
+    /// The known generation, by observer and subject.
+    known: BTreeMap<(usize, usize), Generation>,
+    /// The (observer, subject) pairs with a node record in flight.
+    joining: BTreeSet<(usize, usize)>,
+    heard_ns: BTreeMap<(usize, usize), u64>,
+}
+
+impl Direct {
+    pub(super) fn new(gossip: &Gossip, seed: u64) -> Option<Self> {
+        let Gossip::Direct { delay_ms, down_after_ms } = gossip else { return None };
+        Some(Self {
+            delay_ms: *delay_ms,
+            down_after_ns: down_after_ms * 1_000_000,
+            rng: ChaCha8Rng::seed_from_u64(seed),
+            seq: 0,
+            loads: BTreeMap::new(),
+            paths: BTreeMap::new(),
+            hosts: BTreeMap::new(),
+            seen: BTreeMap::new(),
+            known: BTreeMap::new(),
+            joining: BTreeSet::new(),
+            heard_ns: BTreeMap::new(),
+        })
+    }
+
+    fn delay_ns(&mut self) -> u64 {
+        let (least, most) = self.delay_ms;
+        self.rng.random_range(least * 1_000_000..=most.max(least) * 1_000_000)
+    }
+
+    /// A node's current records.
+    fn told(&self, node: usize) -> Vec<(u64, Rumour)> {
+        let load = self.loads.get(&node).map(|(seq, load)| (*seq, Rumour::Load(load.clone())));
+        let paths = self.paths.range((node, 0)..=(node, u16::MAX));
+        let paths = paths.map(|(_, (seq, paths))| (*seq, Rumour::Paths(paths.clone())));
+        let host = self.hosts.get(&node).map(|(seq, host)| (*seq, Rumour::Host(host.clone())));
+        load.into_iter().chain(paths).chain(host).collect()
+    }
+
+    /// Resets a restarted node: it knows no members, and its earlier records are void.
+    pub(super) fn restarted(&mut self, node: usize) {
+        self.loads.remove(&node);
+        self.hosts.remove(&node);
+        self.paths.retain(|(origin, _), _| *origin != node);
+        self.known.retain(|(observer, _), _| *observer != node);
+        self.seen.retain(|(observer, origin, _), _| *observer != node && *origin != node);
+        self.joining.retain(|(observer, subject)| *observer != node && *subject != node);
+    }
+
+    /// Restarts a resumed node's failure detector, since the silence during its pause says nothing about others.
+    pub(super) fn carried_on(&mut self, node: usize, now_ns: u64) {
+        self.heard_ns.iter_mut().filter(|((observer, _), _)| *observer == node).for_each(|(_, at)| *at = now_ns);
+    }
+}
+
+impl World {
+    /// Publishes a record that the node's mesh core would otherwise spread.
+    pub(super) fn say(&mut self, node: usize, input: Input) {
+        match input {
+            Input::PublishLoad(record) => self.publish(node, Rumour::Load(record)),
+            Input::PublishPaths(chunks) => self.publish_paths(node, chunks),
+            Input::PublishHost(record) => self.publish(node, Rumour::Host(record)),
+            // Node records are delivered on joining.
+            _ => {}
+        }
+    }
+
+    /// Stores a node's record and sends it to the others.
+    fn publish(&mut self, node: usize, record: Rumour) {
+        let Some(direct) = &mut self.direct else { return };
+        direct.seq += 1;
+        match &record {
+            Rumour::Node(_) => {}
+            Rumour::Load(load) => {
+                direct.loads.insert(node, (direct.seq, load.clone()));
+            }
+            Rumour::Paths(paths) => {
+                direct.paths.insert((node, paths.chunk), (direct.seq, paths.clone()));
+            }
+            Rumour::Host(host) => {
+                direct.hosts.insert(node, (direct.seq, host.clone()));
+            }
+        }
+        let seq = direct.seq;
+        // In a long run, half of all events would be updates for decode hosts, which decide nothing.
+        let hearers = if self.outside.is_some() { self.settings.prefill } else { self.nodes.len() };
+        for to in 0..hearers {
+            if to != node {
+                self.spread(node, to, seq, record.clone());
+            }
+        }
+    }
+
+    /// Publishes all of a node's unhealthy paths, and empties the chunks that have become unused.
+    fn publish_paths(&mut self, node: usize, chunks: Vec<PathsRecord>) {
+        let Some(direct) = &self.direct else { return };
+        let count = chunks.len();
+        let told = direct.paths.range((node, 0)..=(node, u16::MAX));
+        let gone: Vec<u16> = told
+            .filter(|((_, chunk), (_, record))| usize::from(*chunk) >= count && !record.paths.is_empty())
+            .map(|((_, chunk), _)| *chunk)
+            .collect();
+        let emptied = gone.into_iter().map(|chunk| PathsRecord { chunk, paths: Vec::new() });
+        for record in chunks.into_iter().chain(emptied) {
+            self.publish(node, Rumour::Paths(record));
+        }
+    }
+
+    fn spread(&mut self, from: usize, to: usize, seq: u64, record: Rumour) {
+        let Some(generation) = self.nodes.get(from).map(|node| node.generation) else { return };
+        let Some(life) = self.nodes.get(to).filter(|node| node.process != Process::Dead).map(|node| node.life) else {
+            return;
+        };
+        let Some(delay_ns) = self.direct.as_mut().map(Direct::delay_ns) else { return };
+        let heard = Heard::Rumour { from, generation, seq, record };
+        self.queue.push(self.now_ns + delay_ns, Event::At { node: to, life, heard });
+    }
+
+    /// A record arrives.
+    pub(super) fn rumour(&mut self, node: usize, from: usize, generation: Generation, seq: u64, record: Rumour) {
+        let reached = self.reaches(from, node);
+        let muted = self.network.is_muted(from) && matches!(record, Rumour::Load(_));
+        let Some(direct) = &mut self.direct else { return };
+        if let Rumour::Node(record) = record {
+            if direct.joining.remove(&(node, from)) && reached {
+                self.join(node, from, generation, record);
+            }
+            return;
+        }
+        // Drop records of unknown or unreachable nodes: all their records are delivered when they join.
+        if direct.known.get(&(node, from)) != Some(&generation) || !reached || muted {
+            return;
+        }
+        let kind = match &record {
+            Rumour::Load(_) | Rumour::Node(_) => Kind::Load,
+            Rumour::Paths(paths) => Kind::Paths(paths.chunk),
+            Rumour::Host(_) => Kind::Host,
+        };
+        if direct.seen.get(&(node, from, kind)).is_some_and(|seen| *seen >= seq) {
+            return;
+        }
+        direct.seen.insert((node, from, kind), seq);
+        let Some(name) = self.nodes.get(from).map(|node| node.name.clone()) else { return };
+        match record {
+            Rumour::Load(record) => self.learn(node, MeshEvent::Load { node: name, generation, record }),
+            Rumour::Paths(record) => self.learn(node, MeshEvent::Paths { observer: name, record }),
+            Rumour::Host(record) => self.learn(node, MeshEvent::Host { node: name, generation, record }),
+            Rumour::Node(_) => {}
+        }
+    }
+
+    fn join(&mut self, node: usize, from: usize, generation: Generation, record: Arc<crate::base::model::NodeRecord>) {
+        let Some(direct) = &mut self.direct else { return };
+        direct.heard_ns.insert((node, from), self.now_ns);
+        let before = direct.known.insert((node, from), generation);
+        let told = direct.told(from);
+        if let Some(generation) = before.filter(|before| *before != generation) {
+            direct.seen.retain(|(observer, origin, _), _| (*observer, *origin) != (node, from));
+            self.learn(node, MeshEvent::Gone { node: record.node.clone(), generation });
+        }
+        self.learn(node, MeshEvent::Node { generation, record });
+        for (seq, record) in told {
+            self.rumour(node, from, generation, seq, record);
+        }
+    }
+
+    /// Checks reachability between every pair of nodes.
+    pub(super) fn beat(&mut self) {
+        if self.direct.is_none() || !self.has_agents() {
+            return;
+        }
+        for observer in 0..self.nodes.len() {
+            if !self.nodes.get(observer).is_some_and(super::node::Node::runs) {
+                continue;
+            }
+            for subject in 0..self.nodes.len() {
+                if subject != observer {
+                    self.judge(observer, subject);
+                }
+            }
+        }
+        self.queue.push(self.now_ns + BEAT_NS, Event::Beat);
+    }
+
+    fn judge(&mut self, observer: usize, subject: usize) {
+        let Some(other) = self.nodes.get(subject) else { return };
+        let alive = other.runs();
+        let generation = other.generation;
+        let reached = alive && self.reaches(subject, observer) && self.reaches(observer, subject);
+        let now_ns = self.now_ns;
+        let Some(direct) = &mut self.direct else { return };
+        let pair = (observer, subject);
+        if reached {
+            let before_ns = direct.heard_ns.insert(pair, now_ns).unwrap_or(0);
+            if direct.known.get(&pair) != Some(&generation) {
+                if direct.joining.insert(pair) {
+                    self.spread(subject, observer, 0, Rumour::Node(Arc::new(other.record.clone())));
+                }
+            } else if now_ns.saturating_sub(before_ns) > 2 * BEAT_NS {
+                self.repair(subject, observer);
+            }
+            return;
+        }
+        direct.joining.remove(&pair);
+        let silent_ns = now_ns.saturating_sub(direct.heard_ns.get(&pair).copied().unwrap_or(0));
+        if silent_ns >= direct.down_after_ns
+            && let Some(generation) = direct.known.remove(&pair)
+        {
+            direct.seen.retain(|(one, origin, _), _| (*one, *origin) != pair);
+            self.learn(observer, MeshEvent::Gone { node: other.name.clone(), generation });
+        }
+    }
+
+    /// Resends a node's current records after an interruption.
+    pub(super) fn repair(&mut self, from: usize, to: usize) {
+        let Some(direct) = &self.direct else { return };
+        for (seq, record) in direct.told(from) {
+            self.spread(from, to, seq, record);
+        }
+    }
+
+    /// Whether records can travel from one host to the other, directly or through one relay.
+    fn reaches(&self, from: usize, to: usize) -> bool {
+        let network = &self.network;
+        network.connects(from, to)
+            || (network.any_cut()
+                && self.nodes.iter().enumerate().any(|(over, node)| {
+                    over != from
+                        && over != to
+                        && node.runs()
+                        && network.connects(from, over)
+                        && network.connects(over, to)
+                }))
+    }
+}

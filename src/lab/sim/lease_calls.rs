@@ -1,0 +1,94 @@
+//! Simulated lease RPCs between agents, sent on a stream and retried while the network is cut.
+
+use super::event::{Heard, Own};
+use super::node::LedgerQuestion;
+use super::world::World;
+use crate::base::model::{LeaseCall, LeaseCallReply, LeaseRefusal, LeaseReply};
+use crate::cores::host::lease_calls::{self, Next};
+use crate::cores::host::{self, Told};
+use crate::cores::ledger;
+
+/// A call that is waiting for its response or for a retry.
+pub(super) struct Call {
+    asker: usize,
+    life: u32,
+    call: lease_calls::Call,
+}
+
+impl World {
+    /// An agent calls the ledger of another host.
+    pub(super) fn call(&mut self, asker: usize, call: lease_calls::Call) {
+        let Some(life) = self.nodes.get(asker).map(|node| node.life) else { return };
+        let (to, timeout_ms, ticket) = (self.index_of(&call.node), call.timeout_ms, self.next_id());
+        self.calls.insert(ticket, Call { asker, life, call });
+        if let Some(to) = to {
+            self.send(asker, to, Heard::LeaseCall { ticket });
+        }
+        self.later(asker, timeout_ms, Own::LeaseTimeout { ticket });
+    }
+
+    /// Delivers a call to its destination host.
+    pub(super) fn lease_called(&mut self, node: usize, ticket: u64) {
+        let Some((asker, call)) = self.calls.get(&ticket).map(|call| (call.asker, call.call.call.clone())) else {
+            return;
+        };
+        let Some(from) = self.nodes.get(asker).map(|node| node.name.clone()) else { return };
+        if self.cores_mut(node).is_some_and(|cores| cores.ledger.is_some()) {
+            self.ask_ledger(node, LedgerQuestion::Call { ticket }, |key| ledger::Input::Call { key, from, call });
+        } else {
+            self.reply_lease(node, ticket, refused(&call, LeaseRefusal::NotDecode));
+        }
+    }
+
+    pub(super) fn reply_lease(&mut self, node: usize, ticket: u64, reply: LeaseCallReply) {
+        let Some(call) = self.calls.get(&ticket) else { return };
+        let asker = call.asker;
+        if let LeaseCall::Ask(_) = call.call.call {
+            self.audit.asked(self.now_ns, asker, node, &reply);
+        }
+        self.send(node, asker, Heard::LeaseReply { ticket, reply });
+    }
+
+    /// Delivers a response to the caller.
+    pub(super) fn lease_replied(&mut self, ticket: u64, reply: LeaseCallReply) {
+        self.lease_call_ended(ticket, Some(reply));
+    }
+
+    pub(super) fn lease_timed_out(&mut self, ticket: u64) {
+        self.lease_call_ended(ticket, None);
+    }
+
+    fn lease_call_ended(&mut self, ticket: u64, reply: Option<LeaseCallReply>) {
+        let Some(Call { asker, life, mut call }) = self.calls.remove(&ticket) else { return };
+        if self.nodes.get(asker).is_none_or(|node| node.life != life) {
+            return;
+        }
+        self.heard(
+            asker,
+            host::Heard::Called { node: call.node.clone(), call: call.call.clone(), reply: reply.clone() },
+        );
+        match call.answered(reply) {
+            Next::Again => self.call(asker, call),
+            Next::Later(pause_ms) => {
+                let ticket = self.next_id();
+                self.calls.insert(ticket, Call { asker, life, call });
+                self.later(asker, pause_ms, Own::LeaseCallAgain { ticket });
+            }
+            Next::GivenUp => self.audit.not_handed_back += 1,
+            next => next.told().into_iter().for_each(|told| self.tell(asker, Told::Policy(told))),
+        }
+    }
+
+    pub(super) fn lease_call_again(&mut self, ticket: u64) {
+        if let Some(Call { asker, call, .. }) = self.calls.remove(&ticket) {
+            self.call(asker, call);
+        }
+    }
+}
+
+fn refused(call: &LeaseCall, refusal: LeaseRefusal) -> LeaseCallReply {
+    match call {
+        LeaseCall::Ask(_) => LeaseCallReply::Lease(LeaseReply::Refused { refusal, quote: None }),
+        LeaseCall::Release(_) | LeaseCall::Renew { .. } | LeaseCall::GiveUp(_) => LeaseCallReply::Changed(false),
+    }
+}

@@ -1,0 +1,276 @@
+//! Simulated rails. Writes share the bandwidth of the NICs at both ends, and of the path between them.
+
+use std::collections::BTreeMap;
+
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+use super::event::{Event, Heard};
+use super::fault::{Drawn, Fault};
+use super::world::World;
+use crate::base::model::{Extent, LeaseId, NodeName, PathId, PathSpec, RailName};
+
+/// The most bytes of bulk traffic that a small probe queues behind.
+const QUEUE_BYTES: f64 = 64.0 * 1024.0;
+
+/// The writes in flight on all rails, and the paths' faults.
+pub(super) struct Rails {
+    pub(super) writes: BTreeMap<u64, Write>,
+    faults: BTreeMap<PathId, (Fault, u64)>,
+    /// NICs limited to a fraction of their bandwidth.
+    narrow: Vec<(NodeName, RailName, f64)>,
+    /// When each path was last cleared of a fault.
+    cleared_ns: BTreeMap<PathId, u64>,
+    /// Bytes received by each destination on each rail, as of the last rate update.
+    came: BTreeMap<(usize, RailName), f64>,
+    pub(super) rng: ChaCha8Rng,
+}
+
+/// One transfer attempt in flight.
+pub(super) struct Write {
+    pub(super) source: usize,
+    pub(super) destination: usize,
+    pub(super) path: PathSpec,
+    pub(super) transfer: LeaseId,
+    pub(super) lease: LeaseId,
+    /// The destination's extents, once the write is admitted.
+    pub(super) extents: Vec<Extent>,
+    pub(super) bytes: u64,
+    pub(super) deadline_ms: u64,
+    pub(super) started_ns: u64,
+    /// Bytes that the source had in flight on the same rail when the write began.
+    pub(super) shared_before: u64,
+    /// Bytes of other writes that the source has delivered over that rail since.
+    pub(super) landed_beside: u64,
+    pub(super) extra_ns: u64,
+    /// Whether the sender is still waiting for the result.
+    pub(super) sending: bool,
+    /// Whether the receiver may still write to memory.
+    pub(super) receiving: bool,
+    /// Whether bytes flow while both ends are running.
+    pub(super) flows: bool,
+    /// Bytes that the destination had received on this rail when the write was admitted.
+    pub(super) came_before: f64,
+    left: f64,
+    rate: f64,
+    since_ns: u64,
+    version: u64,
+}
+
+impl Write {
+    #[allow(clippy::too_many_arguments)]
+    pub(super) fn new(
+        source: usize,
+        destination: usize,
+        path: PathSpec,
+        transfer: LeaseId,
+        lease: LeaseId,
+        bytes: u64,
+        deadline_ms: u64,
+        started_ns: u64,
+    ) -> Self {
+        Self {
+            source,
+            destination,
+            path,
+            transfer,
+            lease,
+            extents: Vec::new(),
+            bytes,
+            deadline_ms,
+            started_ns,
+            shared_before: 0,
+            landed_beside: 0,
+            extra_ns: 0,
+            sending: true,
+            receiving: false,
+            flows: false,
+            came_before: 0.0,
+            left: bytes as f64,
+            rate: 0.0,
+            since_ns: started_ns,
+            version: 0,
+        }
+    }
+}
+
+impl Write {
+    /// Bytes transferred since they were last counted.
+    fn on_its_way(&self, now_ns: u64) -> f64 {
+        (self.rate * now_ns.saturating_sub(self.since_ns) as f64).min(self.left)
+    }
+}
+
+impl Rails {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            writes: BTreeMap::new(),
+            faults: BTreeMap::new(),
+            narrow: Vec::new(),
+            cleared_ns: BTreeMap::new(),
+            came: BTreeMap::new(),
+            rng: ChaCha8Rng::seed_from_u64(seed),
+        }
+    }
+
+    pub(super) fn set_fault(&mut self, path: PathId, fault: Option<Fault>, now_ns: u64) {
+        match fault {
+            Some(fault) => {
+                self.faults.insert(path, (fault, now_ns));
+            }
+            None => {
+                self.faults.remove(&path);
+                self.cleared_ns.insert(path, now_ns);
+            }
+        }
+    }
+
+    pub(super) fn narrow_card(&mut self, node: NodeName, rail: RailName, share: f64) {
+        self.narrow.retain(|(its_node, its_rail, _)| (its_node, its_rail) != (&node, &rail));
+        self.narrow.extend((share < 1.0).then_some((node, rail, share)));
+    }
+
+    /// The capacities of the sender's NIC, the path and the receiver's NIC, in gigabits per second.
+    fn capacities_gbps(&self, path: &PathSpec) -> [f64; 3] {
+        let card = |end: &NodeName| {
+            let narrow = self.narrow.iter().find(|(node, rail, _)| node == end && *rail == path.id.rail);
+            path.bandwidth_gbps * narrow.map_or(1.0, |(.., share)| *share)
+        };
+        let between = match self.fault(&path.id) {
+            Some(Fault::Collapse { bandwidth_gbps }) => bandwidth_gbps,
+            _ => path.bandwidth_gbps,
+        };
+        [card(&path.id.source), between, card(&path.id.destination)]
+    }
+
+    pub(super) fn fault(&self, path: &PathId) -> Option<Fault> {
+        self.faults.get(path).map(|(fault, _)| *fault)
+    }
+
+    /// Whether a path has a fault, or had one within the last `ms` milliseconds.
+    pub(super) fn was_faulty(&self, path: &PathId, now_ns: u64, ms: u64) -> bool {
+        let recent = |at: &u64| now_ns.saturating_sub(*at) < ms * 1_000_000;
+        self.faults.contains_key(path) || self.cleared_ns.get(path).is_some_and(recent)
+    }
+
+    /// Draws the effect of a path's fault on one operation of `bytes` bytes.
+    pub(super) fn draw(&mut self, path: &PathId, bytes: u64) -> Drawn {
+        match self.fault(path) {
+            Some(fault) => fault.draw(bytes, &mut self.rng),
+            None => Drawn::Delay { ms: 0.0 },
+        }
+    }
+
+    /// Bytes that a host is sending on the rail of `path`.
+    pub(super) fn in_flight(&self, path: &PathId) -> u64 {
+        let same =
+            |write: &&Write| write.sending && write.path.id.source == path.source && write.path.id.rail == path.rail;
+        self.writes.values().filter(same).map(|write| write.bytes).sum()
+    }
+
+    /// Bytes that a destination has received on a rail so far.
+    pub(super) fn came(&self, destination: usize, rail: &RailName, now_ns: u64) -> f64 {
+        let counted = self.came.get(&(destination, rail.clone())).copied().unwrap_or(0.0);
+        let here = |write: &&Write| write.destination == destination && write.path.id.rail == *rail;
+        counted + self.writes.values().filter(here).map(|write| write.on_its_way(now_ns)).sum::<f64>()
+    }
+
+    /// Updates the byte counts with a write's progress up to `now_ns`.
+    pub(super) fn count(&mut self, id: u64, now_ns: u64) {
+        let Some(write) = self.writes.get_mut(&id) else { return };
+        let came = write.on_its_way(now_ns);
+        write.left -= came;
+        write.since_ns = now_ns;
+        *self.came.entry((write.destination, write.path.id.rail.clone())).or_default() += came;
+    }
+
+    /// A probe's transmission time under current traffic, in milliseconds. A small probe queues behind some bulk data;
+    /// a large one gets its share of the rail.
+    pub(super) fn busy_ms(&mut self, path: &PathSpec, bytes: u64) -> f64 {
+        let flowing = |same: &dyn Fn(&PathId) -> bool| {
+            let meets = |write: &&Write| {
+                write.flows && write.rate > 0.0 && write.path.id.rail == path.id.rail && same(&write.path.id)
+            };
+            self.writes.values().filter(meets).count()
+        };
+        let sending = flowing(&|id| id.source == path.id.source);
+        let receiving = flowing(&|id| id.destination == path.id.destination);
+        let sharing = sending.max(receiving);
+        let gbps = self.capacities_gbps(path).into_iter().fold(f64::MAX, f64::min);
+        let ahead = if sharing > 0 { QUEUE_BYTES * self.rng.random::<f64>() } else { 0.0 };
+        let large = bytes as f64 > QUEUE_BYTES;
+        let wanted = if large { bytes as f64 * (sharing as f64 + 1.0) } else { bytes as f64 + ahead };
+        wanted * 8.0 / (gbps * 1e6)
+    }
+}
+
+impl World {
+    /// Recomputes every write's rate. Call it whenever a write starts or ends, a process stops, an edge is cut, or a
+    /// fault changes.
+    pub(super) fn share_rails(&mut self) {
+        let now_ns = self.now_ns;
+        let ids: Vec<u64> = self.rails.writes.keys().copied().collect();
+        for (id, gbps) in ids.into_iter().zip(self.rates_gbps(self.rails.writes.values())) {
+            // A gigabit per second is an eighth of a byte per nanosecond.
+            let rate = gbps / 8.0;
+            self.rails.count(id, now_ns);
+            let Some(write) = self.rails.writes.get_mut(&id) else { continue };
+            if (write.rate - rate).abs() < f64::EPSILON {
+                continue;
+            }
+            write.rate = rate;
+            write.version += 1;
+            if rate > 0.0 {
+                let takes_ns = libm::ceil(write.left / rate) as u64;
+                let event = Event::Moved { write: id, version: write.version };
+                self.queue.push(now_ns.saturating_add(takes_ns), event);
+            }
+        }
+    }
+
+    /// Each write's max-min fair rate, in gigabits per second.
+    pub(super) fn rates_gbps<'a>(&self, writes: impl Iterator<Item = &'a Write> + Clone) -> Vec<f64> {
+        let moves = |write: &&Write| {
+            let both = [write.source, write.destination];
+            write.flows
+                && both.iter().all(|end| self.nodes.get(*end).is_some_and(super::node::Node::runs))
+                && self.network.connects_both(write.source, write.destination)
+                && !matches!(self.rails.fault(&write.path.id), Some(Fault::Stall { from_bytes }) if write.bytes >= from_bytes)
+        };
+        let links = |write: &'a Write| {
+            let (from, to, rail) = (Some(write.source), Some(write.destination), &write.path.id.rail);
+            let [sends, between, receives] = self.rails.capacities_gbps(&write.path);
+            [((from, None, rail), sends), ((from, to, rail), between), ((None, to, rail), receives)]
+        };
+        let mut rates = super::shares::fair(&writes.clone().filter(moves).map(links).collect::<Vec<_>>()).into_iter();
+        writes.map(|write| if moves(&write) { rates.next().unwrap_or(0.0) } else { 0.0 }).collect()
+    }
+
+    /// Completes a write whose last byte is due, unless its rate has changed since that was scheduled.
+    pub(super) fn moved(&mut self, id: u64, version: u64) {
+        self.rails.count(id, self.now_ns);
+        let Some(write) = self.rails.writes.get_mut(&id) else { return };
+        if write.version != version || !write.flows {
+            return;
+        }
+        write.flows = false;
+        (write.left, write.rate) = (0.0, 0.0);
+        write.version += 1;
+        let (destination, extra_ns) = (write.destination, write.extra_ns);
+        self.arrive(destination, extra_ns, Heard::WriteLanded { write: id });
+        self.share_rails();
+    }
+
+    /// Whether there is a real fault between a path's ends, or was one in the last ten seconds.
+    pub(super) fn is_faulty(&self, path: &PathId) -> bool {
+        const RECENT_MS: u64 = 10_000;
+        let ends = [self.index_of(&path.source), self.index_of(&path.destination)];
+        let [Some(source), Some(destination)] = ends else { return true };
+        self.rails.was_faulty(path, self.now_ns, RECENT_MS)
+            || !self.network.is_plain(source, destination)
+            || self.was_mended(source, destination, RECENT_MS)
+            || self.was_mended(destination, source, RECENT_MS)
+            || self.troubled(source, RECENT_MS)
+            || self.troubled(destination, RECENT_MS)
+    }
+}

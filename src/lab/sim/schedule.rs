@@ -1,0 +1,220 @@
+//! Fault injection: actions applied to a simulation at once or at a scheduled time.
+
+use super::event::{Event, Own};
+use super::fault::Fault;
+use super::node::Process;
+use super::world::World;
+use crate::base::model::{Generation, PathId};
+
+/// An action on a simulated world. Hosts are numbered, prefill hosts first.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Action {
+    /// Kills a host's process at once.
+    Kill(usize),
+    /// Restarts a dead host's process, with the same name and a new generation.
+    Start(usize),
+    /// Pauses a host's process, like SIGSTOP.
+    Stop(usize),
+    /// Resumes a paused process, which then handles its backlog.
+    Continue(usize),
+    /// Skews a host's wall clock.
+    Clock {
+        /// The host.
+        node: usize,
+        /// The offset, in milliseconds.
+        offset_ms: i64,
+    },
+    /// Drops all traffic from one host to another.
+    Cut {
+        /// The source host.
+        from: usize,
+        /// The destination host.
+        to: usize,
+    },
+    /// Undoes a cut.
+    Mend {
+        /// The source host.
+        from: usize,
+        /// The destination host.
+        to: usize,
+    },
+    /// Drops all traffic to this host; its outgoing traffic is unaffected.
+    Deafen(usize),
+    /// Partitions these hosts from all others.
+    Partition(Vec<usize>),
+    /// Undoes all cuts.
+    Heal,
+    /// Sets the datagram loss rate of an edge.
+    Loss {
+        /// The source host.
+        from: usize,
+        /// The destination host.
+        to: usize,
+        /// The loss rate, 0 to 1; `None` restores the network's default.
+        loss: Option<f64>,
+    },
+    /// Adds latency to an edge.
+    Slow {
+        /// The source host.
+        from: usize,
+        /// The destination host.
+        to: usize,
+        /// The added latency, in milliseconds; `None` removes it.
+        ms: Option<f64>,
+    },
+    /// Withholds a host's load records (direct gossip only).
+    Mute(usize),
+    /// Undoes `Mute`.
+    Unmute(usize),
+    /// Sets or clears the fault of a directed path.
+    Fault {
+        /// The path.
+        path: PathId,
+        /// The fault; `None` clears it.
+        fault: Option<Fault>,
+    },
+    /// Enables or disables probing on all hosts.
+    Probing(bool),
+}
+
+impl World {
+    /// Schedules an action, in milliseconds since the run began.
+    pub fn at(&mut self, at_ms: u64, action: Action) {
+        self.queue.push((at_ms * 1_000_000).max(self.now_ns), Event::Act(action));
+    }
+
+    /// Applies an action at once.
+    pub fn act(&mut self, action: Action) {
+        match action {
+            Action::Kill(node) => self.kill(node),
+            Action::Start(node) => self.start(node),
+            Action::Stop(node) => {
+                self.trouble(node);
+                if let Some(host) = self.nodes.get_mut(node) {
+                    host.stop(self.now_ns);
+                }
+            }
+            Action::Continue(node) => self.carry_on(node),
+            Action::Clock { node, offset_ms } => {
+                if let Some(node) = self.nodes.get_mut(node) {
+                    node.clock_offset_ms = offset_ms;
+                }
+            }
+            Action::Cut { from, to } => self.network.set_cut(from, to, true),
+            Action::Mend { from, to } => {
+                self.network.set_cut(from, to, false);
+                self.mended(from, to);
+            }
+            Action::Deafen(node) => {
+                for from in 0..self.nodes.len() {
+                    self.network.set_cut(from, node, true);
+                }
+            }
+            Action::Partition(island) => {
+                for one in 0..self.nodes.len() {
+                    for other in 0..self.nodes.len() {
+                        if island.contains(&one) != island.contains(&other) {
+                            self.network.set_cut(one, other, true);
+                        }
+                    }
+                }
+            }
+            Action::Heal => {
+                for one in 0..self.nodes.len() {
+                    for other in 0..self.nodes.len() {
+                        if !self.network.connects(one, other) {
+                            self.network.set_cut(one, other, false);
+                            self.mended(one, other);
+                        }
+                    }
+                }
+            }
+            Action::Loss { from, to, loss } => {
+                self.network.set_loss(from, to, loss);
+                self.mended(from, to);
+            }
+            Action::Slow { from, to, ms } => {
+                self.network.set_slow(from, to, ms);
+                self.mended(from, to);
+            }
+            Action::Mute(node) => self.network.set_muted(node, true),
+            Action::Unmute(node) => {
+                self.network.set_muted(node, false);
+                for to in 0..self.nodes.len() {
+                    if to != node {
+                        self.repair(node, to);
+                    }
+                }
+            }
+            Action::Fault { path, fault } => self.rails.set_fault(path, fault, self.now_ns),
+            Action::Probing(on) => self.probes.silent = !on,
+        }
+        self.share_rails();
+    }
+
+    /// Limits a host's NIC on one rail to a fraction of its bandwidth, above 0 and up to 1.
+    pub fn narrow_card(&mut self, node: usize, rail: usize, share: f64) {
+        if let Some(path) = self.path_over(node, node, rail) {
+            self.rails.narrow_card(path.source, path.rail, share);
+            self.share_rails();
+        }
+    }
+
+    /// Sets the datagram loss rate, 0 to 1, of every edge that has no rate of its own.
+    pub fn lose_everywhere(&mut self, loss: f64) {
+        self.network.link.loss = loss;
+    }
+
+    fn kill(&mut self, node: usize) {
+        self.trouble(node);
+        if let Some(host) = self.nodes.get_mut(node) {
+            host.kill();
+        }
+        self.process_died(node);
+        self.writes_died(node);
+        self.probes_died(node);
+    }
+
+    pub(super) fn start(&mut self, node: usize) {
+        self.start_life(node, None);
+    }
+
+    pub(super) fn start_life(&mut self, node: usize, generation: Option<Generation>) {
+        self.trouble(node);
+        let (now_ns, has_agents) = (self.now_ns, self.has_agents());
+        let Some(host) = self.nodes.get_mut(node).filter(|host| host.process == Process::Dead) else { return };
+        if !has_agents {
+            host.process = Process::Running;
+            return;
+        }
+        host.start(&self.settings, node, now_ns, generation);
+        let (decodes, words) = (host.decodes, host.first_words(&self.settings));
+        for word in words {
+            self.tell(node, word);
+        }
+        // With direct gossip, the next beat introduces it and the other nodes to each other.
+        match &mut self.direct {
+            Some(direct) => direct.restarted(node),
+            None => self.start_mesh(node),
+        }
+        self.later(node, 0, Own::ProbeRound);
+        if decodes {
+            self.engine_reads(node);
+        } else {
+            self.next_arrival(node);
+        }
+    }
+
+    fn carry_on(&mut self, node: usize) {
+        self.trouble(node);
+        let now_ns = self.now_ns;
+        let Some(host) = self.nodes.get_mut(node) else { return };
+        let (life, waits) = (host.life, host.carry_on(now_ns));
+        if let Some(direct) = &mut self.direct {
+            direct.carried_on(node, now_ns);
+        }
+        if waits {
+            self.works_off(node, life);
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! The settings of a simulation.
+
+use std::sync::Arc;
+
+use super::arrivals::Arrivals;
+use crate::base::model::{Mover, Profile, builtin_workloads};
+use crate::cores::health::{self, Thresholds};
+use crate::cores::mesh::{MeshSize, RecordSigner};
+use crate::cores::policy::decide::MAX_EXCLUDED_FRACTION;
+use crate::cores::{ledger, policy};
+
+/// The settings of one run. Prefill hosts are named `p0`, `p1`, …, decode hosts `d0`, `d1`, ….
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Seeds every random choice.
+    pub seed: u64,
+    /// Prefill hosts, 0 to 1,000.
+    pub prefill: usize,
+    /// Decode hosts, 0 to 1,000.
+    pub decode: usize,
+    /// Rails of each host, 1 to 16.
+    pub rails: usize,
+    /// Bandwidth of each rail in gigabits per second, above 0.
+    pub bandwidth_gbps: f64,
+    /// The network between any two hosts.
+    pub link: Link,
+    /// Probe intervals and sizes.
+    pub probing: Probing,
+    /// The membership and gossip model.
+    pub gossip: Gossip,
+    /// The settings of each health core.
+    pub health: health::Settings,
+    /// The settings of each policy.
+    pub policy: policy::Settings,
+    /// The settings of each ledger.
+    pub ledger: ledger::Settings,
+    /// The mean duration of a decode session, in milliseconds; exponentially distributed.
+    pub session_ms: f64,
+    /// The interval at which decode engines report their sessions, in milliseconds. With `None`, only the configured
+    /// capacity applies, and an engine restarts with its agent.
+    pub engine_word_ms: Option<u64>,
+    /// The request stream; `None` if the scenario sends its own requests.
+    pub arrivals: Option<Arrivals>,
+    /// The time after which a receiver gives up on a stream whose sender died, in milliseconds.
+    pub idle_ms: u64,
+    /// The node, such as `p0`, whose cores' inputs and outputs are recorded.
+    pub taped: Option<String>,
+}
+
+/// The network between any two hosts, one way.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Link {
+    /// The minimum latency, in milliseconds.
+    pub latency_ms: f64,
+    /// The maximum extra latency, uniformly distributed, in milliseconds.
+    pub jitter_ms: f64,
+    /// The datagram loss rate, 0 to 1. Streams retransmit.
+    pub loss: f64,
+}
+
+/// Probe intervals and sizes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Probing {
+    /// The interval between probes of a path, in milliseconds, with ±20 % jitter.
+    pub interval_ms: u64,
+    /// Bytes of a probe.
+    pub payload_bytes: u64,
+    /// The interval between bulk probes of a path, in milliseconds, with ±20 % jitter; `None` disables them.
+    pub bulk_interval_ms: Option<u64>,
+    /// Bytes of a bulk probe, less on a slow rail.
+    pub bulk_bytes: u64,
+}
+
+/// The membership and gossip model.
+#[derive(Clone, Debug)]
+pub enum Gossip {
+    /// Each record reaches every other node after a random delay. A node that is unreachable, even through one relay,
+    /// is removed after a fixed time. Cheap, and meant for policy scenarios.
+    Direct {
+        /// The shortest and the longest delay of a record, in milliseconds.
+        delay_ms: (u64, u64),
+        /// The time after which an unreachable node is removed, in milliseconds.
+        down_after_ms: u64,
+    },
+    /// The real mesh cores: packets, exchanges, signatures.
+    Cores {
+        /// The mesh's timing preset.
+        size: MeshSize,
+        /// The cluster's name, as in the certificates.
+        cluster: String,
+        /// The CA certificate, DER.
+        ca_der: Vec<u8>,
+        /// One for each node, prefill hosts first.
+        keys: Vec<Key>,
+    },
+}
+
+/// The credentials with which a node signs its records.
+#[derive(Clone, Debug)]
+pub struct Key {
+    /// Its certificate, DER.
+    pub certificate: Vec<u8>,
+    /// Its private key.
+    pub signer: Arc<RecordSigner>,
+}
+
+impl Settings {
+    /// A mesh of `prefill` and `decode` hosts with the agent's own defaults: one rail of 100 Gb/s,
+    /// decode hosts of 8 sessions and 4 GiB, direct gossip.
+    #[must_use]
+    pub fn new(seed: u64, prefill: usize, decode: usize) -> Self {
+        let thresholds = Thresholds::of(Profile::Mesh);
+        Self {
+            seed,
+            prefill,
+            decode,
+            rails: 1,
+            bandwidth_gbps: 100.0,
+            link: Link { latency_ms: 0.1, jitter_ms: 0.1, loss: 0.0 },
+            probing: Probing {
+                interval_ms: 500,
+                payload_bytes: 4096,
+                bulk_interval_ms: Some(10_000),
+                bulk_bytes: 8 << 20,
+            },
+            gossip: Gossip::Direct { delay_ms: (100, 300), down_after_ms: 5_000 },
+            health: health::Settings {
+                profile: Profile::Mesh,
+                thresholds: thresholds.clone(),
+                max_late_ms: 5.0,
+                max_paths: 4096,
+                canary_bytes: 8 << 20,
+            },
+            policy: policy::Settings {
+                profile: Profile::Mesh,
+                thresholds,
+                workloads: builtin_workloads().into_iter().map(Arc::new).collect(),
+                config_hash: "sim".into(),
+                mover: Mover::Seam,
+                max_kv_bytes: 4 << 30,
+                lease_ttl_ms: 10_000,
+                lease_timeout_ms: 250,
+                lease_rounds: 8,
+                transfer_budget_ms: 5_000,
+                transfer_attempts: 3,
+                max_excluded_fraction: MAX_EXCLUDED_FRACTION,
+                max_requests: 65_536,
+                request_ttl_ms: 600_000,
+                max_paths: 4096,
+            },
+            ledger: ledger::Settings {
+                max_sessions: 8,
+                soft_fraction: 0.75,
+                kv_bytes: 4 << 30,
+                arena_bytes: Some(4 << 30),
+                model: None,
+                max_leases: 65_536,
+                max_ttl_ms: 600_000,
+                fence_max_ms: 30_000,
+                writes_are_gated: true,
+                load_interval_ms: 100,
+            },
+            session_ms: 2_000.0,
+            engine_word_ms: None,
+            arrivals: None,
+            idle_ms: 5_000,
+            taped: None,
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Input logs ("tapes") of one simulated node's cores, for replay.
+
+use super::world::World;
+use crate::base::core::Now;
+use crate::cores::host::Heard;
+use crate::cores::{health, ledger, mesh, policy};
+
+/// The most inputs kept for each core.
+const MAX_INPUTS: usize = 1_000_000;
+
+/// Every input of one node's cores since the run began, and every output, in order.
+#[derive(Debug, Default)]
+pub struct Tapes {
+    /// The health core's log.
+    pub health: Tape<health::Input, health::Output>,
+    /// The policy's log.
+    pub policy: Tape<policy::Input, policy::Output>,
+    /// The ledger's log.
+    pub ledger: Tape<ledger::Input, ledger::Output>,
+    /// The mesh core's log.
+    pub mesh: Tape<mesh::Input, mesh::Output>,
+    /// External events that the host received, apart from its cores' inputs.
+    pub host: Vec<(Now, Heard)>,
+}
+
+/// One core's inputs and outputs.
+#[derive(Debug)]
+pub struct Tape<I, O> {
+    /// The inputs, with their times.
+    pub inputs: Vec<(Now, I)>,
+    /// The outputs.
+    pub outputs: Vec<O>,
+    /// Inputs beyond the limit.
+    pub left_out: u64,
+}
+
+impl<I, O> Default for Tape<I, O> {
+    fn default() -> Self {
+        Self { inputs: Vec::new(), outputs: Vec::new(), left_out: 0 }
+    }
+}
+
+impl<I: Clone, O: Clone> Tape<I, O> {
+    pub(super) fn note(&mut self, now: Now, input: &I) -> bool {
+        let room = self.inputs.len() < MAX_INPUTS;
+        if room {
+            self.inputs.push((now, input.clone()));
+        } else {
+            self.left_out += 1;
+        }
+        room
+    }
+}
+
+impl World {
+    /// Logs an external event, if this node is being recorded.
+    pub(super) fn heard(&mut self, node: usize, heard: Heard) {
+        let now = self.now_of(node);
+        if let Some(tapes) = self.tapes_of(node).filter(|tapes| tapes.host.len() < MAX_INPUTS) {
+            tapes.host.push((now, heard));
+        }
+    }
+}

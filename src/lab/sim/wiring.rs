@@ -1,0 +1,285 @@
+//! Drives a simulated node's cores, as an agent's actors do. [`host`](crate::cores::host) defines the effect of each output.
+
+use std::collections::VecDeque;
+
+use super::event::{Event, Heard};
+use super::node::{LedgerQuestion, PolicyQuestion};
+use super::outside::Notice;
+use super::world::World;
+use crate::base::core::{Core, Mono};
+use crate::base::model::{LeaseId, PathId};
+use crate::cores::host::errands::policy_said;
+use crate::cores::host::{Step, Told};
+use crate::cores::ledger::{self, Stage};
+use crate::cores::{health, mesh, policy};
+
+/// One of a node's cores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CoreName {
+    Health,
+    Policy,
+    Ledger,
+    Mesh,
+}
+
+impl CoreName {
+    /// The core that an input is for.
+    pub(super) fn of(told: &Told) -> Self {
+        match told {
+            Told::Health(_) => Self::Health,
+            Told::Policy(_) => Self::Policy,
+            Told::Ledger(_) => Self::Ledger,
+            Told::Mesh(_) => Self::Mesh,
+        }
+    }
+
+    fn tick(self) -> Told {
+        match self {
+            Self::Health => Told::Health(health::Input::Tick),
+            Self::Policy => Told::Policy(policy::Input::Tick),
+            Self::Ledger => Told::Ledger(ledger::Input::Tick),
+            Self::Mesh => Told::Mesh(mesh::Input::Tick),
+        }
+    }
+}
+
+impl World {
+    /// Steps a core with one input.
+    pub(super) fn step(&mut self, node: usize, told: Told) {
+        let core = CoreName::of(&told);
+        match told {
+            Told::Health(input) => self.step_health(node, input),
+            Told::Policy(input) => self.step_policy(node, input),
+            Told::Ledger(input) => self.step_ledger(node, input),
+            Told::Mesh(input) => self.step_mesh(node, input),
+        }
+        self.set_tick(node, core);
+    }
+
+    /// Handles a scheduled tick.
+    pub(super) fn tick(&mut self, node: usize, core: CoreName) {
+        let now = self.now_of(node);
+        let Some(cores) = self.cores_mut(node) else { return };
+        if cores.ticks.get_mut(core as usize).and_then(|tick| tick.take_if(|at_ns| *at_ns <= now.mono.0)).is_none() {
+            // Superseded by an earlier tick. If both scheduled a successor, ticks would multiply without bound.
+            return;
+        }
+        match cores.deadline(core as usize) {
+            Some(deadline) if deadline <= now.mono => self.step(node, core.tick()),
+            // The deadline has moved since this tick was scheduled.
+            _ => self.set_tick(node, core),
+        }
+    }
+
+    fn set_tick(&mut self, node: usize, core: CoreName) {
+        let now_ns = self.now_ns;
+        let Some((life, cores)) = self.nodes.get_mut(node).and_then(|n| Some((n.life, n.cores.as_mut()?))) else {
+            return;
+        };
+        let Some(deadline) = cores.deadline(core as usize) else { return };
+        let at_ns = deadline.0.max(now_ns);
+        let Some(tick) = cores.ticks.get_mut(core as usize) else { return };
+        if tick.is_none_or(|tick| tick > at_ns) {
+            *tick = Some(at_ns);
+            self.queue.push(at_ns, Event::At { node, life, heard: Heard::Tick(core) });
+        }
+    }
+
+    fn step_health(&mut self, node: usize, input: health::Input) {
+        let now = self.now_of(node);
+        let mut out = Vec::new();
+        let kept = self.tapes_of(node).is_some_and(|tapes| tapes.health.note(now, &input));
+        let Some(cores) = self.cores_mut(node) else { return };
+        cores.health.step(now, input, &mut out);
+        if kept && let Some(tapes) = self.tapes_of(node) {
+            tapes.health.outputs.extend(out.iter().cloned());
+        }
+        let mut steps = Vec::new();
+        for output in out {
+            match &output {
+                health::Output::Transition { path, from, to } => {
+                    let fault = self.is_faulty(path);
+                    self.audit.transition(self.now_ns, path.clone(), *from, *to, fault);
+                }
+                health::Output::Discarded { reason, .. } => self.audit.discarded(*reason),
+                health::Output::Refused(_) => self.audit.settings_refused += 1,
+                health::Output::Frozen(frozen) => self.audit.frozen(self.now_ns, node, *frozen),
+                health::Output::Report(_) | health::Output::Gone(_) | health::Output::Canary(_) => {}
+            }
+            if let Some(cores) = self.cores_mut(node) {
+                cores.reports.health_said(&cores.health, now, output, &mut steps);
+            }
+        }
+        self.carry_out(node, steps);
+    }
+
+    /// Performs a node's steps in order.
+    fn carry_out(&mut self, node: usize, steps: Vec<Step>) {
+        for step in steps {
+            match step {
+                Step::Tell(told) => self.tell(node, told),
+                Step::Offer(input) => self.tell(node, Told::Policy(input)),
+                Step::Call(call) => self.call(node, call),
+                Step::Stop { transfer, lease, cancelled } => self.stop_write(node, &transfer, &lease, cancelled),
+                Step::Void(lease) => self.void_write(node, &lease),
+                Step::Canary(canary) => self.canary(node, canary),
+                Step::Used(path) => self.path_used(node, &path),
+                // Connections are not simulated.
+                Step::Member { .. } => {}
+            }
+        }
+    }
+
+    /// Tells the prober that a path was chosen or is carrying a transfer.
+    pub(super) fn path_used(&mut self, node: usize, path: &PathId) {
+        let now = Mono(self.now_ns);
+        let noted = self.cores_mut(node).is_none_or(|cores| cores.hints.used(path, now));
+        self.audit.left_out += u64::from(!noted);
+    }
+
+    fn step_policy(&mut self, node: usize, input: policy::Input) {
+        let now = self.now_of(node);
+        let mut out = Vec::new();
+        let kept = self.tapes_of(node).is_some_and(|tapes| tapes.policy.note(now, &input));
+        let Some(cores) = self.cores_mut(node) else { return };
+        cores.policy.step(now, input, &mut out);
+        if kept && let Some(tapes) = self.tapes_of(node) {
+            tapes.policy.outputs.extend(out.iter().cloned());
+        }
+        for output in out {
+            match output {
+                policy::Output::Decided(record) if self.outside.is_some() => {
+                    self.notice(|_| Some(Notice::Decided(record)))
+                }
+                policy::Output::Decided(record) => {
+                    let chosen = record.chosen.as_ref().and_then(|chosen| chosen.path.as_ref());
+                    let fault = chosen.is_some_and(|path| self.is_faulty(path));
+                    self.audit.decided(self.now_ns, record, fault);
+                }
+                policy::Output::Answer { key, result } => {
+                    let asked = self.cores_mut(node).and_then(|cores| cores.asked_policy.remove(&key));
+                    if let Some(PolicyQuestion::Route(request)) = asked {
+                        self.routed(node, request, result);
+                    }
+                }
+                policy::Output::Plan { key, result } => {
+                    let asked = self.cores_mut(node).and_then(|cores| cores.asked_policy.remove(&key));
+                    if let Some(PolicyQuestion::Plan(transfer)) = asked {
+                        self.planned(node, transfer, result);
+                    }
+                }
+                other => {
+                    let mut steps = Vec::new();
+                    policy_said(other, &mut steps);
+                    self.carry_out(node, steps);
+                }
+            }
+        }
+    }
+
+    fn step_ledger(&mut self, node: usize, input: ledger::Input) {
+        let now = self.now_of(node);
+        let mut out = Vec::new();
+        let kept = self.tapes_of(node).is_some_and(|tapes| tapes.ledger.note(now, &input));
+        let Some(ledger) = self.cores_mut(node).and_then(|cores| cores.ledger.as_mut()) else { return };
+        ledger.step(now, input, &mut out);
+        if kept && let Some(tapes) = self.tapes_of(node) {
+            tapes.ledger.outputs.extend(out.iter().cloned());
+        }
+        for output in out {
+            match output {
+                ledger::Output::Reply { key, reply } => {
+                    if let Some(LedgerQuestion::Call { ticket }) = self.ledger_question(node, key) {
+                        self.reply_lease(node, ticket, reply);
+                    }
+                }
+                ledger::Output::Opened { key, lease, result } => {
+                    if let Some(LedgerQuestion::Open { write }) = self.ledger_question(node, key) {
+                        self.opened(node, write, lease, result);
+                    }
+                }
+                ledger::Output::Accepted { key, result } => {
+                    if let Some(LedgerQuestion::Delivered { write }) = self.ledger_question(node, key) {
+                        self.accepted(node, write, result);
+                    }
+                }
+                ledger::Output::Longest(longest) => {
+                    if let Some(host) = self.nodes.get_mut(node) {
+                        host.longest_lease = Some(longest);
+                    }
+                }
+                other => {
+                    if let ledger::Output::Staged { lease, from, to } = &other {
+                        self.staged(node, lease, *from, *to);
+                    }
+                    let mut steps = Vec::new();
+                    if let Some(cores) = self.cores_mut(node)
+                        && let Some(ledger) = &cores.ledger
+                    {
+                        cores.headroom.ledger_said(ledger, other, &mut steps);
+                    }
+                    self.carry_out(node, steps);
+                }
+            }
+        }
+    }
+
+    fn ledger_question(&mut self, node: usize, key: u64) -> Option<LedgerQuestion> {
+        self.cores_mut(node)?.asked_ledger.remove(&key)
+    }
+
+    /// Sends a request to a node's ledger. `question` identifies who gets the response.
+    pub(super) fn ask_ledger(
+        &mut self,
+        node: usize,
+        question: LedgerQuestion,
+        input: impl FnOnce(u64) -> ledger::Input,
+    ) {
+        let key = self.next_id();
+        if let Some(cores) = self.cores_mut(node) {
+            cores.asked_ledger.insert(key, question);
+            self.tell(node, Told::Ledger(input(key)));
+        }
+    }
+
+    fn staged(&mut self, node: usize, lease: &LeaseId, from: Option<Stage>, to: Option<Stage>) {
+        if from.is_none() && to == Some(Stage::Granted) {
+            self.audit_sessions(node);
+            self.audit_pages(node, lease);
+        }
+        if to.is_none()
+            && let Some(host) = self.nodes.get_mut(node)
+        {
+            host.engine.freed(lease);
+        }
+        self.audit.staged(self.now_ns, lease.clone(), from, to);
+    }
+
+    /// Steps the mesh core. A signature that it requests is fed back before any other input.
+    fn step_mesh(&mut self, node: usize, input: mesh::Input) {
+        let now = self.now_of(node);
+        let mut inputs = VecDeque::from([input]);
+        while let Some(input) = inputs.pop_front() {
+            let mut out = Vec::new();
+            let kept = self.tapes_of(node).is_some_and(|tapes| tapes.mesh.note(now, &input));
+            let Some(mesh) = self.cores_mut(node).and_then(|cores| cores.mesh.as_mut()) else { return };
+            mesh.step(now, input, &mut out);
+            if kept && let Some(tapes) = self.tapes_of(node) {
+                tapes.mesh.outputs.extend(out.iter().cloned());
+            }
+            for output in out {
+                self.show(node, &output);
+                inputs.extend(self.mesh_said(node, output));
+            }
+        }
+    }
+
+    /// Applies a mesh event: another node joined, published a record or left.
+    pub(super) fn learn(&mut self, node: usize, event: mesh::MeshEvent) {
+        let mut steps = Vec::new();
+        if let Some(cores) = self.cores_mut(node) {
+            cores.directory.mesh_said(event, &mut steps);
+        }
+        self.carry_out(node, steps);
+    }
+}

@@ -1,0 +1,313 @@
+//! The bounded data that a timeline collects from journals.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::lack::Lacks;
+use super::time::LAST_MS;
+use super::{MAX_CHANGES, MAX_EVENTS, Options, TimelineError};
+use crate::base::model::{Generation, LeaseId, NodeName, Outcome, PathId, PathState, RequestId, WorkloadName};
+use crate::cores::policy::overrides::OverrideTarget;
+use crate::io::journal::Header;
+use crate::lab::replay::journal::{Axis, utc};
+
+/// The most leases remembered per incarnation. The oldest is evicted first.
+const MAX_LEASES: usize = 65_536;
+
+/// A time range, in milliseconds since the Unix epoch; `from` is before `to`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Window {
+    pub(super) from: u64,
+    pub(super) to: u64,
+}
+
+/// Everything that was gathered.
+#[derive(Debug)]
+pub(super) struct Facts {
+    /// The requested range. Events outside it are not kept.
+    pub(super) asked: Window,
+    pub(super) lives: Vec<Life>,
+    pub(super) life_of: BTreeMap<(NodeName, Generation), usize>,
+    /// The index of the incarnation being fed.
+    pub(super) current: Option<usize>,
+    pub(super) lanes: Vec<Lane>,
+    /// Lane indexes, by observer and path.
+    pub(super) lane_of: BTreeMap<(NodeName, PathId), usize>,
+    /// Decisions that found no admissible path, by deciding node.
+    pub(super) refused: BTreeMap<NodeName, Vec<Decision>>,
+    pub(super) members: BTreeMap<NodeName, Member>,
+    pub(super) overrides: BTreeMap<(NodeName, OverrideTarget), Vec<Overridden>>,
+    /// The times of the first and the last entry, in the requested range or not.
+    pub(super) there: Option<(u64, u64)>,
+    /// The times of the first and the last entry in the requested range.
+    pub(super) within: Option<(u64, u64)>,
+    pub(super) events: usize,
+    pub(super) changes: usize,
+    pub(super) left_out: u64,
+    /// Transfer events whose lease predates the journal or was evicted.
+    pub(super) unknown_leases: u64,
+}
+
+/// One incarnation of a node.
+#[derive(Debug)]
+pub(super) struct Life {
+    pub(super) node: NodeName,
+    pub(super) generation: Generation,
+    pub(super) axis: Axis,
+    pub(super) opened: u64,
+    /// The time of its newest entry.
+    pub(super) last: u64,
+    pub(super) end: End,
+    /// The start of the current freeze, if any.
+    pub(super) frozen_since: Option<u64>,
+    pub(super) frozen: Vec<(u64, u64)>,
+    /// From, to, and what is missing.
+    pub(super) gaps: Vec<(u64, u64, String)>,
+    /// The times at which it rejoined after others had declared it down.
+    pub(super) renewed: Vec<u64>,
+    /// The start and kind of the current hole in the journal; `None` once entries resume.
+    pub(super) interrupted: Option<(u64, Lacks)>,
+    /// Whether it began before its journal does: the segments before `opened` are not there.
+    pub(super) begins_late: bool,
+    /// Its leases: the lane, and the transfer that uses it.
+    leases: BTreeMap<LeaseId, Leased>,
+    oldest_leases: VecDeque<LeaseId>,
+}
+
+/// The way that an incarnation's journal ends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    /// No closing entry: killed, or still running.
+    Open,
+    /// A clean shutdown.
+    Closed,
+    /// A panic in this core.
+    Panicked(&'static str),
+}
+
+/// A lease granted to a decision.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Leased {
+    pub(super) lane: usize,
+    pub(super) granted: u64,
+    /// The index of its transfer in the lane.
+    pub(super) transfer: Option<usize>,
+}
+
+/// One path as one node knows it.
+#[derive(Debug)]
+pub(super) struct Lane {
+    pub(super) observer: NodeName,
+    pub(super) path: PathId,
+    /// The index of the observer's incarnation that last reported the path.
+    pub(super) life: usize,
+    /// State changes, by time. `None` means unknown.
+    pub(super) changes: Vec<(u64, Option<PathState>)>,
+    /// The time from which changes were dropped at the limit, so that the state is unknown.
+    pub(super) cut: Option<u64>,
+    /// When it ceased to exist.
+    pub(super) gone: Vec<u64>,
+    pub(super) decisions: Vec<Decision>,
+    pub(super) transfers: Vec<Transfer>,
+}
+
+/// One decision.
+#[derive(Clone, Debug)]
+pub(super) struct Decision {
+    pub(super) at: u64,
+    pub(super) strict: bool,
+    pub(super) outcome: Outcome,
+    pub(super) class: WorkloadName,
+    pub(super) request: Option<RequestId>,
+}
+
+/// One transfer attempt.
+#[derive(Clone, Debug)]
+pub(super) struct Transfer {
+    pub(super) from: u64,
+    pub(super) to: u64,
+    pub(super) end: Ended,
+}
+
+/// The result of an attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Ended {
+    /// The journal records no result.
+    Unknown,
+    Delivered,
+    Cancelled,
+    Failed(String),
+}
+
+/// One member, as seen by the nodes whose journals were given.
+#[derive(Debug, Default)]
+pub(super) struct Member {
+    /// By observer: the member's last known generation, and when it was live, gone or unknown.
+    pub(super) seen: BTreeMap<NodeName, Seen>,
+    pub(super) moves: Vec<Move>,
+}
+
+/// One observer's view of a member.
+#[derive(Debug, Default)]
+pub(super) struct Seen {
+    pub(super) known: Option<(Generation, bool)>,
+    pub(super) life: usize,
+    pub(super) changes: Vec<(u64, Option<bool>)>,
+}
+
+/// A membership change.
+#[derive(Clone, Debug)]
+pub(super) struct Move {
+    pub(super) at: u64,
+    pub(super) observer: NodeName,
+    pub(super) kind: Moved,
+}
+
+/// The kind of a membership change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Moved {
+    Came,
+    /// The member reappeared with a later generation.
+    Restarted,
+    Went,
+}
+
+/// An operator's override, for as long as it was in effect.
+#[derive(Clone, Debug)]
+pub(super) struct Overridden {
+    pub(super) from: u64,
+    /// The time at which it ended, or else expires.
+    pub(super) to: u64,
+    pub(super) state: PathState,
+    pub(super) reason: String,
+    pub(super) life: usize,
+    pub(super) open: bool,
+}
+
+impl Facts {
+    pub(super) fn new(options: &Options) -> Self {
+        Self {
+            asked: Window { from: options.from_ms.unwrap_or(0), to: options.to_ms.unwrap_or(LAST_MS) },
+            lives: Vec::new(),
+            life_of: BTreeMap::new(),
+            current: None,
+            lanes: Vec::new(),
+            lane_of: BTreeMap::new(),
+            refused: BTreeMap::new(),
+            members: BTreeMap::new(),
+            overrides: BTreeMap::new(),
+            there: None,
+            within: None,
+            events: 0,
+            changes: 0,
+            left_out: 0,
+            unknown_leases: 0,
+        }
+    }
+
+    /// The range to draw: the requested one, with missing ends taken from the entries.
+    pub(super) fn window(&self, options: &Options) -> Result<Window, TimelineError> {
+        let Some((first, last)) = self.within else {
+            let asked = match (options.from_ms, options.to_ms) {
+                (None, None) => "at any time".to_owned(),
+                _ => format!("from {} to {}", utc(self.asked.from), utc(self.asked.to)),
+            };
+            let there = match self.there {
+                None => "the journals are empty".to_owned(),
+                Some((first, last)) => format!("there are some from {} to {}", utc(first), utc(last)),
+            };
+            return Err(TimelineError::Nothing { asked, there });
+        };
+        let from = options.from_ms.unwrap_or(first);
+        Ok(Window { from, to: options.to_ms.unwrap_or(last).max(from.saturating_add(1)) })
+    }
+
+    /// Whether one more decision or transfer is kept.
+    pub(super) fn room_for_event(&mut self) -> bool {
+        room(&mut self.events, MAX_EVENTS, &mut self.left_out)
+    }
+
+    /// Whether one more change is kept.
+    pub(super) fn room_for_change(&mut self) -> bool {
+        room(&mut self.changes, MAX_CHANGES, &mut self.left_out)
+    }
+
+    /// The index of an observer's lane for a path, created if needed; `None` at the limit.
+    pub(super) fn lane(&mut self, observer: &NodeName, path: &PathId, life: usize) -> Option<usize> {
+        let key = (observer.clone(), path.clone());
+        if let Some(lane) = self.lane_of.get(&key) {
+            return Some(*lane);
+        }
+        if !self.room_for_change() {
+            return None;
+        }
+        let (changes, gone, decisions, transfers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let (observer, path) = key.clone();
+        self.lanes.push(Lane { observer, path, life, changes, cut: None, gone, decisions, transfers });
+        self.lane_of.insert(key, self.lanes.len() - 1);
+        Some(self.lanes.len() - 1)
+    }
+}
+
+/// Takes one slot if fewer than `most` are taken; otherwise counts the item in `left_out`.
+pub(super) fn room(taken: &mut usize, most: usize, left_out: &mut u64) -> bool {
+    let room = *taken < most;
+    *taken += usize::from(room);
+    *left_out += u64::from(!room);
+    room
+}
+
+impl Life {
+    /// Creates an incarnation from the header of its first available segment.
+    pub(super) fn new(header: &Header) -> Self {
+        let axis = Axis::of(header);
+        let opened = axis.at_ms(header.opened.mono);
+        Self {
+            node: header.node.clone(),
+            generation: header.generation,
+            axis,
+            opened,
+            begins_late: header.segment > 0,
+            last: opened,
+            end: End::Open,
+            frozen_since: None,
+            frozen: Vec::new(),
+            gaps: Vec::new(),
+            renewed: Vec::new(),
+            interrupted: None,
+            leases: BTreeMap::new(),
+            oldest_leases: VecDeque::new(),
+        }
+    }
+
+    /// Records a lease granted to a decision.
+    pub(super) fn leased(&mut self, lease: LeaseId, leased: Leased) {
+        while self.leases.len() >= MAX_LEASES
+            && let Some(oldest) = self.oldest_leases.pop_front()
+        {
+            self.leases.remove(&oldest);
+        }
+        // Ended leases leave their ids in the queue, so bound it separately.
+        while self.oldest_leases.len() >= 2 * MAX_LEASES {
+            let Some(oldest) = self.oldest_leases.pop_front() else { break };
+            self.leases.remove(&oldest);
+        }
+        self.oldest_leases.push_back(lease.clone());
+        self.leases.insert(lease, leased);
+    }
+
+    pub(super) fn lease_mut(&mut self, lease: &LeaseId) -> Option<&mut Leased> {
+        self.leases.get_mut(lease)
+    }
+
+    /// Removes a lease that is no longer in use.
+    pub(super) fn end_lease(&mut self, lease: &LeaseId) -> Option<Leased> {
+        self.leases.remove(lease)
+    }
+}
+
+impl Lane {
+    /// The latest known state.
+    pub(super) fn state(&self) -> Option<PathState> {
+        self.changes.last().and_then(|(_, state)| *state)
+    }
+}

@@ -1,0 +1,110 @@
+//! Offline what-if decisions: takes one JSON line that describes pools and their samples, and returns a decision
+//! record.
+//!
+//! ```
+//! use seam::model::Profile;
+//! use seam::whatif::decide_line;
+//!
+//! let line = r#"{"workload": "interactive", "pools": [
+//!     {"pool_id": "a", "samples": [[2.1, 0.0], [2.0, 0.0]]},
+//!     {"pool_id": "b", "samples": [[90.0, 0.0], [2.0, 0.0]], "active_sessions": 3}
+//! ]}"#;
+//! let record = decide_line(line, Profile::Reference, 1)?;
+//! assert_eq!(record.chosen.unwrap().pool.as_str(), "a");
+//! # Ok::<(), seam::whatif::WhatIfError>(())
+//! ```
+
+mod fields;
+mod read;
+
+use std::sync::Arc;
+
+use crate::base::model::{Capacity, DecisionId, Evidence, NodeName, Profile, RiskGroup, Workload};
+use crate::cores::health::window::Point;
+use crate::cores::health::{Thresholds, health_of};
+use crate::cores::policy::decide::{Candidate, MAX_EXCLUDED_FRACTION, Target, Terms, decide};
+use crate::cores::policy::record::{Context, DecisionRecord};
+
+/// The most bytes in a line.
+pub const MAX_LINE_BYTES: usize = 16 * 1024 * 1024;
+/// The most pools in a line.
+pub const MAX_POOLS: usize = 4096;
+/// The most samples in a line, over all pools.
+pub const MAX_SAMPLES: usize = 100_000;
+
+/// An error in a what-if line.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum WhatIfError {
+    /// The line is longer than [`MAX_LINE_BYTES`].
+    #[error("line: found {found} bytes, allowed at most {MAX_LINE_BYTES}")]
+    TooLong {
+        /// The line's length in bytes.
+        found: usize,
+    },
+    /// The line is not valid JSON.
+    #[error("line: not JSON: {0}")]
+    NotJson(String),
+    /// A field is invalid.
+    #[error("{field}: found {found}, allowed {allowed}")]
+    Field {
+        /// The field's path, such as `pools[1].samples[3][0]`.
+        field: String,
+        /// The value found, truncated for printing.
+        found: String,
+        /// The allowed values.
+        allowed: String,
+    },
+}
+
+/// Decides one line. `number` names the record: `what-if.0.NUMBER`.
+///
+/// `thresholds` (any subset) and `workload` (a class name or its fields) describe the request, and `pools` the
+/// candidates. Each pool's samples are fed in order, then one route is decided. Fields that a line cannot supply (time,
+/// node, request, lease) are null in the record.
+///
+/// # Errors
+/// Names the field at fault, what was found and what is allowed.
+pub fn decide_line(line: &str, profile: Profile, number: u64) -> Result<DecisionRecord, WhatIfError> {
+    let question = read::line(line, profile)?;
+    let candidates: Vec<Candidate> =
+        question.pools.into_iter().map(|pool| pool.candidate(profile, &question.thresholds)).collect();
+    let terms = Terms {
+        max_excluded_fraction: MAX_EXCLUDED_FRACTION,
+        ..Terms::new(profile, &question.thresholds, &question.workload)
+    };
+    let decision = decide(&terms, &candidates);
+    let node = NodeName::new("what-if").map_err(|error| fields::invalid("id", &error))?;
+    let id = DecisionId { node, generation: 0, input: number };
+    let context = Context::offline(id, Arc::new(question.workload), profile);
+    Ok(DecisionRecord::new(context, &candidates, &decision))
+}
+
+/// A parsed line.
+struct Question {
+    thresholds: Thresholds,
+    workload: Workload,
+    pools: Vec<Pool>,
+}
+
+/// One pool of a parsed line.
+struct Pool {
+    target: Target,
+    risk_group: Option<RiskGroup>,
+    capacity: Capacity,
+    samples: Vec<Point>,
+    /// The age of each sample in whole milliseconds, oldest first.
+    ages_ms: Option<Vec<u64>>,
+}
+
+impl Pool {
+    fn candidate(self, profile: Profile, thresholds: &Thresholds) -> Candidate {
+        let evidence = if self.samples.is_empty() { Evidence::None } else { Evidence::Own };
+        let health = health_of(profile, thresholds, &self.samples, self.ages_ms.as_deref());
+        Candidate {
+            risk_group: self.risk_group,
+            health_age_ms: self.ages_ms.and_then(|ages| ages.last().copied()),
+            evidence,
+            ..Candidate::new(Arc::new(self.target), health, self.capacity)
+        }
+    }
+}

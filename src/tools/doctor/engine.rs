@@ -1,0 +1,247 @@
+//! Checks the configured engines: whether each responds locally and at its advertised address, and can hand over KV.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http_body_util::Full;
+use hyper::Method;
+use hyper::header::CONTENT_TYPE;
+use tokio::net::TcpStream;
+
+use super::Finding;
+use crate::agent::engine::{Poller, StatusClient, credentials, detect, list_models};
+use crate::agent::gateway::{KvOffer, SIDE_CHANNEL};
+use crate::agent::http::{self, Engines};
+use crate::base::core::Now;
+use crate::base::model::Role;
+use crate::cores::routing::{Additions, Cause, EngineRole, Leg, Request, Route};
+use crate::engines::{Credentials, EngineStatus, Health, Secret, State};
+use crate::io::config::{AgentConfig, Config, EngineSpec, EngineUrl};
+
+/// The timeout of a status request.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout for generating one token.
+const FIRST_TOKEN: Duration = Duration::from_secs(30);
+/// Maximum size of a response, in bytes.
+const MAX_ANSWER: usize = 16 << 20;
+
+const CERTIFICATE: &str = "set engine.ca to the CA that issued the engine's certificate, and engine.url and \
+    engine.advertise to hosts that it names; it must not be a CA certificate (CA:FALSE)";
+
+/// Checks the agent's local engine. Returns no findings if none is configured.
+pub async fn examine(config: &Config) -> Vec<Finding> {
+    examine_all(&config.clone().into()).await
+}
+
+/// Checks every engine in a configuration.
+pub async fn examine_all(config: &AgentConfig) -> Vec<Finding> {
+    let specs = [config.hosted_engines(), config.direct_engines()].concat();
+    join_all(specs.iter().map(examine_one)).await.into_iter().flatten().collect()
+}
+
+async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
+    let (url, address) = (&spec.entry.url, &spec.address);
+    let credentials = match credentials::load(&spec.entry) {
+        Ok(credentials) => credentials,
+        Err(error) => return vec![Finding::warn("engine", error.to_string(), "fix that file, or configure another")],
+    };
+    let look = Look { engines: Engines::default(), credentials };
+    let mut findings = vec![look.health(url).await];
+    if findings.iter().any(|finding| finding.remedy.is_some()) {
+        return findings;
+    }
+    findings.push(look.models(url).await);
+    let detected = detect(&look.client(url)).await.ok().map(|(kind, _)| kind);
+    if let Some((found, configured)) = detected.zip(spec.entry.kind).filter(|(found, configured)| found != configured) {
+        let (found, configured) = (found.as_str(), configured.as_str());
+        let (problem, remedy) = (
+            format!("the engine is {found}, but is configured as {configured}"),
+            format!("set kind = \"{found}\" in [engine]"),
+        );
+        findings.push(Finding::warn("engine kind", problem, remedy));
+        return findings;
+    }
+    let polled = Poller::new(spec).poll(spec, &look.credentials, Now::default).await;
+    let expects_nixl = polled.status.pairing.connector.returns_parameters() && spec.entry.role != EngineRole::Both;
+    let is_prefill = spec.roles.contains(&Role::Prefill) && !polled.status.aggregated_only;
+    let bootstrap = match polled.status.pairing.bootstrap.as_ref().filter(|_| is_prefill) {
+        Some((host, port)) => Some(bootstrap(host, *port).await),
+        None => None,
+    };
+    let is_closed = bootstrap.as_ref().is_some_and(|finding| finding.remedy.is_some());
+    match polled.health {
+        Health::Well => {
+            findings.extend(problem(&polled.status));
+            findings.extend([metrics(&polled.status, expects_nixl), pairing(&polled.status)]);
+        }
+        // The poll reads Mooncake's bootstrap server too.
+        Health::Broken(error) | Health::Late(error) if is_closed && error.contains("engine.bootstrap") => {}
+        Health::Broken(error) | Health::Late(error) => {
+            let remedy = "compare [engine] and node.roles with the flags that it was started with";
+            findings.push(Finding::warn("engine pairing", error, remedy));
+        }
+    }
+    findings.extend(bootstrap);
+    if address != url {
+        findings.push(look.outside(address).await);
+    }
+    if expects_nixl && spec.roles.contains(&Role::Prefill) {
+        findings.push(look.hands_over(url, address).await);
+    }
+    findings
+}
+
+/// The problem of an engine that passes its health check, such as a version that is too old.
+fn problem(status: &EngineStatus) -> Option<Finding> {
+    let found = format!("it is {}: {}", status.state.as_str(), status.detail);
+    let remedy = match status.state {
+        State::Up => "it still gets requests; docs/engines.md has the supported versions and flags",
+        _ => "it gets no requests until it is up: see its log",
+    };
+    (!status.detail.is_empty()).then(|| Finding::warn("engine status", found, remedy))
+}
+
+/// Connects to the bootstrap server of a prefill engine, as decode engines do for every split request.
+async fn bootstrap(host: &str, port: u16) -> Finding {
+    const WHAT: &str = "engine bootstrap";
+    let origin = http::origin(host, port);
+    let error = match tokio::time::timeout(PATIENCE, TcpStream::connect((host, port))).await {
+        Ok(Ok(_)) => return Finding::ok(WHAT, format!("{origin} accepts connections from this host")),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("timeout after {} s", PATIENCE.as_secs()),
+    };
+    let remedy = "split requests fail until decode engines reach this port. Set engine.bootstrap (or the port after \
+        --prefill URL) to where the engine listens: SGLang's --disaggregation-bootstrap-port, or vLLM's \
+        VLLM_MOONCAKE_BOOTSTRAP_PORT. Then open that TCP port to the decode hosts";
+    Finding::warn(WHAT, format!("cannot connect to {origin}: {error}"), remedy)
+}
+
+fn metrics(status: &EngineStatus, expects_nixl: bool) -> Finding {
+    const WHAT: &str = "engine metrics";
+    if !status.load.is_read {
+        let remedy =
+            "start vLLM without --disable-log-stats and let this agent read /metrics, or its host never looks full";
+        return Finding::warn(WHAT, "no request counts are reported", remedy);
+    }
+    if expects_nixl && status.aggregated_only {
+        let remedy = "start vLLM with --kv-transfer-config: without it no request is split over this engine";
+        return Finding::warn(WHAT, "no NixlConnector is reported", remedy);
+    }
+    match (status.load.kv_tokens, status.ranks.len()) {
+        (0, _) => Finding::ok(WHAT, "the KV cache size is not reported"),
+        (tokens, 1) => Finding::ok(WHAT, format!("its KV cache holds {tokens} tokens")),
+        (tokens, ranks) => Finding::ok(WHAT, format!("its KV cache holds {tokens} tokens in {ranks} ranks")),
+    }
+}
+
+fn pairing(status: &EngineStatus) -> Finding {
+    const WHAT: &str = "engine pairing";
+    if status.aggregated_only {
+        return Finding::ok(WHAT, "none: it serves aggregated requests only");
+    }
+    let facts: String = status.pairing.facts.iter().map(|(name, value)| format!(", {name} {value:?}")).collect();
+    // Its serialized name is the one in the configuration.
+    let connector = serde_json::json!(status.pairing.connector);
+    Finding::ok(WHAT, format!("by connector {}{facts}", connector.as_str().unwrap_or_default()))
+}
+
+struct Look {
+    engines: Engines,
+    credentials: Credentials,
+}
+
+impl Look {
+    /// Runs a one-token prefill, and checks the address from which a decode engine would fetch the KV.
+    async fn hands_over(&self, url: &EngineUrl, address: &EngineUrl) -> Finding {
+        const WHAT: &str = "engine KV";
+        let answer = async {
+            let prompt = br#"{"prompt":"Seam looks whether this engine hands over its KV.","temperature":0}"#;
+            let prompt =
+                Request::parse(Route::Completions, prompt.as_slice().into()).map_err(|error| error.to_string())?;
+            let request = http::request(Method::POST, &format!("{url}/v1/completions"), self.credentials.key.as_ref());
+            let request = request
+                .header(CONTENT_TYPE, "application/json")
+                .body(Full::new(prompt.body(Leg::Prefill, Additions::default())));
+            match http::ask(self.to_engine(), request, MAX_ANSWER, FIRST_TOKEN).await {
+                Ok((status, body)) if status.is_success() => Ok(KvOffer::parse(&body)),
+                Ok((status, _)) => Err(format!("POST {url}/v1/completions: {status}")),
+                Err(error) => Err(format!("POST {url}/v1/completions: {error}")),
+            }
+        };
+        match answer.await {
+            // The placeholder stands for any other host.
+            Ok(Ok(offer)) => match offer.unreachable_address(&address.to_string(), "http://another-host") {
+                Some(at) if !address.is_loopback() => Finding::warn(
+                    WHAT,
+                    format!("it is offered at {at}, where no other host can fetch it"),
+                    SIDE_CHANNEL,
+                ),
+                _ => Finding::ok(WHAT, "decode engines can be told where to fetch the KV cache"),
+            },
+            Ok(Err(failure)) if failure.cause == Cause::NoKv => {
+                Finding::warn(WHAT, failure.to_string(), "without KV handover no request is split: see docs/engines.md")
+            }
+            Ok(Err(failure)) => Finding::ok(WHAT, format!("not known: {failure}")),
+            Err(found) => Finding::warn(WHAT, found, "see vLLM's own log"),
+        }
+    }
+
+    fn to_engine(&self) -> (&Engines, Option<&Secret>) {
+        (&self.engines, self.credentials.ca.as_ref())
+    }
+
+    fn client(&self, url: &EngineUrl) -> StatusClient<'_> {
+        StatusClient {
+            pool: &self.engines,
+            credentials: &self.credentials,
+            base_url: url.to_string(),
+            timeout: PATIENCE,
+        }
+    }
+
+    async fn ask(&self, url: &EngineUrl, path: &str) -> Result<Bytes, String> {
+        self.client(url).get(path).await.map_err(|error| error.to_string())
+    }
+
+    async fn health(&self, url: &EngineUrl) -> Finding {
+        match self.ask(url, "/health").await {
+            Ok(_) => Finding::ok("engine", format!("{url} is healthy")),
+            Err(found) if found.contains("certificate") => Finding::warn("engine", found, CERTIFICATE),
+            Err(found) => Finding::warn(
+                "engine",
+                found,
+                "start the engine, or set engine.url to where it listens; until it responds, its host gets no requests",
+            ),
+        }
+    }
+
+    async fn models(&self, url: &EngineUrl) -> Finding {
+        const WHAT: &str = "engine models";
+        match list_models(&self.client(url)).await {
+            Ok(models) if !models.is_empty() => {
+                let names: Vec<&str> = models.iter().map(|model| model.id.as_str()).take(5).collect();
+                Finding::ok(WHAT, names.join(", "))
+            }
+            Ok(_) => Finding::warn(WHAT, "the engine lists no models", "see the engine's log"),
+            Err(found) => Finding::warn(
+                WHAT,
+                found,
+                "let this agent read /v1/models; an engine with --api-key needs engine.token_file",
+            ),
+        }
+    }
+
+    async fn outside(&self, address: &EngineUrl) -> Finding {
+        const WHAT: &str = "engine address";
+        match self.ask(address, "/health").await {
+            Ok(_) => Finding::ok(WHAT, format!("gateways reach it at {address}")),
+            Err(found) if found.contains("certificate") => Finding::warn(WHAT, found, CERTIFICATE),
+            Err(found) => Finding::warn(
+                WHAT,
+                found,
+                "gateways use this address: make vLLM listen on it (--host 0.0.0.0), or set engine.advertise",
+            ),
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Generates a host's first configuration using only the installed binaries: host detection ([`found`]), the generated
+//! files ([`Setup`]), and the embedded files ([`Bundle`]). This module writes no files itself.
+
+mod bundle;
+pub mod found;
+mod setting;
+mod text;
+mod unit;
+
+use std::path::PathBuf;
+
+pub use bundle::Bundle;
+pub use setting::Setting;
+pub use unit::is_hidden;
+
+use crate::base::model::{NodeName, Role};
+use crate::io::config::{EngineUrl, LocalEngineKind};
+use crate::io::net::Advertised;
+
+/// The file name of the configuration.
+pub const CONFIG_FILE: &str = "agent.toml";
+/// The file name of the systemd unit.
+pub const UNIT_FILE: &str = "seam-agent.service";
+
+/// The inputs from which one agent's files are generated. Paths are absolute.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Setup {
+    /// The directory of the configuration.
+    pub dir: PathBuf,
+    /// The agent's state directory.
+    pub data_dir: PathBuf,
+    /// The agent's name.
+    pub name: NodeName,
+    /// The agent's roles; `Router` means a gateway.
+    pub roles: Vec<Role>,
+    /// The address at which other hosts reach this one.
+    pub address: Advertised,
+    /// The mesh port. The API uses this port minus 1, a gateway plus 4, and probes plus 1,000.
+    pub port: u16,
+    /// Members to join through, `host` or `host:port`.
+    pub seeds: Vec<String>,
+    /// Its cluster's name.
+    pub cluster: String,
+    /// The directory of a development CA shared by the agents of one machine. Without it, the CA certificate and the
+    /// agent's certificate and key are next to the configuration.
+    pub throw_away: Option<PathBuf>,
+    /// The agent's local engine.
+    pub engine: Option<(EngineUrl, LocalEngineKind)>,
+    /// RDMA ports whose networks are measured in addition to the mesh network.
+    pub rdma: Vec<found::RdmaPort>,
+    /// Keys that are applied last, overriding all of the above.
+    pub settings: Vec<Setting>,
+}

@@ -1,0 +1,187 @@
+//! Detects a host's name, address, RDMA ports and engine. It changes nothing, and sends no packets off the host except
+//! DNS lookups and requests to an engine that the operator named.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::agent::engine::{StatusClient, detect};
+use crate::agent::http::Engines;
+use crate::base::model::Role;
+use crate::engines::Credentials;
+use crate::io::config::{EngineUrl, LocalEngineKind};
+use crate::io::net::{Advertised, DEFAULT_MESH_PORT};
+use crate::io::transport::verbs::sysfs::{self, Port};
+
+/// The timeout for detecting an engine.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// Documentation addresses (RFC 5737, RFC 3849), used to select the default route.
+const ELSEWHERE: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
+
+/// The kernel's host name.
+#[must_use]
+pub fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// This host's source address towards the first of `seeds` that is not loopback, or else on its default route.
+#[must_use]
+pub fn address(seeds: &[Advertised]) -> Option<IpAddr> {
+    let looked_up = seeds.iter().filter_map(|seed| (seed.host.as_str(), 0).to_socket_addrs().ok()).flatten();
+    // Debian gives a host's own name a loopback address.
+    looked_up.map(|seed| seed.ip()).filter(|ip| !ip.is_loopback()).chain(ELSEWHERE).find_map(own_address_towards)
+}
+
+/// Connecting a UDP socket chooses the route, and sends nothing.
+fn own_address_towards(to: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(SocketAddr::new(to, DEFAULT_MESH_PORT)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// An RDMA port whose network can be probed.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RdmaPort {
+    /// The device's name, followed by the port number unless that is 1.
+    pub name: String,
+    /// Its address.
+    pub ip: IpAddr,
+    /// Its speed in Gb/s, if the kernel reports it.
+    pub gbps: Option<f64>,
+}
+
+/// Lists the RDMA ports under `root` (normally `/`). Returns those that can be probed, one per address, and the names
+/// of those that are down, have no IP address, or are InfiniBand.
+#[must_use]
+pub fn rdma_ports(root: &Path) -> (Vec<RdmaPort>, Vec<String>) {
+    let (mut usable, mut others) = (Vec::<RdmaPort>::new(), Vec::new());
+    for port in sysfs::ports(root) {
+        let name = if port.number == 1 { port.device.clone() } else { format!("{}-{}", port.device, port.number) };
+        match ip_of(&port) {
+            Some(ip) if usable.iter().any(|known| known.ip == ip) => {}
+            Some(ip) => usable.push(RdmaPort { name, ip, gbps: port.gbps() }),
+            None => others.push(name),
+        }
+    }
+    (usable, others)
+}
+
+/// On Ethernet (RoCE), the GID is an IP address.
+fn ip_of(port: &Port) -> Option<IpAddr> {
+    let gid = Ipv6Addr::from(port.address_now(None).ok()?.gid);
+    (port.is_active() && port.is_ethernet() && !gid.is_unicast_link_local()).then(|| gid.to_canonical())
+}
+
+/// A detected engine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Engine {
+    /// The engine's base URL.
+    pub url: EngineUrl,
+    /// vLLM or SGLang.
+    pub kind: LocalEngineKind,
+    /// The role that it was started with; only SGLang reports this.
+    pub role: Option<Role>,
+}
+
+impl Engine {
+    /// Whether the engine can serve an agent with these roles. True if either side has no role.
+    #[must_use]
+    pub fn suits(&self, roles: &[Role]) -> bool {
+        roles.is_empty() || self.role.is_none_or(|role| roles.contains(&role))
+    }
+}
+
+/// The usual local URLs of engines with these roles, most likely first: the port in vLLM's examples for the role,
+/// vLLM's default, then SGLang's.
+#[must_use]
+pub fn usual_urls(roles: &[Role]) -> Vec<EngineUrl> {
+    let ports: &[u16] = match (roles.contains(&Role::Prefill), roles.contains(&Role::Decode)) {
+        (true, false) => &[8100, 8000, 30000],
+        (false, true) => &[8200, 8000, 30001, 30000],
+        _ => &[8000, 8200, 8100, 30000, 30001],
+    };
+    ports.iter().filter_map(|port| format!("http://127.0.0.1:{port}").parse().ok()).collect()
+}
+
+/// The first of `urls` at which vLLM or SGLang responds. Other servers on those ports are skipped.
+pub async fn engine(urls: &[EngineUrl]) -> Option<Engine> {
+    engine_for(&[], urls).await
+}
+
+/// The first engine at `urls` that [suits](Engine::suits) an agent with these roles.
+pub async fn engine_for(roles: &[Role], urls: &[EngineUrl]) -> Option<Engine> {
+    let engines = Engines::default();
+    let found = join_all(urls.iter().map(|url| engine_at(&engines, url))).await;
+    found.into_iter().flatten().find(|engine| engine.suits(roles))
+}
+
+async fn engine_at(pool: &Engines, url: &EngineUrl) -> Option<Engine> {
+    let client =
+        StatusClient { pool, credentials: &Credentials::default(), base_url: url.to_string(), timeout: PATIENCE };
+    let (kind, mode) = detect(&client).await.ok()?;
+    Some(Engine { url: url.clone(), kind: LocalEngineKind::of(kind)?, role: mode.role() })
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+    use axum::routing::get;
+
+    use super::*;
+
+    #[test]
+    fn only_active_ports_with_an_ip_address_are_taken_each_address_once() {
+        let root = tempfile::tempdir().unwrap();
+        for (port, state, layer, gid) in [
+            ("ib0/ports/1", "4: ACTIVE", "InfiniBand", "fec0::1"),
+            ("mlx5_0/ports/1", "4: ACTIVE", "Ethernet", "::ffff:198.51.100.1"),
+            ("mlx5_0/ports/2", "4: ACTIVE", "Ethernet", "2001:db8::2"),
+            ("mlx5_1/ports/1", "1: DOWN", "Ethernet", "::ffff:198.51.100.3"),
+            ("mlx5_2/ports/1", "4: ACTIVE", "Ethernet", "fe80::4"),
+            ("mlx5_3/ports/1", "4: ACTIVE", "Ethernet", "::ffff:198.51.100.1"),
+        ] {
+            let rate = "200 Gb/sec (4X HDR)";
+            for (file, text) in [
+                ("state", state),
+                ("link_layer", layer),
+                ("rate", rate),
+                ("gids/0", gid),
+                ("gid_attrs/types/0", "RoCE v2"),
+            ] {
+                let path = root.path().join("sys/class/infiniband").join(port).join(file);
+                std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+                std::fs::write(path, text).unwrap();
+            }
+        }
+        let port = |name: &str, ip: &str| RdmaPort { name: name.into(), ip: ip.parse().unwrap(), gbps: Some(200.0) };
+        let (usable, others) = rdma_ports(root.path());
+        assert_eq!(usable, [port("mlx5_0", "198.51.100.1"), port("mlx5_0-2", "2001:db8::2")]);
+        assert_eq!(others, ["ib0", "mlx5_1", "mlx5_2"]);
+    }
+
+    async fn serve(router: Router) -> EngineUrl {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+        tokio::spawn(axum::serve(listener, router).into_future());
+        url
+    }
+
+    #[tokio::test]
+    async fn detection_skips_other_servers_and_identifies_the_engine_kind() {
+        let says = |path: &str, text: &'static str| serve(Router::new().route(path, get(move || async move { text })));
+        let other = serve(Router::new().fallback(|| async { "<html>" })).await;
+        let vllm = says("/version", r#"{"version": "0.32.0"}"#).await;
+        let sglang = says("/server_info", r#"{"disaggregation_mode": "prefill"}"#).await;
+        assert_eq!(engine(std::slice::from_ref(&other)).await, None);
+        let found = engine(&[other, vllm.clone(), sglang.clone()]).await;
+        assert_eq!(found, Some(Engine { url: vllm.clone(), kind: LocalEngineKind::Vllm, role: None }));
+        let found = engine_for(&[Role::Decode], &[sglang.clone(), vllm.clone()]).await;
+        assert_eq!(found.unwrap().url, vllm, "not one that was started for the other role");
+        let found = engine_for(&[Role::Prefill, Role::Router], &[sglang.clone(), vllm]).await;
+        assert_eq!(found, Some(Engine { url: sglang, kind: LocalEngineKind::Sglang, role: Some(Role::Prefill) }));
+    }
+}
