@@ -5,5 +5,8 @@ pub mod causes;
 pub mod codec;
 pub mod core;
 pub mod fault;
+pub(crate) mod lru;
 pub mod model;
 pub(crate) mod page;
+#[cfg(feature = "agent")]
+pub(crate) mod stats;

@@ -58,6 +58,8 @@ pub mod unstable {
     pub use crate::agent::reload::files::FileWatcher;
     #[cfg(feature = "agent")]
     pub use crate::agent::service::engines::NewEngine;
+    #[cfg(feature = "agent")]
+    pub use crate::base::stats::quantile;
     pub use crate::cores::console::unknown::{AssumedGbps, known_kv_bytes};
     #[cfg(feature = "agent")]
     pub use crate::engines::mock;

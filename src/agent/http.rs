@@ -160,11 +160,6 @@ pub(crate) enum NoAnswer {
     Late(Duration),
 }
 
-/// The URL of a port that speaks plain HTTP; `host` is a name or an address without brackets.
-pub(crate) fn origin(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("http://[{host}]:{port}") } else { format!("http://{host}:{port}") }
-}
-
 /// Starts a request, with the engine's API key if it has one.
 pub(crate) fn request(method: Method, url: &str, key: Option<&Secret>) -> Builder {
     let request = Request::builder().method(method).uri(url);

@@ -3,15 +3,11 @@
 
 mod status;
 
-use std::sync::Arc;
-
 use serde::{Deserialize, Serialize};
 
 use crate::base::model::{
     Extent, Lease, LeaseId, ModelName, NodeName, PathId, PathState, RailName, RequestId, WorkloadName,
 };
-use crate::cores::policy::record::DecisionRecord;
-use crate::cores::routing::RequestRecord;
 
 pub use status::{EngineLine, LeaseLine, MemberLine, PathLine, Status};
 
@@ -321,39 +317,6 @@ pub struct Done {
     pub changed: bool,
     /// The resulting state, as text.
     pub detail: String,
-}
-
-/// `GET /v1/requests/{id}`: everything that the mesh knows about a request.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Found {
-    /// The gateways' records of requests with this id, newest first.
-    pub requests: Vec<RequestRecord>,
-    /// The decisions that were made for them, in order.
-    pub decisions: Vec<Arc<DecisionRecord>>,
-    /// Members that did not respond, or run version 0.1.
-    pub not_asked: Vec<NodeName>,
-}
-
-impl Found {
-    /// Merges another member's results, skipping duplicates.
-    pub fn merge(&mut self, other: Self) {
-        for request in other.requests {
-            let known = |one: &RequestRecord| {
-                (&one.gateway, one.ts, &one.request_id) == (&request.gateway, request.ts, &request.request_id)
-            };
-            if !self.requests.iter().any(known) {
-                self.requests.push(request);
-            }
-        }
-        for decision in other.decisions {
-            if !self.decisions.iter().any(|known| known.id == decision.id) {
-                self.decisions.push(decision);
-            }
-        }
-        self.requests.sort_by_key(|request| std::cmp::Reverse(request.ts));
-        self.decisions.sort_by_key(|decision| decision.ts);
-    }
 }
 
 /// An error as RFC 9457 problem details (`application/problem+json`).

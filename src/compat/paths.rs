@@ -1,7 +1,7 @@
 //! The public modules at the crate's root. Their paths are released, and do not follow the folders.
 
 pub use super::{engine, gateway};
-pub use crate::base::{api, causes, codec, core, fault, model};
+pub use crate::base::{causes, codec, core, fault, model};
 pub use crate::cores::{console, health, host, ledger, mesh, policy};
 #[cfg(feature = "agent")]
 pub use crate::io::{arena, config, journal, metrics, net, trace, transport};
@@ -10,3 +10,10 @@ pub use crate::lab::{baselines as rivals, sim, whatif};
 pub use crate::lab::{compare, eval, replay, timeline};
 #[cfg(feature = "agent")]
 pub use crate::tools::{client, demo, doctor, setup};
+
+/// The request and response bodies of the HTTP API. Times are in milliseconds and sizes in bytes; names are validated
+/// during deserialisation.
+pub mod api {
+    pub use crate::base::api::*;
+    pub use crate::cores::console::found::Found;
+}

@@ -11,6 +11,7 @@
 mod book;
 pub(crate) mod failures;
 mod findings;
+pub(crate) mod found;
 mod host;
 mod order;
 mod overview;

@@ -7,13 +7,14 @@ pub mod certs;
 mod endpoint;
 pub(crate) mod frame;
 mod host_port;
+pub(crate) mod local;
 mod reset;
 pub(crate) mod secret;
 mod tls;
 
 pub use endpoint::{Connection, Endpoint, EndpointCounters, EndpointOptions, NetError, RenewError, Traffic};
-pub(crate) use host_port::reaches;
 pub use host_port::{Advertised, DEFAULT_MESH_PORT, HostPort, InvalidHostPort};
+pub(crate) use host_port::{http_origin, reaches};
 pub use reset::ResetSecret;
 pub(crate) use secret::Secrets;
 pub(crate) use tls::MAX_RENEWAL_INTERVAL;

@@ -8,7 +8,6 @@ mod kv_load;
 mod p2c;
 mod prequal;
 mod rail_monitor;
-mod recent;
 mod round_robin;
 mod simple;
 #[cfg(test)]
@@ -46,6 +45,9 @@ coded!(
         KvLoad = "kv_load",
     }
 );
+
+/// The most pools that a baseline remembers: more than any bundled history has, and a few MiB at worst.
+const MAX_POOLS: usize = 4_096;
 
 /// The request that a baseline routes.
 #[derive(Clone, Copy, Debug)]

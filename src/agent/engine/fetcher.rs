@@ -13,6 +13,7 @@ use crate::cores::routing::EngineRole;
 use crate::engines::adapter::{Mode, Settings};
 use crate::engines::{Credentials, EngineKind, Health, Incarnation, Poll};
 use crate::io::config::EngineSpec;
+use crate::io::net::http_origin;
 
 /// The default port of every bootstrap server.
 const BOOTSTRAP_PORT: u16 = 8_998;
@@ -118,7 +119,7 @@ impl Fetcher {
             let (host, port) = self.bootstrap(spec);
             // The bootstrap server speaks plain HTTP, so it must not get the engine's key.
             let client =
-                StatusClient { credentials: &Credentials::default(), base_url: http::origin(&host, port), ..client };
+                StatusClient { credentials: &Credentials::default(), base_url: http_origin(&host, port), ..client };
             let body = client.get(directory.route).await.map_err(|error| error.health(" (engine.bootstrap)"))?;
             self.listed_ranks = (directory.parse)(&body);
             if self.listed_ranks.is_empty() {

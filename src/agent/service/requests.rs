@@ -3,7 +3,7 @@
 use super::{Service, ServiceError};
 use crate::agent::console::{Said, ask_all};
 use crate::agent::questions::Question;
-use crate::base::api::Found;
+use crate::cores::console::found::Found;
 
 impl Service {
     /// Finds a request by its request id or by the name of one of its attempts. Queries every member; an unresponsive

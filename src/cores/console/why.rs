@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::refusals::passed_over;
 use super::words::names;
-use crate::base::api::Found;
+use crate::cores::console::found::Found;
 use crate::cores::{policy, routing};
 
 /// `GET /v1/mesh/why`.

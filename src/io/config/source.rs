@@ -204,7 +204,7 @@ impl ConfigSource {
 fn engine_table(url: &EngineUrl, role: EngineRole, bootstrap_port: Option<u16>) -> Table {
     let mut entry =
         Table::from_iter([("url".to_owned(), url.to_string().into()), ("role".to_owned(), role.as_str().into())]);
-    let bootstrap = bootstrap_port.map(|port| crate::agent::http::origin(url.host(), port));
+    let bootstrap = bootstrap_port.map(|port| crate::io::net::http_origin(url.host(), port));
     entry.extend(bootstrap.map(|url| ("bootstrap".to_owned(), url.into())));
     entry
 }

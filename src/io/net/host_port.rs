@@ -128,6 +128,11 @@ fn parse(text: &str) -> Option<Advertised> {
     (name && port != Some(0)).then(|| Advertised { host: host.to_owned(), port })
 }
 
+/// The URL of a port that speaks plain HTTP; `host` is a name or an address without brackets.
+pub(crate) fn http_origin(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("http://[{host}]:{port}") } else { format!("http://{host}:{port}") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

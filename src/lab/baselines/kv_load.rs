@@ -10,8 +10,9 @@
 //! engines. Decode blocks are a pool's active sessions times a constant; Dynamo counts them per request. For a request
 //! without prefix blocks, only decode blocks count. Latency and health are ignored.
 
-use super::recent::{MAX_POOLS, Recent};
+use super::MAX_POOLS;
 use super::{Ask, Rival, Sight};
+use crate::base::lru::Lru;
 
 /// Blocks per decoding session: the mean of Mooncake's conversation trace, whose prompts have 12,035 tokens in blocks
 /// of 512. A much lower value lets the cache decide everything; a much higher one makes it irrelevant.
@@ -25,7 +26,7 @@ const MAX_BLOCKS: usize = 4_096;
 const MAX_BLOCKS_IN_ALL: usize = 1 << 20;
 
 pub(super) struct KvLoad {
-    caches: Recent<String, Recent<u64, ()>>,
+    caches: Lru<String, Lru<u64, ()>>,
     max_blocks: usize,
     max_blocks_in_all: usize,
 }
@@ -36,7 +37,7 @@ impl KvLoad {
     }
 
     fn bounded(max_pools: usize, max_blocks: usize, max_blocks_in_all: usize) -> Self {
-        Self { caches: Recent::new(max_pools), max_blocks, max_blocks_in_all }
+        Self { caches: Lru::new(max_pools), max_blocks, max_blocks_in_all }
     }
 
     /// The number of `blocks` after the prefix that the pool has cached.
@@ -48,17 +49,17 @@ impl KvLoad {
     /// Records that the pool has cached `blocks`. They are touched in reverse, so that LRU eviction takes a prompt's
     /// tail first, and an oversized prompt leaves its head in the cache.
     fn place(&mut self, name: &str, blocks: &[u64]) {
-        let cache = self.caches.used(name, || Recent::new(self.max_blocks));
+        let cache = self.caches.touch(name, || Lru::new(self.max_blocks));
         for block in blocks.iter().take(self.max_blocks).rev() {
-            cache.used(block, || ());
+            cache.touch(block, || ());
         }
         while self.blocks() > self.max_blocks_in_all {
-            self.caches.forget_oldest();
+            self.caches.evict_oldest();
         }
     }
 
     fn blocks(&self) -> usize {
-        self.caches.values().map(Recent::len).sum()
+        self.caches.values().map(Lru::len).sum()
     }
 }
 

@@ -17,9 +17,10 @@
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::recent::{MAX_POOLS, Recent};
+use super::MAX_POOLS;
 use super::simple::compare;
 use super::{Ask, Finished, Rival, Sight};
+use crate::base::lru::Lru;
 
 /// τ, the decay's time constant: Finagle's and Linkerd's default. Must be above 0. Much shorter forgets a fault between
 /// two requests; much longer avoids a pool for minutes after it has recovered.
@@ -106,7 +107,7 @@ struct Estimates {
     rest: f64,
     /// The initial estimate.
     unseen: f64,
-    pools: Recent<String, Peak>,
+    pools: Lru<String, Peak>,
 }
 
 #[derive(Clone, Copy)]
@@ -128,12 +129,12 @@ impl Peak {
 
 impl Estimates {
     fn new(rest: f64, unseen: f64) -> Self {
-        Self { rest, unseen, pools: Recent::new(MAX_POOLS) }
+        Self { rest, unseen, pools: Lru::new(MAX_POOLS) }
     }
 
     fn of(&mut self, name: &str, at_ms: f64) -> f64 {
         let unseen = Peak { value: self.unseen, at_ms };
-        self.pools.used(name, || unseen).sunk(self.rest, at_ms)
+        self.pools.touch(name, || unseen).sunk(self.rest, at_ms)
     }
 
     /// The one of `drawn` with the smallest cost, the first on a tie.
@@ -151,7 +152,7 @@ impl Estimates {
             return;
         }
         let at_ms = outcome.at_ms;
-        let peak = self.pools.used(outcome.name, || Peak { value: sample, at_ms });
+        let peak = self.pools.touch(outcome.name, || Peak { value: sample, at_ms });
         let left = peak.left(at_ms);
         let risen = sample > peak.sunk(self.rest, at_ms);
         let value = if risen { sample } else { peak.value * left + sample * (1.0 - left) };

@@ -10,9 +10,10 @@
 //! count starts from zero. If all rails are paused, the one whose pause ends first is chosen; the first in order wins a
 //! tie.
 
-use super::recent::{MAX_POOLS, Recent};
+use super::MAX_POOLS;
 use super::round_robin::Rotation;
 use super::{Ask, Finished, Rival, Sight};
+use crate::base::lru::Lru;
 
 /// Errors that pause a rail.
 const ERRORS: usize = 3;
@@ -26,7 +27,7 @@ const MAX_PAUSE_MS: f64 = 300_000.0;
 pub(super) struct RailMonitor {
     rotation: Rotation,
     /// The rails that have had an error.
-    rails: Recent<String, Rail>,
+    rails: Lru<String, Rail>,
 }
 
 struct Rail {
@@ -38,7 +39,7 @@ struct Rail {
 
 impl RailMonitor {
     pub(super) fn new() -> Self {
-        Self { rotation: Rotation::default(), rails: Recent::new(MAX_POOLS) }
+        Self { rotation: Rotation::default(), rails: Lru::new(MAX_POOLS) }
     }
 
     fn paused_until_ms(&self, name: &str) -> f64 {
@@ -68,7 +69,7 @@ impl Rival for RailMonitor {
             }
             return;
         }
-        let rail = self.rails.used(outcome.name, || Rail {
+        let rail = self.rails.touch(outcome.name, || Rail {
             errors: Vec::new(),
             paused_until_ms: f64::NEG_INFINITY,
             next_pause_ms: PAUSE_MS,

@@ -18,6 +18,7 @@ use crate::base::model::Role;
 use crate::cores::routing::{Additions, Cause, EngineRole, Leg, Request, Route};
 use crate::engines::{Credentials, EngineStatus, Health, Secret, State};
 use crate::io::config::{AgentConfig, Config, EngineSpec, EngineUrl};
+use crate::io::net::http_origin;
 
 /// The timeout of a status request.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -105,7 +106,7 @@ fn problem(status: &EngineStatus) -> Option<Finding> {
 /// Connects to the bootstrap server of a prefill engine, as decode engines do for every split request.
 async fn bootstrap(host: &str, port: u16) -> Finding {
     const WHAT: &str = "engine bootstrap";
-    let origin = http::origin(host, port);
+    let origin = http_origin(host, port);
     let error = match tokio::time::timeout(PATIENCE, TcpStream::connect((host, port))).await {
         Ok(Ok(_)) => return Finding::ok(WHAT, format!("{origin} accepts connections from this host")),
         Ok(Err(error)) => error.to_string(),

@@ -7,8 +7,7 @@ use toml::{Table, Value};
 use super::{ConfigSource, gateway_bind, get, set};
 use crate::base::model::NodeName;
 use crate::io::config::EngineUrl;
-use crate::io::net::{Advertised, DEFAULT_MESH_PORT, reaches};
-use crate::tools::setup::found;
+use crate::io::net::{Advertised, DEFAULT_MESH_PORT, local, reaches};
 
 /// The fallbacks that an agent without a file uses for keys that are not set.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,13 +30,13 @@ pub(super) struct ThisHost;
 
 impl Host for ThisHost {
     fn name(&self) -> String {
-        found::host_name()
+        local::host_name()
     }
 
     fn routable_ip(&self, seeds: &[Advertised]) -> Option<IpAddr> {
         // Compute nodes and pods may have no default route, and their seed no address yet.
         let by_name = || (self.name(), 0).to_socket_addrs().ok()?.map(|addr| addr.ip()).find(|ip| !ip.is_loopback());
-        found::address(seeds).or_else(by_name)
+        local::address(seeds).or_else(by_name)
     }
 }
 

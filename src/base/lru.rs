@@ -1,35 +1,32 @@
-//! A bounded LRU map for the baselines' state.
+//! A bounded map that evicts the least recently used entry. It iterates in key order, so cores may use it.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
-/// The most pools that a baseline remembers: more than any bundled history has, and a few MiB at worst.
-pub(super) const MAX_POOLS: usize = 4_096;
-
 /// An LRU map with a capacity of at least one entry.
-pub(super) struct Recent<K, V> {
-    bound: usize,
+pub(crate) struct Lru<K, V> {
+    capacity: usize,
     uses: u64,
     entries: BTreeMap<K, (u64, V)>,
     by_use: BTreeMap<u64, K>,
 }
 
-impl<K: Ord, V> Recent<K, V> {
-    pub(super) fn new(bound: usize) -> Self {
-        Self { bound: bound.max(1), uses: 0, entries: BTreeMap::new(), by_use: BTreeMap::new() }
+impl<K: Ord, V> Lru<K, V> {
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self { capacity: capacity.max(1), uses: 0, entries: BTreeMap::new(), by_use: BTreeMap::new() }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// The values in key order.
-    pub(super) fn values(&self) -> impl Iterator<Item = &V> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
         self.entries.values().map(|(_, value)| value)
     }
 
     /// Looks up a value without marking it as used.
-    pub(super) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
     {
@@ -37,7 +34,7 @@ impl<K: Ord, V> Recent<K, V> {
     }
 
     /// Looks up a value mutably without marking it as used.
-    pub(super) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    pub(crate) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
     {
@@ -45,13 +42,13 @@ impl<K: Ord, V> Recent<K, V> {
     }
 
     /// Marks an entry as used, inserting `fresh()` if it is absent.
-    pub(super) fn used<Q>(&mut self, key: &Q, fresh: impl FnOnce() -> V) -> &mut V
+    pub(crate) fn touch<Q>(&mut self, key: &Q, fresh: impl FnOnce() -> V) -> &mut V
     where
         K: Borrow<Q>,
         Q: Ord + ToOwned<Owned = K> + ?Sized,
     {
-        if self.entries.len() >= self.bound && !self.entries.contains_key(key) {
-            self.forget_oldest();
+        if self.entries.len() >= self.capacity && !self.entries.contains_key(key) {
+            self.evict_oldest();
         }
         self.uses += 1;
         let (used, value) = self.entries.entry(key.to_owned()).or_insert_with(|| (0, fresh()));
@@ -61,8 +58,15 @@ impl<K: Ord, V> Recent<K, V> {
         value
     }
 
+    /// Removes the entries whose key `keep` rejects.
+    #[cfg(feature = "agent")]
+    pub(crate) fn retain(&mut self, keep: impl Fn(&K) -> bool) {
+        self.entries.retain(|key, _| keep(key));
+        self.by_use.retain(|_, key| keep(key));
+    }
+
     /// Evicts the least recently used entry.
-    pub(super) fn forget_oldest(&mut self) {
+    pub(crate) fn evict_oldest(&mut self) {
         if let Some((_, key)) = self.by_use.pop_first() {
             self.entries.remove(&key);
         }
@@ -77,38 +81,38 @@ mod tests {
 
     #[test]
     fn the_least_recently_used_entry_is_evicted_first() {
-        let mut recent: Recent<String, u32> = Recent::new(2);
-        recent.used("a", || 1);
-        recent.used("b", || 2);
-        assert_eq!(*recent.used("a", || 9), 1);
-        recent.used("c", || 3);
-        assert_eq!((recent.get("a"), recent.get("b"), recent.get("c")), (Some(&1), None, Some(&3)));
+        let mut map: Lru<String, u32> = Lru::new(2);
+        map.touch("a", || 1);
+        map.touch("b", || 2);
+        assert_eq!(*map.touch("a", || 9), 1);
+        map.touch("c", || 3);
+        assert_eq!((map.get("a"), map.get("b"), map.get("c")), (Some(&1), None, Some(&3)));
     }
 
     #[test]
     fn a_lookup_does_not_count_as_use() {
-        let mut recent: Recent<u64, ()> = Recent::new(2);
-        recent.used(&1, || ());
-        recent.used(&2, || ());
-        assert!(recent.get(&1).is_some() && recent.get_mut(&1).is_some());
-        recent.used(&3, || ());
-        assert!(recent.get(&1).is_none());
+        let mut map: Lru<u64, ()> = Lru::new(2);
+        map.touch(&1, || ());
+        map.touch(&2, || ());
+        assert!(map.get(&1).is_some() && map.get_mut(&1).is_some());
+        map.touch(&3, || ());
+        assert!(map.get(&1).is_none());
     }
 
     proptest! {
         #[test]
         fn it_holds_the_last_distinct_keys_used(bound in 1_usize..6, keys in prop::collection::vec(0_u64..9, 0..60)) {
-            let mut recent: Recent<u64, u64> = Recent::new(bound);
+            let mut map: Lru<u64, u64> = Lru::new(bound);
             let mut order: Vec<u64> = Vec::new();
             for key in keys {
-                prop_assert_eq!(*recent.used(&key, || key), key);
+                prop_assert_eq!(*map.touch(&key, || key), key);
                 order.retain(|known| *known != key);
                 order.push(key);
                 order.drain(..order.len().saturating_sub(bound));
                 let mut held = order.clone();
                 held.sort_unstable();
-                prop_assert_eq!(recent.values().copied().collect::<Vec<_>>(), held);
-                prop_assert_eq!(recent.len(), recent.by_use.len());
+                prop_assert_eq!(map.values().copied().collect::<Vec<_>>(), held);
+                prop_assert_eq!(map.len(), map.by_use.len());
             }
         }
     }

@@ -1,0 +1,31 @@
+//! This host's own name and address.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+
+use super::{Advertised, DEFAULT_MESH_PORT};
+
+/// Documentation addresses (RFC 5737, RFC 3849), used to select the default route.
+const ELSEWHERE: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
+
+/// The kernel's host name.
+#[must_use]
+pub fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// This host's source address towards the first of `seeds` that is not loopback, or else on its default route.
+#[must_use]
+pub fn address(seeds: &[Advertised]) -> Option<IpAddr> {
+    let looked_up = seeds.iter().filter_map(|seed| (seed.host.as_str(), 0).to_socket_addrs().ok()).flatten();
+    // Debian gives a host's own name a loopback address.
+    looked_up.map(|seed| seed.ip()).filter(|ip| !ip.is_loopback()).chain(ELSEWHERE).find_map(own_address_towards)
+}
+
+/// Connecting a UDP socket chooses the route, and sends nothing.
+fn own_address_towards(to: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(SocketAddr::new(to, DEFAULT_MESH_PORT)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
