@@ -16,37 +16,29 @@
 //! among its transfers; and membership is either the real protocol ([`Gossip::Cores`]) or direct, delayed delivery of
 //! records ([`Gossip::Direct`]), with no suspicion, refutation or lost rumours.
 
+mod action;
 mod arrivals;
 mod audit;
-mod engines;
+mod driver;
+mod engine;
 mod event;
 mod fault;
-mod gossip;
-mod lease_calls;
-mod mailboxes;
-mod members;
-mod mesh;
 mod network;
 mod node;
-mod outside;
-mod prober;
 pub(crate) mod queue;
 mod rails;
-mod schedule;
 mod settings;
 mod shares;
 mod tape;
-mod transfers;
-mod wiring;
 mod world;
 
+pub use action::Action;
 pub use arrivals::{Arrivals, Then};
 pub use audit::{Asked, Audit, Fate, Moved, Placed};
+pub use driver::Notice;
 pub use fault::Fault;
 pub use network::Network;
 pub use node::Process;
-pub use outside::Notice;
-pub use schedule::Action;
 pub use settings::{Gossip, Key, Link, Probing, Settings};
 pub use tape::Tapes;
 pub use world::World;

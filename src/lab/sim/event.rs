@@ -1,13 +1,12 @@
 //! The simulation's events, and the messages that they deliver to processes.
 
-use super::schedule::Action;
-use super::wiring::CoreName;
+use super::action::Action;
 use crate::base::model::{
     Generation, HostRecord, LeaseCallReply, LeaseId, LoadRecord, NodeRecord, PathsRecord, WorkloadName,
 };
 use crate::cores::host::Told;
 use crate::cores::host::probes::Probe;
-use crate::cores::mesh::Input as MeshInput;
+use crate::cores::{health, ledger, mesh, policy};
 
 /// An entry in the event queue.
 pub(super) enum Event {
@@ -130,7 +129,7 @@ pub(super) enum Own {
     LooksForSeeds {
         again_ms: u64,
     },
-    MeshFails(MeshInput),
+    MeshFails(mesh::Input),
 }
 
 /// A record in flight, with direct gossip.
@@ -140,4 +139,35 @@ pub(super) enum Rumour {
     Load(LoadRecord),
     Paths(PathsRecord),
     Host(HostRecord),
+}
+
+/// One of a node's cores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CoreName {
+    Health,
+    Policy,
+    Ledger,
+    Mesh,
+}
+
+impl CoreName {
+    /// The core that an input is for.
+    pub(super) fn of(told: &Told) -> Self {
+        match told {
+            Told::Health(_) => Self::Health,
+            Told::Policy(_) => Self::Policy,
+            Told::Ledger(_) => Self::Ledger,
+            Told::Mesh(_) => Self::Mesh,
+        }
+    }
+
+    /// The input that makes this core check its deadlines.
+    pub(super) fn tick(self) -> Told {
+        match self {
+            Self::Health => Told::Health(health::Input::Tick),
+            Self::Policy => Told::Policy(policy::Input::Tick),
+            Self::Ledger => Told::Ledger(ledger::Input::Tick),
+            Self::Mesh => Told::Mesh(mesh::Input::Tick),
+        }
+    }
 }

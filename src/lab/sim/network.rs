@@ -1,6 +1,7 @@
 //! The simulated network between hosts, shared by gossip, leases and rails.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -126,7 +127,13 @@ impl Network {
     }
 }
 
+/// Converts milliseconds to nanoseconds; negative values become 0.
 pub(super) fn nanos(ms: f64) -> u64 {
     // Always below 2^53, so the cast is exact.
     libm::round(ms.max(0.0) * 1e6) as u64
+}
+
+/// The address on which a host's mesh listens.
+pub(super) fn mesh_address(index: usize) -> SocketAddr {
+    SocketAddr::from(([10, 1, (index / 250) as u8, (index % 250) as u8], 7946))
 }

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::engines::Engine;
+use super::engine::Engine;
 use super::event::Heard;
+use super::network::mesh_address;
 use super::settings::{Gossip, Settings};
 use crate::base::core::{Core, Mono, Now};
 use crate::base::model::{
@@ -177,7 +178,7 @@ impl Node {
                 node: self.name.clone(),
                 cluster: cluster.clone(),
                 ca_der: ca_der.clone(),
-                addr: super::mesh::address(index),
+                addr: mesh_address(index),
                 generation: self.generation,
                 size: *size,
                 seed: settings.seed,

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::event::{Event, Heard};
 use super::fault::{Drawn, Fault};
-use super::world::World;
 use crate::base::model::{Extent, LeaseId, NodeName, PathId, PathSpec, RailName};
 
 /// The most bytes of bulk traffic that a small probe queues behind.
@@ -51,10 +49,13 @@ pub(super) struct Write {
     pub(super) flows: bool,
     /// Bytes that the destination had received on this rail when the write was admitted.
     pub(super) came_before: f64,
-    left: f64,
-    rate: f64,
+    /// Bytes that had yet to arrive when they were last counted.
+    pub(super) left: f64,
+    /// The current rate, in bytes per nanosecond.
+    pub(super) rate: f64,
     since_ns: u64,
-    version: u64,
+    /// Incremented when the rate changes, which invalidates the scheduled completion.
+    pub(super) version: u64,
 }
 
 impl Write {
@@ -92,9 +93,7 @@ impl Write {
             version: 0,
         }
     }
-}
 
-impl Write {
     /// Bytes transferred since they were last counted.
     fn on_its_way(&self, now_ns: u64) -> f64 {
         (self.rate * now_ns.saturating_sub(self.since_ns) as f64).min(self.left)
@@ -131,7 +130,7 @@ impl Rails {
     }
 
     /// The capacities of the sender's NIC, the path and the receiver's NIC, in gigabits per second.
-    fn capacities_gbps(&self, path: &PathSpec) -> [f64; 3] {
+    pub(super) fn capacities_gbps(&self, path: &PathSpec) -> [f64; 3] {
         let card = |end: &NodeName| {
             let narrow = self.narrow.iter().find(|(node, rail, _)| node == end && *rail == path.id.rail);
             path.bandwidth_gbps * narrow.map_or(1.0, |(.., share)| *share)
@@ -201,76 +200,5 @@ impl Rails {
         let large = bytes as f64 > QUEUE_BYTES;
         let wanted = if large { bytes as f64 * (sharing as f64 + 1.0) } else { bytes as f64 + ahead };
         wanted * 8.0 / (gbps * 1e6)
-    }
-}
-
-impl World {
-    /// Recomputes every write's rate. Call it whenever a write starts or ends, a process stops, an edge is cut, or a
-    /// fault changes.
-    pub(super) fn share_rails(&mut self) {
-        let now_ns = self.now_ns;
-        let ids: Vec<u64> = self.rails.writes.keys().copied().collect();
-        for (id, gbps) in ids.into_iter().zip(self.rates_gbps(self.rails.writes.values())) {
-            // A gigabit per second is an eighth of a byte per nanosecond.
-            let rate = gbps / 8.0;
-            self.rails.count(id, now_ns);
-            let Some(write) = self.rails.writes.get_mut(&id) else { continue };
-            if (write.rate - rate).abs() < f64::EPSILON {
-                continue;
-            }
-            write.rate = rate;
-            write.version += 1;
-            if rate > 0.0 {
-                let takes_ns = libm::ceil(write.left / rate) as u64;
-                let event = Event::Moved { write: id, version: write.version };
-                self.queue.push(now_ns.saturating_add(takes_ns), event);
-            }
-        }
-    }
-
-    /// Each write's max-min fair rate, in gigabits per second.
-    pub(super) fn rates_gbps<'a>(&self, writes: impl Iterator<Item = &'a Write> + Clone) -> Vec<f64> {
-        let moves = |write: &&Write| {
-            let both = [write.source, write.destination];
-            write.flows
-                && both.iter().all(|end| self.nodes.get(*end).is_some_and(super::node::Node::runs))
-                && self.network.connects_both(write.source, write.destination)
-                && !matches!(self.rails.fault(&write.path.id), Some(Fault::Stall { from_bytes }) if write.bytes >= from_bytes)
-        };
-        let links = |write: &'a Write| {
-            let (from, to, rail) = (Some(write.source), Some(write.destination), &write.path.id.rail);
-            let [sends, between, receives] = self.rails.capacities_gbps(&write.path);
-            [((from, None, rail), sends), ((from, to, rail), between), ((None, to, rail), receives)]
-        };
-        let mut rates = super::shares::fair(&writes.clone().filter(moves).map(links).collect::<Vec<_>>()).into_iter();
-        writes.map(|write| if moves(&write) { rates.next().unwrap_or(0.0) } else { 0.0 }).collect()
-    }
-
-    /// Completes a write whose last byte is due, unless its rate has changed since that was scheduled.
-    pub(super) fn moved(&mut self, id: u64, version: u64) {
-        self.rails.count(id, self.now_ns);
-        let Some(write) = self.rails.writes.get_mut(&id) else { return };
-        if write.version != version || !write.flows {
-            return;
-        }
-        write.flows = false;
-        (write.left, write.rate) = (0.0, 0.0);
-        write.version += 1;
-        let (destination, extra_ns) = (write.destination, write.extra_ns);
-        self.arrive(destination, extra_ns, Heard::WriteLanded { write: id });
-        self.share_rails();
-    }
-
-    /// Whether there is a real fault between a path's ends, or was one in the last ten seconds.
-    pub(super) fn is_faulty(&self, path: &PathId) -> bool {
-        const RECENT_MS: u64 = 10_000;
-        let ends = [self.index_of(&path.source), self.index_of(&path.destination)];
-        let [Some(source), Some(destination)] = ends else { return true };
-        self.rails.was_faulty(path, self.now_ns, RECENT_MS)
-            || !self.network.is_plain(source, destination)
-            || self.was_mended(source, destination, RECENT_MS)
-            || self.was_mended(destination, source, RECENT_MS)
-            || self.troubled(source, RECENT_MS)
-            || self.troubled(destination, RECENT_MS)
     }
 }

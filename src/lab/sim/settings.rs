@@ -5,9 +5,14 @@ use std::sync::Arc;
 use super::arrivals::Arrivals;
 use crate::base::model::{Mover, Profile, builtin_workloads};
 use crate::cores::health::{self, Thresholds};
+use crate::cores::host::probes::Rates;
 use crate::cores::mesh::{MeshSize, RecordSigner};
 use crate::cores::policy::decide::MAX_EXCLUDED_FRACTION;
 use crate::cores::{ledger, policy};
+
+/// An agent's default budgets: small probes per second, and bytes of bulk probes.
+const BUDGET_PER_S: u32 = 200;
+const BULK_BUDGET_BYTES: u64 = 4 << 20;
 
 /// The settings of one run. Prefill hosts are named `p0`, `p1`, …, decode hosts `d0`, `d1`, ….
 #[derive(Clone, Debug)]
@@ -167,4 +172,47 @@ impl Settings {
             taped: None,
         }
     }
+
+    /// The prober settings for one process. `seed` must differ between processes.
+    pub(super) fn rates(&self, seed: u64) -> Rates {
+        let bytes = |bytes: u64| u32::try_from(bytes).unwrap_or(u32::MAX);
+        Rates {
+            interval_ms: self.probing.interval_ms,
+            payload_bytes: bytes(self.probing.payload_bytes),
+            budget_per_s: BUDGET_PER_S,
+            min_samples: self.health.thresholds.min_samples,
+            bulk_bytes: self.probing.bulk_interval_ms.map_or(0, |_| bytes(self.probing.bulk_bytes)),
+            bulk_interval_ms: self.probing.bulk_interval_ms.unwrap_or(1_000),
+            bulk_budget_bytes: BULK_BUDGET_BYTES,
+            seed,
+        }
+    }
+}
+
+/// Checks that the settings are in range. The error names the first that is not.
+pub(super) fn check(settings: &Settings) -> Result<(), String> {
+    let whole = |field: &str, found: usize, least: usize, most: usize| match (least..=most).contains(&found) {
+        true => Ok(()),
+        false => Err(format!("{field}: found {found}, allowed {least} to {most}")),
+    };
+    let above = |field: &str, found: f64| match found.is_finite() && found > 0.0 {
+        true => Ok(()),
+        false => Err(format!("{field}: found {found}, allowed a finite number above 0")),
+    };
+    whole("prefill", settings.prefill, 0, 1_000)?;
+    whole("decode", settings.decode, 0, 1_000)?;
+    whole("rails", settings.rails, 1, 16)?;
+    above("bandwidth_gbps", settings.bandwidth_gbps)?;
+    above("session_ms", settings.session_ms)?;
+    whole("probing.interval_ms", usize::try_from(settings.probing.interval_ms).unwrap_or(0), 1, 3_600_000)?;
+    if let Some(arrivals) = &settings.arrivals {
+        above("arrivals.per_s", arrivals.per_s)?;
+    }
+    if let Gossip::Cores { keys, .. } = &settings.gossip
+        && keys.len() != settings.prefill + settings.decode
+    {
+        let (found, allowed) = (keys.len(), settings.prefill + settings.decode);
+        return Err(format!("gossip.keys: found {found}, allowed {allowed}, one for each host"));
+    }
+    Ok(())
 }

@@ -1,6 +1,5 @@
 //! Input logs ("tapes") of one simulated node's cores, for replay.
 
-use super::world::World;
 use crate::base::core::Now;
 use crate::cores::host::Heard;
 use crate::cores::{health, ledger, mesh, policy};
@@ -34,6 +33,15 @@ pub struct Tape<I, O> {
     pub left_out: u64,
 }
 
+impl Tapes {
+    /// Logs an external event, unless the log is full.
+    pub(super) fn record_event(&mut self, now: Now, event: Heard) {
+        if self.host.len() < MAX_INPUTS {
+            self.host.push((now, event));
+        }
+    }
+}
+
 impl<I, O> Default for Tape<I, O> {
     fn default() -> Self {
         Self { inputs: Vec::new(), outputs: Vec::new(), left_out: 0 }
@@ -41,6 +49,7 @@ impl<I, O> Default for Tape<I, O> {
 }
 
 impl<I: Clone, O: Clone> Tape<I, O> {
+    /// Logs an input. Returns `false` if the log is full.
     pub(super) fn note(&mut self, now: Now, input: &I) -> bool {
         let room = self.inputs.len() < MAX_INPUTS;
         if room {
@@ -49,15 +58,5 @@ impl<I: Clone, O: Clone> Tape<I, O> {
             self.left_out += 1;
         }
         room
-    }
-}
-
-impl World {
-    /// Logs an external event, if this node is being recorded.
-    pub(super) fn heard(&mut self, node: usize, heard: Heard) {
-        let now = self.now_of(node);
-        if let Some(tapes) = self.tapes_of(node).filter(|tapes| tapes.host.len() < MAX_INPUTS) {
-            tapes.host.push((now, heard));
-        }
     }
 }

@@ -5,53 +5,18 @@
 //! so it lists no leases of an earlier incarnation, but counts all its sessions. An engine that does not report
 //! restarts with the agent, as docs/failure-model.md requires of such hosts.
 
-use std::collections::BTreeSet;
-
-use rand::SeedableRng;
-use rand_chacha::ChaCha8Rng;
-
-use super::event::{Event, Heard, Own};
-use super::fault::exponential;
-use super::network::nanos;
-use super::node::LedgerQuestion;
-use super::world::World;
+use super::World;
 use crate::base::model::LeaseId;
 use crate::cores::ledger::{EngineWord, Input};
-
-/// The random generator for all engines.
-pub(super) struct Engines(ChaCha8Rng);
-
-impl Engines {
-    pub(super) fn new(seed: u64) -> Self {
-        Self(ChaCha8Rng::seed_from_u64(seed))
-    }
-}
-
-/// The true state of one host's engine, whatever its agent knows.
-#[derive(Default)]
-pub(super) struct Engine {
-    /// The sessions that came with leases.
-    sessions: BTreeSet<LeaseId>,
-    /// The number of sessions without a lease.
-    others: u32,
-}
-
-impl Engine {
-    /// Ends the session of a freed lease, if it had started.
-    pub(super) fn freed(&mut self, lease: &LeaseId) {
-        self.sessions.remove(lease);
-    }
-
-    /// Whether the running sessions, plus `to_come` leases that may still start one, exceed `fit`.
-    pub(super) fn is_over_committed(&self, fit: u32, to_come: usize) -> bool {
-        let all = u32::try_from(self.sessions.len().saturating_add(to_come)).unwrap_or(u32::MAX);
-        all.saturating_add(self.others) > fit
-    }
-}
+use crate::lab::sim::engine::Engine;
+use crate::lab::sim::event::{Event, Heard, Own};
+use crate::lab::sim::fault::exponential;
+use crate::lab::sim::network::nanos;
+use crate::lab::sim::node::LedgerQuestion;
 
 impl World {
     pub(super) fn begin_session(&mut self, node: usize, lease: LeaseId) {
-        let lasts_ns = nanos(exponential(self.settings.session_ms, &mut self.engines.0));
+        let lasts_ns = nanos(exponential(self.settings.session_ms, &mut self.session_rng));
         if let Some(host) = self.nodes.get_mut(node) {
             host.engine.sessions.insert(lease.clone());
         }

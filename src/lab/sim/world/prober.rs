@@ -2,20 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::event::{Heard, Own};
-use super::fault::Drawn;
-use super::network::nanos;
-use super::settings::Settings;
-use super::world::World;
+use super::World;
 use crate::base::core::Mono;
 use crate::cores::health::{self, Canary};
-use crate::cores::host::probes::{Interference, Probe, Rates, Verdict};
+use crate::cores::host::probes::{Interference, Probe, Verdict};
 use crate::cores::host::transfers::{Ended, Measured};
 use crate::cores::host::{self, Told};
+use crate::lab::sim::event::{Heard, Own};
+use crate::lab::sim::fault::Drawn;
+use crate::lab::sim::network::nanos;
 
-/// An agent's default budgets: small probes per second, and bytes of bulk probes.
-const BUDGET_PER_S: u32 = 200;
-const BULK_BUDGET_BYTES: u64 = 4 << 20;
 /// The interval at which a host checks whether probing has been re-enabled, in milliseconds.
 const SILENT_MS: u64 = 100;
 
@@ -34,23 +30,6 @@ struct Sent {
     started_ns: u64,
     shared_before: u64,
     extra_ns: u64,
-}
-
-impl Settings {
-    /// The prober settings for one process. `seed` must differ between processes.
-    pub(super) fn rates(&self, seed: u64) -> Rates {
-        let bytes = |bytes: u64| u32::try_from(bytes).unwrap_or(u32::MAX);
-        Rates {
-            interval_ms: self.probing.interval_ms,
-            payload_bytes: bytes(self.probing.payload_bytes),
-            budget_per_s: BUDGET_PER_S,
-            min_samples: self.health.thresholds.min_samples,
-            bulk_bytes: self.probing.bulk_interval_ms.map_or(0, |_| bytes(self.probing.bulk_bytes)),
-            bulk_interval_ms: self.probing.bulk_interval_ms.unwrap_or(1_000),
-            bulk_budget_bytes: BULK_BUDGET_BYTES,
-            seed,
-        }
-    }
 }
 
 impl World {

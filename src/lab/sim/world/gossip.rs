@@ -9,12 +9,12 @@ use std::sync::Arc;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::event::{Event, Heard, Rumour};
-use super::node::Process;
-use super::settings::Gossip;
-use super::world::World;
-use crate::base::model::{Generation, HostRecord, LoadRecord, PathsRecord};
+use super::World;
+use crate::base::model::{Generation, HostRecord, LoadRecord, NodeRecord, PathsRecord};
 use crate::cores::mesh::{Input, MeshEvent};
+use crate::lab::sim::event::{Event, Heard, Rumour};
+use crate::lab::sim::node::{Node, Process};
+use crate::lab::sim::settings::Gossip;
 
 const BEAT_NS: u64 = 250_000_000;
 
@@ -188,7 +188,7 @@ impl World {
         }
     }
 
-    fn join(&mut self, node: usize, from: usize, generation: Generation, record: Arc<crate::base::model::NodeRecord>) {
+    fn join(&mut self, node: usize, from: usize, generation: Generation, record: Arc<NodeRecord>) {
         let Some(direct) = &mut self.direct else { return };
         direct.heard_ns.insert((node, from), self.now_ns);
         let before = direct.known.insert((node, from), generation);
@@ -209,7 +209,7 @@ impl World {
             return;
         }
         for observer in 0..self.nodes.len() {
-            if !self.nodes.get(observer).is_some_and(super::node::Node::runs) {
+            if !self.nodes.get(observer).is_some_and(Node::runs) {
                 continue;
             }
             for subject in 0..self.nodes.len() {

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use super::event::{Heard, Own};
-use super::settings::Gossip;
-use super::world::World;
+use super::World;
 use crate::base::codec::Blob;
 use crate::base::model::{HostRecord, NodeName, Role};
 use crate::cores::host::Told;
 use crate::cores::mesh::{Input, Output};
+use crate::lab::sim::event::{Heard, Own};
+use crate::lab::sim::network::mesh_address;
+use crate::lab::sim::node::Node;
+use crate::lab::sim::settings::Gossip;
 
 /// The interval between seed checks once a seed has responded, in milliseconds.
 const LOOK_MS: u64 = 10_000;
@@ -29,15 +31,11 @@ pub(super) struct Exchanges {
     partner: BTreeMap<(usize, u64), usize>,
 }
 
-pub(super) fn address(index: usize) -> SocketAddr {
-    SocketAddr::from(([10, 1, (index / 250) as u8, (index % 250) as u8], 7946))
-}
-
 impl World {
     /// Joins a newly started process to the mesh.
     pub(super) fn start_mesh(&mut self, node: usize) {
         let Some(record) = self.nodes.get(node).map(|node| node.record.clone()) else { return };
-        let speaks = !record.has_role(Role::Decode) && !self.members.first.contains(&node);
+        let speaks = !record.has_role(Role::Decode) && !self.first_release.contains(&node);
         self.tell(node, Told::Mesh(Input::PublishNode(record)));
         if speaks {
             // On a decode host, the ledger's first output publishes this record.
@@ -52,7 +50,7 @@ impl World {
             let alive = self.nodes.get(seed).filter(|host| host.runs()).map(|host| host.name.clone());
             if let Some(name) = alive.filter(|_| node != seed && self.network.connects_both(node, seed)) {
                 met = true;
-                self.tell(node, Told::Mesh(Input::SeedSeen { node: name, addr: address(seed) }));
+                self.tell(node, Told::Mesh(Input::SeedSeen { node: name, addr: mesh_address(seed) }));
             }
         }
         let (wait_ms, again_ms) = if met { (LOOK_MS, RETRY_MS.0) } else { (again_ms, (again_ms * 2).min(RETRY_MS.1)) };
@@ -74,10 +72,10 @@ impl World {
             Output::SyncAsk { exchange, to, addr, bytes } => {
                 let reached = self.member_at(&to, addr).filter(|to| self.network.connects_both(node, *to));
                 match reached {
-                    Some(to) if self.members.do_not_understand(node, to, &bytes) => {
+                    Some(to) if self.do_not_understand(node, to, &bytes) => {
                         self.later(node, 1, Own::MeshFails(Input::SyncFailed { exchange }));
                     }
-                    Some(to) if self.nodes.get(to).is_some_and(super::node::Node::runs) => {
+                    Some(to) if self.nodes.get(to).is_some_and(Node::runs) => {
                         self.exchanges.partner.insert((node, exchange), to);
                         self.send(node, to, Heard::MeshAsk { from: node, theirs: exchange, bytes });
                     }
@@ -118,7 +116,13 @@ impl World {
         self.tell(node, Told::Mesh(Input::SyncAsked { exchange, from: name, bytes: Blob(bytes) }));
     }
 
+    /// Whether an exchange uses named encoding although one of its two hosts runs the first release, which can neither
+    /// read nor send it.
+    fn do_not_understand(&self, one: usize, other: usize, bytes: &[u8]) -> bool {
+        Form::of(bytes) == Form::Named && (self.first_release.contains(&one) || self.first_release.contains(&other))
+    }
+
     fn member_at(&self, name: &NodeName, addr: SocketAddr) -> Option<usize> {
-        self.index_of(name).filter(|index| address(*index) == addr)
+        self.index_of(name).filter(|index| mesh_address(*index) == addr)
     }
 }

@@ -1,12 +1,12 @@
 //! Simulated lease RPCs between agents, sent on a stream and retried while the network is cut.
 
-use super::event::{Heard, Own};
-use super::node::LedgerQuestion;
-use super::world::World;
+use super::World;
 use crate::base::model::{LeaseCall, LeaseCallReply, LeaseRefusal, LeaseReply};
 use crate::cores::host::lease_calls::{self, Next};
 use crate::cores::host::{self, Told};
 use crate::cores::ledger;
+use crate::lab::sim::event::{Heard, Own};
+use crate::lab::sim::node::LedgerQuestion;
 
 /// A call that is waiting for its response or for a retry.
 pub(super) struct Call {

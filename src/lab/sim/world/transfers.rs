@@ -2,13 +2,7 @@
 
 use rand::RngExt;
 
-use super::event::{Heard, Own};
-use super::fault::Drawn;
-use super::network::nanos;
-use super::node::{LedgerQuestion, PolicyQuestion, Transfer};
-use super::outside::Notice;
-use super::rails::Write;
-use super::world::World;
+use super::World;
 use crate::base::core::Mono;
 use crate::base::model::{Extent, LeaseId};
 use crate::cores::health;
@@ -16,6 +10,12 @@ use crate::cores::host::transfers::{Ended, Measured, Next, Tried};
 use crate::cores::host::{self, Told};
 use crate::cores::ledger::{self, Arrived, OpenRefusal};
 use crate::cores::policy::{self, Plan, TransferProblem};
+use crate::lab::sim::driver::Notice;
+use crate::lab::sim::event::{Heard, Own};
+use crate::lab::sim::fault::Drawn;
+use crate::lab::sim::network::nanos;
+use crate::lab::sim::node::{LedgerQuestion, PolicyQuestion, Transfer};
+use crate::lab::sim::rails::Write;
 
 /// A receiver waits this much longer than its sender, in milliseconds.
 const GRACE_MS: u64 = 500;

@@ -1,47 +1,17 @@
-//! Drives a simulated node's cores, as an agent's actors do. [`host`](crate::cores::host) defines the effect of each output.
+//! Drives a simulated node's cores, as an agent's actors do. [`host`] defines the effect of each output.
 
 use std::collections::VecDeque;
 
-use super::event::{Event, Heard};
-use super::node::{LedgerQuestion, PolicyQuestion};
-use super::outside::Notice;
-use super::world::World;
+use super::World;
 use crate::base::core::{Core, Mono};
 use crate::base::model::{LeaseId, PathId};
 use crate::cores::host::errands::policy_said;
-use crate::cores::host::{Step, Told};
+use crate::cores::host::{self, Step, Told};
 use crate::cores::ledger::{self, Stage};
 use crate::cores::{health, mesh, policy};
-
-/// One of a node's cores.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CoreName {
-    Health,
-    Policy,
-    Ledger,
-    Mesh,
-}
-
-impl CoreName {
-    /// The core that an input is for.
-    pub(super) fn of(told: &Told) -> Self {
-        match told {
-            Told::Health(_) => Self::Health,
-            Told::Policy(_) => Self::Policy,
-            Told::Ledger(_) => Self::Ledger,
-            Told::Mesh(_) => Self::Mesh,
-        }
-    }
-
-    fn tick(self) -> Told {
-        match self {
-            Self::Health => Told::Health(health::Input::Tick),
-            Self::Policy => Told::Policy(policy::Input::Tick),
-            Self::Ledger => Told::Ledger(ledger::Input::Tick),
-            Self::Mesh => Told::Mesh(mesh::Input::Tick),
-        }
-    }
-}
+use crate::lab::sim::driver::Notice;
+use crate::lab::sim::event::{CoreName, Event, Heard};
+use crate::lab::sim::node::{LedgerQuestion, PolicyQuestion};
 
 impl World {
     /// Steps a core with one input.
@@ -111,6 +81,14 @@ impl World {
             }
         }
         self.carry_out(node, steps);
+    }
+
+    /// Logs an external event, if this node is being recorded.
+    pub(super) fn record_event(&mut self, node: usize, event: host::Heard) {
+        let now = self.now_of(node);
+        if let Some(tapes) = self.tapes_of(node) {
+            tapes.record_event(now, event);
+        }
     }
 
     /// Performs a node's steps in order.

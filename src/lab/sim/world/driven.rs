@@ -2,41 +2,18 @@
 //! sessions itself. In a world without agents, it also chooses the paths.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
-use super::event::Own;
-use super::fault::Drawn;
-use super::network::nanos;
-use super::rails::Write;
-use super::settings::Settings;
-use super::world::World;
-use crate::base::model::{LeaseId, PathId, PathSpec, RequestId};
+use super::World;
+use crate::base::model::{LeaseId, PathId, PathSpec};
 use crate::cores::host::Told;
 use crate::cores::ledger;
-use crate::cores::policy::record::DecisionRecord;
-
-/// An event reported to the caller that drives a world.
-#[derive(Clone, Debug)]
-pub enum Notice {
-    /// An agent has decided. The audit does not keep the record.
-    Decided(Arc<DecisionRecord>),
-    /// A request got no lease.
-    Refused(RequestId),
-    /// An attempt on this path has failed.
-    Broke(PathId),
-    /// A request's transfer has run out of attempts.
-    Failed(RequestId),
-    /// A request's bytes reached a decode host, whose session lasts until [`World::session_ends`].
-    Landed(RequestId, LeaseId),
-    /// A write started by [`World::write`] has ended; the flag says whether its bytes were delivered.
-    Written(u64, bool),
-}
-
-pub(super) struct Outside {
-    /// Holds the notices of at most one event.
-    notices: VecDeque<Notice>,
-    has_agents: bool,
-}
+use crate::lab::sim::audit::Audit;
+use crate::lab::sim::driver::{Notice, Outside};
+use crate::lab::sim::event::Own;
+use crate::lab::sim::fault::Drawn;
+use crate::lab::sim::network::nanos;
+use crate::lab::sim::rails::Write;
+use crate::lab::sim::settings::Settings;
 
 impl World {
     /// Creates a world driven by [`notice_by`](Self::notice_by). Without agents, it has only hosts, rails and faults.
@@ -129,7 +106,7 @@ impl World {
         self.outside.as_ref().is_none_or(|outside| outside.has_agents)
     }
 
-    pub(super) fn notice(&mut self, notice: impl FnOnce(&super::Audit) -> Option<Notice>) {
+    pub(super) fn notice(&mut self, notice: impl FnOnce(&Audit) -> Option<Notice>) {
         if let Some(outside) = &mut self.outside {
             outside.notices.extend(notice(&self.audit));
         }

@@ -1,0 +1,34 @@
+//! Notices to a caller that supplies the clients and engines of a simulation.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use crate::base::model::{LeaseId, PathId, RequestId};
+use crate::cores::policy::record::DecisionRecord;
+
+/// An event reported to the caller that drives a world.
+#[derive(Clone, Debug)]
+pub enum Notice {
+    /// An agent has decided. The audit does not keep the record.
+    Decided(Arc<DecisionRecord>),
+    /// A request got no lease.
+    Refused(RequestId),
+    /// An attempt on this path has failed.
+    Broke(PathId),
+    /// A request's transfer has run out of attempts.
+    Failed(RequestId),
+    /// A request's bytes reached a decode host, whose session lasts until
+    /// [`World::session_ends`](super::World::session_ends).
+    Landed(RequestId, LeaseId),
+    /// A write started by [`World::write`](super::World::write) has ended. The flag says
+    /// whether its bytes were delivered.
+    Written(u64, bool),
+}
+
+/// The state of a world that a caller drives.
+pub(super) struct Outside {
+    /// Holds the notices of at most one event.
+    pub(super) notices: VecDeque<Notice>,
+    /// Whether hosts run agents. Without them, the caller chooses the paths.
+    pub(super) has_agents: bool,
+}

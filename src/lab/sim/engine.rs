@@ -1,0 +1,27 @@
+//! The sessions of a simulated decode engine.
+
+use std::collections::BTreeSet;
+
+use crate::base::model::LeaseId;
+
+/// The true state of one host's engine, whatever its agent knows.
+#[derive(Default)]
+pub(super) struct Engine {
+    /// The sessions that came with leases.
+    pub(super) sessions: BTreeSet<LeaseId>,
+    /// The number of sessions without a lease.
+    pub(super) others: u32,
+}
+
+impl Engine {
+    /// Ends the session of a freed lease, if it had started.
+    pub(super) fn freed(&mut self, lease: &LeaseId) {
+        self.sessions.remove(lease);
+    }
+
+    /// Whether the running sessions, plus `to_come` leases that may still start one, exceed `fit`.
+    pub(super) fn is_over_committed(&self, fit: u32, to_come: usize) -> bool {
+        let all = u32::try_from(self.sessions.len().saturating_add(to_come)).unwrap_or(u32::MAX);
+        all.saturating_add(self.others) > fit
+    }
+}
