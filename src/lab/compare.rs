@@ -11,61 +11,40 @@
 
 mod agents;
 mod balancers;
+mod case;
 mod cells;
 mod engine;
+mod error;
 mod faults;
+mod measure;
 pub mod mesh;
 pub mod report;
 mod requests;
 mod run;
+mod script;
 mod seen;
 mod stats;
 mod tally;
 #[cfg(test)]
 mod tests;
+mod trace;
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 pub use cells::Results;
-pub use requests::Trace;
-pub use tally::Measure;
+pub use error::CompareError;
+pub use measure::Measure;
+pub use trace::Trace;
 
-use crate::io::config::ConfigError;
-use crate::io::config::plan::{FaultName, Fleet, Plan};
-use crate::io::trace::{KvModel, TraceError};
-
-/// An error that prevents a comparison.
-#[derive(Debug, thiserror::Error)]
-pub enum CompareError {
-    /// The plan is invalid.
-    #[error(transparent)]
-    Plan(#[from] ConfigError),
-    /// A trace cannot be read.
-    #[error(transparent)]
-    Trace(#[from] TraceError),
-    /// The plan exceeds the simulator's limits.
-    #[error("{0}")]
-    Beyond(String),
-}
-
-/// One scenario, identical for every policy.
-#[derive(Clone, Copy)]
-struct Case<'a> {
-    plan: &'a Plan,
-    trace: &'a Trace,
-    model: KvModel,
-    link_gbps: f64,
-    fault: FaultName,
-    load: u32,
-}
-
-impl Case<'_> {
-    fn fleet(&self) -> Fleet {
-        let least = if self.fault == FaultName::DeadRail { faults::RAILS_BESIDE_A_DEAD_ONE } else { 1 };
-        Fleet { rails: self.plan.fleet.rails.max(least), ..self.plan.fleet }
-    }
-}
+use crate::io::config::plan::{Contender, Plan};
+use crate::lab::sim::World;
+use agents::Agents;
+use balancers::Balancers;
+use case::Case;
+use run::Run;
+use script::Script;
+use seen::Seen;
 
 /// Runs a plan on `traces`, using every CPU. `progress` gets the number of finished parts and the total.
 ///
@@ -89,10 +68,24 @@ pub fn compare<'a>(
     }
     let parts: Vec<_> = cases.iter().flat_map(|case| (1..=plan.seeds).map(move |seed| (case, seed))).collect();
     let tallies = on_every_core(&parts, progress, |&(case, seed)| {
-        let script = run::Script::of(*case, seed)?;
-        plan.policies.iter().map(|&policy| Ok((policy, run::play(&script, policy)?.tally()))).collect()
+        let script = Script::of(*case, seed)?;
+        plan.policies.iter().map(|&policy| Ok((policy, play(&script, policy)?.tally()))).collect()
     })?;
     Ok(Results::of(plan, &cases, tallies))
+}
+
+/// Runs a policy until every request has ended.
+fn play<'a>(script: &'a Script<'a>, policy: Contender) -> Result<Run<'a>, CompareError> {
+    let has_agents = matches!(policy, Contender::Seam | Contender::SeamRoute);
+    let world = World::driven(agents::settings(script, policy), has_agents).map_err(CompareError::Beyond)?;
+    let mut run = Run::new(script, world);
+    if has_agents {
+        run.seen = Some(Seen::new(&run.paths));
+        run.with(&mut Agents::default())
+    } else {
+        let mut balancers = Balancers::new(&run, policy);
+        run.with(&mut balancers)
+    }
 }
 
 /// Runs `work` on all parts in parallel, and returns the results in order. No part starts after a failure.

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::run::{ATTEMPTS, Router, Run, Script};
+use super::run::{ATTEMPTS, Router, Run};
+use super::script::Script;
 use crate::base::model::{LeaseId, OnNoAdmissible, Profile, RequestId};
 use crate::engines::TOKEN_TIME_HOLDS_MS;
 use crate::io::config::ProbeConfig;

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::Case;
+use super::case::Case;
+use super::measure::Measure;
 use super::stats::{Mean, rounded};
-use super::tally::{Measure, Tally, groups};
+use super::tally::{Tally, groups};
 use crate::io::config::plan::{Contender, Plan};
 
 /// The widely deployed balancers, and all baselines that Seam is compared with.

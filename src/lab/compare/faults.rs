@@ -5,12 +5,11 @@ use std::ops::Range;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
-use super::Case;
+use super::case::Case;
 use crate::base::model::Blame;
 use crate::io::config::plan::FaultName;
 use crate::lab::sim::Fault;
 
-pub(super) const RAILS_BESIDE_A_DEAD_ONE: usize = 4;
 /// Late enough for agents to have joined and proven their paths.
 const FIRST_REQUEST_MS: f64 = 5_000.0;
 const SILENCE_MS: f64 = 30_000.0;

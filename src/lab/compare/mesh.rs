@@ -12,10 +12,12 @@ use std::sync::mpsc::{Receiver, channel};
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ED25519, SanType};
 
-use super::stats::{quantile, rounded};
-use super::{CompareError, on_every_core};
+use super::error::CompareError;
+use super::on_every_core;
+use super::stats::rounded;
 use crate::base::codec::PacketReader;
 use crate::base::model::{LoadRecord, NodeName};
+use crate::base::stats::quantile;
 use crate::cores::mesh::{
     Aged, Form, Input, MAX_PACKET, Member, MemberState, MeshEvent, MeshSize, Output, RecordSigner, SyncPush, SyncReply,
     node_uri,

@@ -3,8 +3,9 @@
 use serde_json::Value;
 
 use super::cells::{BySeed, DEPLOYED, Played, RIVALS, Results, minus, pooled};
+use super::measure::Measure;
 use super::stats::Mean;
-use super::tally::{Measure, groups};
+use super::tally::groups;
 use crate::io::config::plan::{Contender, FaultName, GROUPS, Plan};
 use crate::lab::eval::chart::{Axis, BarChart, BarSeries, ChartError};
 use crate::lab::eval::sheet::{Column, Sheet};

@@ -2,47 +2,14 @@
 //!
 //! Prefill hosts are assigned the same way for every policy, so that all decide the same requests at the same times.
 
-use std::path::Path;
-
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
+use super::case::Case;
+use super::error::CompareError;
 use super::faults::Schedule;
-use super::stats::quantile;
-use super::{Case, CompareError};
-use crate::io::config::plan::{BUILTIN, Fleet};
-use crate::io::trace::{Builtin, TraceError, TraceReader, TraceRequest};
-
-/// The most requests read from a trace, and in one run.
-const MAX_REQUESTS: usize = 500_000;
-/// Gaps are capped at this multiple of their 99th percentile. Otherwise an idle night would fill a whole run, and
-/// squeeze its requests into one moment.
-const LONGEST_PAUSE: f64 = 10.0;
-/// About the number of requests in a run of the default plan.
-const FEW_REQUESTS: usize = 1_000;
-/// About an hour of the built-in stream.
-const BUILTIN_REQUESTS: usize = 10_000;
-
-/// A request trace, which wraps around at its end.
-#[derive(Clone, Debug)]
-pub struct Trace {
-    pub(super) name: String,
-    /// Never empty.
-    rows: Vec<Row>,
-    is_cut: bool,
-    /// The number of pauses that were shortened.
-    pauses: usize,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Row {
-    /// The time until the next request.
-    gap_ms: f64,
-    /// Whether other requests share its timestamp, because the trace's clock is coarse.
-    is_rounded: bool,
-    input_tokens: u64,
-    output_tokens: u64,
-}
+use super::trace::{MAX_REQUESTS, Row};
+use crate::io::config::plan::Fleet;
 
 /// One request. Times are since the run began.
 #[derive(Clone, Copy, Debug)]
@@ -63,55 +30,10 @@ pub(super) struct Request {
     pub(super) leaves_ms: f64,
 }
 
-impl Trace {
-    /// The built-in stream.
-    #[must_use]
-    pub fn builtin() -> Self {
-        Self::of(BUILTIN.to_owned(), &Builtin::new(1).take(BUILTIN_REQUESTS).collect::<Vec<_>>())
-    }
-
-    /// Reads a file, up to half a million requests of it.
-    ///
-    /// # Errors
-    /// The file is unreadable or not a trace.
-    pub fn read(path: &Path) -> Result<Self, TraceError> {
-        let mut reader = TraceReader::open(path)?.map(|request| Ok(TraceRequest { prefix_hashes: None, ..request? }));
-        let requests = reader.by_ref().take(MAX_REQUESTS).collect::<Result<Vec<_>, TraceError>>()?;
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        // The name appears in tables, charts and CSV.
-        let name = name.replace(|letter: char| !letter.is_alphanumeric() && letter != '.', "_");
-        Ok(Self { is_cut: reader.next().is_some(), ..Self::of(name, &requests) })
-    }
-
-    /// Notes for the user on how the simulated requests differ from the file.
-    pub fn remarks(&self) -> impl Iterator<Item = String> {
-        let (count, pauses) = (self.rows.len(), self.pauses);
-        let remarks = [
-            self.is_cut.then(|| format!("only its first {count} requests are played")),
-            (count < FEW_REQUESTS).then(|| format!("it has few requests ({count}), and runs may repeat them")),
-            (pauses > 0).then(|| format!("its long pauses ({pauses}) are shortened")),
-        ];
-        remarks.into_iter().flatten()
-    }
-
-    pub(super) fn of(name: String, requests: &[TraceRequest]) -> Self {
-        let gaps_ms = requests.iter().zip(requests.iter().skip(1)).map(|(one, next)| next.arrival_ms - one.arrival_ms);
-        let mut gaps_ms: Vec<f64> = gaps_ms.filter(|ms| *ms > 0.0).collect();
-        let longest_ms = LONGEST_PAUSE * quantile(&mut gaps_ms, 0.99).unwrap_or(0.0);
-        let usual_ms = gaps_ms.iter().map(|ms| ms.min(longest_ms)).sum::<f64>().max(1.0) / requests.len() as f64;
-        let mut rows = Vec::new();
-        for tick in requests.chunk_by(|one, next| one.arrival_ms == next.arrival_ms) {
-            let next = requests.get(rows.len() + tick.len());
-            rows.extend(tick.iter().map(|request| Row {
-                gap_ms: next.map_or(usual_ms, |next| {
-                    (next.arrival_ms - request.arrival_ms).min(longest_ms) / tick.len() as f64
-                }),
-                is_rounded: tick.len() > 1,
-                input_tokens: request.input_tokens,
-                output_tokens: request.output_tokens.max(1),
-            }));
-        }
-        Self { name, rows, is_cut: false, pauses: gaps_ms.iter().filter(|ms| **ms > longest_ms).count() }
+impl Request {
+    /// The time budget for all attempts of a transfer. The first gets half: enough at a tenth of the bandwidth.
+    pub(super) fn budget_ms(&self) -> u64 {
+        (5_000 + (20.0 * self.wire_ms) as u64).min(600_000)
     }
 }
 

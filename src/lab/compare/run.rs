@@ -10,18 +10,14 @@
 
 use std::collections::BTreeMap;
 
-use rand::SeedableRng;
-use rand_chacha::ChaCha8Rng;
-
-use super::agents::{self, Agents};
-use super::balancers::Balancers;
 use super::engine::Engine;
-use super::faults::{Schedule, Trouble, Way};
+use super::error::CompareError;
+use super::faults::{Trouble, Way};
 use super::requests::Request;
+use super::script::Script;
 use super::seen::Seen;
-use super::{Case, CompareError};
 use crate::base::model::PathId;
-use crate::io::config::plan::{Contender, Fleet};
+use crate::io::config::plan::Fleet;
 use crate::lab::sim::queue::Queue;
 use crate::lab::sim::{Action, Notice, World};
 
@@ -33,29 +29,6 @@ const ENDED_MS: f64 = 1.0;
 const READING_MS: f64 = 500.0;
 /// The most attempts per transfer, for every policy.
 pub(super) const ATTEMPTS: u32 = 3;
-
-/// The requests and faults of a run, identical for every policy.
-pub(super) struct Script<'a> {
-    pub(super) case: Case<'a>,
-    pub(super) seed: u64,
-    pub(super) schedule: Schedule,
-    pub(super) requests: Vec<Request>,
-}
-
-impl<'a> Script<'a> {
-    pub(super) fn of(case: Case<'a>, seed: u64) -> Result<Self, CompareError> {
-        let schedule = Schedule::of(&case, &mut ChaCha8Rng::seed_from_u64(!seed));
-        let requests = case.requests(&schedule, &mut ChaCha8Rng::seed_from_u64(seed))?;
-        Ok(Self { case, seed, schedule, requests })
-    }
-}
-
-impl Request {
-    /// The time budget for all attempts of a transfer. The first gets half: enough at a tenth of the bandwidth.
-    pub(super) fn budget_ms(&self) -> u64 {
-        (5_000 + (20.0 * self.wire_ms) as u64).min(600_000)
-    }
-}
 
 /// A policy that assigns requests to decode hosts. Both are identified by index.
 pub(super) trait Router {
@@ -112,22 +85,8 @@ pub(super) struct Run<'a> {
     queue: Queue<Due>,
 }
 
-/// Runs a policy until every request has ended.
-pub(super) fn play<'a>(script: &'a Script<'a>, policy: Contender) -> Result<Run<'a>, CompareError> {
-    let has_agents = matches!(policy, Contender::Seam | Contender::SeamRoute);
-    let world = World::driven(agents::settings(script, policy), has_agents).map_err(CompareError::Beyond)?;
-    let mut run = Run::new(script, world);
-    if has_agents {
-        run.seen = Some(Seen::new(&run.paths));
-        run.with(&mut Agents::default())
-    } else {
-        let mut balancers = Balancers::new(&run, policy);
-        run.with(&mut balancers)
-    }
-}
-
 impl<'a> Run<'a> {
-    fn new(script: &'a Script<'a>, world: World) -> Self {
+    pub(super) fn new(script: &'a Script<'a>, world: World) -> Self {
         let (fleet, open) = (script.case.fleet(), script.requests.len());
         let pairs = (0..fleet.prefill).flat_map(|prefill| (0..fleet.decode).map(move |decode| (prefill, decode)));
         let ways = pairs.flat_map(|(prefill, decode)| (0..fleet.rails).map(move |rail| Way { prefill, decode, rail }));
@@ -158,7 +117,8 @@ impl<'a> Run<'a> {
         run
     }
 
-    fn with(mut self, router: &mut impl Router) -> Result<Self, CompareError> {
+    /// Processes events until every request has ended.
+    pub(super) fn with(mut self, router: &mut impl Router) -> Result<Self, CompareError> {
         while let Some(next_ns) = self.queue.next_ns() {
             if let Some(notice) = self.world.notice_by(next_ns) {
                 router.hear(&mut self, notice);

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::faults::{Trouble, Way};
-use super::run::Script;
-use super::tally::{Measure, per_cent};
+use super::measure::Measure;
+use super::script::Script;
+use super::stats::per_cent;
 use crate::base::model::{PathId, PathState};
 use crate::cores::policy::record::DecisionRecord;
 use crate::lab::sim::Audit;

@@ -40,10 +40,9 @@ pub(super) fn rounded(value: f64, parts: f64) -> f64 {
     libm::round(value * parts) / parts + 0.0
 }
 
-/// The nearest-rank quantile. Sorts `values`.
-pub(super) fn quantile(values: &mut [f64], share: f64) -> Option<f64> {
-    values.sort_by(f64::total_cmp);
-    values.get((libm::ceil(share * values.len() as f64) as usize).checked_sub(1)?).copied()
+/// `part` as a percentage of `whole`; `None` if `whole` is 0.
+pub(super) fn per_cent(part: usize, whole: usize) -> Option<f64> {
+    (whole > 0).then(|| 100.0 * part as f64 / whole as f64)
 }
 
 #[cfg(test)]

@@ -7,12 +7,10 @@ use rand::{RngExt, SeedableRng};
 
 use super::cells::{Played, RIVALS};
 use super::engine::Engine;
-use super::run::{Run, Script, play};
-use super::tally::Measure;
 use super::*;
-use crate::io::config::plan::Contender;
+use crate::io::config::plan::{FaultName, Fleet};
 use crate::io::trace::TraceRequest;
-use crate::lab::sim::{Notice, Settings, World};
+use crate::lab::sim::{Notice, Settings};
 
 fn small() -> Plan {
     let text = "fleet = {prefill = 4, decode = 4}\ntime = {before = '20s', fault = '40s', after = '0s'}";

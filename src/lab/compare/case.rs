@@ -1,0 +1,26 @@
+//! One combination of a plan's parameters.
+
+use super::trace::Trace;
+use crate::io::config::plan::{FaultName, Fleet, Plan};
+use crate::io::trace::KvModel;
+
+/// The fewest rails per host in the dead-rail scenario, so that traffic has other rails to move to.
+const RAILS_BESIDE_A_DEAD_ONE: usize = 4;
+
+/// One scenario, identical for every policy.
+#[derive(Clone, Copy)]
+pub(super) struct Case<'a> {
+    pub(super) plan: &'a Plan,
+    pub(super) trace: &'a Trace,
+    pub(super) model: KvModel,
+    pub(super) link_gbps: f64,
+    pub(super) fault: FaultName,
+    pub(super) load: u32,
+}
+
+impl Case<'_> {
+    pub(super) fn fleet(&self) -> Fleet {
+        let least = if self.fault == FaultName::DeadRail { RAILS_BESIDE_A_DEAD_ONE } else { 1 };
+        Fleet { rails: self.plan.fleet.rails.max(least), ..self.plan.fleet }
+    }
+}

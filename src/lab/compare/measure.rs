@@ -1,0 +1,48 @@
+//! The quantities that a comparison measures.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::model::coded;
+
+coded!(
+    /// A measurement. Those before [`OverCommits`](Self::OverCommits) cover a class's requests whose KV became ready
+    /// during the fault; the rest cover the whole run.
+    Measure {
+        /// The percentage of requests whose first token came in time.
+        InTimePct = "in_time_pct",
+        /// The number of requests.
+        Requests = "requests",
+        /// Complete responses per second that met both the first-token and the mean per-token deadline.
+        GoodputPerS = "goodput_per_s",
+        /// The median time from arrival to the first token, or until the client left.
+        FirstTokenP50Ms = "first_token_p50_ms",
+        /// The 99th percentile of that time.
+        FirstTokenP99Ms = "first_token_p99_ms",
+        /// The median time from the end of prefill until the KV was delivered, or until the client left.
+        HandoverP50Ms = "handover_p50_ms",
+        /// The 99th percentile of that time.
+        HandoverP99Ms = "handover_p99_ms",
+        /// Requests sent over a faulty path or to a faulty engine.
+        OnFaulty = "on_faulty",
+        /// Requests whose client left before they got a session.
+        Refused = "refused",
+        /// Requests that had to retry although a session was free.
+        TurnedAway = "turned_away",
+        /// Requests that got a session but no complete response.
+        Failed = "failed",
+        /// Requests sent to a host without a free session.
+        OverCommits = "over_commits",
+        /// 100 if any agent detected the fault, else 0.
+        DetectedPct = "detected_pct",
+        /// The time from the start of the fault to its first detection.
+        DetectionMs = "detection_ms",
+        /// The time from the first failed transfer until its path left HEALTHY.
+        AfterFailureMs = "after_failure_ms",
+        /// Times that a path without a fault left HEALTHY.
+        FalseExclusions = "false_exclusions",
+        /// The percentage of correct blames in decisions during the fault.
+        RightBlamePct = "right_blame_pct",
+        /// Times that a path left HEALTHY again for the same fault.
+        Flaps = "flaps",
+    }
+);

@@ -1,0 +1,90 @@
+//! A request trace, loaded into memory as gaps and lengths, with its long pauses shortened.
+
+use std::path::Path;
+
+use crate::base::stats::quantile;
+use crate::io::config::plan::BUILTIN;
+use crate::io::trace::{Builtin, TraceError, TraceReader, TraceRequest};
+
+/// The most requests read from a trace, and in one run.
+pub(super) const MAX_REQUESTS: usize = 500_000;
+/// Gaps are capped at this multiple of their 99th percentile. Otherwise an idle night would fill a whole run, and
+/// squeeze its requests into one moment.
+const LONGEST_PAUSE: f64 = 10.0;
+/// About the number of requests in a run of the default plan.
+const FEW_REQUESTS: usize = 1_000;
+/// About an hour of the built-in stream.
+const BUILTIN_REQUESTS: usize = 10_000;
+
+/// A request trace, which wraps around at its end.
+#[derive(Clone, Debug)]
+pub struct Trace {
+    pub(super) name: String,
+    /// Never empty.
+    pub(super) rows: Vec<Row>,
+    is_cut: bool,
+    /// The number of pauses that were shortened.
+    pauses: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Row {
+    /// The time until the next request.
+    pub(super) gap_ms: f64,
+    /// Whether other requests share its timestamp, because the trace's clock is coarse.
+    pub(super) is_rounded: bool,
+    pub(super) input_tokens: u64,
+    pub(super) output_tokens: u64,
+}
+
+impl Trace {
+    /// The built-in stream.
+    #[must_use]
+    pub fn builtin() -> Self {
+        Self::of(BUILTIN.to_owned(), &Builtin::new(1).take(BUILTIN_REQUESTS).collect::<Vec<_>>())
+    }
+
+    /// Reads a file, up to half a million requests of it.
+    ///
+    /// # Errors
+    /// The file is unreadable or not a trace.
+    pub fn read(path: &Path) -> Result<Self, TraceError> {
+        let mut reader = TraceReader::open(path)?.map(|request| Ok(TraceRequest { prefix_hashes: None, ..request? }));
+        let requests = reader.by_ref().take(MAX_REQUESTS).collect::<Result<Vec<_>, TraceError>>()?;
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        // The name appears in tables, charts and CSV.
+        let name = name.replace(|letter: char| !letter.is_alphanumeric() && letter != '.', "_");
+        Ok(Self { is_cut: reader.next().is_some(), ..Self::of(name, &requests) })
+    }
+
+    /// Notes for the user on how the simulated requests differ from the file.
+    pub fn remarks(&self) -> impl Iterator<Item = String> {
+        let (count, pauses) = (self.rows.len(), self.pauses);
+        let remarks = [
+            self.is_cut.then(|| format!("only its first {count} requests are played")),
+            (count < FEW_REQUESTS).then(|| format!("it has few requests ({count}), and runs may repeat them")),
+            (pauses > 0).then(|| format!("its long pauses ({pauses}) are shortened")),
+        ];
+        remarks.into_iter().flatten()
+    }
+
+    pub(super) fn of(name: String, requests: &[TraceRequest]) -> Self {
+        let gaps_ms = requests.iter().zip(requests.iter().skip(1)).map(|(one, next)| next.arrival_ms - one.arrival_ms);
+        let mut gaps_ms: Vec<f64> = gaps_ms.filter(|ms| *ms > 0.0).collect();
+        let longest_ms = LONGEST_PAUSE * quantile(&mut gaps_ms, 0.99).unwrap_or(0.0);
+        let usual_ms = gaps_ms.iter().map(|ms| ms.min(longest_ms)).sum::<f64>().max(1.0) / requests.len() as f64;
+        let mut rows = Vec::new();
+        for tick in requests.chunk_by(|one, next| one.arrival_ms == next.arrival_ms) {
+            let next = requests.get(rows.len() + tick.len());
+            rows.extend(tick.iter().map(|request| Row {
+                gap_ms: next.map_or(usual_ms, |next| {
+                    (next.arrival_ms - request.arrival_ms).min(longest_ms) / tick.len() as f64
+                }),
+                is_rounded: tick.len() > 1,
+                input_tokens: request.input_tokens,
+                output_tokens: request.output_tokens.max(1),
+            }));
+        }
+        Self { name, rows, is_cut: false, pauses: gaps_ms.iter().filter(|ms| **ms > longest_ms).count() }
+    }
+}
