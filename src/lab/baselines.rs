@@ -4,6 +4,7 @@
 //! reported to it through [`Rival::finished`]. The caller supplies time and the seed, so equal calls give equal
 //! choices.
 
+mod interface;
 mod kv_load;
 mod p2c;
 mod prequal;
@@ -17,8 +18,10 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::model::{PathState, coded};
-use crate::cores::policy::decide::{Candidate, Load, Verdict};
+pub use interface::{Ask, Finished, Rival, Sight};
+
+use crate::base::model::coded;
+use crate::cores::policy::decide::{Candidate, Verdict};
 
 coded!(
     /// A routing policy: Seam or a baseline.
@@ -45,72 +48,6 @@ coded!(
         KvLoad = "kv_load",
     }
 );
-
-/// The most pools that a baseline remembers: more than any bundled history has, and a few MiB at worst.
-const MAX_POOLS: usize = 4_096;
-
-/// The request that a baseline routes.
-#[derive(Clone, Copy, Debug)]
-pub struct Ask<'a> {
-    /// The arrival time, in milliseconds since the start of the history; never decreases between calls.
-    pub at_ms: f64,
-    /// The ids of the prompt's prefix blocks, in order, where the history has them.
-    pub prefix_blocks: Option<&'a [u64]>,
-}
-
-/// A baseline's view of one pool.
-#[derive(Clone, Copy, Debug)]
-pub struct Sight<'a> {
-    /// The pool's name, which keys a baseline's state.
-    pub name: &'a str,
-    /// The state that Seam's health model gives its path.
-    pub state: PathState,
-    /// Gray Failure Score in [0, 1].
-    pub gfs: f64,
-    /// The p99 latency of its path in milliseconds. In a CSV replay, the row's latency.
-    pub latency_ms: f64,
-    /// The pool's session counts.
-    pub load: Load,
-}
-
-impl<'a> Sight<'a> {
-    /// The view of `candidate`, named after its pool.
-    #[must_use]
-    pub fn of(candidate: &'a Candidate) -> Self {
-        Self {
-            name: candidate.target.pool.as_str(),
-            state: candidate.health.state,
-            gfs: candidate.health.gfs,
-            latency_ms: candidate.health.p99_latency_ms,
-            load: Load::of(&candidate.capacity),
-        }
-    }
-}
-
-/// The result of a request that a baseline placed.
-#[derive(Clone, Copy, Debug)]
-pub struct Finished<'a> {
-    /// The finish time, in milliseconds since the start of the history.
-    pub at_ms: f64,
-    /// The chosen pool's name.
-    pub name: &'a str,
-    /// The request's duration, in milliseconds.
-    pub elapsed_ms: f64,
-    /// The duration on an idle, healthy path, in milliseconds; above 0.
-    pub ideal_ms: f64,
-    /// Whether it succeeded.
-    pub ok: bool,
-}
-
-/// A baseline policy that Seam is compared with.
-pub trait Rival {
-    /// Returns the index of the chosen pool; `None` only if `pools` is empty. Pool names must be unique. The choice
-    /// counts as a placement, and may update the baseline's state.
-    fn choose(&mut self, ask: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize>;
-
-    /// Reports the result of an earlier choice. The default ignores it.
-    fn finished(&mut self, _outcome: &Finished<'_>) {}
-}
 
 /// The pools that a baseline may choose from, as set by `--rivals-see`. The published results use both views.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,11 +1,18 @@
 //! A reader of length-limited lines, whose errors carry the line number.
 
-use std::io::{BufRead, Error, ErrorKind, Read};
+use std::io::{BufRead, BufReader, Cursor, Error, ErrorKind, Read};
 
-use super::{Input, MAX_TOKENS, TraceError};
+use flate2::bufread::MultiGzDecoder;
+
+use super::{MAX_TOKENS, TraceError};
 
 /// The longest line of a trace, in bytes.
 pub const MAX_LINE_BYTES: u64 = 1024 * 1024;
+/// Uncompressed bytes read at once.
+const READ_BYTES: usize = 64 * 1024;
+
+/// The uncompressed input, as every format reads it.
+type Input = Box<dyn BufRead + Send>;
 
 /// Reads lines of UTF-8 text without their terminators. Skips blank lines, a byte order mark, and CR before LF.
 pub(crate) struct Lines {
@@ -17,7 +24,7 @@ pub(crate) struct Lines {
 
 impl Lines {
     /// `gzip` says whether `input` is being decompressed.
-    pub(super) fn new(file: &str, input: Input, gzip: bool) -> Self {
+    fn new(file: &str, input: Input, gzip: bool) -> Self {
         Self { file: file.to_owned(), input, gzip, line: 0 }
     }
 
@@ -106,4 +113,21 @@ impl Lines {
             self.malformed(field, found, &format!("a whole number of tokens from {at_least} to {MAX_TOKENS}"))
         })
     }
+}
+
+/// Opens `input` as lines, detecting gzip by content.
+pub(crate) fn open_lines(name: &str, input: impl Read + Send + 'static) -> Result<Lines, TraceError> {
+    let io = |source| TraceError::Io { file: name.to_owned(), source };
+    let (head, input) = peek(Box::new(input), 2).map_err(io)?;
+    let gzip = head == [0x1f, 0x8b];
+    let plain: Box<dyn Read + Send> =
+        if gzip { Box::new(MultiGzDecoder::new(BufReader::new(input))) } else { Box::new(input) };
+    Ok(Lines::new(name, Box::new(BufReader::with_capacity(READ_BYTES, plain)), gzip))
+}
+
+/// Returns the first `count` bytes of `input` (fewer if it ends), and a reader that still yields them.
+fn peek(mut input: Box<dyn Read + Send>, count: u64) -> std::io::Result<(Vec<u8>, impl Read + Send)> {
+    let mut head = Vec::new();
+    input.by_ref().take(count).read_to_end(&mut head)?;
+    Ok((head.clone(), Cursor::new(head).chain(input)))
 }

@@ -10,8 +10,7 @@
 //! engines. Decode blocks are a pool's active sessions times a constant; Dynamo counts them per request. For a request
 //! without prefix blocks, only decode blocks count. Latency and health are ignored.
 
-use super::MAX_POOLS;
-use super::{Ask, Rival, Sight};
+use super::interface::{Ask, MAX_POOLS, Rival, Sight};
 use crate::base::lru::Lru;
 
 /// Blocks per decoding session: the mean of Mooncake's conversation trace, whose prompts have 12,035 tokens in blocks

@@ -17,9 +17,8 @@
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::MAX_POOLS;
+use super::interface::{Ask, Finished, MAX_POOLS, Rival, Sight};
 use super::simple::compare;
-use super::{Ask, Finished, Rival, Sight};
 use crate::base::lru::Lru;
 
 /// τ, the decay's time constant: Finagle's and Linkerd's default. Must be above 0. Much shorter forgets a fault between

@@ -15,9 +15,9 @@ use std::collections::VecDeque;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
+use super::interface::{Ask, Rival, Sight};
 use super::p2c::draw;
 use super::simple::compare;
-use super::{Ask, Rival, Sight};
 
 /// The quantile of RIF above which a probe is hot, in [0, 1]: the paper's 2^(−1/4). 0 leaves nearly
 /// everything to RIF, 1 everything to latency.

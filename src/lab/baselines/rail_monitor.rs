@@ -10,9 +10,8 @@
 //! count starts from zero. If all rails are paused, the one whose pause ends first is chosen; the first in order wins a
 //! tie.
 
-use super::MAX_POOLS;
+use super::interface::{Ask, Finished, MAX_POOLS, Rival, Sight};
 use super::round_robin::Rotation;
-use super::{Ask, Finished, Rival, Sight};
 use crate::base::lru::Lru;
 
 /// Errors that pause a rail.

@@ -4,7 +4,7 @@
 //! when other pools join, leave or are temporarily unavailable, so no pool is skipped, as it could be with a counter
 //! modulo the number of pools. There are no parameters, and the only state is one name.
 
-use super::{Ask, Rival, Sight};
+use super::interface::{Ask, Rival, Sight};
 
 /// Plain round robin.
 #[derive(Default)]

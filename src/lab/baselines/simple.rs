@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use super::{Ask, Rival, Sight};
+use super::interface::{Ask, Rival, Sight};
 use crate::base::model::PathState;
 
 /// The smallest (p99 latency in ms, GFS, utilization).

@@ -3,7 +3,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::model::Capacity;
+use crate::base::model::{Capacity, PathState};
+use crate::cores::policy::decide::Load;
 
 pub(super) fn ask(at_ms: f64) -> Ask<'static> {
     Ask { at_ms, prefix_blocks: None }

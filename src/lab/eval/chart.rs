@@ -21,6 +21,7 @@ mod bar;
 mod check;
 mod frame;
 pub(crate) mod ink;
+mod limits;
 mod line;
 mod scale;
 pub(crate) mod svg;
@@ -28,20 +29,7 @@ pub(crate) mod svg;
 mod tests;
 pub(crate) mod text;
 
-/// The most series in one chart: one per style.
-pub const MAX_SERIES: usize = 6;
-/// The most points in one series.
-pub const MAX_POINTS: usize = 10_000;
-/// The most groups in a bar chart.
-pub const MAX_GROUPS: usize = 32;
-/// The most named levels on an axis.
-pub const MAX_LEVELS: usize = 16;
-/// The most characters in the name of a series, group or level.
-pub const MAX_NAME_CHARS: usize = 60;
-/// The most characters in a title, subtitle, axis label or footnote.
-pub const MAX_TEXT_CHARS: usize = 400;
-/// The largest magnitude that can be drawn. Use another unit for larger values.
-pub const MAX_VALUE: f64 = 1e12;
+pub use limits::{MAX_GROUPS, MAX_LEVELS, MAX_NAME_CHARS, MAX_POINTS, MAX_SERIES, MAX_TEXT_CHARS, MAX_VALUE};
 
 /// An error in a chart's data.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]

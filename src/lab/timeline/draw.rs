@@ -12,8 +12,9 @@ use std::fmt::Write as _;
 
 use super::facts::{Facts, Window};
 use super::fold::Folded;
+use super::options::Options;
+use super::picture::Picture;
 use super::scale::Scale;
-use super::{Options, Picture};
 use crate::lab::eval::chart::ink::Ink;
 use crate::lab::eval::chart::svg::{self, AXIS, LABEL, PAD};
 use crate::lab::eval::chart::text;

@@ -2,14 +2,19 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::error::TimelineError;
 use super::lack::Lacks;
+use super::options::Options;
 use super::time::LAST_MS;
-use super::{MAX_CHANGES, MAX_EVENTS, Options, TimelineError};
 use crate::base::model::{Generation, LeaseId, NodeName, Outcome, PathId, PathState, RequestId, WorkloadName};
 use crate::cores::policy::overrides::OverrideTarget;
 use crate::io::journal::Header;
 use crate::lab::replay::journal::{Axis, utc};
 
+/// The most decisions and transfers kept. The rest are counted, and the picture says so.
+pub const MAX_EVENTS: usize = 200_000;
+/// The most changes of paths, members, processes and overrides kept. The rest are counted, and the picture says so.
+pub const MAX_CHANGES: usize = 200_000;
 /// The most leases remembered per incarnation. The oldest is evicted first.
 const MAX_LEASES: usize = 65_536;
 

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use super::error::TimelineError;
 use super::facts::{Ended, Facts, Lane, Window};
+use super::options::Options;
 use super::spans::{Span, spans};
-use super::{MAX_LANES, Options, TimelineError};
 use crate::base::model::{NodeName, PathState};
 
+/// The most paths that get their own lane.
+pub const MAX_LANES: usize = 400;
 /// The most paths listed in the error when the filter matches none.
 const NAMED: usize = 5;
 

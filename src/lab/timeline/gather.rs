@@ -4,8 +4,7 @@ mod events;
 
 use std::collections::BTreeSet;
 
-use super::MAX_CHANGES;
-use super::facts::{End, Ended, Facts, Lane, Leased, Life, room};
+use super::facts::{End, Ended, Facts, Lane, Leased, Life, MAX_CHANGES, room};
 use super::lack::{Lack, Lacks};
 use crate::base::core::Now;
 use crate::base::model::{NodeName, PathId, PathState};

@@ -1,6 +1,6 @@
 //! Parses and formats the timeline's times.
 
-use super::TimelineError;
+use super::error::TimelineError;
 use crate::lab::replay::journal::utc;
 use crate::lab::replay::timestamp::{self, NoTime};
 

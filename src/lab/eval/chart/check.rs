@@ -1,9 +1,7 @@
 //! Validates a chart's data before it is drawn.
 
-use super::{
-    Axis, BarChart, ChartError, Join, LineChart, MAX_GROUPS, MAX_LEVELS, MAX_NAME_CHARS, MAX_POINTS, MAX_SERIES,
-    MAX_TEXT_CHARS, MAX_VALUE, Ticks,
-};
+use super::limits::{MAX_GROUPS, MAX_LEVELS, MAX_NAME_CHARS, MAX_POINTS, MAX_SERIES, MAX_TEXT_CHARS, MAX_VALUE};
+use super::{Axis, BarChart, ChartError, Join, LineChart, Ticks};
 
 pub(super) fn line_chart(chart: &LineChart) -> Result<(), ChartError> {
     texts([&chart.title, &chart.subtitle, &chart.footnote])?;

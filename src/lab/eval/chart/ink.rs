@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 
-use super::MAX_SERIES;
+use super::limits::MAX_SERIES;
 
 /// A colour, named by its role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,8 @@
 
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
-use super::{Share, Trials, mean, rounded};
+use super::stats::{Share, mean, rounded};
+use super::trials::Trials;
 use crate::base::model::{PathState, STRICT_FROM};
 use crate::lab::baselines::Policy;
 use crate::lab::eval::episode::{BadEpisode, Played, Routed};

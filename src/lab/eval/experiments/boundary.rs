@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::{Share, Trials, dominant, mean, rounded};
+use super::stats::{Share, dominant, mean, rounded};
+use super::trials::Trials;
 use crate::base::model::PathState;
 use crate::lab::eval::episode::{BadEpisode, Played, Routed};
 

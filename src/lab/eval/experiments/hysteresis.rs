@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::Trials;
+use super::trials::Trials;
 use crate::base::model::PathState;
 use crate::lab::eval::episode::BadEpisode;
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::{Share, Trials, mean, rounded};
+use super::stats::{Share, mean, rounded};
+use super::trials::Trials;
 use crate::lab::eval::episode::{BadEpisode, Routed};
 
 /// The degraded path, the first of every trial.

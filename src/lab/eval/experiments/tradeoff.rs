@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::{Share, Trials};
+use super::stats::Share;
+use super::trials::Trials;
 use crate::base::model::Outcome;
 use crate::lab::eval::episode::{BadEpisode, Routed};
 

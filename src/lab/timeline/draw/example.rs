@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::base::model::{NodeName, PathState, RequestId};
 use crate::lab::replay::journal::utc;
-use crate::lab::timeline::Example;
 use crate::lab::timeline::facts::{Decision, Facts};
 use crate::lab::timeline::fold::{Folded, Group};
+use crate::lab::timeline::picture::Example;
 
 /// The first decision that a node made while one of its paths was in trouble; or the first after trouble
 /// began anywhere; or the first of all.

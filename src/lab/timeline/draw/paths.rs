@@ -7,9 +7,8 @@ use super::words::many;
 use crate::lab::eval::chart::ink::Ink;
 use crate::lab::eval::chart::svg::tenth;
 use crate::lab::eval::chart::text;
-use crate::lab::timeline::MAX_LANES;
 use crate::lab::timeline::facts::{Decision, Ended, Facts, Lane, Transfer};
-use crate::lab::timeline::fold::{Folded, Group, Shown};
+use crate::lab::timeline::fold::{Folded, Group, MAX_LANES, Shown};
 use crate::lab::timeline::spans::{COLUMN, Column, Drawn, columns, legible};
 use crate::lab::timeline::time::{clock, length};
 

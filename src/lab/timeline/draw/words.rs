@@ -3,10 +3,9 @@
 use std::fmt::Write as _;
 
 use crate::lab::replay::journal::utc;
-use crate::lab::timeline::facts::{Ended, Facts, Window};
+use crate::lab::timeline::facts::{Ended, Facts, Lane, MAX_CHANGES, MAX_EVENTS, Window};
 use crate::lab::timeline::fold::{Folded, Group, Shown};
 use crate::lab::timeline::time::{clock, length};
-use crate::lab::timeline::{MAX_CHANGES, MAX_EVENTS};
 
 /// The most nodes named in the title.
 const NODES: usize = 8;
@@ -66,7 +65,7 @@ impl Counts {
     }
 }
 
-fn lanes_of<'a>(group: &'a Group<'a>) -> impl Iterator<Item = &'a crate::lab::timeline::facts::Lane> {
+fn lanes_of<'a>(group: &'a Group<'a>) -> impl Iterator<Item = &'a Lane> {
     let shown = group.shown.iter().map(|shown| shown.lane);
     shown.chain(group.healthy.iter().copied()).chain(group.crowded_out.iter().copied())
 }

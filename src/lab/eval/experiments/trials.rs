@@ -1,0 +1,28 @@
+//! Plays an experiment's episodes under one policy.
+
+use crate::base::model::Profile;
+use crate::lab::baselines::Policy;
+use crate::lab::eval::episode::{BadEpisode, Chooser, Episode, Played};
+
+/// The episodes, and the profile that plays them.
+pub(super) struct Trials {
+    pub(super) episodes: Vec<Episode>,
+    pub(super) profile: Profile,
+}
+
+impl Trials {
+    /// Every episode of an experiment as Seam plays it.
+    pub(super) fn of(&self, experiment: &str) -> Result<Vec<Played>, BadEpisode> {
+        self.under(experiment, Policy::Seam, 0)
+    }
+
+    /// Every episode of an experiment as `policy` plays it with `seed`.
+    pub(super) fn under(&self, experiment: &str, policy: Policy, seed: u64) -> Result<Vec<Played>, BadEpisode> {
+        let episodes = self.episodes.iter().enumerate().filter(|(_, episode)| episode.experiment == experiment);
+        let mut chooser = Chooser::new(policy, seed);
+        let play = |(index, episode): (usize, &Episode)| {
+            episode.play(self.profile, &mut chooser).map_err(|what| BadEpisode { line: index + 1, what })
+        };
+        episodes.map(play).collect()
+    }
+}
