@@ -13,6 +13,7 @@ mod agents;
 mod balancers;
 mod case;
 mod cells;
+mod detection;
 mod engine;
 mod error;
 mod faults;
@@ -22,7 +23,6 @@ pub mod report;
 mod requests;
 mod run;
 mod script;
-mod seen;
 mod stats;
 mod tally;
 #[cfg(test)]
@@ -42,9 +42,9 @@ use crate::lab::sim::World;
 use agents::Agents;
 use balancers::Balancers;
 use case::Case;
+use detection::Detection;
 use run::Run;
 use script::Script;
-use seen::Seen;
 
 /// Runs a plan on `traces`, using every CPU. `progress` gets the number of finished parts and the total.
 ///
@@ -67,29 +67,29 @@ pub fn compare<'a>(
         }
     }
     let parts: Vec<_> = cases.iter().flat_map(|case| (1..=plan.seeds).map(move |seed| (case, seed))).collect();
-    let tallies = on_every_core(&parts, progress, |&(case, seed)| {
-        let script = Script::of(*case, seed)?;
-        plan.policies.iter().map(|&policy| Ok((policy, play(&script, policy)?.tally()))).collect()
+    let tallies = in_parallel(&parts, progress, |&(case, seed)| {
+        let script = Script::new(*case, seed)?;
+        plan.policies.iter().map(|&policy| Ok((policy, simulate(&script, policy)?.tally()))).collect()
     })?;
-    Ok(Results::of(plan, &cases, tallies))
+    Ok(Results::new(plan, &cases, tallies))
 }
 
 /// Runs a policy until every request has ended.
-fn play<'a>(script: &'a Script<'a>, policy: Contender) -> Result<Run<'a>, CompareError> {
+fn simulate<'a>(script: &'a Script<'a>, policy: Contender) -> Result<Run<'a>, CompareError> {
     let has_agents = matches!(policy, Contender::Seam | Contender::SeamRoute);
     let world = World::driven(agents::settings(script, policy), has_agents).map_err(CompareError::Beyond)?;
     let mut run = Run::new(script, world);
     if has_agents {
-        run.seen = Some(Seen::new(&run.paths));
-        run.with(&mut Agents::default())
+        run.detection = Some(Detection::new(&run.paths));
+        run.run_to_end(&mut Agents::default())
     } else {
         let mut balancers = Balancers::new(&run, policy);
-        run.with(&mut balancers)
+        run.run_to_end(&mut balancers)
     }
 }
 
 /// Runs `work` on all parts in parallel, and returns the results in order. No part starts after a failure.
-fn on_every_core<P: Sync, T: Send + Sync>(
+fn in_parallel<P: Sync, T: Send + Sync>(
     parts: &[P],
     progress: impl Fn(usize, usize) + Sync,
     work: impl Fn(&P) -> Result<T, CompareError> + Sync,

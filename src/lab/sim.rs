@@ -9,8 +9,8 @@
 //! ```
 //!
 //! Nothing here reads a clock or uses unseeded randomness: the same [`Settings`] and the same calls give the same run.
-//! The cores are wired together by [`host`](crate::cores::host), as in an agent. One core's output becomes another's input
-//! after a mailbox delay on the same node, or after the network's delay on another.
+//! The cores are wired together by [`host`](crate::cores::host), as in an agent. One core's output becomes another's
+//! input after a mailbox delay on the same node, or after the network's delay on another.
 //!
 //! Simplifications: a process is a single thread that is running, stopped or dead; a rail shares its bandwidth fairly
 //! among its transfers; and membership is either the real protocol ([`Gossip::Cores`]) or direct, delayed delivery of

@@ -40,7 +40,7 @@ pub(super) fn settings(script: &Script<'_>, contender: Contender) -> Settings {
 #[derive(Default)]
 pub(super) struct Agents {
     /// The requests that are being routed or transferred.
-    asked: BTreeMap<RequestId, usize>,
+    pending: BTreeMap<RequestId, usize>,
     /// The lease of each request that has a session.
     leases: BTreeMap<usize, LeaseId>,
     /// For each engine: when it was last seen generating, and its time per token.
@@ -48,8 +48,8 @@ pub(super) struct Agents {
 }
 
 impl Router for Agents {
-    fn ask(&mut self, run: &mut Run<'_>, number: usize) {
-        let asked = run.request(number).and_then(|request| {
+    fn route_request(&mut self, run: &mut Run<'_>, number: usize) {
+        let request_id = run.request(number).and_then(|request| {
             let class = &run.script.case.plan.classes.get(request.class)?.name;
             run.world.route(
                 request.prefill,
@@ -59,31 +59,33 @@ impl Router for Agents {
                 Then::Transfer { after_ms: 0 },
             )
         });
-        match asked {
-            Some(id) => _ = self.asked.insert(id, number),
-            None => run.again(number),
+        match request_id {
+            Some(id) => _ = self.pending.insert(id, number),
+            None => run.requeue(number),
         }
     }
 
-    fn hear(&mut self, run: &mut Run<'_>, notice: Notice) {
+    fn handle_notice(&mut self, run: &mut Run<'_>, notice: Notice) {
         let now_ms = run.now_ms();
-        let Some(seen) = &mut run.seen else { return };
+        let Some(detection) = &mut run.detection else { return };
         match notice {
             Notice::Decided(record) if record.lease.is_some() => {
-                let way = seen.decided(run.script, now_ms, &record);
-                if let Some((&request, way)) = record.request_id.as_ref().and_then(|id| self.asked.get(id)).zip(way) {
-                    run.sent(request, way);
+                let route = detection.score_decision(run.script, now_ms, &record);
+                if let Some((&request, route)) =
+                    record.request_id.as_ref().and_then(|id| self.pending.get(id)).zip(route)
+                {
+                    run.mark_sent(request, route);
                 }
             }
-            Notice::Broke(path) => seen.broke(run.script, now_ms, &path),
+            Notice::Broke(path) => detection.record_failure(run.script, now_ms, &path),
             Notice::Refused(id) | Notice::Failed(id) => {
-                self.asked.remove(&id).into_iter().for_each(|request| run.again(request))
+                self.pending.remove(&id).into_iter().for_each(|request| run.requeue(request))
             }
             Notice::Landed(id, lease) => {
                 let is_there = |host: &usize| run.world.name(run.world.decode(*host)) == Some(&lease.node);
                 let Some(host) = (0..run.fleet.decode).find(is_there) else { return };
                 // A request is delivered twice if the response to its first attempt was lost.
-                match self.asked.remove(&id).filter(|&request| run.landed(request, host)) {
+                match self.pending.remove(&id).filter(|&request| run.start_session(request, host)) {
                     Some(request) => _ = self.leases.insert(request, lease),
                     None => run.world.session_ends(run.world.decode(host), lease),
                 }
@@ -92,13 +94,13 @@ impl Router for Agents {
         }
     }
 
-    fn freed(&mut self, run: &mut Run<'_>, host: usize, request: usize) {
+    fn session_ended(&mut self, run: &mut Run<'_>, host: usize, request: usize) {
         if let Some(lease) = self.leases.remove(&request) {
             run.world.session_ends(run.world.decode(host), lease);
         }
     }
 
-    fn read(&mut self, run: &mut Run<'_>, host: usize) {
+    fn poll_engine(&mut self, run: &mut Run<'_>, host: usize) {
         let (now_ms, Some(engine)) = (run.now_ms(), run.engines.get(host)) else { return };
         // A real engine's mean over recent tokens lags; model that as one reading's delay.
         let known = self.token_times_ms.get(&host).filter(|(at_ms, _)| now_ms - at_ms < TOKEN_TIME_HOLDS_MS as f64);
@@ -108,7 +110,7 @@ impl Router for Agents {
         }
     }
 
-    fn taken(&self, run: &Run<'_>, host: usize) -> u32 {
+    fn used_sessions(&self, run: &Run<'_>, host: usize) -> u32 {
         run.world.ledger(run.world.decode(host)).map_or(0, |ledger| ledger.quote().active_sessions)
     }
 }

@@ -5,7 +5,7 @@ use crate::io::config::plan::{FaultName, Fleet, Plan};
 use crate::io::trace::KvModel;
 
 /// The fewest rails per host in the dead-rail scenario, so that traffic has other rails to move to.
-const RAILS_BESIDE_A_DEAD_ONE: usize = 4;
+const DEAD_RAIL_MIN_RAILS: usize = 4;
 
 /// One scenario, identical for every policy.
 #[derive(Clone, Copy)]
@@ -20,7 +20,7 @@ pub(super) struct Case<'a> {
 
 impl Case<'_> {
     pub(super) fn fleet(&self) -> Fleet {
-        let least = if self.fault == FaultName::DeadRail { RAILS_BESIDE_A_DEAD_ONE } else { 1 };
-        Fleet { rails: self.plan.fleet.rails.max(least), ..self.plan.fleet }
+        let min_rails = if self.fault == FaultName::DeadRail { DEAD_RAIL_MIN_RAILS } else { 1 };
+        Fleet { rails: self.plan.fleet.rails.max(min_rails), ..self.plan.fleet }
     }
 }

@@ -12,7 +12,7 @@ use crate::io::config::plan::{Contender, Plan};
 
 /// The widely deployed balancers, and all baselines that Seam is compared with.
 pub(super) const DEPLOYED: &[Contender] = &[Contender::RoundRobin, Contender::LeastLoaded, Contender::P2cEwma];
-pub(super) const RIVALS: &[Contender] = &[
+pub(super) const BASELINES: &[Contender] = &[
     Contender::RoundRobin,
     Contender::LeastLoaded,
     Contender::P2cEwma,
@@ -27,43 +27,43 @@ pub(super) type BySeed = Vec<Option<f64>>;
 /// The results of every run of a plan.
 pub struct Results<'a> {
     pub(super) plan: &'a Plan,
-    pub(super) cases: Vec<Played<'a>>,
+    pub(super) cases: Vec<CaseRuns<'a>>,
 }
 
 /// The runs of one case.
-pub(super) struct Played<'a> {
+pub(super) struct CaseRuns<'a> {
     pub(super) case: Case<'a>,
     pub(super) seeds: Vec<BTreeMap<Contender, Tally>>,
 }
 
 impl<'a> Results<'a> {
     /// `tallies` is ordered by case, then by seed.
-    pub(super) fn of(plan: &'a Plan, cases: &[Case<'a>], tallies: Vec<BTreeMap<Contender, Tally>>) -> Self {
+    pub(super) fn new(plan: &'a Plan, cases: &[Case<'a>], tallies: Vec<BTreeMap<Contender, Tally>>) -> Self {
         let mut tallies = tallies.into_iter();
-        let played = |&case| Played { case, seeds: tallies.by_ref().take(plan.seeds as usize).collect() };
-        Self { plan, cases: cases.iter().map(played).collect() }
+        let runs = |&case| CaseRuns { case, seeds: tallies.by_ref().take(plan.seeds as usize).collect() };
+        Self { plan, cases: cases.iter().map(runs).collect() }
     }
 
     /// Every cell of cases × classes × policies, as the same keys in the same order; null where nothing was measured.
     /// `docs/evaluation.md` says what they mean.
     pub fn cells(&self) -> impl Iterator<Item = Vec<(String, Value)>> {
-        self.cases.iter().flat_map(move |played| {
+        self.cases.iter().flat_map(move |runs| {
             groups(self.plan).into_iter().enumerate().flat_map(move |(group, (class, _))| {
-                self.plan.policies.iter().map(move |&policy| played.cell(policy, group, class))
+                self.plan.policies.iter().map(move |&policy| runs.cell(policy, group, class))
             })
         })
     }
 }
 
-impl Played<'_> {
-    pub(super) fn of(&self, policy: Contender, group: usize, measure: Measure) -> BySeed {
+impl CaseRuns<'_> {
+    pub(super) fn values(&self, policy: Contender, group: usize, measure: Measure) -> BySeed {
         self.seeds.iter().map(|seed| seed.get(&policy)?.get(group)?.get(&measure).copied()).collect()
     }
 
     /// The in-time percentage of the best of several policies, by two-fold cross-validation: the best on even seeds is
     /// scored on odd ones, and vice versa. Otherwise the luckiest policy would pass for the best.
     pub(super) fn best(&self, among: &[Contender], group: usize) -> BySeed {
-        let all: Vec<BySeed> = among.iter().map(|&policy| self.of(policy, group, Measure::InTimePct)).collect();
+        let all: Vec<BySeed> = among.iter().map(|&policy| self.values(policy, group, Measure::InTimePct)).collect();
         let [even, odd] = [1, 0].map(|other| {
             let means =
                 all.iter().filter_map(|its| Some((Mean::of(its.iter().copied().skip(other).step_by(2))?.value, its)));
@@ -74,7 +74,7 @@ impl Played<'_> {
 
     fn cell(&self, policy: Contender, group: usize, class: &str) -> Vec<(String, Value)> {
         let number = |value: Option<f64>, parts| json!(value.map(|value| rounded(value, parts)));
-        let in_time = self.of(policy, group, Measure::InTimePct);
+        let in_time = self.values(policy, group, Measure::InTimePct);
         let mean = Mean::of(in_time.clone());
         let bound = |side: f64| mean.and_then(|mean| Some((mean.value + side * mean.within?).clamp(0.0, 100.0)));
         let Case { trace, model, link_gbps, fault, load, .. } = self.case;
@@ -92,13 +92,13 @@ impl Played<'_> {
             ("high", number(bound(1.0), 100.0)),
         ];
         let differences = [
-            ("behind_oracle", minus(&self.of(Contender::Oracle, group, Measure::InTimePct), &in_time)),
-            ("ahead_of_rival", minus(&in_time, &self.best(RIVALS, group))),
+            ("behind_oracle", minus(&self.values(Contender::Oracle, group, Measure::InTimePct), &in_time)),
+            ("ahead_of_rival", minus(&in_time, &self.best(BASELINES, group))),
         ];
         let others = Measure::ALL.iter().filter(|measure| **measure != Measure::InTimePct);
         let mut cell: Vec<_> = head.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
         for (key, values) in
-            differences.into_iter().chain(others.map(|&its| (its.as_str(), self.of(policy, group, its))))
+            differences.into_iter().chain(others.map(|&its| (its.as_str(), self.values(policy, group, its))))
         {
             let (mean, parts) = (Mean::of(values), if key.ends_with("_ms") { 1.0 } else { 100.0 });
             cell.push((key.to_owned(), number(mean.map(|mean| mean.value), parts)));

@@ -3,7 +3,7 @@
 use crate::io::config::plan::Fleet;
 
 /// The rounding tolerance for a finished session, in tokens.
-const CRUMB: f64 = 1e-6;
+const EPSILON_TOKENS: f64 = 1e-6;
 
 impl Fleet {
     /// A healthy engine's time per token at this many sessions.
@@ -47,8 +47,8 @@ impl Engine {
     }
 
     /// Removes and returns the requests that have all their tokens.
-    pub(super) fn done(&mut self) -> Vec<usize> {
-        self.sessions.extract_if(.., |(_, left)| *left < CRUMB).map(|(request, _)| request).collect()
+    pub(super) fn take_finished(&mut self) -> Vec<usize> {
+        self.sessions.extract_if(.., |(_, left)| *left < EPSILON_TOKENS).map(|(request, _)| request).collect()
     }
 
     /// The time at which the next session finishes, if nothing changes.

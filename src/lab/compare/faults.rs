@@ -19,7 +19,7 @@ const BURST_MS: (f64, f64, f64) = (15_000.0, 500.0, 10.0);
 
 /// A path, as indexes of its prefill host, decode host and rail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Way {
+pub(super) struct Route {
     pub(super) prefill: usize,
     pub(super) decode: usize,
     pub(super) rail: usize,
@@ -27,11 +27,11 @@ pub(super) struct Way {
 
 /// An injected fault. Indexes count hosts within their role; shares are the fraction of bandwidth that remains.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Trouble {
-    Path(Way, Fault),
+pub(super) enum Injection {
+    Path(Route, Fault),
     PathsTo(usize, Fault),
-    DecodeCards(usize, f64),
-    PrefillCards(usize, f64),
+    DecodeNics(usize, f64),
+    PrefillNics(usize, f64),
     Rail(usize, f64),
     SlowEngine(usize, f64),
     Drains(usize),
@@ -41,29 +41,29 @@ pub(super) enum Trouble {
     /// The first this many prefill and decode hosts are partitioned from the rest.
     Island(usize, usize),
     /// Other work takes every free session but one.
-    Crowd,
+    BackgroundLoad,
 }
 
-impl Trouble {
+impl Injection {
     /// Whether the fault affects a path or its destination host.
-    pub(super) fn touches(self, way: Way) -> bool {
+    pub(super) fn touches(self, route: Route) -> bool {
         match self {
-            Self::Path(its, _) => its == way,
-            Self::PathsTo(host, _) | Self::DecodeCards(host, _) | Self::SlowEngine(host, _) | Self::Down(host) => {
-                host == way.decode
+            Self::Path(faulty, _) => faulty == route,
+            Self::PathsTo(host, _) | Self::DecodeNics(host, _) | Self::SlowEngine(host, _) | Self::Down(host) => {
+                host == route.decode
             }
-            Self::PrefillCards(host, _) => host == way.prefill,
-            Self::Rail(rail, _) => rail == way.rail,
-            Self::Island(prefill, decode) => (way.prefill < prefill) != (way.decode < decode),
-            Self::Drains(_) | Self::NoHeadroom | Self::NoProbes | Self::Crowd => false,
+            Self::PrefillNics(host, _) => host == route.prefill,
+            Self::Rail(rail, _) => rail == route.rail,
+            Self::Island(prefill, decode) => (route.prefill < prefill) != (route.decode < decode),
+            Self::Drains(_) | Self::NoHeadroom | Self::NoProbes | Self::BackgroundLoad => false,
         }
     }
 
     /// The correct blame for the fault.
     pub(super) fn blame(self) -> Blame {
         match self {
-            Self::PathsTo(..) | Self::DecodeCards(..) | Self::SlowEngine(..) | Self::Down(_) => Blame::Destination,
-            Self::PrefillCards(..) => Blame::Source,
+            Self::PathsTo(..) | Self::DecodeNics(..) | Self::SlowEngine(..) | Self::Down(_) => Blame::Destination,
+            Self::PrefillNics(..) => Blame::Source,
             _ => Blame::Between,
         }
     }
@@ -76,21 +76,23 @@ pub(super) struct Schedule {
     pub(super) requests: Range<f64>,
     /// The fault period. Only requests whose KV becomes ready in it are measured.
     pub(super) fault: Range<f64>,
-    pub(super) troubles: Vec<(Range<f64>, Trouble)>,
+    pub(super) injections: Vec<(Range<f64>, Injection)>,
 }
 
 impl Schedule {
-    pub(super) fn of(case: &Case<'_>, rng: &mut ChaCha8Rng) -> Self {
+    pub(super) fn draw(case: &Case<'_>, rng: &mut ChaCha8Rng) -> Self {
         let (fleet, time) = (case.fleet(), case.plan.time);
         let begin = FIRST_REQUEST_MS + time.before.as_millis() as f64;
         let lasts = time.fault.as_millis() as f64;
         let end = begin + if case.fault == FaultName::Silence { lasts.min(SILENCE_MS) } else { lasts };
         let [prefill, decode, rail] =
             [fleet.prefill, fleet.decode, fleet.rails].map(|count| rng.random_range(0..count as u64) as usize);
-        let throughout = |troubles: &[Trouble]| troubles.iter().map(|&trouble| (begin..end, trouble)).collect();
-        let on_a_path = |fault| throughout(&[Trouble::Path(Way { prefill, decode, rail }, fault)]);
-        let (narrow, slow) = (Trouble::DecodeCards(decode, 0.2), Trouble::SlowEngine((decode + 1) % fleet.decode, 3.0));
-        let troubles = match case.fault {
+        let throughout =
+            |injections: &[Injection]| injections.iter().map(|&injection| (begin..end, injection)).collect();
+        let on_a_path = |fault| throughout(&[Injection::Path(Route { prefill, decode, rail }, fault)]);
+        let (narrow, slow) =
+            (Injection::DecodeNics(decode, 0.2), Injection::SlowEngine((decode + 1) % fleet.decode, 3.0));
+        let injections = match case.fault {
             FaultName::None => Vec::new(),
             FaultName::Jitter => on_a_path(Fault::Jitter { base_ms: 10.0 }),
             FaultName::SlowPath => on_a_path(Fault::Collapse { bandwidth_gbps: case.link_gbps / 10.0 }),
@@ -98,51 +100,56 @@ impl Schedule {
             FaultName::DecodeNic => throughout(&[narrow]),
             FaultName::SlowEngine => throughout(&[slow]),
             FaultName::TwoFaults => throughout(&[narrow, slow]),
-            FaultName::PrefillNic => throughout(&[Trouble::PrefillCards(prefill, 0.2)]),
-            FaultName::Stuck => throughout(&[Trouble::PathsTo(decode, Fault::Stall { from_bytes: 1 << 20 })]),
-            FaultName::DeadRail => throughout(&[Trouble::Rail(rail, 0.02)]),
-            FaultName::StaleHeadroom => throughout(&[Trouble::NoHeadroom]),
-            FaultName::Silence => throughout(&[Trouble::NoHeadroom, Trouble::NoProbes]),
-            FaultName::Partition => throughout(&[Trouble::Island(fleet.prefill / 4, (fleet.decode / 4).max(1))]),
+            FaultName::PrefillNic => throughout(&[Injection::PrefillNics(prefill, 0.2)]),
+            FaultName::Stuck => throughout(&[Injection::PathsTo(decode, Fault::Stall { from_bytes: 1 << 20 })]),
+            FaultName::DeadRail => throughout(&[Injection::Rail(rail, 0.02)]),
+            FaultName::StaleHeadroom => throughout(&[Injection::NoHeadroom]),
+            FaultName::Silence => throughout(&[Injection::NoHeadroom, Injection::NoProbes]),
+            FaultName::Partition => throughout(&[Injection::Island(fleet.prefill / 4, (fleet.decode / 4).max(1))]),
             FaultName::RollingRestart => {
                 let third = |count: usize| begin + lasts * count as f64 / (3 * fleet.decode) as f64;
-                let turn = |host| {
+                let restart = |host| {
                     let [drains, dies, starts] = [0, 2, 3].map(|step| third(3 * host + step));
-                    [(drains..dies, Trouble::Drains(host)), (dies..starts, Trouble::Down(host))]
+                    [(drains..dies, Injection::Drains(host)), (dies..starts, Injection::Down(host))]
                 };
-                (0..fleet.decode).flat_map(turn).collect()
+                (0..fleet.decode).flat_map(restart).collect()
             }
-            FaultName::Flapping => now_and_then(begin..end, Trouble::DecodeCards(decode, 0.1), || {
+            FaultName::Flapping => intermittent(begin..end, Injection::DecodeNics(decode, 0.1), || {
                 (rng.random_range(FLAP_MS), rng.random_range(FLAP_MS))
             }),
-            FaultName::Burst => now_and_then(begin..end, Trouble::Crowd, || (BURST_MS.1, BURST_MS.0 - BURST_MS.1)),
+            FaultName::Burst => {
+                intermittent(begin..end, Injection::BackgroundLoad, || (BURST_MS.1, BURST_MS.0 - BURST_MS.1))
+            }
         };
-        Self { requests: FIRST_REQUEST_MS..end + time.after.as_millis() as f64, fault: begin..end, troubles }
+        Self { requests: FIRST_REQUEST_MS..end + time.after.as_millis() as f64, fault: begin..end, injections }
     }
 
     /// The times at which every prefill host gets one extra request.
     pub(super) fn bursts_ms(&self) -> impl Iterator<Item = f64> {
-        self.troubles.iter().filter(|(_, trouble)| *trouble == Trouble::Crowd).map(|(when, _)| when.start + BURST_MS.2)
+        self.injections
+            .iter()
+            .filter(|(_, injection)| *injection == Injection::BackgroundLoad)
+            .map(|(when, _)| when.start + BURST_MS.2)
     }
 
     /// The last fault that affects a path at `at_ms`, or did within `grace_ms` before, with its index.
-    pub(super) fn on(&self, way: Way, at_ms: f64, grace_ms: f64) -> Option<(usize, Trouble)> {
-        let troubles = self.troubles.iter().enumerate();
-        let present = troubles.filter(|(_, (when, _))| (when.start..when.end + grace_ms).contains(&at_ms));
-        present.map(|(number, (_, trouble))| (number, *trouble)).rfind(|(_, trouble)| trouble.touches(way))
+    pub(super) fn active_on(&self, route: Route, at_ms: f64, grace_ms: f64) -> Option<(usize, Injection)> {
+        let injections = self.injections.iter().enumerate();
+        let present = injections.filter(|(_, (when, _))| (when.start..when.end + grace_ms).contains(&at_ms));
+        present.map(|(number, (_, injection))| (number, *injection)).rfind(|(_, injection)| injection.touches(route))
     }
 }
 
-fn now_and_then(
+fn intermittent(
     mut rest: Range<f64>,
-    trouble: Trouble,
+    injection: Injection,
     mut on_and_off_ms: impl FnMut() -> (f64, f64),
-) -> Vec<(Range<f64>, Trouble)> {
-    let mut troubles = Vec::new();
+) -> Vec<(Range<f64>, Injection)> {
+    let mut injections = Vec::new();
     while !rest.is_empty() {
         let (on_ms, off_ms) = on_and_off_ms();
-        troubles.push((rest.start..rest.end.min(rest.start + on_ms), trouble));
+        injections.push((rest.start..rest.end.min(rest.start + on_ms), injection));
         rest.start += on_ms + off_ms;
     }
-    troubles
+    injections
 }

@@ -13,7 +13,7 @@ use std::sync::mpsc::{Receiver, channel};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ED25519, SanType};
 
 use super::error::CompareError;
-use super::on_every_core;
+use super::in_parallel;
 use super::stats::rounded;
 use crate::base::codec::PacketReader;
 use crate::base::model::{LoadRecord, NodeName};
@@ -30,9 +30,9 @@ const HEADERS: usize = 66;
 /// The resolution of measured times.
 const STEP_MS: u64 = 20;
 /// The timeout after which a measurement is reported as missing.
-const PATIENCE_MS: u64 = 60_000;
+const TIMEOUT_MS: u64 = 60_000;
 /// The interval at which load is republished, and the period in which every record is refreshed once.
-const AGAIN_MS: (u64, u64) = (24_000, 120_000);
+const REPUBLISH_MS: (u64, u64) = (24_000, 120_000);
 /// The duration of each loss phase, and the number of updates tracked in it.
 const LOSSY: (u64, u64) = (15_000, 15);
 const PARTITION_MS: u64 = 8_000;
@@ -45,7 +45,7 @@ pub type Figures = Vec<(&'static str, Option<f64>)>;
 /// # Errors
 /// A size is out of range.
 pub fn measure(sizes: &[usize], progress: impl Fn(usize, usize) + Sync) -> Result<Vec<Figures>, CompareError> {
-    on_every_core(sizes, progress, |&hosts| Ok(Watched::new(hosts).map_err(CompareError::Beyond)?.course()))
+    in_parallel(sizes, progress, |&hosts| Ok(Experiment::new(hosts).map_err(CompareError::Beyond)?.run_phases()))
 }
 
 /// Bytes sent by all hosts.
@@ -60,10 +60,10 @@ struct Sent {
     digests: usize,
 }
 
-struct Watched {
+struct Experiment {
     hosts: usize,
     world: World,
-    said: Receiver<(usize, Output)>,
+    outputs: Receiver<(usize, Output)>,
     sent: Sent,
     /// The number of hosts that declared each member down, by name and renewal count.
     downs: BTreeMap<(NodeName, u64), usize>,
@@ -71,7 +71,7 @@ struct Watched {
     updates: BTreeMap<u64, Vec<f64>>,
 }
 
-impl Watched {
+impl Experiment {
     fn new(hosts: usize) -> Result<Self, String> {
         if !(4..=1_000).contains(&hosts) {
             return Err(format!("mesh_hosts: found {hosts}, allowed 4 to 1000"));
@@ -79,44 +79,45 @@ impl Watched {
         let gossip = gossip(hosts).map_err(|error| format!("certificates: {error}"))?;
         let link = Link { latency_ms: 0.2, jitter_ms: 0.8, loss: 0.0 };
         let mut world = World::new(Settings { gossip, link, ..Settings::new(1, hosts, 0) })?;
-        let (watch, said) = channel();
+        let (watch, outputs) = channel();
         world.watch_mesh(watch);
-        Ok(Self { hosts, world, said, sent: Sent::default(), downs: BTreeMap::new(), updates: BTreeMap::new() })
+        Ok(Self { hosts, world, outputs, sent: Sent::default(), downs: BTreeMap::new(), updates: BTreeMap::new() })
     }
 
-    fn course(mut self) -> Figures {
+    fn run_phases(mut self) -> Figures {
         let hosts = self.hosts;
-        let mut figures = vec![("hosts", Some(hosts as f64)), ("joined_s", self.until(|mesh| mesh.is_whole(hosts)))];
+        let mut figures =
+            vec![("hosts", Some(hosts as f64)), ("joined_s", self.run_until(|mesh| mesh.is_converged(hosts)))];
         // Hosts keep syncing for a while after they join.
         self.run(5_000);
-        figures.extend(self.rest());
+        figures.extend(self.measure_idle());
         for (loss, keys) in [
             (0.01, ["loss_1_update_p50_s", "loss_1_update_max_s", "loss_1_false_downs"]),
             (0.05, ["loss_5_update_p50_s", "loss_5_update_max_s", "loss_5_false_downs"]),
         ] {
-            figures.extend(keys.into_iter().zip(self.lossy(loss)));
+            figures.extend(keys.into_iter().zip(self.measure_loss(loss)));
         }
         let (left, dead) = (hosts - 1, self.world.name(hosts - 1).cloned());
         self.downs.clear();
         self.world.act(Action::Kill(left));
         let all_know =
             |mesh: &Self| mesh.downs.iter().any(|((name, _), by)| Some(name) == dead.as_ref() && *by >= left);
-        figures.push(("crash_known_s", self.until(all_know)));
+        figures.push(("crash_known_s", self.run_until(all_know)));
         self.world.act(Action::Partition((hosts / 2..hosts).collect()));
         self.run(PARTITION_MS);
         self.world.act(Action::Heal);
-        figures.push(("healed_s", self.until(|mesh| mesh.is_whole(left))));
+        figures.push(("healed_s", self.run_until(|mesh| mesh.is_converged(left))));
         figures.into_iter().map(|(key, value)| (key, value.map(|value| rounded(value, 100.0)))).collect()
     }
 
-    fn rest(&mut self) -> [(&'static str, Option<f64>); 5] {
+    fn measure_idle(&mut self) -> [(&'static str, Option<f64>); 5] {
         self.sent = Sent::default();
         let (begin_ms, decodes) = (self.world.now_ms(), self.hosts / 2);
         for host in 0..decodes {
-            self.say(2 * host, 0);
-            self.run(AGAIN_MS.0 / decodes as u64);
+            self.publish_load(2 * host, 0);
+            self.run(REPUBLISH_MS.0 / decodes as u64);
         }
-        self.run(begin_ms + AGAIN_MS.1 - self.world.now_ms());
+        self.run(begin_ms + REPUBLISH_MS.1 - self.world.now_ms());
         let Sent { membership, rumours, records, digests } = self.sent;
         [
             ("rest_kb_per_s", membership + rumours + records + digests),
@@ -125,11 +126,11 @@ impl Watched {
             ("records_kb_per_s", records),
             ("digests_kb_per_s", digests),
         ]
-        .map(|(key, bytes)| (key, Some(bytes as f64 / AGAIN_MS.1 as f64 / self.hosts as f64)))
+        .map(|(key, bytes)| (key, Some(bytes as f64 / REPUBLISH_MS.1 as f64 / self.hosts as f64)))
     }
 
     /// The median and maximum seconds until 99 % of the other hosts have an update, and the number of false downs.
-    fn lossy(&mut self, loss: f64) -> [Option<f64>; 3] {
+    fn measure_loss(&mut self, loss: f64) -> [Option<f64>; 3] {
         self.world.lose_everywhere(loss);
         self.downs.clear();
         let enough = ((self.hosts - 1) * 99).div_ceil(100);
@@ -137,19 +138,19 @@ impl Watched {
         let updates = (LOSSY.1 as usize).min(self.hosts / 2);
         for host in 0..updates {
             self.updates.insert(self.world.now_ms(), Vec::new());
-            self.say(2 * host, self.world.now_ms());
+            self.publish_load(2 * host, self.world.now_ms());
             self.run(LOSSY.0 / updates as u64);
         }
-        self.until(|mesh| mesh.updates.values().all(|heard| heard.len() >= enough));
+        self.run_until(|mesh| mesh.updates.values().all(|delays| delays.len() >= enough));
         self.world.lose_everywhere(0.0);
         let updates = std::mem::take(&mut self.updates).into_values();
         let mut times: Vec<f64> =
-            updates.map(|heard| heard.get(enough - 1).copied().unwrap_or(f64::INFINITY)).collect();
+            updates.map(|delays| delays.get(enough - 1).copied().unwrap_or(f64::INFINITY)).collect();
         let [median, longest] = [0.5, 1.0].map(|share| quantile(&mut times, share).filter(|time| time.is_finite()));
         [median, longest, Some(self.downs.len() as f64)]
     }
 
-    fn say(&mut self, host: usize, revision: u64) {
+    fn publish_load(&mut self, host: usize, revision: u64) {
         let record = LoadRecord {
             revision,
             active_sessions: 20,
@@ -164,7 +165,7 @@ impl Watched {
     }
 
     /// Whether the first `hosts` hosts all see each other as live and have each other's node records.
-    fn is_whole(&self, hosts: usize) -> bool {
+    fn is_converged(&self, hosts: usize) -> bool {
         let (cores, names) = (
             || (0..hosts).filter_map(|host| self.world.mesh(host)),
             || (0..hosts).filter_map(|host| self.world.name(host)),
@@ -173,10 +174,10 @@ impl Watched {
             && cores().all(|core| names().all(|name| core.node_record(name).is_some()))
     }
 
-    /// Runs until `holds` is true, and returns the elapsed seconds.
-    fn until(&mut self, holds: impl Fn(&Self) -> bool) -> Option<f64> {
-        for step in 0..PATIENCE_MS / STEP_MS {
-            if holds(self) {
+    /// Runs until `condition` is true, and returns the elapsed seconds.
+    fn run_until(&mut self, condition: impl Fn(&Self) -> bool) -> Option<f64> {
+        for step in 0..TIMEOUT_MS / STEP_MS {
+            if condition(self) {
                 return Some((step * STEP_MS) as f64 / 1e3);
             }
             self.run(STEP_MS);
@@ -187,13 +188,13 @@ impl Watched {
     fn run(&mut self, ms: u64) {
         for done_ms in (0..ms).step_by(STEP_MS as usize) {
             self.world.run(STEP_MS.min(ms - done_ms));
-            while let Ok((_, output)) = self.said.try_recv() {
-                self.note(output);
+            while let Ok((_, output)) = self.outputs.try_recv() {
+                self.record_output(output);
             }
         }
     }
 
-    fn note(&mut self, output: Output) {
+    fn record_output(&mut self, output: Output) {
         match output {
             Output::Packet { bytes, .. } => {
                 let packet = PacketReader::<Member>::read(&bytes, MAX_PACKET);
@@ -214,8 +215,8 @@ impl Watched {
                 *self.downs.entry((member.name, member.renewals.into())).or_default() += 1;
             }
             Output::Event(MeshEvent::Load { record, .. }) => {
-                if let Some(heard) = self.updates.get_mut(&record.revision) {
-                    heard.push((self.world.now_ms() - record.revision) as f64 / 1e3);
+                if let Some(delays) = self.updates.get_mut(&record.revision) {
+                    delays.push((self.world.now_ms() - record.revision) as f64 / 1e3);
                 }
             }
             _ => {}
@@ -237,10 +238,10 @@ fn gossip(hosts: usize) -> Result<Gossip, Box<dyn std::error::Error>> {
     let mut params = CertificateParams::default();
     // Random serial numbers would vary in length.
     params.serial_number = Some(u64::MAX.into());
-    let (mut authority, key) = (params.clone(), KeyPair::generate_for(&PKCS_ED25519)?);
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca_der = authority.self_signed(&key)?.der().to_vec();
-    let (issuer, mut keys) = (Issuer::new(authority, key), Vec::new());
+    let (mut ca_params, key) = (params.clone(), KeyPair::generate_for(&PKCS_ED25519)?);
+    ca_params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca_der = ca_params.self_signed(&key)?.der().to_vec();
+    let (issuer, mut keys) = (Issuer::new(ca_params, key), Vec::new());
     for host in 0..hosts {
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
         params.subject_alt_names =

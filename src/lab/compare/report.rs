@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::cells::{BySeed, DEPLOYED, Played, RIVALS, Results, minus, pooled};
+use super::cells::{BASELINES, BySeed, CaseRuns, DEPLOYED, Results, minus, pooled};
 use super::measure::Measure;
 use super::stats::Mean;
 use super::tally::groups;
@@ -25,7 +25,7 @@ const OF_PATHS: [FaultName; 8] = [
 /// The cases of one trace, model and link speed.
 pub struct Part<'a> {
     plan: &'a Plan,
-    cases: &'a [Played<'a>],
+    cases: &'a [CaseRuns<'a>],
     /// The group that headline figures use: the strict classes, if there are any.
     group: usize,
 }
@@ -56,7 +56,7 @@ impl Part<'_> {
     /// A one-line description of the scenario.
     #[must_use]
     pub fn title(&self) -> String {
-        let Some(Played { case, .. }) = self.cases.first() else { return String::new() };
+        let Some(CaseRuns { case, .. }) = self.cases.first() else { return String::new() };
         let (fleet, seeds) = (self.plan.fleet, self.plan.seeds);
         format!(
             "{}, {}, {} Gb/s, {} prefill and {} decode hosts of {} sessions, seeds 1 to {seeds}",
@@ -69,7 +69,7 @@ impl Part<'_> {
     pub fn sheets(&self) -> Vec<Sheet> {
         let mut sheets = vec![self.by_class(), self.times()];
         if self.plan.policies.contains(&Contender::Seam) {
-            sheets.extend([self.seen(), self.in_time(), self.together()]);
+            sheets.extend([self.detection(), self.in_time(), self.together()]);
         }
         sheets
     }
@@ -85,42 +85,49 @@ impl Part<'_> {
             .footnote("Simulated. Strict classes, where there are any; the mean of the loads.");
         let bars = [
             ("Seam", &[Contender::Seam][..]),
-            ("best rival of each case", RIVALS),
+            ("best rival of each case", BASELINES),
             ("round robin", &[Contender::RoundRobin]),
             ("oracle", &[Contender::Oracle]),
         ];
         for (style, (name, among)) in bars.into_iter().enumerate() {
-            let late = |&fault| {
-                Mean::of(self.over(&[fault], |played| self.best(played, among))).map(|mean| 100.0 - mean.value)
-            };
+            let late =
+                |&fault| Mean::of(self.over(&[fault], |runs| self.best(runs, among))).map(|mean| 100.0 - mean.value);
             chart = chart.series(BarSeries::new(name, style, self.plan.faults.iter().map(late)));
         }
         chart.to_svg()
     }
 
-    fn best(&self, played: &Played<'_>, among: &[Contender]) -> BySeed {
+    fn best(&self, runs: &CaseRuns<'_>, among: &[Contender]) -> BySeed {
         match among {
-            [only] => played.of(*only, self.group, Measure::InTimePct),
-            _ => played.best(among, self.group),
+            [only] => runs.values(*only, self.group, Measure::InTimePct),
+            _ => runs.best(among, self.group),
         }
     }
 
     /// Each seed's mean over all loads of some faults.
-    fn over(&self, faults: &[FaultName], of: impl Fn(&Played<'_>) -> BySeed) -> BySeed {
-        pooled(self.cases.iter().filter(|played| faults.contains(&played.case.fault)).map(of))
+    fn over(&self, faults: &[FaultName], of: impl Fn(&CaseRuns<'_>) -> BySeed) -> BySeed {
+        pooled(self.cases.iter().filter(|runs| faults.contains(&runs.case.fault)).map(of))
     }
 
     fn in_time(&self) -> Sheet {
-        let row = |played: &Played<'_>| {
-            let [seam, rival, oracle] =
-                [&[Contender::Seam], RIVALS, &[Contender::Oracle]].map(|among| self.best(played, among));
-            let (fault, load) = (played.case.fault.to_string(), played.case.load.to_string());
-            vec![fault, load, sure(&seam), plain(&rival, 1), plain(&oracle, 1), sure(&minus(&seam, &rival))]
+        let row = |runs: &CaseRuns<'_>| {
+            let [seam, baseline, oracle] =
+                [&[Contender::Seam], BASELINES, &[Contender::Oracle]].map(|among| self.best(runs, among));
+            let (fault, load) = (runs.case.fault.to_string(), runs.case.load.to_string());
+            vec![
+                fault,
+                load,
+                with_interval(&seam),
+                mean_only(&baseline, 1),
+                mean_only(&oracle, 1),
+                with_interval(&minus(&seam, &baseline)),
+            ]
         };
         sheet(
             "First tokens in time",
-            "Per cent of the strict classes during the fault (of all, where none is strict). The best rival is chosen for \
-             each row, on other seeds than it is judged by: that takes two at least. ± is the 95 % interval over seeds.",
+            "Per cent of the strict classes during the fault (of all, where none is strict). The best rival is chosen \
+             for each row, on other seeds than it is judged by: that takes two at least. ± is the 95 % interval over \
+             seeds.",
             &["fault", "load %", "seam", "best rival", "oracle", "seam ahead by"],
             self.cases.iter().map(row),
         )
@@ -128,14 +135,14 @@ impl Part<'_> {
 
     fn together(&self) -> Sheet {
         let row = |(name, faults): (&str, &[FaultName])| {
-            let best = |among: &[Contender]| self.over(faults, |played| self.best(played, among));
-            let [seam, rival, oracle] = [&[Contender::Seam], RIVALS, &[Contender::Oracle]].map(best);
+            let best = |among: &[Contender]| self.over(faults, |runs| self.best(runs, among));
+            let [seam, baseline, oracle] = [&[Contender::Seam], BASELINES, &[Contender::Oracle]].map(best);
             let deployed = pooled(DEPLOYED.iter().map(|policy| best(&[*policy])));
             let [gained, possible] = [&seam, &oracle].map(|its| Mean::of(minus(its, &deployed)).map(|mean| mean.value));
             // A share of less than a point is noise.
             let closed = gained.zip(possible.filter(|points| *points >= 1.0)).map(|(gained, all)| 100.0 * gained / all);
-            let shares = [&seam, &rival, &deployed, &oracle].map(|its| plain(its, 1));
-            let differences = [sure(&minus(&seam, &rival)), plain(&vec![closed], 0)];
+            let shares = [&seam, &baseline, &deployed, &oracle].map(|its| mean_only(its, 1));
+            let differences = [with_interval(&minus(&seam, &baseline)), mean_only(&vec![closed], 0)];
             (!seam.is_empty()).then(|| [name.to_owned()].into_iter().chain(shares).chain(differences).collect())
         };
         sheet(
@@ -181,7 +188,7 @@ impl Part<'_> {
         for (group, class) in self.plan.classes.iter().enumerate() {
             for &policy in &self.plan.policies {
                 let cell = |&(measure, decimals)| {
-                    plain(&self.over(FaultName::ALL, |played| played.of(policy, group, measure)), decimals)
+                    mean_only(&self.over(FaultName::ALL, |runs| runs.values(policy, group, measure)), decimals)
                 };
                 rows.push(
                     [class.name.to_string(), policy.to_string()].into_iter().chain(measures.iter().map(cell)).collect(),
@@ -191,7 +198,7 @@ impl Part<'_> {
         rows
     }
 
-    fn seen(&self) -> Sheet {
+    fn detection(&self) -> Sheet {
         use Measure::{AfterFailureMs, DetectedPct, DetectionMs, FalseExclusions, Flaps, RightBlamePct};
         let measures = [
             (DetectedPct, 0),
@@ -203,7 +210,7 @@ impl Part<'_> {
         ];
         let row = |&fault: &FaultName| {
             let cell = |(measure, decimals)| {
-                plain(&self.over(&[fault], |played| played.of(Contender::Seam, 0, measure)), decimals)
+                mean_only(&self.over(&[fault], |runs| runs.values(Contender::Seam, 0, measure)), decimals)
             };
             [fault.to_string()].into_iter().chain(measures.map(cell)).collect()
         };
@@ -226,10 +233,10 @@ fn sheet(
     Sheet { name: title, title, about, columns, rows: rows.into_iter().collect() }
 }
 
-fn sure(values: &BySeed) -> String {
+fn with_interval(values: &BySeed) -> String {
     Mean::of(values.iter().copied()).map_or_else(|| "-".to_owned(), |mean| mean.to_string())
 }
 
-fn plain(values: &BySeed, decimals: usize) -> String {
+fn mean_only(values: &BySeed, decimals: usize) -> String {
     Mean::of(values.iter().copied()).map_or_else(|| "-".to_owned(), |mean| format!("{:.decimals$}", mean.value))
 }

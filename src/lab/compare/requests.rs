@@ -14,7 +14,7 @@ use crate::io::config::plan::Fleet;
 /// One request. Times are since the run began.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Request {
-    pub(super) comes_ms: f64,
+    pub(super) arrival_ms: f64,
     /// The index of its class in the plan.
     pub(super) class: usize,
     pub(super) prefill: usize,
@@ -27,7 +27,7 @@ pub(super) struct Request {
     /// The deadline for its first token.
     pub(super) due_ms: f64,
     /// The time at which its client gives up waiting for a first token.
-    pub(super) leaves_ms: f64,
+    pub(super) timeout_at_ms: f64,
 }
 
 impl Request {
@@ -49,20 +49,20 @@ impl Case<'_> {
         let (fleet, lasts_ms) = (self.fleet(), schedule.requests.end - schedule.requests.start);
         let first = rng.random_range(0..self.trace.rows.len() as u64) as usize;
         let mut rows = self.trace.rows.iter().copied().cycle().skip(first);
-        let mut stretch = self.enough(&mut rows, lasts_ms)?;
+        let mut stretch = self.take_until_loaded(&mut rows, lasts_ms)?;
         for row in stretch.iter_mut().filter(|row| row.is_rounded) {
             row.gap_ms *= -libm::log(1.0 - rng.random::<f64>());
         }
         let pace = lasts_ms / stretch.iter().map(|row| row.gap_ms).sum::<f64>();
 
-        let (mut requests, mut comes_ms) = (Vec::new(), schedule.requests.start);
+        let (mut requests, mut arrival_ms) = (Vec::new(), schedule.requests.start);
         let mut free_ms = vec![0.0_f64; fleet.prefill];
         for row in stretch {
             // Queue it on the prefill host with the least pending work.
             let Some((host, free_ms)) = free_ms.iter_mut().enumerate().min_by(|a, b| a.1.total_cmp(b.1)) else { break };
-            *free_ms = free_ms.max(comes_ms) + fleet.prompt_ms(row.input_tokens);
-            requests.extend(self.request(row, comes_ms, (host, *free_ms), rng));
-            comes_ms += row.gap_ms * pace;
+            *free_ms = free_ms.max(arrival_ms) + fleet.prompt_ms(row.input_tokens);
+            requests.extend(self.request(row, arrival_ms, (host, *free_ms), rng));
+            arrival_ms += row.gap_ms * pace;
         }
         for ready_ms in schedule.bursts_ms() {
             for (host, row) in (0..fleet.prefill).zip(&mut rows) {
@@ -74,7 +74,7 @@ impl Case<'_> {
     }
 
     /// Takes rows until the busiest resource (prefill hosts, links or sessions) reaches the target load.
-    fn enough(&self, rows: &mut impl Iterator<Item = Row>, lasts_ms: f64) -> Result<Vec<Row>, CompareError> {
+    fn take_until_loaded(&self, rows: &mut impl Iterator<Item = Row>, lasts_ms: f64) -> Result<Vec<Row>, CompareError> {
         let fleet = self.fleet();
         let (mut taken, mut prefill_ms, mut links_ms, mut sessions_ms) = (Vec::new(), 0.0_f64, 0.0, 0.0);
         for row in rows.take(MAX_REQUESTS) {
@@ -100,7 +100,7 @@ impl Case<'_> {
     fn request(
         &self,
         row: Row,
-        comes_ms: f64,
+        arrival_ms: f64,
         (prefill, ready_ms): (usize, f64),
         rng: &mut ChaCha8Rng,
     ) -> Option<Request> {
@@ -112,9 +112,9 @@ impl Case<'_> {
         })?;
         let (fleet, wire_ms) = (self.fleet(), self.wire_ms(row));
         let ideal_ms = fleet.prompt_ms(row.input_tokens) + wire_ms + fleet.token_ms(1);
-        let due_ms = comes_ms + ideal_ms * terms.slowdown + terms.slack.as_millis() as f64;
-        let leaves_ms = due_ms + self.plan.time.patience.as_millis() as f64;
+        let due_ms = arrival_ms + ideal_ms * terms.slowdown + terms.slack.as_millis() as f64;
+        let timeout_at_ms = due_ms + self.plan.time.patience.as_millis() as f64;
         let (bytes, output_tokens) = (self.model.kv_bytes(row.input_tokens), row.output_tokens);
-        Some(Request { comes_ms, class, prefill, ready_ms, bytes, wire_ms, output_tokens, due_ms, leaves_ms })
+        Some(Request { arrival_ms, class, prefill, ready_ms, bytes, wire_ms, output_tokens, due_ms, timeout_at_ms })
     }
 }

@@ -17,8 +17,8 @@ pub(super) struct Script<'a> {
 }
 
 impl<'a> Script<'a> {
-    pub(super) fn of(case: Case<'a>, seed: u64) -> Result<Self, CompareError> {
-        let schedule = Schedule::of(&case, &mut ChaCha8Rng::seed_from_u64(!seed));
+    pub(super) fn new(case: Case<'a>, seed: u64) -> Result<Self, CompareError> {
+        let schedule = Schedule::draw(&case, &mut ChaCha8Rng::seed_from_u64(!seed));
         let requests = case.requests(&schedule, &mut ChaCha8Rng::seed_from_u64(seed))?;
         Ok(Self { case, seed, schedule, requests })
     }

@@ -41,7 +41,7 @@ pub(super) fn rounded(value: f64, parts: f64) -> f64 {
 }
 
 /// `part` as a percentage of `whole`; `None` if `whole` is 0.
-pub(super) fn per_cent(part: usize, whole: usize) -> Option<f64> {
+pub(super) fn percent(part: usize, whole: usize) -> Option<f64> {
     (whole > 0).then(|| 100.0 * part as f64 / whole as f64)
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::measure::Measure;
 use super::requests::Request;
 use super::run::{Outcome, Run};
-use super::stats::per_cent;
+use super::stats::percent;
 use crate::base::model::STRICT_FROM;
 use crate::base::stats::quantile;
 use crate::io::config::plan::{GROUPS, Plan};
@@ -27,10 +27,10 @@ pub(super) fn groups(plan: &Plan) -> Vec<(&str, Vec<usize>)> {
 impl Run<'_> {
     pub(super) fn tally(&self) -> Tally {
         let audit = self.world.audit();
-        let mut whole = vec![(Measure::OverCommits, Some((self.over_commits + audit.over_commits) as f64))];
-        whole.extend(self.seen.iter().flat_map(|seen| seen.measures(self.script, audit)));
+        let mut run_wide = vec![(Measure::OverCommits, Some((self.over_commits + audit.over_commits) as f64))];
+        run_wide.extend(self.detection.iter().flat_map(|detection| detection.measures(self.script, audit)));
         let of = |(_, classes): (_, Vec<usize>)| {
-            let measures = self.measures(&classes).into_iter().chain(whole.iter().copied());
+            let measures = self.measures(&classes).into_iter().chain(run_wide.iter().copied());
             measures.filter_map(|(measure, value)| Some((measure, value?))).collect()
         };
         groups(self.script.case.plan).into_iter().map(of).collect()
@@ -41,42 +41,47 @@ impl Run<'_> {
         let all = self.script.requests.iter().zip(&self.outcomes);
         let all: Vec<_> =
             all.filter(|(request, _)| classes.contains(&request.class) && fault.contains(&request.ready_ms)).collect();
-        let count =
-            |is: &dyn Fn(&Request, &Outcome) -> bool| all.iter().filter(|(request, its)| is(request, its)).count();
-        let times =
-            |of: fn(&Request, &Outcome) -> f64| all.iter().map(|(request, its)| of(request, its)).collect::<Vec<_>>();
-        let mut first = times(|request, its| its.first_token_ms.unwrap_or(request.leaves_ms) - request.comes_ms);
-        let mut handover = times(|request, its| its.landed_ms.unwrap_or(request.leaves_ms) - request.ready_ms);
+        let count = |is: &dyn Fn(&Request, &Outcome) -> bool| {
+            all.iter().filter(|(request, outcome)| is(request, outcome)).count()
+        };
+        let times = |of: fn(&Request, &Outcome) -> f64| {
+            all.iter().map(|(request, outcome)| of(request, outcome)).collect::<Vec<_>>()
+        };
+        let mut first =
+            times(|request, outcome| outcome.first_token_ms.unwrap_or(request.timeout_at_ms) - request.arrival_ms);
+        let mut handover =
+            times(|request, outcome| outcome.landed_ms.unwrap_or(request.timeout_at_ms) - request.ready_ms);
         // A client that left during prefill had no handover.
         handover.retain(|ms| *ms >= 0.0);
-        let good = count(&|request, its| is_in_time(request, its) && self.kept_pace(request, its) == Some(true));
+        let good =
+            count(&|request, outcome| is_in_time(request, outcome) && self.kept_pace(request, outcome) == Some(true));
         [
-            (Measure::InTimePct, per_cent(count(&is_in_time), all.len())),
+            (Measure::InTimePct, percent(count(&is_in_time), all.len())),
             (Measure::Requests, Some(all.len() as f64)),
             (Measure::GoodputPerS, Some(good as f64 * 1e3 / (fault.end - fault.start))),
             (Measure::FirstTokenP50Ms, quantile(&mut first, 0.5)),
             (Measure::FirstTokenP99Ms, quantile(&mut first, 0.99)),
             (Measure::HandoverP50Ms, quantile(&mut handover, 0.5)),
             (Measure::HandoverP99Ms, quantile(&mut handover, 0.99)),
-            (Measure::OnFaulty, Some(count(&|_, its| its.met_fault) as f64)),
+            (Measure::OnFaulty, Some(count(&|_, outcome| outcome.met_fault) as f64)),
             (
                 Measure::Refused,
-                Some(count(&|request, its| !its.was_sent && request.ready_ms <= request.leaves_ms) as f64),
+                Some(count(&|request, outcome| !outcome.was_sent && request.ready_ms <= request.timeout_at_ms) as f64),
             ),
-            (Measure::TurnedAway, Some(count(&|_, its| its.was_turned_away) as f64)),
-            (Measure::Failed, Some(count(&|_, its| its.was_sent && its.last_token_ms.is_none()) as f64)),
+            (Measure::TurnedAway, Some(count(&|_, outcome| outcome.was_requeued) as f64)),
+            (Measure::Failed, Some(count(&|_, outcome| outcome.was_sent && outcome.last_token_ms.is_none()) as f64)),
         ]
     }
 
     /// Whether the mean time per token met the class's limit, relative to a healthy, full engine. `None` if the
     /// response is incomplete.
-    fn kept_pace(&self, request: &Request, its: &Outcome) -> Option<bool> {
-        let most_ms =
+    fn kept_pace(&self, request: &Request, outcome: &Outcome) -> Option<bool> {
+        let max_ms =
             self.script.case.plan.classes.get(request.class)?.slowdown * self.fleet.token_ms(self.fleet.max_sessions);
-        Some(its.last_token_ms? - its.landed_ms? <= most_ms * request.output_tokens as f64)
+        Some(outcome.last_token_ms? - outcome.landed_ms? <= max_ms * request.output_tokens as f64)
     }
 }
 
-fn is_in_time(request: &Request, its: &Outcome) -> bool {
-    its.first_token_ms.is_some_and(|at_ms| at_ms <= request.due_ms)
+fn is_in_time(request: &Request, outcome: &Outcome) -> bool {
+    outcome.first_token_ms.is_some_and(|at_ms| at_ms <= request.due_ms)
 }

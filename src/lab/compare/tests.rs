@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
 
-use super::cells::{Played, RIVALS};
+use super::cells::{BASELINES, CaseRuns};
 use super::engine::Engine;
 use super::*;
 use crate::io::config::plan::{FaultName, Fleet};
@@ -34,7 +34,7 @@ fn poisson(tokens: impl Fn(f64) -> (f64, f64)) -> Trace {
         let (input, output) = tokens(draw(1.0));
         TraceRequest { arrival_ms, input_tokens: input as u64 + 1, output_tokens: output as u64, prefix_hashes: None }
     };
-    Trace::of("poisson".to_owned(), &(0..150_000).map(request).collect::<Vec<_>>())
+    Trace::from_requests("poisson".to_owned(), &(0..150_000).map(request).collect::<Vec<_>>())
 }
 
 #[track_caller]
@@ -51,9 +51,9 @@ fn of_all(run: &Run<'_>, measure: Measure) -> f64 {
 fn prefill_queueing_matches_erlang_c() {
     let (mut plan, trace) = (small(), poisson(|drawn| (1_000.0 * drawn, 1.0)));
     (plan.fleet.prefill, plan.fleet.least_prompt_ms, plan.time.fault) = (2, 0.0, Duration::from_secs(14_000));
-    let script = Script::of(case(&plan, &trace, FaultName::None, 50), 1).unwrap();
+    let script = Script::new(case(&plan, &trace, FaultName::None, 50), 1).unwrap();
     // M/M/2: the service time over 1 − ρ².
-    agrees(script.requests.iter().map(|request| request.ready_ms - request.comes_ms), 100.0 / 0.75);
+    agrees(script.requests.iter().map(|request| request.ready_ms - request.arrival_ms), 100.0 / 0.75);
 }
 
 #[test]
@@ -62,10 +62,10 @@ fn session_queueing_matches_erlang_c() {
     plan.fleet =
         Fleet { decode: 2, max_sessions: 1, least_prompt_ms: 0.0, step_ms: 0.3, session_ms: 0.0, ..plan.fleet };
     plan.time.fault = Duration::from_secs(14_000);
-    let script = Script::of(case(&plan, &trace, FaultName::None, 50), 1).unwrap();
-    let run = play(&script, Contender::LeastLoaded).unwrap();
+    let script = Script::new(case(&plan, &trace, FaultName::None, 50), 1).unwrap();
+    let run = simulate(&script, Contender::LeastLoaded).unwrap();
     let all = script.requests.iter().zip(&run.outcomes);
-    agrees(all.map(|(request, its)| its.last_token_ms.unwrap() - request.comes_ms), 300.0 / 0.75);
+    agrees(all.map(|(request, outcome)| outcome.last_token_ms.unwrap() - request.arrival_ms), 300.0 / 0.75);
 }
 
 #[test]
@@ -92,16 +92,16 @@ fn an_engine_is_slower_while_it_has_more_sessions() {
     engine.sessions = vec![(0, 10.0), (1, 30.0)];
     assert_eq!(engine.next_ms(), Some(10.0 * 50.0));
     engine.advance(500.0);
-    assert_eq!((engine.done(), engine.next_ms()), (vec![0], Some(500.0 + 20.0 * 40.0)));
+    assert_eq!((engine.take_finished(), engine.next_ms()), (vec![0], Some(500.0 + 20.0 * 40.0)));
 }
 
 #[test]
 fn rails_carry_the_bytes_of_the_requests_and_no_others() {
     let (plan, trace) = (small(), Trace::builtin());
-    let script = Script::of(case(&plan, &trace, FaultName::Jitter, 70), 1).unwrap();
+    let script = Script::new(case(&plan, &trace, FaultName::Jitter, 70), 1).unwrap();
     let wanted: u64 = script.requests.iter().map(|request| request.bytes).sum();
     for &policy in Contender::ALL {
-        let carried = play(&script, policy).unwrap().world.carried_bytes();
+        let carried = simulate(&script, policy).unwrap().world.carried_bytes();
         assert!((carried - wanted as f64).abs() < 1.0, "{policy}: {carried} of {wanted}");
     }
 }
@@ -110,14 +110,14 @@ fn rails_carry_the_bytes_of_the_requests_and_no_others() {
 fn no_fault_overcommits_or_leaks_sessions() {
     let (plan, trace) = (small(), Trace::builtin());
     for (&fault, seed) in FaultName::ALL.iter().zip(1..) {
-        let script = Script::of(case(&plan, &trace, fault, 95), seed).unwrap();
+        let script = Script::new(case(&plan, &trace, fault, 95), seed).unwrap();
         for policy in [Contender::Seam, Contender::RoundRobin, Contender::Prequal, Contender::Oracle] {
-            let mut run = play(&script, policy).unwrap();
+            let mut run = simulate(&script, policy).unwrap();
             let sessions: Vec<_> =
-                run.outcomes.iter().filter_map(|its| Some(its.landed_ms?..its.last_token_ms?)).collect();
-            let most =
+                run.outcomes.iter().filter_map(|outcome| Some(outcome.landed_ms?..outcome.last_token_ms?)).collect();
+            let peak =
                 sessions.iter().map(|one| sessions.iter().filter(|other| other.contains(&one.start)).count()).max();
-            assert!((16..=32).contains(&most.unwrap()), "{fault}, {policy}: {most:?} at once");
+            assert!((16..=32).contains(&peak.unwrap()), "{fault}, {policy}: {peak:?} at once");
             assert!(run.engines.iter().all(|engine| engine.running() == 0), "{fault}, {policy}");
             if policy == Contender::Seam {
                 run.world.run(15_000);
@@ -131,9 +131,9 @@ fn no_fault_overcommits_or_leaks_sessions() {
 #[test]
 fn a_slow_nic_is_detected_blamed_and_avoided_without_false_exclusions() {
     let (plan, trace) = (Plan::default(), Trace::builtin());
-    let script = Script::of(case(&plan, &trace, FaultName::DecodeNic, 35), 1).unwrap();
+    let script = Script::new(case(&plan, &trace, FaultName::DecodeNic, 35), 1).unwrap();
     let [seam, blind, oracle] =
-        [Contender::Seam, Contender::RoundRobin, Contender::Oracle].map(|policy| play(&script, policy).unwrap());
+        [Contender::Seam, Contender::RoundRobin, Contender::Oracle].map(|policy| simulate(&script, policy).unwrap());
     assert_eq!((of_all(&seam, Measure::DetectedPct), of_all(&seam, Measure::FalseExclusions)), (100.0, 0.0));
     assert!(of_all(&seam, Measure::RightBlamePct) > 80.0);
     assert!(of_all(&seam, Measure::OnFaulty) < of_all(&blind, Measure::OnFaulty) / 2.0);
@@ -144,11 +144,11 @@ fn a_slow_nic_is_detected_blamed_and_avoided_without_false_exclusions() {
 fn the_best_baseline_is_not_scored_on_the_seeds_that_selected_it() {
     let (plan, trace) = (small(), Trace::builtin());
     let seed = |shares: [f64; 2]| {
-        RIVALS.iter().copied().zip(shares.map(|share| vec![[(Measure::InTimePct, share)].into()])).collect()
+        BASELINES.iter().copied().zip(shares.map(|share| vec![[(Measure::InTimePct, share)].into()])).collect()
     };
     let seeds = vec![seed([99.0, 90.0]), seed([80.0, 91.0])];
     assert_eq!(
-        Played { case: case(&plan, &trace, FaultName::None, 35), seeds }.best(RIVALS, 0),
+        CaseRuns { case: case(&plan, &trace, FaultName::None, 35), seeds }.best(BASELINES, 0),
         [Some(90.0), Some(80.0)]
     );
 }
@@ -159,8 +159,8 @@ fn a_long_pause_in_a_trace_does_not_compress_the_other_requests() {
         |arrival_ms| TraceRequest { arrival_ms, input_tokens: 9_000, output_tokens: 300, prefix_hashes: None };
     let requests: Vec<_> =
         (0..200).map(|number| f64::from(number) * 500.0).chain([86_400_000.0]).map(request).collect();
-    let (plan, trace) = (Plan::default(), Trace::of("night".to_owned(), &requests));
-    let script = Script::of(case(&plan, &trace, FaultName::None, 35), 1).unwrap();
-    assert_eq!(of_all(&play(&script, Contender::LeastLoaded).unwrap(), Measure::InTimePct), 100.0);
+    let (plan, trace) = (Plan::default(), Trace::from_requests("night".to_owned(), &requests));
+    let script = Script::new(case(&plan, &trace, FaultName::None, 35), 1).unwrap();
+    assert_eq!(of_all(&simulate(&script, Contender::LeastLoaded).unwrap(), Measure::InTimePct), 100.0);
     assert_eq!(trace.remarks().last().unwrap(), "its long pauses (1) are shortened");
 }

@@ -41,7 +41,7 @@ impl Trace {
     /// The built-in stream.
     #[must_use]
     pub fn builtin() -> Self {
-        Self::of(BUILTIN.to_owned(), &Builtin::new(1).take(BUILTIN_REQUESTS).collect::<Vec<_>>())
+        Self::from_requests(BUILTIN.to_owned(), &Builtin::new(1).take(BUILTIN_REQUESTS).collect::<Vec<_>>())
     }
 
     /// Reads a file, up to half a million requests of it.
@@ -54,7 +54,7 @@ impl Trace {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         // The name appears in tables, charts and CSV.
         let name = name.replace(|letter: char| !letter.is_alphanumeric() && letter != '.', "_");
-        Ok(Self { is_cut: reader.next().is_some(), ..Self::of(name, &requests) })
+        Ok(Self { is_cut: reader.next().is_some(), ..Self::from_requests(name, &requests) })
     }
 
     /// Notes for the user on how the simulated requests differ from the file.
@@ -68,7 +68,7 @@ impl Trace {
         remarks.into_iter().flatten()
     }
 
-    pub(super) fn of(name: String, requests: &[TraceRequest]) -> Self {
+    pub(super) fn from_requests(name: String, requests: &[TraceRequest]) -> Self {
         let gaps_ms = requests.iter().zip(requests.iter().skip(1)).map(|(one, next)| next.arrival_ms - one.arrival_ms);
         let mut gaps_ms: Vec<f64> = gaps_ms.filter(|ms| *ms > 0.0).collect();
         let longest_ms = LONGEST_PAUSE * quantile(&mut gaps_ms, 0.99).unwrap_or(0.0);

@@ -1,4 +1,4 @@
-//! Request arrivals: a seeded stream at every prefill host, or single requests from a scenario.
+//! The distribution of request arrivals, and what a client does once it has a lease.
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
@@ -45,7 +45,7 @@ impl Arrivals {
             at < 0.0
         });
         let size = self.median_bytes as f64 * libm::exp(self.sigma * gauss(0.0, 1.0, rng));
-        let (least, most) = self.limits_bytes;
-        Some((drawn.or(self.classes.last())?.0.clone(), (size as u64).clamp(least, most)))
+        let (min, max) = self.limits_bytes;
+        Some((drawn.or(self.classes.last())?.0.clone(), (size as u64).clamp(min, max)))
     }
 }

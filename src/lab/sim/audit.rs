@@ -14,7 +14,7 @@ use crate::cores::policy::record::DecisionRecord;
 use crate::cores::policy::{RouteProblem, TransferProblem};
 
 /// The most entries kept of each kind.
-const MAX_NOTES: usize = 1_000_000;
+const MAX_ENTRIES: usize = 1_000_000;
 
 /// Everything recorded since the run began, oldest first. Times are in milliseconds.
 #[derive(Debug, Default)]
@@ -135,7 +135,7 @@ pub struct Fate {
 }
 
 impl Audit {
-    pub(super) fn decided(&mut self, now_ns: u64, record: Arc<DecisionRecord>, faulty: bool) {
+    pub(super) fn record_decision(&mut self, now_ns: u64, record: Arc<DecisionRecord>, faulty: bool) {
         let chosen = record.candidates.iter().find(|candidate| candidate.chosen).filter(|_| record.lease.is_some());
         if let Some(candidate) = chosen
             && let Some(path) = candidate.target.path.clone()
@@ -148,53 +148,60 @@ impl Audit {
                 faulty,
                 attempt: record.attempt,
             };
-            note(&mut self.placed, placed, &mut self.left_out);
+            push_bounded(&mut self.placed, placed, &mut self.left_out);
         }
-        note(&mut self.decisions, record, &mut self.left_out);
+        push_bounded(&mut self.decisions, record, &mut self.left_out);
     }
 
-    pub(super) fn transition(&mut self, now_ns: u64, path: PathId, from: PathState, to: PathState, faulty: bool) {
-        note(&mut self.transitions, (now_ns / 1_000_000, path, from, to, faulty), &mut self.left_out);
+    pub(super) fn record_transition(
+        &mut self,
+        now_ns: u64,
+        path: PathId,
+        from: PathState,
+        to: PathState,
+        faulty: bool,
+    ) {
+        push_bounded(&mut self.transitions, (now_ns / 1_000_000, path, from, to, faulty), &mut self.left_out);
     }
 
-    pub(super) fn discarded(&mut self, reason: Discard) {
+    pub(super) fn record_discard(&mut self, reason: Discard) {
         *self.discarded.entry(reason).or_default() += 1;
     }
 
-    pub(super) fn canary(&mut self, now_ns: u64, canary: Canary) {
-        note(&mut self.canaries, (now_ns / 1_000_000, canary), &mut self.left_out);
+    pub(super) fn record_canary(&mut self, now_ns: u64, canary: Canary) {
+        push_bounded(&mut self.canaries, (now_ns / 1_000_000, canary), &mut self.left_out);
     }
 
-    pub(super) fn frozen(&mut self, now_ns: u64, node: usize, frozen: bool) {
-        note(&mut self.frozen, (now_ns / 1_000_000, node, frozen), &mut self.left_out);
+    pub(super) fn record_freeze(&mut self, now_ns: u64, node: usize, frozen: bool) {
+        push_bounded(&mut self.frozen, (now_ns / 1_000_000, node, frozen), &mut self.left_out);
     }
 
-    pub(super) fn mesh_refused(&mut self, reason: Refusal) {
+    pub(super) fn record_mesh_refusal(&mut self, reason: Refusal) {
         *self.mesh_refusals.entry(reason).or_default() += 1;
     }
 
-    pub(super) fn asked(&mut self, now_ns: u64, asker: usize, host: usize, reply: &LeaseCallReply) {
+    pub(super) fn record_lease_response(&mut self, now_ns: u64, asker: usize, host: usize, reply: &LeaseCallReply) {
         let refusal = match reply {
             LeaseCallReply::Lease(LeaseReply::Refused { refusal, .. }) => Some(*refusal),
             LeaseCallReply::Lease(LeaseReply::Granted { .. }) | LeaseCallReply::Changed(_) => None,
         };
-        note(&mut self.asked, Asked { at_ms: now_ns / 1_000_000, asker, host, refusal }, &mut self.left_out);
+        push_bounded(&mut self.asked, Asked { at_ms: now_ns / 1_000_000, asker, host, refusal }, &mut self.left_out);
     }
 
-    pub(super) fn staged(&mut self, now_ns: u64, lease: LeaseId, from: Option<Stage>, to: Option<Stage>) {
-        note(&mut self.stages, (now_ns / 1_000_000, lease, from, to), &mut self.left_out);
+    pub(super) fn record_stage(&mut self, now_ns: u64, lease: LeaseId, from: Option<Stage>, to: Option<Stage>) {
+        push_bounded(&mut self.stages, (now_ns / 1_000_000, lease, from, to), &mut self.left_out);
     }
 
-    pub(super) fn announced(&mut self, now_ns: u64, lease: &LeaseId) {
-        note(&mut self.announced, (now_ns / 1_000_000, lease.clone()), &mut self.left_out);
+    pub(super) fn record_announcement(&mut self, now_ns: u64, lease: &LeaseId) {
+        push_bounded(&mut self.announced, (now_ns / 1_000_000, lease.clone()), &mut self.left_out);
     }
 
-    pub(super) fn moving(&mut self, now_ns: u64, transfer: &LeaseId, path: &PathId, bytes: u64) {
+    pub(super) fn record_attempt(&mut self, now_ns: u64, transfer: &LeaseId, path: &PathId, bytes: u64) {
         let moved = Moved { at_ms: now_ns / 1_000_000, transfer: transfer.clone(), path: path.clone(), bytes };
-        note(&mut self.moved, moved, &mut self.left_out);
+        push_bounded(&mut self.moved, moved, &mut self.left_out);
     }
 
-    pub(super) fn requested(
+    pub(super) fn record_request(
         &mut self,
         now_ns: u64,
         request: RequestId,
@@ -203,7 +210,7 @@ impl Audit {
         bytes: u64,
         then: Then,
     ) {
-        if self.requests.len() >= MAX_NOTES {
+        if self.requests.len() >= MAX_ENTRIES {
             self.left_out += 1;
             return;
         }
@@ -223,7 +230,7 @@ impl Audit {
     }
 
     /// Records the policy's response, and returns the client's next step.
-    pub(super) fn routed(
+    pub(super) fn record_route(
         &mut self,
         now_ns: u64,
         request: &RequestId,
@@ -255,7 +262,7 @@ impl Audit {
 
     pub(super) fn transfer_failed(&mut self, now_ns: u64, transfer: &LeaseId, problem: &TransferProblem) {
         self.transfer_ended(now_ns, transfer, false);
-        if self.failures.len() < MAX_NOTES {
+        if self.failures.len() < MAX_ENTRIES {
             self.failures.insert(transfer.clone(), problem.to_string());
         }
     }
@@ -277,9 +284,9 @@ impl Audit {
     }
 }
 
-fn note<T>(notes: &mut Vec<T>, entry: T, left_out: &mut u64) {
-    if notes.len() < MAX_NOTES {
-        notes.push(entry);
+fn push_bounded<T>(log: &mut Vec<T>, entry: T, left_out: &mut u64) {
+    if log.len() < MAX_ENTRIES {
+        log.push(entry);
     } else {
         *left_out += 1;
     }

@@ -15,13 +15,13 @@ pub(super) struct Engine {
 
 impl Engine {
     /// Ends the session of a freed lease, if it had started.
-    pub(super) fn freed(&mut self, lease: &LeaseId) {
+    pub(super) fn end_session(&mut self, lease: &LeaseId) {
         self.sessions.remove(lease);
     }
 
-    /// Whether the running sessions, plus `to_come` leases that may still start one, exceed `fit`.
-    pub(super) fn is_over_committed(&self, fit: u32, to_come: usize) -> bool {
+    /// Whether the running sessions, plus `to_come` leases that may still start one, exceed `capacity`.
+    pub(super) fn is_over_committed(&self, capacity: u32, to_come: usize) -> bool {
         let all = u32::try_from(self.sessions.len().saturating_add(to_come)).unwrap_or(u32::MAX);
-        all.saturating_add(self.others) > fit
+        all.saturating_add(self.others) > capacity
     }
 }

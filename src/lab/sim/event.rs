@@ -10,31 +10,31 @@ use crate::cores::{health, ledger, mesh, policy};
 
 /// An entry in the event queue.
 pub(super) enum Event {
-    /// Delivers a message to a process, if it is still the same incarnation (`life`).
-    At { node: usize, life: u32, heard: Heard },
+    /// Delivers a message to a process, if it is still the same incarnation.
+    Deliver { node: usize, incarnation: u32, message: Message },
     /// Retries a message on a stream.
-    Resend { from: (usize, u32), to: (usize, u32), heard: Heard, tries: u32 },
+    Resend { from: (usize, u32), to: (usize, u32), message: Message, retries_left: u32 },
     /// Applies a scheduled action.
     Act(Action),
     /// The last byte of a write has arrived.
-    Moved { write: u64, version: u64 },
+    WriteFinished { write: u64, version: u64 },
     /// A session of a host's decode engine ends, whatever its agent's process does.
     SessionEnds { node: usize, lease: LeaseId },
     /// A resumed process handles the next message in its backlog.
-    WorksOff { node: usize, life: u32 },
+    DrainBacklog { node: usize, incarnation: u32 },
     /// The next request of a host's stream.
-    Arrive { node: usize, life: u32 },
+    Arrive { node: usize, incarnation: u32 },
     /// The periodic reachability check of direct gossip.
-    Beat,
+    CheckReachability,
 }
 
 /// A message to a process. Messages to a stopped process queue until it resumes.
 #[derive(Clone)]
-pub(super) enum Heard {
+pub(super) enum Message {
     Tick(CoreName),
     Core(Told),
     /// A timer of the host's own software.
-    Own(Own),
+    Local(LocalEvent),
     /// A record of another node, with direct gossip.
     Rumour {
         from: usize,
@@ -58,7 +58,7 @@ pub(super) enum Heard {
         probe: u64,
     },
     /// A write asks its destination for admission.
-    WriteAsked {
+    WriteRequest {
         write: u64,
     },
     /// All of a write's bytes have arrived and been verified.
@@ -70,21 +70,21 @@ pub(super) enum Heard {
         write: u64,
     },
     /// The receiver's final response to a write.
-    WriteAnswered {
+    WriteResponse {
         write: u64,
         landed: bool,
     },
     /// A mesh sync request arrives.
-    MeshAsk {
+    SyncRequest {
         from: usize,
-        theirs: u64,
+        remote_exchange: u64,
         bytes: Vec<u8>,
     },
 }
 
 /// A timer or local event of a process.
 #[derive(Clone)]
-pub(super) enum Own {
+pub(super) enum LocalEvent {
     /// The prober checks which paths are due.
     ProbeRound,
     /// A probe that confirms a slow one is due.
@@ -96,14 +96,14 @@ pub(super) enum Own {
         ticket: u64,
     },
     /// Retries a lease call that got no response.
-    LeaseCallAgain {
+    LeaseCallRetry {
         ticket: u64,
     },
     WriteDeadline {
         write: u64,
     },
     /// The receiving side stops waiting.
-    WriteGivenUp {
+    ReceiverTimeout {
         write: u64,
     },
     /// The receiving side has stopped writing.
@@ -111,7 +111,7 @@ pub(super) enum Own {
         write: u64,
     },
     /// A client's request, which queues while the process is stopped.
-    Asked {
+    ClientRequest {
         class: WorkloadName,
         bytes: u64,
     },
@@ -124,12 +124,12 @@ pub(super) enum Own {
     SessionEnded {
         lease: LeaseId,
     },
-    EngineReads,
-    /// Contacts the seeds, and retries after `again_ms` milliseconds if none responds.
-    LooksForSeeds {
-        again_ms: u64,
+    EngineReport,
+    /// Contacts the seeds, and retries after `backoff_ms` milliseconds if none responds.
+    ContactSeeds {
+        backoff_ms: u64,
     },
-    MeshFails(mesh::Input),
+    SyncFailure(mesh::Input),
 }
 
 /// A record in flight, with direct gossip.
@@ -152,8 +152,8 @@ pub(super) enum CoreName {
 
 impl CoreName {
     /// The core that an input is for.
-    pub(super) fn of(told: &Told) -> Self {
-        match told {
+    pub(super) fn of(input: &Told) -> Self {
+        match input {
             Told::Health(_) => Self::Health,
             Told::Policy(_) => Self::Policy,
             Told::Ledger(_) => Self::Ledger,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::engine::Engine;
-use super::event::Heard;
+use super::event::Message;
 use super::network::mesh_address;
 use super::settings::{Gossip, Settings};
 use crate::base::core::{Core, Mono, Now};
@@ -37,13 +37,14 @@ pub enum Process {
     Dead,
 }
 
+/// One host, with the state that survives its process.
 pub(super) struct Node {
     pub(super) name: NodeName,
     pub(super) decodes: bool,
     pub(super) record: NodeRecord,
     pub(super) process: Process,
     /// The incarnation number: how many times the process has started.
-    pub(super) life: u32,
+    pub(super) incarnation: u32,
     pub(super) generation: Generation,
     pub(super) clock_offset_ms: i64,
     /// The lease marker on the host's disk, which survives the process.
@@ -51,9 +52,9 @@ pub(super) struct Node {
     pub(super) engine: Engine,
     pub(super) cores: Option<Cores>,
     /// Messages queued while the process is stopped or catching up.
-    backlog: VecDeque<Heard>,
+    backlog: VecDeque<Message>,
     /// Whether an event to process the backlog is scheduled.
-    works_off: bool,
+    is_draining: bool,
     pub(super) backlog_dropped: u64,
     /// The periods during which the process was stopped.
     stalls: Stalls,
@@ -78,24 +79,27 @@ pub(super) struct Cores {
     /// The version of the directory whose paths are probed.
     pub(super) followed: Option<u64>,
     /// Requests that await a response from the policy, and from the ledger.
-    pub(super) asked_policy: BTreeMap<u64, PolicyQuestion>,
-    pub(super) asked_ledger: BTreeMap<u64, LedgerQuestion>,
+    pub(super) pending_policy: BTreeMap<u64, PolicyRequest>,
+    pub(super) pending_ledger: BTreeMap<u64, LedgerRequest>,
     /// Transfers in flight, keyed by the lease that each started with.
     pub(super) transfers: BTreeMap<LeaseId, Transfer>,
 }
 
-pub(super) enum PolicyQuestion {
+/// A request that awaits the policy's response.
+pub(super) enum PolicyRequest {
     Route(RequestId),
     Plan(LeaseId),
 }
 
-pub(super) enum LedgerQuestion {
+/// A request that awaits the ledger's response.
+pub(super) enum LedgerRequest {
     Call { ticket: u64 },
     Open { write: u64 },
     Delivered { write: u64 },
-    Nobody,
+    NoReply,
 }
 
+/// A transfer at its source, with the id of its current write.
 pub(super) struct Transfer {
     pub(super) bytes: u64,
     pub(super) write: Option<u64>,
@@ -136,21 +140,21 @@ impl Node {
             decodes,
             record,
             process: Process::Dead,
-            life: 0,
+            incarnation: 0,
             generation: 0,
             clock_offset_ms: 0,
             longest_lease: None,
             engine: Engine::default(),
             cores: None,
             backlog: VecDeque::new(),
-            works_off: false,
+            is_draining: false,
             backlog_dropped: 0,
             stalls: Stalls::default(),
             stopped_ns: 0,
         })
     }
 
-    pub(super) fn runs(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.process == Process::Running
     }
 
@@ -161,7 +165,7 @@ impl Node {
 
     /// Starts a new process with empty state. Its generation exceeds the previous one, unless `generation` is given.
     pub(super) fn start(&mut self, settings: &Settings, index: usize, now_ns: u64, generation: Option<Generation>) {
-        self.life += 1;
+        self.incarnation += 1;
         self.process = Process::Running;
         let next = self.generation.saturating_add(1).max(self.now(now_ns).wall_ms);
         self.generation = generation.unwrap_or(next);
@@ -187,7 +191,7 @@ impl Node {
         };
         let ledger = Ledger::new(self.name.clone(), self.generation, settings.ledger.clone());
         // Stagger probes across hosts and incarnations.
-        let probing_seed = settings.seed ^ ((index as u64) << 32) ^ u64::from(self.life);
+        let probing_seed = settings.seed ^ ((index as u64) << 32) ^ u64::from(self.incarnation);
         let mut prober = Prober::new(settings.rates(probing_seed), Mono(now_ns));
         prober.confirm_for(&settings.health);
         self.cores = Some(Cores {
@@ -203,31 +207,31 @@ impl Node {
             prober,
             hints: Hints::default(),
             followed: None,
-            asked_policy: BTreeMap::new(),
-            asked_ledger: BTreeMap::new(),
+            pending_policy: BTreeMap::new(),
+            pending_ledger: BTreeMap::new(),
             transfers: BTreeMap::new(),
         });
     }
 
     /// The cores' initial inputs. As in an agent, the policy learns of its own host from the host's node record.
-    pub(super) fn first_words(&self, settings: &Settings) -> Vec<Told> {
+    pub(super) fn initial_inputs(&self, settings: &Settings) -> Vec<Told> {
         let record = Arc::new(self.record.clone());
-        let mut words = vec![
+        let mut inputs = vec![
             Told::Policy(crate::cores::policy::Input::Peer { generation: self.generation, record }),
             Told::Health(health::Input::Configure(settings.health.clone())),
         ];
         if self.decodes {
-            words.extend(self.longest_lease.map(|longest| Told::Ledger(ledger::Input::Recover(longest))));
-            words.push(Told::Ledger(ledger::Input::Tick));
+            inputs.extend(self.longest_lease.map(|longest| Told::Ledger(ledger::Input::Recover(longest))));
+            inputs.push(Told::Ledger(ledger::Input::Tick));
         }
-        words
+        inputs
     }
 
     pub(super) fn kill(&mut self) {
         self.process = Process::Dead;
         self.cores = None;
         self.backlog.clear();
-        self.works_off = false;
+        self.is_draining = false;
     }
 
     pub(super) fn stop(&mut self, now_ns: u64) {
@@ -238,31 +242,31 @@ impl Node {
     }
 
     /// Resumes a stopped process. Returns whether the caller must start processing its backlog.
-    pub(super) fn carry_on(&mut self, now_ns: u64) -> bool {
+    pub(super) fn resume(&mut self, now_ns: u64) -> bool {
         if self.process != Process::Stopped {
             return false;
         }
         self.process = Process::Running;
         self.stalls.add(Mono(self.stopped_ns), Mono(now_ns));
-        !std::mem::replace(&mut self.works_off, true)
+        !std::mem::replace(&mut self.is_draining, true)
     }
 
     /// Whether the backlog has messages.
-    pub(super) fn is_behind(&self) -> bool {
+    pub(super) fn has_backlog(&self) -> bool {
         !self.backlog.is_empty()
     }
 
     /// Pops the oldest queued message; `None` if the backlog is empty or the process is not running.
-    pub(super) fn next_missed(&mut self) -> Option<Heard> {
-        let next = if self.runs() { self.backlog.pop_front() } else { None };
-        self.works_off = next.is_some();
+    pub(super) fn pop_backlog(&mut self) -> Option<Message> {
+        let next = if self.is_running() { self.backlog.pop_front() } else { None };
+        self.is_draining = next.is_some();
         next
     }
 
     /// Adds a message to the backlog, or drops it if the backlog is full.
-    pub(super) fn keep(&mut self, heard: Heard) {
+    pub(super) fn push_backlog(&mut self, message: Message) {
         if self.backlog.len() < MAX_BACKLOG {
-            self.backlog.push_back(heard);
+            self.backlog.push_back(message);
         } else {
             self.backlog_dropped += 1;
         }

@@ -16,11 +16,11 @@ pub(super) struct Rails {
     pub(super) writes: BTreeMap<u64, Write>,
     faults: BTreeMap<PathId, (Fault, u64)>,
     /// NICs limited to a fraction of their bandwidth.
-    narrow: Vec<(NodeName, RailName, f64)>,
+    throttled: Vec<(NodeName, RailName, f64)>,
     /// When each path was last cleared of a fault.
     cleared_ns: BTreeMap<PathId, u64>,
     /// Bytes received by each destination on each rail, as of the last rate update.
-    came: BTreeMap<(usize, RailName), f64>,
+    received: BTreeMap<(usize, RailName), f64>,
     pub(super) rng: ChaCha8Rng,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Write {
     /// Whether bytes flow while both ends are running.
     pub(super) flows: bool,
     /// Bytes that the destination had received on this rail when the write was admitted.
-    pub(super) came_before: f64,
+    pub(super) received_before: f64,
     /// Bytes that had yet to arrive when they were last counted.
     pub(super) left: f64,
     /// The current rate, in bytes per nanosecond.
@@ -86,7 +86,7 @@ impl Write {
             sending: true,
             receiving: false,
             flows: false,
-            came_before: 0.0,
+            received_before: 0.0,
             left: bytes as f64,
             rate: 0.0,
             since_ns: started_ns,
@@ -95,7 +95,7 @@ impl Write {
     }
 
     /// Bytes transferred since they were last counted.
-    fn on_its_way(&self, now_ns: u64) -> f64 {
+    fn uncounted_bytes(&self, now_ns: u64) -> f64 {
         (self.rate * now_ns.saturating_sub(self.since_ns) as f64).min(self.left)
     }
 }
@@ -105,9 +105,9 @@ impl Rails {
         Self {
             writes: BTreeMap::new(),
             faults: BTreeMap::new(),
-            narrow: Vec::new(),
+            throttled: Vec::new(),
             cleared_ns: BTreeMap::new(),
-            came: BTreeMap::new(),
+            received: BTreeMap::new(),
             rng: ChaCha8Rng::seed_from_u64(seed),
         }
     }
@@ -124,22 +124,22 @@ impl Rails {
         }
     }
 
-    pub(super) fn narrow_card(&mut self, node: NodeName, rail: RailName, share: f64) {
-        self.narrow.retain(|(its_node, its_rail, _)| (its_node, its_rail) != (&node, &rail));
-        self.narrow.extend((share < 1.0).then_some((node, rail, share)));
+    pub(super) fn throttle_nic(&mut self, node: NodeName, rail: RailName, share: f64) {
+        self.throttled.retain(|(its_node, its_rail, _)| (its_node, its_rail) != (&node, &rail));
+        self.throttled.extend((share < 1.0).then_some((node, rail, share)));
     }
 
     /// The capacities of the sender's NIC, the path and the receiver's NIC, in gigabits per second.
     pub(super) fn capacities_gbps(&self, path: &PathSpec) -> [f64; 3] {
-        let card = |end: &NodeName| {
-            let narrow = self.narrow.iter().find(|(node, rail, _)| node == end && *rail == path.id.rail);
-            path.bandwidth_gbps * narrow.map_or(1.0, |(.., share)| *share)
+        let nic = |end: &NodeName| {
+            let throttled = self.throttled.iter().find(|(node, rail, _)| node == end && *rail == path.id.rail);
+            path.bandwidth_gbps * throttled.map_or(1.0, |(.., share)| *share)
         };
         let between = match self.fault(&path.id) {
             Some(Fault::Collapse { bandwidth_gbps }) => bandwidth_gbps,
             _ => path.bandwidth_gbps,
         };
-        [card(&path.id.source), between, card(&path.id.destination)]
+        [nic(&path.id.source), between, nic(&path.id.destination)]
     }
 
     pub(super) fn fault(&self, path: &PathId) -> Option<Fault> {
@@ -168,19 +168,19 @@ impl Rails {
     }
 
     /// Bytes that a destination has received on a rail so far.
-    pub(super) fn came(&self, destination: usize, rail: &RailName, now_ns: u64) -> f64 {
-        let counted = self.came.get(&(destination, rail.clone())).copied().unwrap_or(0.0);
+    pub(super) fn received(&self, destination: usize, rail: &RailName, now_ns: u64) -> f64 {
+        let counted = self.received.get(&(destination, rail.clone())).copied().unwrap_or(0.0);
         let here = |write: &&Write| write.destination == destination && write.path.id.rail == *rail;
-        counted + self.writes.values().filter(here).map(|write| write.on_its_way(now_ns)).sum::<f64>()
+        counted + self.writes.values().filter(here).map(|write| write.uncounted_bytes(now_ns)).sum::<f64>()
     }
 
     /// Updates the byte counts with a write's progress up to `now_ns`.
-    pub(super) fn count(&mut self, id: u64, now_ns: u64) {
+    pub(super) fn update_progress(&mut self, id: u64, now_ns: u64) {
         let Some(write) = self.writes.get_mut(&id) else { return };
-        let came = write.on_its_way(now_ns);
-        write.left -= came;
+        let received = write.uncounted_bytes(now_ns);
+        write.left -= received;
         write.since_ns = now_ns;
-        *self.came.entry((write.destination, write.path.id.rail.clone())).or_default() += came;
+        *self.received.entry((write.destination, write.path.id.rail.clone())).or_default() += received;
     }
 
     /// A probe's transmission time under current traffic, in milliseconds. A small probe queues behind some bulk data;

@@ -191,22 +191,22 @@ impl Settings {
 
 /// Checks that the settings are in range. The error names the first that is not.
 pub(super) fn check(settings: &Settings) -> Result<(), String> {
-    let whole = |field: &str, found: usize, least: usize, most: usize| match (least..=most).contains(&found) {
+    let in_range = |field: &str, found: usize, min: usize, max: usize| match (min..=max).contains(&found) {
         true => Ok(()),
-        false => Err(format!("{field}: found {found}, allowed {least} to {most}")),
+        false => Err(format!("{field}: found {found}, allowed {min} to {max}")),
     };
-    let above = |field: &str, found: f64| match found.is_finite() && found > 0.0 {
+    let positive = |field: &str, found: f64| match found.is_finite() && found > 0.0 {
         true => Ok(()),
         false => Err(format!("{field}: found {found}, allowed a finite number above 0")),
     };
-    whole("prefill", settings.prefill, 0, 1_000)?;
-    whole("decode", settings.decode, 0, 1_000)?;
-    whole("rails", settings.rails, 1, 16)?;
-    above("bandwidth_gbps", settings.bandwidth_gbps)?;
-    above("session_ms", settings.session_ms)?;
-    whole("probing.interval_ms", usize::try_from(settings.probing.interval_ms).unwrap_or(0), 1, 3_600_000)?;
+    in_range("prefill", settings.prefill, 0, 1_000)?;
+    in_range("decode", settings.decode, 0, 1_000)?;
+    in_range("rails", settings.rails, 1, 16)?;
+    positive("bandwidth_gbps", settings.bandwidth_gbps)?;
+    positive("session_ms", settings.session_ms)?;
+    in_range("probing.interval_ms", usize::try_from(settings.probing.interval_ms).unwrap_or(0), 1, 3_600_000)?;
     if let Some(arrivals) = &settings.arrivals {
-        above("arrivals.per_s", arrivals.per_s)?;
+        positive("arrivals.per_s", arrivals.per_s)?;
     }
     if let Gossip::Cores { keys, .. } = &settings.gossip
         && keys.len() != settings.prefill + settings.decode

@@ -53,10 +53,10 @@ mod tests {
                 |link| flows.iter().zip(&rates).filter(move |(flow, _)| flow.contains(&link)).map(|(_, rate)| *rate);
             assert!(links.iter().all(|&link| on(link).sum::<f64>() < link.1 + 1e-9));
             for (flow, rate) in flows.iter().zip(&rates) {
-                let holds_it = |&link: &(usize, f64)| {
+                let is_bottleneck = |&link: &(usize, f64)| {
                     on(link).sum::<f64>() > link.1 - 1e-9 && on(link).all(|its| its < rate + 1e-9)
                 };
-                assert!(flow.iter().any(holds_it));
+                assert!(flow.iter().any(is_bottleneck));
             }
         }
     }

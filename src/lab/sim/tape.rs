@@ -50,13 +50,13 @@ impl<I, O> Default for Tape<I, O> {
 
 impl<I: Clone, O: Clone> Tape<I, O> {
     /// Logs an input. Returns `false` if the log is full.
-    pub(super) fn note(&mut self, now: Now, input: &I) -> bool {
-        let room = self.inputs.len() < MAX_INPUTS;
-        if room {
+    pub(super) fn record_input(&mut self, now: Now, input: &I) -> bool {
+        let fits = self.inputs.len() < MAX_INPUTS;
+        if fits {
             self.inputs.push((now, input.clone()));
         } else {
             self.left_out += 1;
         }
-        room
+        fits
     }
 }

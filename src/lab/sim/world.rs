@@ -46,7 +46,7 @@ use mesh::Exchanges;
 use prober::Probes;
 
 /// The interval, in virtual time, at which `run_until` checks its condition.
-const LOOK_NS: u64 = 10_000_000;
+const POLL_INTERVAL_NS: u64 = 10_000_000;
 
 /// A whole mesh in virtual time: see the [module documentation](super).
 pub struct World {
@@ -73,8 +73,8 @@ pub struct World {
     outside: Option<Outside>,
     tapes: Option<(usize, Tapes)>,
     /// The time of the last action on each host, and on each edge.
-    troubles_ns: BTreeMap<usize, u64>,
-    mended_ns: BTreeMap<(usize, usize), u64>,
+    disrupted_ns: BTreeMap<usize, u64>,
+    edge_changed_ns: BTreeMap<(usize, usize), u64>,
     ids: u64,
 }
 
@@ -116,16 +116,16 @@ impl World {
             audit: Audit::default(),
             outside,
             tapes: taped.map(|node| (node, Tapes::default())),
-            troubles_ns: BTreeMap::new(),
-            mended_ns: BTreeMap::new(),
+            disrupted_ns: BTreeMap::new(),
+            edge_changed_ns: BTreeMap::new(),
             ids: 0,
             settings,
         };
-        world.queue.push(0, Event::Beat);
+        world.queue.push(0, Event::CheckReachability);
         for node in 0..count {
             world.start(node);
         }
-        world.troubles_ns.clear();
+        world.disrupted_ns.clear();
         Ok(world)
     }
 
@@ -242,15 +242,15 @@ impl World {
     pub fn run_until(&mut self, at_most_ms: u64, mut until: impl FnMut(&Self) -> bool) -> Option<u64> {
         let start_ms = self.now_ms();
         let end_ns = self.now_ns.saturating_add(at_most_ms * 1_000_000);
-        let mut look_ns = self.now_ns;
+        let mut poll_ns = self.now_ns;
         loop {
-            if self.now_ns >= look_ns {
+            if self.now_ns >= poll_ns {
                 if until(self) {
                     return Some(self.now_ms() - start_ms);
                 }
-                look_ns = self.now_ns + LOOK_NS;
+                poll_ns = self.now_ns + POLL_INTERVAL_NS;
             }
-            if !self.next_by(end_ns) {
+            if !self.process_next(end_ns) {
                 break;
             }
         }
@@ -283,22 +283,22 @@ impl World {
         self.ids
     }
 
-    fn trouble(&mut self, node: usize) {
-        self.troubles_ns.insert(node, self.now_ns);
+    fn mark_disrupted(&mut self, node: usize) {
+        self.disrupted_ns.insert(node, self.now_ns);
     }
 
     /// Whether a host is not running, or was not within the last `ms` milliseconds.
-    fn troubled(&self, node: usize, ms: u64) -> bool {
-        self.process(node) != Process::Running || self.within(self.troubles_ns.get(&node), ms)
+    fn was_disrupted(&self, node: usize, ms: u64) -> bool {
+        self.process(node) != Process::Running || self.within(self.disrupted_ns.get(&node), ms)
     }
 
-    fn mended(&mut self, from: usize, to: usize) {
-        self.mended_ns.insert((from, to), self.now_ns);
+    fn mark_edge_changed(&mut self, from: usize, to: usize) {
+        self.edge_changed_ns.insert((from, to), self.now_ns);
     }
 
     /// Whether an edge was changed within the last `ms` milliseconds.
-    fn was_mended(&self, from: usize, to: usize, ms: u64) -> bool {
-        self.within(self.mended_ns.get(&(from, to)), ms)
+    fn edge_changed_within(&self, from: usize, to: usize, ms: u64) -> bool {
+        self.within(self.edge_changed_ns.get(&(from, to)), ms)
     }
 
     fn within(&self, at_ns: Option<&u64>, ms: u64) -> bool {

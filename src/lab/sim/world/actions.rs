@@ -1,9 +1,9 @@
-//! Fault injection: actions applied to a simulation at once or at a scheduled time.
+//! Fault injection: applies actions at once or at a scheduled time, and starts, pauses and kills processes.
 
 use super::World;
 use crate::base::model::Generation;
 use crate::lab::sim::action::Action;
-use crate::lab::sim::event::{Event, Own};
+use crate::lab::sim::event::{Event, LocalEvent};
 use crate::lab::sim::node::Process;
 
 impl World {
@@ -18,12 +18,12 @@ impl World {
             Action::Kill(node) => self.kill(node),
             Action::Start(node) => self.start(node),
             Action::Stop(node) => {
-                self.trouble(node);
+                self.mark_disrupted(node);
                 if let Some(host) = self.nodes.get_mut(node) {
                     host.stop(self.now_ns);
                 }
             }
-            Action::Continue(node) => self.carry_on(node),
+            Action::Continue(node) => self.resume(node),
             Action::Clock { node, offset_ms } => {
                 if let Some(node) = self.nodes.get_mut(node) {
                     node.clock_offset_ms = offset_ms;
@@ -32,7 +32,7 @@ impl World {
             Action::Cut { from, to } => self.network.set_cut(from, to, true),
             Action::Mend { from, to } => {
                 self.network.set_cut(from, to, false);
-                self.mended(from, to);
+                self.mark_edge_changed(from, to);
             }
             Action::Deafen(node) => {
                 for from in 0..self.nodes.len() {
@@ -53,18 +53,18 @@ impl World {
                     for other in 0..self.nodes.len() {
                         if !self.network.connects(one, other) {
                             self.network.set_cut(one, other, false);
-                            self.mended(one, other);
+                            self.mark_edge_changed(one, other);
                         }
                     }
                 }
             }
             Action::Loss { from, to, loss } => {
                 self.network.set_loss(from, to, loss);
-                self.mended(from, to);
+                self.mark_edge_changed(from, to);
             }
             Action::Slow { from, to, ms } => {
                 self.network.set_slow(from, to, ms);
-                self.mended(from, to);
+                self.mark_edge_changed(from, to);
             }
             Action::Mute(node) => self.network.set_muted(node, true),
             Action::Unmute(node) => {
@@ -84,7 +84,7 @@ impl World {
     /// Limits a host's NIC on one rail to a fraction of its bandwidth, above 0 and up to 1.
     pub fn narrow_card(&mut self, node: usize, rail: usize, share: f64) {
         if let Some(path) = self.path_over(node, node, rail) {
-            self.rails.narrow_card(path.source, path.rail, share);
+            self.rails.throttle_nic(path.source, path.rail, share);
             self.share_rails();
         }
     }
@@ -95,7 +95,7 @@ impl World {
     }
 
     fn kill(&mut self, node: usize) {
-        self.trouble(node);
+        self.mark_disrupted(node);
         if let Some(host) = self.nodes.get_mut(node) {
             host.kill();
         }
@@ -105,11 +105,11 @@ impl World {
     }
 
     pub(super) fn start(&mut self, node: usize) {
-        self.start_life(node, None);
+        self.start_incarnation(node, None);
     }
 
-    pub(super) fn start_life(&mut self, node: usize, generation: Option<Generation>) {
-        self.trouble(node);
+    pub(super) fn start_incarnation(&mut self, node: usize, generation: Option<Generation>) {
+        self.mark_disrupted(node);
         let (now_ns, has_agents) = (self.now_ns, self.has_agents());
         let Some(host) = self.nodes.get_mut(node).filter(|host| host.process == Process::Dead) else { return };
         if !has_agents {
@@ -117,33 +117,33 @@ impl World {
             return;
         }
         host.start(&self.settings, node, now_ns, generation);
-        let (decodes, words) = (host.decodes, host.first_words(&self.settings));
-        for word in words {
-            self.tell(node, word);
+        let (decodes, inputs) = (host.decodes, host.initial_inputs(&self.settings));
+        for input in inputs {
+            self.post(node, input);
         }
         // With direct gossip, the next beat introduces it and the other nodes to each other.
         match &mut self.direct {
             Some(direct) => direct.restarted(node),
             None => self.start_mesh(node),
         }
-        self.later(node, 0, Own::ProbeRound);
+        self.set_timer(node, 0, LocalEvent::ProbeRound);
         if decodes {
-            self.engine_reads(node);
+            self.send_engine_report(node);
         } else {
-            self.next_arrival(node);
+            self.schedule_arrival(node);
         }
     }
 
-    fn carry_on(&mut self, node: usize) {
-        self.trouble(node);
+    fn resume(&mut self, node: usize) {
+        self.mark_disrupted(node);
         let now_ns = self.now_ns;
         let Some(host) = self.nodes.get_mut(node) else { return };
-        let (life, waits) = (host.life, host.carry_on(now_ns));
+        let (incarnation, must_drain) = (host.incarnation, host.resume(now_ns));
         if let Some(direct) = &mut self.direct {
-            direct.carried_on(node, now_ns);
+            direct.reset_detector(node, now_ns);
         }
-        if waits {
-            self.works_off(node, life);
+        if must_drain {
+            self.drain_backlog(node, incarnation);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::World;
 use crate::base::model::PathId;
-use crate::lab::sim::event::{Event, Heard};
+use crate::lab::sim::event::{Event, Message};
 use crate::lab::sim::fault::Fault;
 use crate::lab::sim::node::Node;
 use crate::lab::sim::rails::Write;
@@ -17,7 +17,7 @@ impl World {
         for (id, gbps) in ids.into_iter().zip(self.rates_gbps(self.rails.writes.values())) {
             // A gigabit per second is an eighth of a byte per nanosecond.
             let rate = gbps / 8.0;
-            self.rails.count(id, now_ns);
+            self.rails.update_progress(id, now_ns);
             let Some(write) = self.rails.writes.get_mut(&id) else { continue };
             if (write.rate - rate).abs() < f64::EPSILON {
                 continue;
@@ -26,7 +26,7 @@ impl World {
             write.version += 1;
             if rate > 0.0 {
                 let takes_ns = libm::ceil(write.left / rate) as u64;
-                let event = Event::Moved { write: id, version: write.version };
+                let event = Event::WriteFinished { write: id, version: write.version };
                 self.queue.push(now_ns.saturating_add(takes_ns), event);
             }
         }
@@ -36,10 +36,11 @@ impl World {
     pub(super) fn rates_gbps<'a>(&self, writes: impl Iterator<Item = &'a Write> + Clone) -> Vec<f64> {
         let moves = |write: &&Write| {
             let both = [write.source, write.destination];
+            let fault = self.rails.fault(&write.path.id);
             write.flows
-                && both.iter().all(|end| self.nodes.get(*end).is_some_and(Node::runs))
+                && both.iter().all(|end| self.nodes.get(*end).is_some_and(Node::is_running))
                 && self.network.connects_both(write.source, write.destination)
-                && !matches!(self.rails.fault(&write.path.id), Some(Fault::Stall { from_bytes }) if write.bytes >= from_bytes)
+                && !matches!(fault, Some(Fault::Stall { from_bytes }) if write.bytes >= from_bytes)
         };
         let links = |write: &'a Write| {
             let (from, to, rail) = (Some(write.source), Some(write.destination), &write.path.id.rail);
@@ -51,8 +52,8 @@ impl World {
     }
 
     /// Completes a write whose last byte is due, unless its rate has changed since that was scheduled.
-    pub(super) fn moved(&mut self, id: u64, version: u64) {
-        self.rails.count(id, self.now_ns);
+    pub(super) fn finish_write(&mut self, id: u64, version: u64) {
+        self.rails.update_progress(id, self.now_ns);
         let Some(write) = self.rails.writes.get_mut(&id) else { return };
         if write.version != version || !write.flows {
             return;
@@ -61,7 +62,7 @@ impl World {
         (write.left, write.rate) = (0.0, 0.0);
         write.version += 1;
         let (destination, extra_ns) = (write.destination, write.extra_ns);
-        self.arrive(destination, extra_ns, Heard::WriteLanded { write: id });
+        self.schedule_message(destination, extra_ns, Message::WriteLanded { write: id });
         self.share_rails();
     }
 
@@ -72,9 +73,9 @@ impl World {
         let [Some(source), Some(destination)] = ends else { return true };
         self.rails.was_faulty(path, self.now_ns, RECENT_MS)
             || !self.network.is_plain(source, destination)
-            || self.was_mended(source, destination, RECENT_MS)
-            || self.was_mended(destination, source, RECENT_MS)
-            || self.troubled(source, RECENT_MS)
-            || self.troubled(destination, RECENT_MS)
+            || self.edge_changed_within(source, destination, RECENT_MS)
+            || self.edge_changed_within(destination, source, RECENT_MS)
+            || self.was_disrupted(source, RECENT_MS)
+            || self.was_disrupted(destination, RECENT_MS)
     }
 }

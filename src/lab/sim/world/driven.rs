@@ -9,7 +9,7 @@ use crate::cores::host::Told;
 use crate::cores::ledger;
 use crate::lab::sim::audit::Audit;
 use crate::lab::sim::driver::{Notice, Outside};
-use crate::lab::sim::event::Own;
+use crate::lab::sim::event::LocalEvent;
 use crate::lab::sim::fault::Drawn;
 use crate::lab::sim::network::nanos;
 use crate::lab::sim::rails::Write;
@@ -38,7 +38,7 @@ impl World {
             if let Some(notice) = self.outside.as_mut().and_then(|outside| outside.notices.pop_front()) {
                 return Some(notice);
             }
-            if !self.next_by(end_ns) {
+            if !self.process_next(end_ns) {
                 self.now_ns = self.now_ns.max(end_ns);
                 return None;
             }
@@ -47,7 +47,7 @@ impl World {
 
     /// Drains a decode host: it accepts no new work until its process restarts.
     pub fn drain(&mut self, node: usize) {
-        self.tell(node, Told::Ledger(ledger::Input::Drain(true)));
+        self.post(node, Told::Ledger(ledger::Input::Drain(true)));
     }
 
     /// Starts a write in a world without agents, and returns its id; `None` if the path does not exist.
@@ -63,7 +63,7 @@ impl World {
             Drawn::Lost { ms } => nanos(ms),
             Drawn::Refuse => 0,
         };
-        self.later_ns(write.source, ends_ns, Own::WriteDeadline { write: id });
+        self.set_timer_ns(write.source, ends_ns, LocalEvent::WriteDeadline { write: id });
         self.rails.writes.insert(id, write);
         self.share_rails();
         Some(id)
@@ -71,7 +71,7 @@ impl World {
 
     /// Ends a write started by [`write`](Self::write), unless it has already ended.
     pub fn written(&mut self, id: u64, landed: bool) {
-        self.rails.count(id, self.now_ns);
+        self.rails.update_progress(id, self.now_ns);
         if self.rails.writes.remove(&id).is_some() {
             self.share_rails();
             self.notice(|_| Some(Notice::Written(id, landed)));
@@ -91,7 +91,7 @@ impl World {
     pub fn carried_bytes(&self) -> f64 {
         let rails =
             self.nodes.iter().enumerate().flat_map(|(at, node)| node.record.rails.iter().map(move |rail| (at, rail)));
-        rails.map(|(node, rail)| self.rails.came(node, &rail.name, self.now_ns)).sum()
+        rails.map(|(node, rail)| self.rails.received(node, &rail.name, self.now_ns)).sum()
     }
 
     fn bare_write(&self, path: &PathId, bytes: u64, deadline_ms: u64) -> Option<Write> {

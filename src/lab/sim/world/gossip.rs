@@ -12,11 +12,11 @@ use rand_chacha::ChaCha8Rng;
 use super::World;
 use crate::base::model::{Generation, HostRecord, LoadRecord, NodeRecord, PathsRecord};
 use crate::cores::mesh::{Input, MeshEvent};
-use crate::lab::sim::event::{Event, Heard, Rumour};
+use crate::lab::sim::event::{Event, Message, Rumour};
 use crate::lab::sim::node::{Node, Process};
 use crate::lab::sim::settings::Gossip;
 
-const BEAT_NS: u64 = 250_000_000;
+const CHECK_INTERVAL_NS: u64 = 250_000_000;
 
 /// Identifies a record among those of its origin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +41,7 @@ pub(super) struct Direct {
     known: BTreeMap<(usize, usize), Generation>,
     /// The (observer, subject) pairs with a node record in flight.
     joining: BTreeSet<(usize, usize)>,
-    heard_ns: BTreeMap<(usize, usize), u64>,
+    last_contact_ns: BTreeMap<(usize, usize), u64>,
 }
 
 impl Direct {
@@ -58,17 +58,17 @@ impl Direct {
             seen: BTreeMap::new(),
             known: BTreeMap::new(),
             joining: BTreeSet::new(),
-            heard_ns: BTreeMap::new(),
+            last_contact_ns: BTreeMap::new(),
         })
     }
 
     fn delay_ns(&mut self) -> u64 {
-        let (least, most) = self.delay_ms;
-        self.rng.random_range(least * 1_000_000..=most.max(least) * 1_000_000)
+        let (min, max) = self.delay_ms;
+        self.rng.random_range(min * 1_000_000..=max.max(min) * 1_000_000)
     }
 
     /// A node's current records.
-    fn told(&self, node: usize) -> Vec<(u64, Rumour)> {
+    fn records(&self, node: usize) -> Vec<(u64, Rumour)> {
         let load = self.loads.get(&node).map(|(seq, load)| (*seq, Rumour::Load(load.clone())));
         let paths = self.paths.range((node, 0)..=(node, u16::MAX));
         let paths = paths.map(|(_, (seq, paths))| (*seq, Rumour::Paths(paths.clone())));
@@ -87,14 +87,14 @@ impl Direct {
     }
 
     /// Restarts a resumed node's failure detector, since the silence during its pause says nothing about others.
-    pub(super) fn carried_on(&mut self, node: usize, now_ns: u64) {
-        self.heard_ns.iter_mut().filter(|((observer, _), _)| *observer == node).for_each(|(_, at)| *at = now_ns);
+    pub(super) fn reset_detector(&mut self, node: usize, now_ns: u64) {
+        self.last_contact_ns.iter_mut().filter(|((observer, _), _)| *observer == node).for_each(|(_, at)| *at = now_ns);
     }
 }
 
 impl World {
     /// Publishes a record that the node's mesh core would otherwise spread.
-    pub(super) fn say(&mut self, node: usize, input: Input) {
+    pub(super) fn publish_direct(&mut self, node: usize, input: Input) {
         match input {
             Input::PublishLoad(record) => self.publish(node, Rumour::Load(record)),
             Input::PublishPaths(chunks) => self.publish_paths(node, chunks),
@@ -122,8 +122,8 @@ impl World {
         }
         let seq = direct.seq;
         // In a long run, half of all events would be updates for decode hosts, which decide nothing.
-        let hearers = if self.outside.is_some() { self.settings.prefill } else { self.nodes.len() };
-        for to in 0..hearers {
+        let recipients = if self.outside.is_some() { self.settings.prefill } else { self.nodes.len() };
+        for to in 0..recipients {
             if to != node {
                 self.spread(node, to, seq, record.clone());
             }
@@ -134,8 +134,8 @@ impl World {
     fn publish_paths(&mut self, node: usize, chunks: Vec<PathsRecord>) {
         let Some(direct) = &self.direct else { return };
         let count = chunks.len();
-        let told = direct.paths.range((node, 0)..=(node, u16::MAX));
-        let gone: Vec<u16> = told
+        let records = direct.paths.range((node, 0)..=(node, u16::MAX));
+        let gone: Vec<u16> = records
             .filter(|((_, chunk), (_, record))| usize::from(*chunk) >= count && !record.paths.is_empty())
             .map(|((_, chunk), _)| *chunk)
             .collect();
@@ -147,16 +147,25 @@ impl World {
 
     fn spread(&mut self, from: usize, to: usize, seq: u64, record: Rumour) {
         let Some(generation) = self.nodes.get(from).map(|node| node.generation) else { return };
-        let Some(life) = self.nodes.get(to).filter(|node| node.process != Process::Dead).map(|node| node.life) else {
+        let Some(incarnation) =
+            self.nodes.get(to).filter(|node| node.process != Process::Dead).map(|node| node.incarnation)
+        else {
             return;
         };
         let Some(delay_ns) = self.direct.as_mut().map(Direct::delay_ns) else { return };
-        let heard = Heard::Rumour { from, generation, seq, record };
-        self.queue.push(self.now_ns + delay_ns, Event::At { node: to, life, heard });
+        let message = Message::Rumour { from, generation, seq, record };
+        self.queue.push(self.now_ns + delay_ns, Event::Deliver { node: to, incarnation, message });
     }
 
     /// A record arrives.
-    pub(super) fn rumour(&mut self, node: usize, from: usize, generation: Generation, seq: u64, record: Rumour) {
+    pub(super) fn receive_rumour(
+        &mut self,
+        node: usize,
+        from: usize,
+        generation: Generation,
+        seq: u64,
+        record: Rumour,
+    ) {
         let reached = self.reaches(from, node);
         let muted = self.network.is_muted(from) && matches!(record, Rumour::Load(_));
         let Some(direct) = &mut self.direct else { return };
@@ -181,79 +190,79 @@ impl World {
         direct.seen.insert((node, from, kind), seq);
         let Some(name) = self.nodes.get(from).map(|node| node.name.clone()) else { return };
         match record {
-            Rumour::Load(record) => self.learn(node, MeshEvent::Load { node: name, generation, record }),
-            Rumour::Paths(record) => self.learn(node, MeshEvent::Paths { observer: name, record }),
-            Rumour::Host(record) => self.learn(node, MeshEvent::Host { node: name, generation, record }),
+            Rumour::Load(record) => self.apply_mesh_event(node, MeshEvent::Load { node: name, generation, record }),
+            Rumour::Paths(record) => self.apply_mesh_event(node, MeshEvent::Paths { observer: name, record }),
+            Rumour::Host(record) => self.apply_mesh_event(node, MeshEvent::Host { node: name, generation, record }),
             Rumour::Node(_) => {}
         }
     }
 
     fn join(&mut self, node: usize, from: usize, generation: Generation, record: Arc<NodeRecord>) {
         let Some(direct) = &mut self.direct else { return };
-        direct.heard_ns.insert((node, from), self.now_ns);
+        direct.last_contact_ns.insert((node, from), self.now_ns);
         let before = direct.known.insert((node, from), generation);
-        let told = direct.told(from);
+        let records = direct.records(from);
         if let Some(generation) = before.filter(|before| *before != generation) {
             direct.seen.retain(|(observer, origin, _), _| (*observer, *origin) != (node, from));
-            self.learn(node, MeshEvent::Gone { node: record.node.clone(), generation });
+            self.apply_mesh_event(node, MeshEvent::Gone { node: record.node.clone(), generation });
         }
-        self.learn(node, MeshEvent::Node { generation, record });
-        for (seq, record) in told {
-            self.rumour(node, from, generation, seq, record);
+        self.apply_mesh_event(node, MeshEvent::Node { generation, record });
+        for (seq, record) in records {
+            self.receive_rumour(node, from, generation, seq, record);
         }
     }
 
     /// Checks reachability between every pair of nodes.
-    pub(super) fn beat(&mut self) {
+    pub(super) fn check_reachability(&mut self) {
         if self.direct.is_none() || !self.has_agents() {
             return;
         }
         for observer in 0..self.nodes.len() {
-            if !self.nodes.get(observer).is_some_and(Node::runs) {
+            if !self.nodes.get(observer).is_some_and(Node::is_running) {
                 continue;
             }
             for subject in 0..self.nodes.len() {
                 if subject != observer {
-                    self.judge(observer, subject);
+                    self.check_pair(observer, subject);
                 }
             }
         }
-        self.queue.push(self.now_ns + BEAT_NS, Event::Beat);
+        self.queue.push(self.now_ns + CHECK_INTERVAL_NS, Event::CheckReachability);
     }
 
-    fn judge(&mut self, observer: usize, subject: usize) {
+    fn check_pair(&mut self, observer: usize, subject: usize) {
         let Some(other) = self.nodes.get(subject) else { return };
-        let alive = other.runs();
+        let alive = other.is_running();
         let generation = other.generation;
         let reached = alive && self.reaches(subject, observer) && self.reaches(observer, subject);
         let now_ns = self.now_ns;
         let Some(direct) = &mut self.direct else { return };
         let pair = (observer, subject);
         if reached {
-            let before_ns = direct.heard_ns.insert(pair, now_ns).unwrap_or(0);
+            let before_ns = direct.last_contact_ns.insert(pair, now_ns).unwrap_or(0);
             if direct.known.get(&pair) != Some(&generation) {
                 if direct.joining.insert(pair) {
                     self.spread(subject, observer, 0, Rumour::Node(Arc::new(other.record.clone())));
                 }
-            } else if now_ns.saturating_sub(before_ns) > 2 * BEAT_NS {
+            } else if now_ns.saturating_sub(before_ns) > 2 * CHECK_INTERVAL_NS {
                 self.repair(subject, observer);
             }
             return;
         }
         direct.joining.remove(&pair);
-        let silent_ns = now_ns.saturating_sub(direct.heard_ns.get(&pair).copied().unwrap_or(0));
+        let silent_ns = now_ns.saturating_sub(direct.last_contact_ns.get(&pair).copied().unwrap_or(0));
         if silent_ns >= direct.down_after_ns
             && let Some(generation) = direct.known.remove(&pair)
         {
             direct.seen.retain(|(one, origin, _), _| (*one, *origin) != pair);
-            self.learn(observer, MeshEvent::Gone { node: other.name.clone(), generation });
+            self.apply_mesh_event(observer, MeshEvent::Gone { node: other.name.clone(), generation });
         }
     }
 
     /// Resends a node's current records after an interruption.
     pub(super) fn repair(&mut self, from: usize, to: usize) {
         let Some(direct) = &self.direct else { return };
-        for (seq, record) in direct.told(from) {
+        for (seq, record) in direct.records(from) {
             self.spread(from, to, seq, record);
         }
     }
@@ -266,7 +275,7 @@ impl World {
                 && self.nodes.iter().enumerate().any(|(over, node)| {
                     over != from
                         && over != to
-                        && node.runs()
+                        && node.is_running()
                         && network.connects(from, over)
                         && network.connects(over, to)
                 }))

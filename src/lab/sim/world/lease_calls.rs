@@ -5,36 +5,36 @@ use crate::base::model::{LeaseCall, LeaseCallReply, LeaseRefusal, LeaseReply};
 use crate::cores::host::lease_calls::{self, Next};
 use crate::cores::host::{self, Told};
 use crate::cores::ledger;
-use crate::lab::sim::event::{Heard, Own};
-use crate::lab::sim::node::LedgerQuestion;
+use crate::lab::sim::event::{LocalEvent, Message};
+use crate::lab::sim::node::LedgerRequest;
 
 /// A call that is waiting for its response or for a retry.
 pub(super) struct Call {
-    asker: usize,
-    life: u32,
+    caller: usize,
+    incarnation: u32,
     call: lease_calls::Call,
 }
 
 impl World {
     /// An agent calls the ledger of another host.
-    pub(super) fn call(&mut self, asker: usize, call: lease_calls::Call) {
-        let Some(life) = self.nodes.get(asker).map(|node| node.life) else { return };
+    pub(super) fn call(&mut self, caller: usize, call: lease_calls::Call) {
+        let Some(incarnation) = self.nodes.get(caller).map(|node| node.incarnation) else { return };
         let (to, timeout_ms, ticket) = (self.index_of(&call.node), call.timeout_ms, self.next_id());
-        self.calls.insert(ticket, Call { asker, life, call });
+        self.calls.insert(ticket, Call { caller, incarnation, call });
         if let Some(to) = to {
-            self.send(asker, to, Heard::LeaseCall { ticket });
+            self.send(caller, to, Message::LeaseCall { ticket });
         }
-        self.later(asker, timeout_ms, Own::LeaseTimeout { ticket });
+        self.set_timer(caller, timeout_ms, LocalEvent::LeaseTimeout { ticket });
     }
 
     /// Delivers a call to its destination host.
     pub(super) fn lease_called(&mut self, node: usize, ticket: u64) {
-        let Some((asker, call)) = self.calls.get(&ticket).map(|call| (call.asker, call.call.call.clone())) else {
+        let Some((caller, call)) = self.calls.get(&ticket).map(|call| (call.caller, call.call.call.clone())) else {
             return;
         };
-        let Some(from) = self.nodes.get(asker).map(|node| node.name.clone()) else { return };
+        let Some(from) = self.nodes.get(caller).map(|node| node.name.clone()) else { return };
         if self.cores_mut(node).is_some_and(|cores| cores.ledger.is_some()) {
-            self.ask_ledger(node, LedgerQuestion::Call { ticket }, |key| ledger::Input::Call { key, from, call });
+            self.call_ledger(node, LedgerRequest::Call { ticket }, |key| ledger::Input::Call { key, from, call });
         } else {
             self.reply_lease(node, ticket, refused(&call, LeaseRefusal::NotDecode));
         }
@@ -42,11 +42,11 @@ impl World {
 
     pub(super) fn reply_lease(&mut self, node: usize, ticket: u64, reply: LeaseCallReply) {
         let Some(call) = self.calls.get(&ticket) else { return };
-        let asker = call.asker;
+        let caller = call.caller;
         if let LeaseCall::Ask(_) = call.call.call {
-            self.audit.asked(self.now_ns, asker, node, &reply);
+            self.audit.record_lease_response(self.now_ns, caller, node, &reply);
         }
-        self.send(node, asker, Heard::LeaseReply { ticket, reply });
+        self.send(node, caller, Message::LeaseReply { ticket, reply });
     }
 
     /// Delivers a response to the caller.
@@ -59,29 +59,29 @@ impl World {
     }
 
     fn lease_call_ended(&mut self, ticket: u64, reply: Option<LeaseCallReply>) {
-        let Some(Call { asker, life, mut call }) = self.calls.remove(&ticket) else { return };
-        if self.nodes.get(asker).is_none_or(|node| node.life != life) {
+        let Some(Call { caller, incarnation, mut call }) = self.calls.remove(&ticket) else { return };
+        if self.nodes.get(caller).is_none_or(|node| node.incarnation != incarnation) {
             return;
         }
-        self.heard(
-            asker,
+        self.record_event(
+            caller,
             host::Heard::Called { node: call.node.clone(), call: call.call.clone(), reply: reply.clone() },
         );
         match call.answered(reply) {
-            Next::Again => self.call(asker, call),
+            Next::Again => self.call(caller, call),
             Next::Later(pause_ms) => {
                 let ticket = self.next_id();
-                self.calls.insert(ticket, Call { asker, life, call });
-                self.later(asker, pause_ms, Own::LeaseCallAgain { ticket });
+                self.calls.insert(ticket, Call { caller, incarnation, call });
+                self.set_timer(caller, pause_ms, LocalEvent::LeaseCallRetry { ticket });
             }
             Next::GivenUp => self.audit.not_handed_back += 1,
-            next => next.told().into_iter().for_each(|told| self.tell(asker, Told::Policy(told))),
+            next => next.told().into_iter().for_each(|input| self.post(caller, Told::Policy(input))),
         }
     }
 
-    pub(super) fn lease_call_again(&mut self, ticket: u64) {
-        if let Some(Call { asker, call, .. }) = self.calls.remove(&ticket) {
-            self.call(asker, call);
+    pub(super) fn retry_lease_call(&mut self, ticket: u64) {
+        if let Some(Call { caller, call, .. }) = self.calls.remove(&ticket) {
+            self.call(caller, call);
         }
     }
 }

@@ -20,7 +20,7 @@ impl World {
 
     /// Starts a dead host's process with this generation, regardless of its clock and disk.
     pub fn start_in(&mut self, node: usize, generation: Generation) {
-        self.start_life(node, Some(generation));
+        self.start_incarnation(node, Some(generation));
     }
 
     /// Sets whether a host's agent behaves like the first release, which neither sends nor understands messages in
@@ -45,7 +45,7 @@ impl World {
     }
 
     /// Sends a mesh output to the observer, if there is one.
-    pub(super) fn show(&self, node: usize, output: &Output) {
+    pub(super) fn notify_mesh_watch(&self, node: usize, output: &Output) {
         if let Some(watch) = &self.mesh_watch {
             // The receiver may have been dropped.
             let _ = watch.send((node, output.clone()));

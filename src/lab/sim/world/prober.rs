@@ -8,7 +8,7 @@ use crate::cores::health::{self, Canary};
 use crate::cores::host::probes::{Interference, Probe, Verdict};
 use crate::cores::host::transfers::{Ended, Measured};
 use crate::cores::host::{self, Told};
-use crate::lab::sim::event::{Heard, Own};
+use crate::lab::sim::event::{LocalEvent, Message};
 use crate::lab::sim::fault::Drawn;
 use crate::lab::sim::network::nanos;
 
@@ -25,7 +25,7 @@ pub(super) struct Probes {
 
 struct Sent {
     source: usize,
-    life: u32,
+    incarnation: u32,
     probe: Probe,
     started_ns: u64,
     shared_before: u64,
@@ -42,7 +42,7 @@ impl World {
             cores.prober.follow(cores.directory.paths(), now);
         }
         if silent {
-            return self.later(node, SILENT_MS, Own::ProbeRound);
+            return self.set_timer(node, SILENT_MS, LocalEvent::ProbeRound);
         }
         cores.prober.read(now, &mut cores.hints);
         let (due, _) = cores.prober.due(now);
@@ -50,14 +50,14 @@ impl World {
         for probe in due {
             self.probe(node, probe);
         }
-        self.later_ns(node, nanos(rest_ms), Own::ProbeRound);
+        self.set_timer_ns(node, nanos(rest_ms), LocalEvent::ProbeRound);
     }
 
     /// Queues a canary that the health core requested.
     pub(super) fn canary(&mut self, node: usize, canary: Canary) {
-        self.audit.canary(self.now_ns, canary.clone());
-        let noted = self.cores_mut(node).is_some_and(|cores| cores.hints.canary(canary));
-        self.audit.left_out += u64::from(!noted);
+        self.audit.record_canary(self.now_ns, canary.clone());
+        let is_recorded = self.cores_mut(node).is_some_and(|cores| cores.hints.canary(canary));
+        self.audit.left_out += u64::from(!is_recorded);
     }
 
     /// Sends a probe. A large one gets a share of the rail, like a write, but does not slow other traffic.
@@ -70,10 +70,10 @@ impl World {
             Drawn::Delay { ms } | Drawn::Lost { ms } => ms,
             Drawn::Stall | Drawn::Refuse => 0.0,
         };
-        let Some(life) = self.nodes.get(node).map(|node| node.life) else { return };
+        let Some(incarnation) = self.nodes.get(node).map(|node| node.incarnation) else { return };
         let (id, to) = (self.next_id(), self.index_of(&path.id.destination));
         let (started_ns, extra_ns) = (self.now_ns, nanos(fault_ms + busy_ms));
-        self.probes.sent.insert(id, Sent { source: node, life, probe, started_ns, shared_before, extra_ns });
+        self.probes.sent.insert(id, Sent { source: node, incarnation, probe, started_ns, shared_before, extra_ns });
         match drawn {
             Drawn::Refuse => return self.probe_ended(node, id, Ended::Refused),
             Drawn::Lost { .. } | Drawn::Stall => {}
@@ -81,21 +81,21 @@ impl World {
                 if let Some(to) = to
                     && let Some(delay_ns) = self.network.message(node, to)
                 {
-                    self.arrive(to, delay_ns, Heard::ProbeArrived { probe: id });
+                    self.schedule_message(to, delay_ns, Message::ProbeArrived { probe: id });
                 }
             }
         }
-        self.later(node, deadline_ms, Own::ProbeDeadline { probe: id });
+        self.set_timer(node, deadline_ms, LocalEvent::ProbeDeadline { probe: id });
     }
 
     /// Echoes a probe, unless its sender has restarted.
     pub(super) fn probe_arrived(&mut self, node: usize, id: u64) {
         let Some(sent) = self.probes.sent.get(&id) else { return };
-        let (source, life, extra_ns) = (sent.source, sent.life, sent.extra_ns);
-        if self.nodes.get(source).is_some_and(|node| node.life == life)
+        let (source, incarnation, extra_ns) = (sent.source, sent.incarnation, sent.extra_ns);
+        if self.nodes.get(source).is_some_and(|node| node.incarnation == incarnation)
             && let Some(delay_ns) = self.network.message(node, source)
         {
-            self.arrive(source, delay_ns + extra_ns, Heard::ProbeEcho { probe: id });
+            self.schedule_message(source, delay_ns + extra_ns, Message::ProbeEcho { probe: id });
         }
     }
 
@@ -121,13 +121,17 @@ impl World {
         let probed = match cores.prober.conclude(&probe, measured, Interference::default()) {
             Verdict::Report(probed) => probed,
             Verdict::Repeat { probe, at } => {
-                return self.later_ns(node, at.0.saturating_sub(self.now_ns), Own::ProbeRepeat(Box::new(probe)));
+                return self.set_timer_ns(
+                    node,
+                    at.0.saturating_sub(self.now_ns),
+                    LocalEvent::ProbeRepeat(Box::new(probe)),
+                );
             }
             Verdict::Withhold => return,
         };
         if let Some(sample) = probed.sample() {
-            self.tell(node, Told::Health(health::Input::Sample(sample)));
+            self.post(node, Told::Health(health::Input::Sample(sample)));
         }
-        self.heard(node, host::Heard::Probed(probed));
+        self.record_event(node, host::Heard::Probed(probed));
     }
 }

@@ -1,5 +1,7 @@
 //! Generates requests at prefill hosts, and handles the policy's responses.
 
+use std::sync::Arc;
+
 use super::World;
 use crate::base::api::RouteRequest;
 use crate::base::model::{RequestId, WorkloadName};
@@ -8,32 +10,37 @@ use crate::cores::policy::record::DecisionRecord;
 use crate::cores::policy::{Input, RouteProblem};
 use crate::lab::sim::arrivals::Then;
 use crate::lab::sim::driver::Notice;
-use crate::lab::sim::event::{Event, Heard, Own};
+use crate::lab::sim::event::{Event, LocalEvent, Message};
 use crate::lab::sim::fault::exponential;
 use crate::lab::sim::network::nanos;
-use crate::lab::sim::node::PolicyQuestion;
-use std::sync::Arc;
+use crate::lab::sim::node::PolicyRequest;
 
 impl World {
     /// Delivers a host's next request, and schedules the one after it.
-    pub(super) fn arrives(&mut self, node: usize, life: u32) {
+    pub(super) fn handle_arrival(&mut self, node: usize, incarnation: u32) {
         let Some(arrivals) = self.settings.arrivals.clone() else { return };
         if self.now_ns > arrivals.until_ms.saturating_mul(1_000_000)
-            || self.nodes.get(node).is_none_or(|node| node.life != life)
+            || self.nodes.get(node).is_none_or(|node| node.incarnation != incarnation)
         {
             return;
         }
         if let Some((class, bytes)) = arrivals.draw(&mut self.arrival_rng) {
-            self.happens(Event::At { node, life, heard: Heard::Own(Own::Asked { class, bytes }) });
+            self.dispatch(Event::Deliver {
+                node,
+                incarnation,
+                message: Message::Local(LocalEvent::ClientRequest { class, bytes }),
+            });
         }
-        self.next_arrival(node);
+        self.schedule_arrival(node);
     }
 
-    pub(super) fn next_arrival(&mut self, node: usize) {
+    pub(super) fn schedule_arrival(&mut self, node: usize) {
         let Some(arrivals) = &self.settings.arrivals else { return };
-        let Some(life) = self.nodes.get(node).filter(|node| !node.decodes).map(|node| node.life) else { return };
+        let Some(incarnation) = self.nodes.get(node).filter(|node| !node.decodes).map(|node| node.incarnation) else {
+            return;
+        };
         let wait_ns = nanos(exponential(1000.0 / arrivals.per_s, &mut self.arrival_rng));
-        self.queue.push(self.now_ns + wait_ns, Event::Arrive { node, life });
+        self.queue.push(self.now_ns + wait_ns, Event::Arrive { node, incarnation });
     }
 
     /// Sends a route request to a prefill host. `None` if its process is not running.
@@ -45,10 +52,10 @@ impl World {
         transfer_budget_ms: Option<u64>,
         then: Then,
     ) -> Option<RequestId> {
-        let source = self.nodes.get(node).filter(|node| node.runs())?.name.clone();
+        let source = self.nodes.get(node).filter(|node| node.is_running())?.name.clone();
         let key = self.next_id();
         let request_id = RequestId::new(&format!("r{key}")).ok()?;
-        self.audit.requested(self.now_ns, request_id.clone(), source, class.clone(), kv_bytes, then);
+        self.audit.record_request(self.now_ns, request_id.clone(), source, class.clone(), kv_bytes, then);
         let request = RouteRequest {
             workload: class.clone(),
             kv_bytes,
@@ -60,24 +67,24 @@ impl World {
             dry_run: false,
         };
         let cores = self.cores_mut(node)?;
-        cores.asked_policy.insert(key, PolicyQuestion::Route(request_id.clone()));
+        cores.pending_policy.insert(key, PolicyRequest::Route(request_id.clone()));
         let route = Input::Route { key, request_id: request_id.clone(), request, traceparent: None };
-        self.tell(node, Told::Policy(route));
+        self.post(node, Told::Policy(route));
         Some(request_id)
     }
 
     /// Handles the policy's response to a route request.
-    pub(super) fn routed(
+    pub(super) fn handle_route_result(
         &mut self,
         node: usize,
         request: RequestId,
         result: Result<Arc<DecisionRecord>, RouteProblem>,
     ) {
-        let then = self.audit.routed(self.now_ns, &request, &result);
+        let then = self.audit.record_route(self.now_ns, &request, &result);
         let lease = result.ok().and_then(|record| record.lease.clone());
         self.notice(|_| lease.is_none().then_some(Notice::Refused(request)));
         if let (Some(lease), Some(Then::Transfer { after_ms })) = (lease, then) {
-            self.later(node, after_ms, Own::Start { lease: lease.id, bytes: lease.kv_bytes });
+            self.set_timer(node, after_ms, LocalEvent::Start { lease: lease.id, bytes: lease.kv_bytes });
         }
     }
 }

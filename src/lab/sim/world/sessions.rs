@@ -9,10 +9,10 @@ use super::World;
 use crate::base::model::LeaseId;
 use crate::cores::ledger::{EngineWord, Input};
 use crate::lab::sim::engine::Engine;
-use crate::lab::sim::event::{Event, Heard, Own};
+use crate::lab::sim::event::{Event, LocalEvent, Message};
 use crate::lab::sim::fault::exponential;
 use crate::lab::sim::network::nanos;
-use crate::lab::sim::node::LedgerQuestion;
+use crate::lab::sim::node::LedgerRequest;
 
 impl World {
     pub(super) fn begin_session(&mut self, node: usize, lease: LeaseId) {
@@ -29,14 +29,18 @@ impl World {
     pub fn session_ends(&mut self, node: usize, lease: LeaseId) {
         let Some(host) = self.nodes.get_mut(node) else { return };
         if host.engine.sessions.remove(&lease) {
-            let life = host.life;
-            self.happens(Event::At { node, life, heard: Heard::Own(Own::SessionEnded { lease }) });
+            let incarnation = host.incarnation;
+            self.dispatch(Event::Deliver {
+                node,
+                incarnation,
+                message: Message::Local(LocalEvent::SessionEnded { lease }),
+            });
         }
     }
 
     /// Handles the agent's notification that a session has ended.
     pub(super) fn session_ended(&mut self, node: usize, lease: LeaseId) {
-        self.ask_ledger(node, LedgerQuestion::Nobody, |key| Input::EngineRelease { key, lease });
+        self.call_ledger(node, LedgerRequest::NoReply, |key| Input::EngineRelease { key, lease });
     }
 
     /// Resets the engine when its agent dies, unless engines report their status.
@@ -48,20 +52,20 @@ impl World {
     }
 
     /// Sends a decode engine's periodic status report, if reports are enabled.
-    pub(super) fn engine_reads(&mut self, node: usize) {
+    pub(super) fn send_engine_report(&mut self, node: usize) {
         let Some(interval_ms) = self.settings.engine_word_ms else { return };
         let now = self.now_of(node);
         let Some(host) = self.nodes.get(node) else { return };
         let Engine { sessions, others } = &host.engine;
-        let this_life = |lease: &&LeaseId| lease.generation == host.generation;
+        let is_current = |lease: &&LeaseId| lease.generation == host.generation;
         let word = EngineWord {
             active_sessions: u32::try_from(sessions.len()).unwrap_or(u32::MAX).saturating_add(*others),
-            adopted: Some(sessions.iter().filter(this_life).cloned().collect()),
+            adopted: Some(sessions.iter().filter(is_current).cloned().collect()),
             as_of_ms: Some(now.wall_ms),
             ..EngineWord::default()
         };
-        self.ask_ledger(node, LedgerQuestion::Nobody, |key| Input::Engine { key, word });
-        self.later(node, interval_ms, Own::EngineReads);
+        self.call_ledger(node, LedgerRequest::NoReply, |key| Input::Engine { key, word });
+        self.set_timer(node, interval_ms, LocalEvent::EngineReport);
     }
 
     /// Sets a decode engine's number of sessions without a lease, and reports it to the ledger.
@@ -79,6 +83,6 @@ impl World {
 
     /// Sends an arbitrary engine status to the ledger, whether true or not.
     pub fn engine_word(&mut self, node: usize, word: EngineWord) {
-        self.ask_ledger(node, LedgerQuestion::Nobody, |key| Input::Engine { key, word });
+        self.call_ledger(node, LedgerRequest::NoReply, |key| Input::Engine { key, word });
     }
 }

@@ -11,10 +11,10 @@ use crate::cores::host::{self, Told};
 use crate::cores::ledger::{self, Arrived, OpenRefusal};
 use crate::cores::policy::{self, Plan, TransferProblem};
 use crate::lab::sim::driver::Notice;
-use crate::lab::sim::event::{Heard, Own};
+use crate::lab::sim::event::{LocalEvent, Message};
 use crate::lab::sim::fault::Drawn;
 use crate::lab::sim::network::nanos;
-use crate::lab::sim::node::{LedgerQuestion, PolicyQuestion, Transfer};
+use crate::lab::sim::node::{LedgerRequest, PolicyRequest, Transfer};
 use crate::lab::sim::rails::Write;
 
 /// A receiver waits this much longer than its sender, in milliseconds.
@@ -28,12 +28,12 @@ impl World {
         let key = self.next_id();
         let Some(cores) = self.cores_mut(node) else { return };
         cores.transfers.insert(lease.clone(), Transfer { bytes, write: None });
-        cores.asked_policy.insert(key, PolicyQuestion::Plan(lease.clone()));
-        self.tell(node, Told::Policy(policy::Input::TransferStart { key, lease, bytes }));
+        cores.pending_policy.insert(key, PolicyRequest::Plan(lease.clone()));
+        self.post(node, Told::Policy(policy::Input::TransferStart { key, lease, bytes }));
     }
 
     /// Handles the policy's plan for the next attempt, or the transfer's failure.
-    pub(super) fn planned(&mut self, node: usize, transfer: LeaseId, result: Result<Plan, TransferProblem>) {
+    pub(super) fn handle_plan(&mut self, node: usize, transfer: LeaseId, result: Result<Plan, TransferProblem>) {
         match result {
             Ok(plan) => self.attempt(node, transfer, plan),
             Err(problem) => {
@@ -68,50 +68,56 @@ impl World {
         if let Some(transfer) = self.cores_mut(node).and_then(|cores| cores.transfers.get_mut(&transfer)) {
             transfer.write = Some(id);
         }
-        self.audit.moving(self.now_ns, &transfer, &path, bytes);
+        self.audit.record_attempt(self.now_ns, &transfer, &path, bytes);
         self.path_used(node, &path);
         match drawn {
-            Drawn::Refuse => self.answer_write(node, id, false),
+            Drawn::Refuse => self.send_write_response(node, id, false),
             // A lost write looks like a broken connection.
-            Drawn::Lost { ms } => self.later_ns(node, nanos(ms), Own::WriteDeadline { write: id }),
+            Drawn::Lost { ms } => self.set_timer_ns(node, nanos(ms), LocalEvent::WriteDeadline { write: id }),
             // A stalled write still asks for admission; only its bytes never arrive.
-            Drawn::Delay { .. } | Drawn::Stall => self.send(node, to, Heard::WriteAsked { write: id }),
+            Drawn::Delay { .. } | Drawn::Stall => self.send(node, to, Message::WriteRequest { write: id }),
         }
-        self.later(node, plan.deadline_ms, Own::WriteDeadline { write: id });
+        self.set_timer(node, plan.deadline_ms, LocalEvent::WriteDeadline { write: id });
     }
 
     /// Asks the destination's ledger to admit a write.
-    pub(super) fn write_asked(&mut self, node: usize, id: u64) {
+    pub(super) fn handle_write_request(&mut self, node: usize, id: u64) {
         let Some(write) = self.rails.writes.get(&id) else { return };
         let (lease, bytes) = (write.lease.clone(), write.bytes);
         let Some(sender) = self.nodes.get(write.source).map(|source| source.name.clone()) else { return };
-        let question = LedgerQuestion::Open { write: id };
-        self.ask_ledger(node, question, |key| ledger::Input::Open { key, lease, sender, bytes });
+        let pending = LedgerRequest::Open { write: id };
+        self.call_ledger(node, pending, |key| ledger::Input::Open { key, lease, sender, bytes });
     }
 
     /// Handles the ledger's decision on admitting a write.
-    pub(super) fn opened(&mut self, node: usize, id: u64, lease: LeaseId, result: Result<Vec<Extent>, OpenRefusal>) {
+    pub(super) fn handle_admission(
+        &mut self,
+        node: usize,
+        id: u64,
+        lease: LeaseId,
+        result: Result<Vec<Extent>, OpenRefusal>,
+    ) {
         let Some(write) = self.rails.writes.get(&id) else {
             // The write ended while the ledger was deciding.
             if result.is_ok() {
-                self.tell(node, Told::Ledger(ledger::Input::Quiet { lease }));
+                self.post(node, Told::Ledger(ledger::Input::Quiet { lease }));
             }
             return;
         };
-        let came = self.rails.came(write.destination, &write.path.id.rail, self.now_ns);
+        let received = self.rails.received(write.destination, &write.path.id.rail, self.now_ns);
         let Some(write) = self.rails.writes.get_mut(&id) else { return };
         match result {
             Ok(extents) => {
                 write.receiving = true;
                 write.extents = extents;
-                write.came_before = came;
+                write.received_before = received;
                 // The bytes follow right behind the request, so they start to arrive here.
                 write.flows = write.sending;
                 let wait_ms = write.deadline_ms + GRACE_MS;
-                self.later(node, wait_ms, Own::WriteGivenUp { write: id });
+                self.set_timer(node, wait_ms, LocalEvent::ReceiverTimeout { write: id });
                 self.share_rails();
             }
-            Err(_) => self.answer_write(node, id, false),
+            Err(_) => self.send_write_response(node, id, false),
         }
     }
 
@@ -119,21 +125,21 @@ impl World {
     pub(super) fn write_landed(&mut self, node: usize, id: u64) {
         let Some(write) = self.rails.writes.get(&id).filter(|write| write.receiving) else { return };
         let (lease, bytes) = (write.lease.clone(), write.bytes);
-        let question = LedgerQuestion::Delivered { write: id };
-        self.ask_ledger(node, question, |key| ledger::Input::Delivered { key, lease, bytes, hash: [0; 32] });
+        let pending = LedgerRequest::Delivered { write: id };
+        self.call_ledger(node, pending, |key| ledger::Input::Delivered { key, lease, bytes, hash: [0; 32] });
     }
 
     /// Handles the ledger's decision on a delivered write.
-    pub(super) fn accepted(&mut self, node: usize, id: u64, result: Result<Arrived, OpenRefusal>) {
+    pub(super) fn handle_delivery(&mut self, node: usize, id: u64, result: Result<Arrived, OpenRefusal>) {
         let landed = result.is_ok();
         let Some(write) = self.rails.writes.get(&id) else { return };
         if landed {
             let (transfer, lease) = (write.transfer.clone(), write.lease.clone());
             self.notice(|audit| Some(Notice::Landed(audit.request_of(&transfer)?, lease.clone())));
-            self.audit.announced(self.now_ns, &lease);
+            self.audit.record_announcement(self.now_ns, &lease);
             self.begin_session(node, lease);
         }
-        self.answer_write(node, id, landed);
+        self.send_write_response(node, id, landed);
         self.write_quiet(node, id);
     }
 
@@ -149,8 +155,8 @@ impl World {
         }
         for id in ended {
             let moment_ns = self.rails.rng.random_range(50_000..1_000_000);
-            self.later_ns(node, moment_ns, Own::WriteQuiet { write: id });
-            self.answer_write(node, id, false);
+            self.set_timer_ns(node, moment_ns, LocalEvent::WriteQuiet { write: id });
+            self.send_write_response(node, id, false);
             self.share_rails();
         }
     }
@@ -168,19 +174,19 @@ impl World {
         write.receiving = false;
         write.flows = false;
         let lease = write.lease.clone();
-        self.tell(node, Told::Ledger(ledger::Input::Quiet { lease }));
+        self.post(node, Told::Ledger(ledger::Input::Quiet { lease }));
         self.forget_write(id);
         self.share_rails();
     }
 
-    fn answer_write(&mut self, node: usize, id: u64, landed: bool) {
+    fn send_write_response(&mut self, node: usize, id: u64, landed: bool) {
         if let Some(source) = self.rails.writes.get(&id).map(|write| write.source) {
-            self.send(node, source, Heard::WriteAnswered { write: id, landed });
+            self.send(node, source, Message::WriteResponse { write: id, landed });
         }
     }
 
     /// Handles the destination's final response at the sender.
-    pub(super) fn write_answered(&mut self, node: usize, id: u64, landed: bool) {
+    pub(super) fn handle_write_response(&mut self, node: usize, id: u64, landed: bool) {
         self.end_write(node, id, if landed { Ended::Landed } else { Ended::Refused });
     }
 
@@ -208,49 +214,49 @@ impl World {
         write.sending = false;
         write.flows = false;
         let (transfer, to) = (write.transfer.clone(), write.destination);
-        let Some(tried) = self.tried(id, ended) else { return };
+        let Some(attempt) = self.attempt_result(id, ended) else { return };
         if ended == Ended::Landed {
             let beside = self
                 .rails
                 .writes
                 .values_mut()
-                .filter(|its| its.source == node && its.path.id.rail == tried.path.id.rail);
-            beside.for_each(|its| its.landed_beside += tried.measured.bytes);
+                .filter(|other| other.source == node && other.path.id.rail == attempt.path.id.rail);
+            beside.for_each(|other| other.landed_beside += attempt.measured.bytes);
         } else {
-            self.notice(|_| Some(Notice::Broke(tried.path.id.clone())));
-            self.send(node, to, Heard::WriteClosed { write: id });
+            self.notice(|_| Some(Notice::Broke(attempt.path.id.clone())));
+            self.send(node, to, Message::WriteClosed { write: id });
         }
         self.forget_write(id);
         self.share_rails();
-        if let Some(sample) = tried.sample() {
-            self.tell(node, Told::Health(health::Input::Sample(sample)));
+        if let Some(sample) = attempt.sample() {
+            self.post(node, Told::Health(health::Input::Sample(sample)));
         }
-        self.heard(node, host::Heard::Tried(tried.clone()));
+        self.record_event(node, host::Heard::Tried(attempt.clone()));
         let key = self.next_id();
         let Some(cores) = self.cores_mut(node) else { return };
         if let Some(transfer) = cores.transfers.get_mut(&transfer) {
             transfer.write = None;
         }
-        let input = match tried.next() {
-            Next::Over(told) => {
+        let input = match attempt.next() {
+            Next::Over(input) => {
                 cores.transfers.remove(&transfer);
                 self.audit.transfer_ended(now_ns, &transfer, ended == Ended::Landed);
-                told
+                input
             }
             Next::Again { lease, detail } => {
-                cores.asked_policy.insert(key, PolicyQuestion::Plan(transfer));
+                cores.pending_policy.insert(key, PolicyRequest::Plan(transfer));
                 policy::Input::TransferFailed { key, lease, detail }
             }
         };
-        self.tell(node, Told::Policy(input));
+        self.post(node, Told::Policy(input));
     }
 
     /// Builds the result of an attempt that has ended at its sender.
-    fn tried(&self, id: u64, ended: Ended) -> Option<Tried> {
+    fn attempt_result(&self, id: u64, ended: Ended) -> Option<Tried> {
         let write = self.rails.writes.get(&id)?;
         let others = self.rails.in_flight(&write.path.id);
         // The receiver reports the other bytes that it received meanwhile.
-        let came = self.rails.came(write.destination, &write.path.id.rail, self.now_ns) - write.came_before;
+        let received = self.rails.received(write.destination, &write.path.id.rail, self.now_ns) - write.received_before;
         let measured = Measured {
             ended,
             elapsed_ms: self.now_ns.saturating_sub(write.started_ns) as f64 / 1e6,
@@ -260,7 +266,7 @@ impl World {
             } else {
                 0
             }),
-            shared_there: if ended == Ended::Landed { (came - write.bytes as f64).max(0.0) as u64 } else { 0 },
+            shared_there: if ended == Ended::Landed { (received - write.bytes as f64).max(0.0) as u64 } else { 0 },
             late_ms: self.nodes.get(write.source)?.late_ms(write.started_ns, self.now_ns),
             at: Mono(self.now_ns),
         };
@@ -269,13 +275,13 @@ impl World {
             path: write.path.clone(),
             deadline_ms: write.deadline_ms,
             measured,
-            detail: in_words(ended).into(),
+            detail: describe(ended).into(),
         })
     }
 
     fn forget_write(&mut self, id: u64) {
         if self.rails.writes.get(&id).is_some_and(|write| !write.sending && !write.receiving) {
-            self.rails.count(id, self.now_ns);
+            self.rails.update_progress(id, self.now_ns);
             self.rails.writes.remove(&id);
         }
     }
@@ -297,7 +303,7 @@ impl World {
         }
         for (id, to, receiving) in orphans {
             if receiving {
-                self.later(to, idle_ms, Own::WriteGivenUp { write: id });
+                self.set_timer(to, idle_ms, LocalEvent::ReceiverTimeout { write: id });
             }
         }
         self.rails.writes.retain(|_, write| write.sending || write.receiving);
@@ -305,7 +311,7 @@ impl World {
     }
 }
 
-fn in_words(ended: Ended) -> &'static str {
+fn describe(ended: Ended) -> &'static str {
     match ended {
         Ended::TimedOut => "timed out",
         Ended::Refused => "refused",

@@ -10,14 +10,14 @@ use crate::cores::host::{self, Step, Told};
 use crate::cores::ledger::{self, Stage};
 use crate::cores::{health, mesh, policy};
 use crate::lab::sim::driver::Notice;
-use crate::lab::sim::event::{CoreName, Event, Heard};
-use crate::lab::sim::node::{LedgerQuestion, PolicyQuestion};
+use crate::lab::sim::event::{CoreName, Event, Message};
+use crate::lab::sim::node::{LedgerRequest, PolicyRequest};
 
 impl World {
     /// Steps a core with one input.
-    pub(super) fn step(&mut self, node: usize, told: Told) {
-        let core = CoreName::of(&told);
-        match told {
+    pub(super) fn step(&mut self, node: usize, input: Told) {
+        let core = CoreName::of(&input);
+        match input {
             Told::Health(input) => self.step_health(node, input),
             Told::Policy(input) => self.step_policy(node, input),
             Told::Ledger(input) => self.step_ledger(node, input),
@@ -43,7 +43,9 @@ impl World {
 
     fn set_tick(&mut self, node: usize, core: CoreName) {
         let now_ns = self.now_ns;
-        let Some((life, cores)) = self.nodes.get_mut(node).and_then(|n| Some((n.life, n.cores.as_mut()?))) else {
+        let Some((incarnation, cores)) =
+            self.nodes.get_mut(node).and_then(|n| Some((n.incarnation, n.cores.as_mut()?)))
+        else {
             return;
         };
         let Some(deadline) = cores.deadline(core as usize) else { return };
@@ -51,14 +53,14 @@ impl World {
         let Some(tick) = cores.ticks.get_mut(core as usize) else { return };
         if tick.is_none_or(|tick| tick > at_ns) {
             *tick = Some(at_ns);
-            self.queue.push(at_ns, Event::At { node, life, heard: Heard::Tick(core) });
+            self.queue.push(at_ns, Event::Deliver { node, incarnation, message: Message::Tick(core) });
         }
     }
 
     fn step_health(&mut self, node: usize, input: health::Input) {
         let now = self.now_of(node);
         let mut out = Vec::new();
-        let kept = self.tapes_of(node).is_some_and(|tapes| tapes.health.note(now, &input));
+        let kept = self.tapes_of(node).is_some_and(|tapes| tapes.health.record_input(now, &input));
         let Some(cores) = self.cores_mut(node) else { return };
         cores.health.step(now, input, &mut out);
         if kept && let Some(tapes) = self.tapes_of(node) {
@@ -69,18 +71,18 @@ impl World {
             match &output {
                 health::Output::Transition { path, from, to } => {
                     let fault = self.is_faulty(path);
-                    self.audit.transition(self.now_ns, path.clone(), *from, *to, fault);
+                    self.audit.record_transition(self.now_ns, path.clone(), *from, *to, fault);
                 }
-                health::Output::Discarded { reason, .. } => self.audit.discarded(*reason),
+                health::Output::Discarded { reason, .. } => self.audit.record_discard(*reason),
                 health::Output::Refused(_) => self.audit.settings_refused += 1,
-                health::Output::Frozen(frozen) => self.audit.frozen(self.now_ns, node, *frozen),
+                health::Output::Frozen(frozen) => self.audit.record_freeze(self.now_ns, node, *frozen),
                 health::Output::Report(_) | health::Output::Gone(_) | health::Output::Canary(_) => {}
             }
             if let Some(cores) = self.cores_mut(node) {
                 cores.reports.health_said(&cores.health, now, output, &mut steps);
             }
         }
-        self.carry_out(node, steps);
+        self.perform(node, steps);
     }
 
     /// Logs an external event, if this node is being recorded.
@@ -92,11 +94,11 @@ impl World {
     }
 
     /// Performs a node's steps in order.
-    fn carry_out(&mut self, node: usize, steps: Vec<Step>) {
+    fn perform(&mut self, node: usize, steps: Vec<Step>) {
         for step in steps {
             match step {
-                Step::Tell(told) => self.tell(node, told),
-                Step::Offer(input) => self.tell(node, Told::Policy(input)),
+                Step::Tell(input) => self.post(node, input),
+                Step::Offer(input) => self.post(node, Told::Policy(input)),
                 Step::Call(call) => self.call(node, call),
                 Step::Stop { transfer, lease, cancelled } => self.stop_write(node, &transfer, &lease, cancelled),
                 Step::Void(lease) => self.void_write(node, &lease),
@@ -111,14 +113,14 @@ impl World {
     /// Tells the prober that a path was chosen or is carrying a transfer.
     pub(super) fn path_used(&mut self, node: usize, path: &PathId) {
         let now = Mono(self.now_ns);
-        let noted = self.cores_mut(node).is_none_or(|cores| cores.hints.used(path, now));
-        self.audit.left_out += u64::from(!noted);
+        let is_recorded = self.cores_mut(node).is_none_or(|cores| cores.hints.used(path, now));
+        self.audit.left_out += u64::from(!is_recorded);
     }
 
     fn step_policy(&mut self, node: usize, input: policy::Input) {
         let now = self.now_of(node);
         let mut out = Vec::new();
-        let kept = self.tapes_of(node).is_some_and(|tapes| tapes.policy.note(now, &input));
+        let kept = self.tapes_of(node).is_some_and(|tapes| tapes.policy.record_input(now, &input));
         let Some(cores) = self.cores_mut(node) else { return };
         cores.policy.step(now, input, &mut out);
         if kept && let Some(tapes) = self.tapes_of(node) {
@@ -132,24 +134,24 @@ impl World {
                 policy::Output::Decided(record) => {
                     let chosen = record.chosen.as_ref().and_then(|chosen| chosen.path.as_ref());
                     let fault = chosen.is_some_and(|path| self.is_faulty(path));
-                    self.audit.decided(self.now_ns, record, fault);
+                    self.audit.record_decision(self.now_ns, record, fault);
                 }
                 policy::Output::Answer { key, result } => {
-                    let asked = self.cores_mut(node).and_then(|cores| cores.asked_policy.remove(&key));
-                    if let Some(PolicyQuestion::Route(request)) = asked {
-                        self.routed(node, request, result);
+                    let pending = self.cores_mut(node).and_then(|cores| cores.pending_policy.remove(&key));
+                    if let Some(PolicyRequest::Route(request)) = pending {
+                        self.handle_route_result(node, request, result);
                     }
                 }
                 policy::Output::Plan { key, result } => {
-                    let asked = self.cores_mut(node).and_then(|cores| cores.asked_policy.remove(&key));
-                    if let Some(PolicyQuestion::Plan(transfer)) = asked {
-                        self.planned(node, transfer, result);
+                    let pending = self.cores_mut(node).and_then(|cores| cores.pending_policy.remove(&key));
+                    if let Some(PolicyRequest::Plan(transfer)) = pending {
+                        self.handle_plan(node, transfer, result);
                     }
                 }
                 other => {
                     let mut steps = Vec::new();
                     policy_said(other, &mut steps);
-                    self.carry_out(node, steps);
+                    self.perform(node, steps);
                 }
             }
         }
@@ -158,7 +160,7 @@ impl World {
     fn step_ledger(&mut self, node: usize, input: ledger::Input) {
         let now = self.now_of(node);
         let mut out = Vec::new();
-        let kept = self.tapes_of(node).is_some_and(|tapes| tapes.ledger.note(now, &input));
+        let kept = self.tapes_of(node).is_some_and(|tapes| tapes.ledger.record_input(now, &input));
         let Some(ledger) = self.cores_mut(node).and_then(|cores| cores.ledger.as_mut()) else { return };
         ledger.step(now, input, &mut out);
         if kept && let Some(tapes) = self.tapes_of(node) {
@@ -167,18 +169,18 @@ impl World {
         for output in out {
             match output {
                 ledger::Output::Reply { key, reply } => {
-                    if let Some(LedgerQuestion::Call { ticket }) = self.ledger_question(node, key) {
+                    if let Some(LedgerRequest::Call { ticket }) = self.take_ledger_request(node, key) {
                         self.reply_lease(node, ticket, reply);
                     }
                 }
                 ledger::Output::Opened { key, lease, result } => {
-                    if let Some(LedgerQuestion::Open { write }) = self.ledger_question(node, key) {
-                        self.opened(node, write, lease, result);
+                    if let Some(LedgerRequest::Open { write }) = self.take_ledger_request(node, key) {
+                        self.handle_admission(node, write, lease, result);
                     }
                 }
                 ledger::Output::Accepted { key, result } => {
-                    if let Some(LedgerQuestion::Delivered { write }) = self.ledger_question(node, key) {
-                        self.accepted(node, write, result);
+                    if let Some(LedgerRequest::Delivered { write }) = self.take_ledger_request(node, key) {
+                        self.handle_delivery(node, write, result);
                     }
                 }
                 ledger::Output::Longest(longest) => {
@@ -188,7 +190,7 @@ impl World {
                 }
                 other => {
                     if let ledger::Output::Staged { lease, from, to } = &other {
-                        self.staged(node, lease, *from, *to);
+                        self.handle_stage_change(node, lease, *from, *to);
                     }
                     let mut steps = Vec::new();
                     if let Some(cores) = self.cores_mut(node)
@@ -196,31 +198,31 @@ impl World {
                     {
                         cores.headroom.ledger_said(ledger, other, &mut steps);
                     }
-                    self.carry_out(node, steps);
+                    self.perform(node, steps);
                 }
             }
         }
     }
 
-    fn ledger_question(&mut self, node: usize, key: u64) -> Option<LedgerQuestion> {
-        self.cores_mut(node)?.asked_ledger.remove(&key)
+    fn take_ledger_request(&mut self, node: usize, key: u64) -> Option<LedgerRequest> {
+        self.cores_mut(node)?.pending_ledger.remove(&key)
     }
 
-    /// Sends a request to a node's ledger. `question` identifies who gets the response.
-    pub(super) fn ask_ledger(
+    /// Sends a request to a node's ledger. `pending` identifies who gets the response.
+    pub(super) fn call_ledger(
         &mut self,
         node: usize,
-        question: LedgerQuestion,
+        pending: LedgerRequest,
         input: impl FnOnce(u64) -> ledger::Input,
     ) {
         let key = self.next_id();
         if let Some(cores) = self.cores_mut(node) {
-            cores.asked_ledger.insert(key, question);
-            self.tell(node, Told::Ledger(input(key)));
+            cores.pending_ledger.insert(key, pending);
+            self.post(node, Told::Ledger(input(key)));
         }
     }
 
-    fn staged(&mut self, node: usize, lease: &LeaseId, from: Option<Stage>, to: Option<Stage>) {
+    fn handle_stage_change(&mut self, node: usize, lease: &LeaseId, from: Option<Stage>, to: Option<Stage>) {
         if from.is_none() && to == Some(Stage::Granted) {
             self.audit_sessions(node);
             self.audit_pages(node, lease);
@@ -228,9 +230,9 @@ impl World {
         if to.is_none()
             && let Some(host) = self.nodes.get_mut(node)
         {
-            host.engine.freed(lease);
+            host.engine.end_session(lease);
         }
-        self.audit.staged(self.now_ns, lease.clone(), from, to);
+        self.audit.record_stage(self.now_ns, lease.clone(), from, to);
     }
 
     /// Steps the mesh core. A signature that it requests is fed back before any other input.
@@ -239,25 +241,25 @@ impl World {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let mut out = Vec::new();
-            let kept = self.tapes_of(node).is_some_and(|tapes| tapes.mesh.note(now, &input));
+            let kept = self.tapes_of(node).is_some_and(|tapes| tapes.mesh.record_input(now, &input));
             let Some(mesh) = self.cores_mut(node).and_then(|cores| cores.mesh.as_mut()) else { return };
             mesh.step(now, input, &mut out);
             if kept && let Some(tapes) = self.tapes_of(node) {
                 tapes.mesh.outputs.extend(out.iter().cloned());
             }
             for output in out {
-                self.show(node, &output);
-                inputs.extend(self.mesh_said(node, output));
+                self.notify_mesh_watch(node, &output);
+                inputs.extend(self.handle_mesh_output(node, output));
             }
         }
     }
 
     /// Applies a mesh event: another node joined, published a record or left.
-    pub(super) fn learn(&mut self, node: usize, event: mesh::MeshEvent) {
+    pub(super) fn apply_mesh_event(&mut self, node: usize, event: mesh::MeshEvent) {
         let mut steps = Vec::new();
         if let Some(cores) = self.cores_mut(node) {
             cores.directory.mesh_said(event, &mut steps);
         }
-        self.carry_out(node, steps);
+        self.perform(node, steps);
     }
 }
