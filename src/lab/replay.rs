@@ -47,7 +47,7 @@ use crate::cores::policy::decide::{Candidate, Decision, MAX_EXCLUDED_FRACTION, T
 use crate::io::trace::TraceError;
 use crate::lab::baselines::{Ask, Choosable, Finished, Policy, Rival, Sight};
 use known::{Pools, RequestIds};
-use outcomes::{Losses, Ms, Outcomes, UnderWay};
+use outcomes::{InFlight, Losses, Ms, Outcomes};
 use requests::{Request, Requests};
 use summary::{Facts, Tally, Totals};
 
@@ -159,14 +159,14 @@ pub struct Replay {
 /// One policy under comparison, with its results.
 struct Player {
     /// None for Seam itself.
-    rival: Option<Box<dyn Rival + Send>>,
+    baseline: Option<Box<dyn Rival + Send>>,
     tally: Tally,
     losses: Losses,
 }
 
 impl Player {
-    fn new(rival: Option<Box<dyn Rival + Send>>, seed: u64) -> Self {
-        Self { rival, tally: Tally::default(), losses: Losses::new(seed) }
+    fn new(baseline: Option<Box<dyn Rival + Send>>, seed: u64) -> Self {
+        Self { baseline, tally: Tally::default(), losses: Losses::new(seed) }
     }
 }
 
@@ -178,9 +178,9 @@ struct Clock {
 }
 
 impl Clock {
-    fn at(&mut self, came_ms: f64) -> f64 {
-        let first_ms = *self.first_ms.get_or_insert(came_ms);
-        self.now_ms = self.now_ms.max(came_ms - first_ms);
+    fn at(&mut self, arrival_ms: f64) -> f64 {
+        let first_ms = *self.first_ms.get_or_insert(arrival_ms);
+        self.now_ms = self.now_ms.max(arrival_ms - first_ms);
         self.now_ms
     }
 }
@@ -217,7 +217,7 @@ impl Replay {
         sink: &mut impl Sink,
     ) -> Result<(), ReplayError> {
         let mut requests = Requests::open(name, input)?;
-        self.seat(&requests)?;
+        self.init_players(&requests)?;
         let mut request = Request::empty()?;
         let mut candidates: Vec<Candidate> = Vec::new();
         while requests.next_request(self.totals.requests + 1, &mut request, &mut self.pools, &mut self.ids)? {
@@ -275,7 +275,7 @@ impl Replay {
     }
 
     /// Creates the players on the first file, and checks that every file has the columns they need.
-    fn seat(&mut self, requests: &Requests) -> Result<(), ReplayError> {
+    fn init_players(&mut self, requests: &Requests) -> Result<(), ReplayError> {
         let has_blocks = requests.have_prefix_blocks();
         if self.players.is_empty() {
             let named = &self.settings.policies;
@@ -305,8 +305,8 @@ impl Replay {
         candidates: &'a [Candidate],
         decision: &Decision,
     ) -> Vec<Option<&'a str>> {
-        let at_ms = self.clock.at(request.came_ms);
-        self.tell_outcomes(at_ms);
+        let at_ms = self.clock.at(request.arrival_ms);
+        self.report_finished(at_ms);
         let state = |index: usize| candidates.get(index).map(|candidate| candidate.health.state);
         let facts = Facts::of(&request.workload, candidates, decision);
         self.totals.rows += request.rows.len() as u64;
@@ -317,19 +317,19 @@ impl Replay {
         let ask = Ask { at_ms, prefix_blocks };
         let mut names = Vec::with_capacity(self.players.len());
         for (number, player) in self.players.iter_mut().enumerate() {
-            let chosen = match &mut player.rival {
+            let chosen = match &mut player.baseline {
                 None => decision.choice.chosen,
                 Some(_) if sights.is_empty() => None,
-                Some(rival) => rival.choose(&ask, &sights).and_then(|index| seen.get(index).copied()),
+                Some(baseline) => baseline.choose(&ask, &sights).and_then(|index| seen.get(index).copied()),
             };
             player.tally.count(&facts, chosen.and_then(state));
             names.push(chosen.and_then(|index| candidates.get(index)).map(|one| one.target.pool.as_str()));
-            let row = chosen.and_then(|index| request.rows.get(index)).filter(|_| player.rival.is_some());
+            let row = chosen.and_then(|index| request.rows.get(index)).filter(|_| player.baseline.is_some());
             if let Some(row) = row
                 && let Some(pool) = self.pools.get(row.pool)
             {
                 self.chosen += 1;
-                self.outcomes.add(UnderWay {
+                self.outcomes.add(InFlight {
                     ends: Ms::new(at_ms + row.latency_ms),
                     number: self.chosen,
                     player: number,
@@ -352,11 +352,11 @@ impl Replay {
     }
 
     /// Reports to the baselines the results of choices that have finished by `at_ms`.
-    fn tell_outcomes(&mut self, at_ms: f64) {
+    fn report_finished(&mut self, at_ms: f64) {
         while let Some(ended) = self.outcomes.next_ended(at_ms) {
-            let rival = self.players.get_mut(ended.player).and_then(|player| player.rival.as_mut());
-            if let (Some(rival), Some(pool)) = (rival, self.pools.get(ended.pool)) {
-                rival.finished(&Finished {
+            let baseline = self.players.get_mut(ended.player).and_then(|player| player.baseline.as_mut());
+            if let (Some(baseline), Some(pool)) = (baseline, self.pools.get(ended.pool)) {
+                baseline.finished(&Finished {
                     at_ms: ended.ends.get(),
                     name: pool.target.pool.as_str(),
                     elapsed_ms: ended.elapsed.get(),

@@ -71,12 +71,12 @@ impl Timeline {
     /// Starts a segment, to which the following entries belong. An incarnation that was fed before continues where it
     /// left off.
     pub fn life(&mut self, header: &Header) {
-        self.facts.life(header);
+        self.facts.start_segment(header);
     }
 
     /// Adds the current incarnation's next entry.
     pub fn entry(&mut self, entry: &Entry) {
-        self.facts.entry(entry);
+        self.facts.add_entry(entry);
     }
 
     /// Records a hole in the current incarnation's journal. Its paths are unknown until its next snapshot.

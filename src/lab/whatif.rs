@@ -65,22 +65,22 @@ pub enum WhatIfError {
 /// # Errors
 /// Names the field at fault, what was found and what is allowed.
 pub fn decide_line(line: &str, profile: Profile, number: u64) -> Result<DecisionRecord, WhatIfError> {
-    let question = read::line(line, profile)?;
+    let query = read::line(line, profile)?;
     let candidates: Vec<Candidate> =
-        question.pools.into_iter().map(|pool| pool.candidate(profile, &question.thresholds)).collect();
+        query.pools.into_iter().map(|pool| pool.candidate(profile, &query.thresholds)).collect();
     let terms = Terms {
         max_excluded_fraction: MAX_EXCLUDED_FRACTION,
-        ..Terms::new(profile, &question.thresholds, &question.workload)
+        ..Terms::new(profile, &query.thresholds, &query.workload)
     };
     let decision = decide(&terms, &candidates);
     let node = NodeName::new("what-if").map_err(|error| fields::invalid("id", &error))?;
     let id = DecisionId { node, generation: 0, input: number };
-    let context = Context::offline(id, Arc::new(question.workload), profile);
+    let context = Context::offline(id, Arc::new(query.workload), profile);
     Ok(DecisionRecord::new(context, &candidates, &decision))
 }
 
 /// A parsed line.
-struct Question {
+struct Query {
     thresholds: Thresholds,
     workload: Workload,
     pools: Vec<Pool>,

@@ -1,4 +1,7 @@
 //! Splits CSV lines into fields and parses the numbers in them.
+//!
+//! The `csv` crate is not used here because it never rejects a line: it accepts an unclosed quote, and text after a
+//! closing one. It also takes a quote that follows a blank as plain text, and has no limit on a record's length.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -22,7 +25,7 @@ pub(crate) struct Fields {
 
 impl Fields {
     /// Reads the header, the first non-blank line, without splitting it. Returns whether there was one.
-    pub(crate) fn take_header(&mut self, lines: &mut Lines) -> Result<bool, TraceError> {
+    pub(crate) fn read_header(&mut self, lines: &mut Lines) -> Result<bool, TraceError> {
         self.spans.clear();
         let mut any = lines.read_line(&mut self.line)?;
         // A file written for spreadsheets may start with a line that names the separator.
@@ -187,7 +190,7 @@ mod tests {
     fn fields(line: &str) -> Result<Vec<String>, String> {
         let mut lines = open_lines("t", Cursor::new(line.to_owned())).unwrap();
         let mut fields = Fields::default();
-        fields.take_header(&mut lines).and_then(|_| fields.split(&lines)).map_err(|error| error.to_string())?;
+        fields.read_header(&mut lines).and_then(|_| fields.split(&lines)).map_err(|error| error.to_string())?;
         Ok((0..fields.len()).map(|index| fields.get(index).to_owned()).collect())
     }
 
@@ -244,7 +247,7 @@ mod tests {
         let text = "a;b;c\n1,5;1.234,5;\"0,25\"\n;;\n\n2.5;;x,y\n";
         let mut lines = open_lines("t", Cursor::new(text)).unwrap();
         let mut fields = Fields::default();
-        assert!(fields.take_header(&mut lines).unwrap());
+        assert!(fields.read_header(&mut lines).unwrap());
         assert!(fields.read(&mut lines).unwrap());
         assert_eq!([0, 1, 2].map(|at| number(&fields.decimal(at))), [Some(1.5), None, Some(0.25)]);
         assert!(fields.read(&mut lines).unwrap());

@@ -1,4 +1,4 @@
-//! A reader of length-limited lines, whose errors carry the line number.
+//! Reads plain or gzip input as length-limited lines. Errors carry the line number.
 
 use std::io::{BufRead, BufReader, Cursor, Error, ErrorKind, Read};
 
@@ -92,11 +92,11 @@ impl Lines {
 
     /// An error about the line that was read last.
     pub(crate) fn malformed(&self, field: &str, found: &str, allowed: &str) -> TraceError {
-        self.malformed_whole(field, found.chars().take(80).collect(), allowed)
+        self.malformed_untruncated(field, found.chars().take(80).collect(), allowed)
     }
 
     /// As `malformed`, but does not truncate `found`, which is Seam's own description rather than input.
-    pub(crate) fn malformed_whole(&self, field: &str, found: String, allowed: &str) -> TraceError {
+    pub(crate) fn malformed_untruncated(&self, field: &str, found: String, allowed: &str) -> TraceError {
         let (file, field, allowed) = (self.file.clone(), field.to_owned(), allowed.to_owned());
         TraceError::Malformed { file, line: self.line, field, found, allowed }
     }

@@ -40,7 +40,7 @@ impl Mooncake {
                 Some(line) => line,
                 None => match self.lines.next_line()? {
                     Some(line) => line,
-                    None => return Ok(self.turns.next_of_all()),
+                    None => return Ok(self.turns.pop_earliest()),
                 },
             };
             self.take(&line)?;

@@ -44,7 +44,7 @@ impl TraceReader {
         let mut lines = open_lines(name, input)?;
         // The first non-blank line determines the format.
         let mut first = Fields::default();
-        if !first.take_header(&mut lines)? {
+        if !first.read_header(&mut lines)? {
             return Err(lines.malformed("the file", "no line", "at least one request"));
         }
         let (format, rows) = if first.begins_json() {

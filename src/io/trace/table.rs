@@ -26,7 +26,7 @@ pub(super) struct Table {
     lines: Lines,
     fields: Fields,
     names: [&'static str; 3],
-    places: [usize; 3],
+    columns: [usize; 3],
     media: Vec<(usize, &'static str)>,
 }
 
@@ -34,13 +34,14 @@ impl Table {
     /// Creates a table from the header in `fields`.
     pub(super) fn new(lines: Lines, mut fields: Fields) -> Result<(TraceFormat, Self), TraceError> {
         fields.split(&lines)?;
-        let place = |name: &str| (0..fields.len()).find(|at| is_alike(fields.get(*at), name));
+        let column = |name: &str| (0..fields.len()).find(|at| is_alike(fields.get(*at), name));
         for (format, names) in FORMATS {
-            if let [Some(arrival), Some(input), Some(output)] = names.map(place) {
-                let text_alone = !names.contains(&"text_tokens");
-                let media = MEDIA.into_iter().filter(|_| !text_alone).filter_map(|name| Some((place(name)?, name)));
-                let (places, media) = ([arrival, input, output], media.collect());
-                return Ok((format, Self { lines, fields, names, places, media }));
+            if let [Some(arrival), Some(input), Some(output)] = names.map(column) {
+                let includes_media = !names.contains(&"text_tokens");
+                let media =
+                    MEDIA.into_iter().filter(|_| !includes_media).filter_map(|name| Some((column(name)?, name)));
+                let (columns, media) = ([arrival, input, output], media.collect());
+                return Ok((format, Self { lines, fields, names, columns, media }));
             }
         }
         let mut allowed = "JSON lines (Mooncake, Qwen-Bailian), or a CSV header with".to_owned();
@@ -61,7 +62,7 @@ impl Table {
             return Ok(None);
         }
         let shown = |at: usize| Some(self.fields.get(at)).filter(|text| !text.is_empty()).unwrap_or("nothing");
-        let [arrival, input, output] = self.places;
+        let [arrival, input, output] = self.columns;
         let [arrival_name, input_name, output_name] = self.names;
         let arrival_ms = arrival_ms(&self.fields.decimal(arrival))
             .ok_or_else(|| self.lines.malformed(arrival_name, shown(arrival), ARRIVAL))?;

@@ -49,11 +49,11 @@ impl Turns {
     pub(super) fn next_due(&mut self) -> Option<TraceRequest> {
         let ((first, _), _) = self.waiting.first_key_value()?;
         let is_due = *first <= self.now_ms.to_bits() || self.waiting_bytes > MAX_WAITING_BYTES;
-        if is_due { self.next_of_all() } else { None }
+        if is_due { self.pop_earliest() } else { None }
     }
 
     /// Removes the earliest turn, due or not, as at the end of the trace.
-    pub(super) fn next_of_all(&mut self) -> Option<TraceRequest> {
+    pub(super) fn pop_earliest(&mut self) -> Option<TraceRequest> {
         let (_, request) = self.waiting.pop_first()?;
         self.waiting_bytes -= bytes_of(&request);
         Some(request)
@@ -76,7 +76,7 @@ mod tests {
     fn later_turns_wait_until_nothing_can_come_before_them() {
         let mut turns = Turns::default();
         let session = |name: &str| Some(name.to_owned());
-        let mut came = Vec::new();
+        let mut released = Vec::new();
         for (session, at_ms, later) in [
             (session("a"), 0.0, false),
             (session("a"), 500.0, true),
@@ -86,24 +86,24 @@ mod tests {
             (None, 500.0, false),
         ] {
             turns.add(session, request(at_ms, 0), later);
-            came.push(std::iter::from_fn(|| turns.next_due()).map(|turn| turn.arrival_ms).collect::<Vec<_>>());
+            released.push(std::iter::from_fn(|| turns.next_due()).map(|turn| turn.arrival_ms).collect::<Vec<_>>());
         }
-        assert_eq!(came, [vec![0.0], vec![], vec![], vec![90.0, 100.0], vec![], vec![500.0, 500.0]]);
+        assert_eq!(released, [vec![0.0], vec![], vec![], vec![90.0, 100.0], vec![], vec![500.0, 500.0]]);
         assert_eq!([turns.newest("a"), turns.newest("b"), turns.newest("c")], [Some(90.0), Some(700.0), None]);
-        assert_eq!(turns.next_of_all(), Some(request(700.0, 0)));
-        assert_eq!((turns.next_of_all(), turns.waiting_bytes), (None, 0));
+        assert_eq!(turns.pop_earliest(), Some(request(700.0, 0)));
+        assert_eq!((turns.pop_earliest(), turns.waiting_bytes), (None, 0));
     }
 
     #[test]
     fn the_buffer_is_bounded() {
         let mut turns = Turns::default();
         let ids = MAX_WAITING_BYTES / 8 / 4;
-        let mut came = Vec::new();
+        let mut released = Vec::new();
         for turn in 0..8 {
             turns.add(Some("a".to_owned()), request(f64::from(turn), ids), true);
-            came.extend(std::iter::from_fn(|| turns.next_due()).map(|turn| turn.arrival_ms));
+            released.extend(std::iter::from_fn(|| turns.next_due()).map(|turn| turn.arrival_ms));
             assert!(turns.waiting_bytes <= MAX_WAITING_BYTES);
         }
-        assert_eq!(came, [0.0, 1.0, 2.0, 3.0, 4.0]);
+        assert_eq!(released, [0.0, 1.0, 2.0, 3.0, 4.0]);
     }
 }

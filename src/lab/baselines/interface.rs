@@ -63,7 +63,7 @@ pub struct Finished<'a> {
 pub trait Rival {
     /// Returns the index of the chosen pool; `None` only if `pools` is empty. Pool names must be unique. The choice
     /// counts as a placement, and may update the baseline's state.
-    fn choose(&mut self, ask: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize>;
+    fn choose(&mut self, request: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize>;
 
     /// Reports the result of an earlier choice. The default ignores it.
     fn finished(&mut self, _outcome: &Finished<'_>) {}

@@ -41,13 +41,13 @@ impl KvLoad {
 
     /// The number of `blocks` after the prefix that the pool has cached.
     fn uncached(&self, name: &str, blocks: &[u64]) -> u64 {
-        let held = |block: &u64| self.caches.get(name).is_some_and(|cache| cache.get(block).is_some());
-        blocks.iter().skip_while(|block| held(block)).count() as u64
+        let is_cached = |block: &u64| self.caches.get(name).is_some_and(|cache| cache.get(block).is_some());
+        blocks.iter().skip_while(|block| is_cached(block)).count() as u64
     }
 
     /// Records that the pool has cached `blocks`. They are touched in reverse, so that LRU eviction takes a prompt's
     /// tail first, and an oversized prompt leaves its head in the cache.
-    fn place(&mut self, name: &str, blocks: &[u64]) {
+    fn record_placement(&mut self, name: &str, blocks: &[u64]) {
         let cache = self.caches.touch(name, || Lru::new(self.max_blocks));
         for block in blocks.iter().take(self.max_blocks).rev() {
             cache.touch(block, || ());
@@ -63,14 +63,14 @@ impl KvLoad {
 }
 
 impl Rival for KvLoad {
-    fn choose(&mut self, ask: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
-        let prompt = ask.prefix_blocks.unwrap_or_default();
+    fn choose(&mut self, request: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
+        let prompt = request.prefix_blocks.unwrap_or_default();
         let cost = |sight: &Sight<'_>| {
             self.uncached(sight.name, prompt) + DECODE_BLOCKS_PER_SESSION * u64::from(sight.load.active_sessions)
         };
         let (index, chosen) = pools.iter().enumerate().min_by_key(|(_, sight)| cost(sight))?;
         if !prompt.is_empty() {
-            self.place(chosen.name, prompt);
+            self.record_placement(chosen.name, prompt);
         }
         Some(index)
     }
@@ -78,72 +78,72 @@ impl Rival for KvLoad {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{ask, sight};
+    use super::super::tests::{request, sight};
     use super::*;
 
-    fn choose(rival: &mut KvLoad, blocks: &[u64], active: [u32; 2]) -> usize {
+    fn choose(baseline: &mut KvLoad, blocks: &[u64], active: [u32; 2]) -> usize {
         let pools = [sight("a", 1.0, active[0]), sight("b", 1.0, active[1])];
-        rival.choose(&Ask { prefix_blocks: Some(blocks), ..ask(0.0) }, &pools).unwrap()
+        baseline.choose(&Ask { prefix_blocks: Some(blocks), ..request(0.0) }, &pools).unwrap()
     }
 
     #[test]
     fn a_prompt_follows_its_cache_until_decode_load_outweighs_it() {
         let prompt: Vec<u64> = (0..60).collect();
-        let mut rival = KvLoad::new();
-        assert_eq!(choose(&mut rival, &prompt, [1, 0]), 1);
+        let mut baseline = KvLoad::new();
+        assert_eq!(choose(&mut baseline, &prompt, [1, 0]), 1);
         // On b nothing is uncached: 24 a session there against 60 blocks on a.
-        assert_eq!(choose(&mut rival, &prompt, [0, 2]), 1);
-        assert_eq!(choose(&mut rival, &prompt, [0, 3]), 0);
+        assert_eq!(choose(&mut baseline, &prompt, [0, 2]), 1);
+        assert_eq!(choose(&mut baseline, &prompt, [0, 3]), 0);
         // Now both hold it.
-        assert_eq!(choose(&mut rival, &prompt, [1, 0]), 1);
-        assert_eq!(choose(&mut rival, &prompt, [0, 1]), 0);
+        assert_eq!(choose(&mut baseline, &prompt, [1, 0]), 1);
+        assert_eq!(choose(&mut baseline, &prompt, [0, 1]), 0);
     }
 
     #[test]
     fn only_the_unbroken_head_of_a_prompt_is_cached() {
-        let mut rival = KvLoad::new();
-        rival.place("a", &[1, 2, 4, 5]);
-        assert_eq!(rival.uncached("a", &[1, 2, 3, 4, 5]), 3);
-        assert_eq!(rival.uncached("a", &[1, 2, 4]), 0);
-        assert_eq!(rival.uncached("a", &[7, 1, 2]), 3);
-        assert_eq!(rival.uncached("b", &[1, 2]), 2);
-        assert_eq!(rival.uncached("b", &[]), 0);
+        let mut baseline = KvLoad::new();
+        baseline.record_placement("a", &[1, 2, 4, 5]);
+        assert_eq!(baseline.uncached("a", &[1, 2, 3, 4, 5]), 3);
+        assert_eq!(baseline.uncached("a", &[1, 2, 4]), 0);
+        assert_eq!(baseline.uncached("a", &[7, 1, 2]), 3);
+        assert_eq!(baseline.uncached("b", &[1, 2]), 2);
+        assert_eq!(baseline.uncached("b", &[]), 0);
     }
 
     #[test]
     fn without_prefix_blocks_only_sessions_count_and_nothing_is_learned() {
-        let mut rival = KvLoad::new();
+        let mut baseline = KvLoad::new();
         let pools = [sight("a", 1.0, 2), sight("b", 9.0, 1), sight("c", 1.0, 1)];
-        assert_eq!(rival.choose(&ask(0.0), &pools), Some(1));
-        assert_eq!(rival.caches.len(), 0);
+        assert_eq!(baseline.choose(&request(0.0), &pools), Some(1));
+        assert_eq!(baseline.caches.len(), 0);
     }
 
     #[test]
     fn a_full_cache_evicts_the_tail_of_the_oldest_prompt() {
-        let mut rival = KvLoad::bounded(1, 5, 5);
-        rival.place("a", &[1, 2, 3, 4, 5]);
-        rival.place("a", &[90, 91]);
-        assert_eq!(rival.uncached("a", &[1, 2, 3, 4, 5]), 2);
-        assert_eq!(rival.uncached("a", &[90, 91]), 0);
+        let mut baseline = KvLoad::bounded(1, 5, 5);
+        baseline.record_placement("a", &[1, 2, 3, 4, 5]);
+        baseline.record_placement("a", &[90, 91]);
+        assert_eq!(baseline.uncached("a", &[1, 2, 3, 4, 5]), 2);
+        assert_eq!(baseline.uncached("a", &[90, 91]), 0);
         // An oversized prompt leaves its head in the cache.
-        rival.place("a", &[11, 12, 13, 14, 15, 16, 17, 18]);
-        assert_eq!(rival.uncached("a", &[11, 12, 13, 14, 15, 16, 17, 18]), 3);
-        assert_eq!(rival.blocks(), 5);
+        baseline.record_placement("a", &[11, 12, 13, 14, 15, 16, 17, 18]);
+        assert_eq!(baseline.uncached("a", &[11, 12, 13, 14, 15, 16, 17, 18]), 3);
+        assert_eq!(baseline.blocks(), 5);
     }
 
     #[test]
     fn pools_and_total_blocks_are_bounded() {
-        let mut rival = KvLoad::bounded(3, 4, 10);
+        let mut baseline = KvLoad::bounded(3, 4, 10);
         for name in ["a", "b", "c", "d"] {
-            rival.place(name, &[1]);
+            baseline.record_placement(name, &[1]);
         }
-        assert_eq!((rival.caches.len(), rival.blocks()), (3, 3));
+        assert_eq!((baseline.caches.len(), baseline.blocks()), (3, 3));
         for name in ["b", "c", "d"] {
-            rival.place(name, &[1, 2, 3, 4]);
+            baseline.record_placement(name, &[1, 2, 3, 4]);
         }
         // 12 blocks would exceed the limit, so b, the least recently chosen, is evicted.
-        assert_eq!(rival.blocks(), 8);
-        assert_eq!(["b", "c", "d"].map(|name| rival.uncached(name, &[1, 2, 3, 4])), [4, 0, 0]);
+        assert_eq!(baseline.blocks(), 8);
+        assert_eq!(["b", "c", "d"].map(|name| baseline.uncached(name, &[1, 2, 3, 4])), [4, 0, 0]);
         let all = KvLoad::new();
         assert_eq!((all.max_blocks, all.max_blocks_in_all), (4_096, 1_048_576));
     }

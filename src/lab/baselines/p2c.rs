@@ -46,13 +46,13 @@ impl P2cEwma {
 }
 
 impl Rival for P2cEwma {
-    fn choose(&mut self, ask: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
+    fn choose(&mut self, request: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
         let drawn = draw(&mut self.rng, &mut (0..pools.len()).collect(), 2);
-        self.elapsed_ms.cheapest(ask, pools, &drawn)
+        self.elapsed_ms.cheapest(request, pools, &drawn)
     }
 
     fn finished(&mut self, outcome: &Finished<'_>) {
-        self.elapsed_ms.learn(outcome, outcome.elapsed_ms);
+        self.elapsed_ms.add_sample(outcome, outcome.elapsed_ms);
     }
 }
 
@@ -74,23 +74,23 @@ impl P2cSlowdownLease {
 }
 
 impl Rival for P2cSlowdownLease {
-    fn choose(&mut self, ask: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
-        let mut unasked: Vec<usize> = (0..pools.len()).collect();
+    fn choose(&mut self, request: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
+        let mut untried: Vec<usize> = (0..pools.len()).collect();
         let mut refused = Vec::new();
-        while !unasked.is_empty() {
-            let drawn = draw(&mut self.rng, &mut unasked, 2);
+        while !untried.is_empty() {
+            let drawn = draw(&mut self.rng, &mut untried, 2);
             let full = |index: &usize| pools.get(*index).is_none_or(|sight| sight.load.hard_saturated);
             let (refusing, granting): (Vec<usize>, Vec<usize>) = drawn.into_iter().partition(full);
-            if let Some(chosen) = self.slowdown.cheapest(ask, pools, &granting) {
+            if let Some(chosen) = self.slowdown.cheapest(request, pools, &granting) {
                 return Some(chosen);
             }
             refused.extend(refusing);
         }
-        self.slowdown.cheapest(ask, pools, &refused)
+        self.slowdown.cheapest(request, pools, &refused)
     }
 
     fn finished(&mut self, outcome: &Finished<'_>) {
-        self.slowdown.learn(outcome, outcome.elapsed_ms / outcome.ideal_ms);
+        self.slowdown.add_sample(outcome, outcome.elapsed_ms / outcome.ideal_ms);
     }
 }
 
@@ -117,12 +117,12 @@ struct Peak {
 
 impl Peak {
     /// The fraction of the distance to the resting value that remains at `at_ms`, in [0, 1].
-    fn left(&self, at_ms: f64) -> f64 {
+    fn decay_factor(&self, at_ms: f64) -> f64 {
         libm::exp(-(at_ms - self.at_ms).max(0.0) / TAU_MS)
     }
 
-    fn sunk(&self, rest: f64, at_ms: f64) -> f64 {
-        rest + (self.value - rest) * self.left(at_ms)
+    fn decayed(&self, rest: f64, at_ms: f64) -> f64 {
+        rest + (self.value - rest) * self.decay_factor(at_ms)
     }
 }
 
@@ -131,29 +131,30 @@ impl Estimates {
         Self { rest, unseen, pools: Lru::new(MAX_POOLS) }
     }
 
-    fn of(&mut self, name: &str, at_ms: f64) -> f64 {
+    fn estimate(&mut self, name: &str, at_ms: f64) -> f64 {
         let unseen = Peak { value: self.unseen, at_ms };
-        self.pools.touch(name, || unseen).sunk(self.rest, at_ms)
+        self.pools.touch(name, || unseen).decayed(self.rest, at_ms)
     }
 
     /// The one of `drawn` with the smallest cost, the first on a tie.
-    fn cheapest(&mut self, ask: &Ask<'_>, pools: &[Sight<'_>], drawn: &[usize]) -> Option<usize> {
+    fn cheapest(&mut self, request: &Ask<'_>, pools: &[Sight<'_>], drawn: &[usize]) -> Option<usize> {
         let sights = drawn.iter().filter_map(|index| pools.get(*index).map(|sight| (*index, sight)));
-        let mut cost =
-            |sight: &Sight<'_>| self.of(sight.name, ask.at_ms) * (f64::from(sight.load.active_sessions) + 1.0);
+        let mut cost = |sight: &Sight<'_>| {
+            self.estimate(sight.name, request.at_ms) * (f64::from(sight.load.active_sessions) + 1.0)
+        };
         let costs = sights.map(|(index, sight)| (index, [cost(sight)]));
         costs.min_by(|(_, left), (_, right)| compare(left, right)).map(|(index, _)| index)
     }
 
     /// Adds one sample. Negative and non-finite samples are ignored.
-    fn learn(&mut self, outcome: &Finished<'_>, sample: f64) {
+    fn add_sample(&mut self, outcome: &Finished<'_>, sample: f64) {
         if !sample.is_finite() || sample < 0.0 {
             return;
         }
         let at_ms = outcome.at_ms;
         let peak = self.pools.touch(outcome.name, || Peak { value: sample, at_ms });
-        let left = peak.left(at_ms);
-        let risen = sample > peak.sunk(self.rest, at_ms);
+        let left = peak.decay_factor(at_ms);
+        let risen = sample > peak.decayed(self.rest, at_ms);
         let value = if risen { sample } else { peak.value * left + sample * (1.0 - left) };
         *peak = Peak { value, at_ms };
     }
@@ -161,7 +162,7 @@ impl Estimates {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{ask, finished, full, sight};
+    use super::super::tests::{finished, full, request, sight};
     use super::*;
 
     fn near(found: f64, wanted: f64) {
@@ -169,10 +170,10 @@ mod tests {
     }
 
     /// The number of times that each pool wins in 1,000 choices at `at_ms`.
-    fn counts<const N: usize>(rival: &mut impl Rival, at_ms: f64, pools: &[Sight<'_>; N]) -> [u32; N] {
+    fn counts<const N: usize>(baseline: &mut impl Rival, at_ms: f64, pools: &[Sight<'_>; N]) -> [u32; N] {
         let mut counts = [0; N];
         for _ in 0..1_000 {
-            counts[rival.choose(&ask(at_ms), pools).unwrap()] += 1;
+            counts[baseline.choose(&request(at_ms), pools).unwrap()] += 1;
         }
         counts
     }
@@ -181,8 +182,8 @@ mod tests {
     fn an_estimate_rises_at_once_and_decays_with_tau() {
         let mut estimates = Estimates::new(0.0, UNSEEN_MS);
         let mut learn = |at_ms: f64, sample: f64| {
-            estimates.learn(&finished("a", at_ms, sample), sample);
-            estimates.of("a", at_ms)
+            estimates.add_sample(&finished("a", at_ms, sample), sample);
+            estimates.estimate("a", at_ms)
         };
         near(learn(0.0, 80.0), 80.0);
         near(learn(1.0, 900.0), 900.0);
@@ -190,17 +191,17 @@ mod tests {
         let left = 1.0 / std::f64::consts::E;
         near(learn(TAU_MS + 1.0, 90.0), 900.0 * left + 90.0 * (1.0 - left));
         let mut idle = Estimates::new(0.0, UNSEEN_MS);
-        near(idle.of("new", 5.0), UNSEEN_MS);
-        near(idle.of("new", 5.0 + TAU_MS), UNSEEN_MS * left);
+        near(idle.estimate("new", 5.0), UNSEEN_MS);
+        near(idle.estimate("new", 5.0 + TAU_MS), UNSEEN_MS * left);
     }
 
     #[test]
     fn an_unseen_pool_loses_to_fast_ones_until_its_estimate_decays() {
-        let mut rival = P2cEwma::new(1);
+        let mut baseline = P2cEwma::new(1);
         let pools = [sight("known", 1.0, 0), sight("unseen", 1.0, 0)];
         let mut unseen_at = |at_ms: f64| {
-            rival.finished(&finished("known", at_ms, 3.0));
-            counts(&mut rival, at_ms, &pools)[1]
+            baseline.finished(&finished("known", at_ms, 3.0));
+            counts(&mut baseline, at_ms, &pools)[1]
         };
         // τ · ln(30 / 3) is 23.03 s.
         assert_eq!([0.0, 23_000.0, 23_100.0].map(&mut unseen_at), [0, 0, 1_000]);
@@ -209,36 +210,36 @@ mod tests {
     #[test]
     fn a_slowdown_decays_to_the_ideal() {
         let mut estimates = Estimates::new(IDEAL_SLOWDOWN, IDEAL_SLOWDOWN);
-        near(estimates.of("a", 0.0), 1.0);
-        estimates.learn(&finished("a", 0.0, 50.0), 5.0);
-        near(estimates.of("a", TAU_MS), 1.0 + 4.0 / std::f64::consts::E);
-        near(estimates.of("a", 100.0 * TAU_MS), 1.0);
+        near(estimates.estimate("a", 0.0), 1.0);
+        estimates.add_sample(&finished("a", 0.0, 50.0), 5.0);
+        near(estimates.estimate("a", TAU_MS), 1.0 + 4.0 / std::f64::consts::E);
+        near(estimates.estimate("a", 100.0 * TAU_MS), 1.0);
     }
 
     #[test]
     fn invalid_samples_are_ignored() {
         let mut estimates = Estimates::new(0.0, UNSEEN_MS);
         for sample in [f64::NAN, f64::INFINITY, -1.0] {
-            estimates.learn(&finished("a", 0.0, 1.0), sample);
+            estimates.add_sample(&finished("a", 0.0, 1.0), sample);
         }
-        near(estimates.of("a", 0.0), UNSEEN_MS);
+        near(estimates.estimate("a", 0.0), UNSEEN_MS);
     }
 
     #[test]
     fn of_two_the_smaller_product_of_latency_and_requests_in_flight_always_wins() {
-        let mut rival = P2cEwma::new(1);
-        rival.finished(&finished("a", 0.0, 100.0));
-        rival.finished(&finished("b", 0.0, 60.0));
+        let mut baseline = P2cEwma::new(1);
+        baseline.finished(&finished("a", 0.0, 100.0));
+        baseline.finished(&finished("b", 0.0, 60.0));
         // 100 · 3 against 60 · 6, then against 60 · 4.
-        assert_eq!(counts(&mut rival, 0.0, &[sight("a", 1.0, 2), sight("b", 1.0, 5)]), [1_000, 0]);
-        assert_eq!(counts(&mut rival, 0.0, &[sight("a", 1.0, 2), sight("b", 1.0, 3)]), [0, 1_000]);
+        assert_eq!(counts(&mut baseline, 0.0, &[sight("a", 1.0, 2), sight("b", 1.0, 5)]), [1_000, 0]);
+        assert_eq!(counts(&mut baseline, 0.0, &[sight("a", 1.0, 2), sight("b", 1.0, 3)]), [0, 1_000]);
     }
 
     #[test]
     fn the_worst_of_three_is_never_chosen_and_the_best_in_two_of_three_draws() {
-        let mut rival = P2cEwma::new(7);
+        let mut baseline = P2cEwma::new(7);
         let pools = [sight("a", 1.0, 0), sight("b", 1.0, 1), sight("c", 1.0, 2)];
-        let [best, middle, worst] = counts(&mut rival, 0.0, &pools);
+        let [best, middle, worst] = counts(&mut baseline, 0.0, &pools);
         assert_eq!(worst, 0);
         assert!((600..734).contains(&best) && best + middle == 1_000, "{best} and {middle}");
     }
@@ -259,28 +260,28 @@ mod tests {
 
     #[test]
     fn a_full_pool_refuses_and_others_are_drawn_until_one_grants() {
-        let mut rival = P2cSlowdownLease::new(3);
+        let mut baseline = P2cSlowdownLease::new(3);
         let pools = [full("a"), full("b"), sight("c", 1.0, 7), full("d"), full("e")];
-        assert_eq!(counts(&mut rival, 0.0, &pools), [0, 0, 1_000, 0, 0]);
+        assert_eq!(counts(&mut baseline, 0.0, &pools), [0, 0, 1_000, 0, 0]);
         // Without leases, the policy cannot tell that they are full.
         assert!(counts(&mut P2cEwma::new(3), 0.0, &pools)[0] > 0);
     }
 
     #[test]
     fn if_all_refuse_the_cheapest_pool_is_chosen() {
-        let mut rival = P2cSlowdownLease::new(3);
+        let mut baseline = P2cSlowdownLease::new(3);
         for (name, elapsed_ms) in [("a", 30.0), ("b", 10.0), ("c", 20.0)] {
-            rival.finished(&finished(name, 0.0, elapsed_ms));
+            baseline.finished(&finished(name, 0.0, elapsed_ms));
         }
-        assert_eq!(counts(&mut rival, 0.0, &[full("a"), full("b"), full("c")]), [0, 1_000, 0]);
+        assert_eq!(counts(&mut baseline, 0.0, &[full("a"), full("b"), full("c")]), [0, 1_000, 0]);
     }
 
     #[test]
     fn remembered_pools_are_bounded() {
-        let mut rival = P2cEwma::new(1);
+        let mut baseline = P2cEwma::new(1);
         for pool in 0..MAX_POOLS + 10 {
-            rival.finished(&finished(&format!("pool-{pool}"), pool as f64, 1.0));
+            baseline.finished(&finished(&format!("pool-{pool}"), pool as f64, 1.0));
         }
-        assert_eq!(rival.elapsed_ms.pools.len(), MAX_POOLS);
+        assert_eq!(baseline.elapsed_ms.pools.len(), MAX_POOLS);
     }
 }

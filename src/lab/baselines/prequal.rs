@@ -23,7 +23,7 @@ use super::simple::compare;
 /// everything to RIF, 1 everything to latency.
 const Q_RIF: f64 = 0.84;
 /// Pools probed for each request, the paper's baseline.
-const PROBES_PER_ASK: usize = 3;
+const PROBES_PER_REQUEST: usize = 3;
 /// The size of the probe pool, as in the paper.
 const MAX_PROBES: usize = 16;
 /// A probe older than this is dropped, the paper's limit.
@@ -38,7 +38,7 @@ pub(super) struct Prequal {
     probes: Vec<Probe>,
     rifs: VecDeque<u32>,
     /// Whether the next eviction takes the oldest probe instead of the worst.
-    oldest_leaves: bool,
+    evict_oldest: bool,
 }
 
 struct Probe {
@@ -50,7 +50,7 @@ struct Probe {
 
 impl Prequal {
     pub(super) fn new(seed: u64) -> Self {
-        Self { rng: ChaCha8Rng::seed_from_u64(seed), probes: Vec::new(), rifs: VecDeque::new(), oldest_leaves: false }
+        Self { rng: ChaCha8Rng::seed_from_u64(seed), probes: Vec::new(), rifs: VecDeque::new(), evict_oldest: false }
     }
 
     /// Probes one pool.
@@ -75,14 +75,14 @@ impl Prequal {
         rifs.get(rank.saturating_sub(1)).copied().unwrap_or(u32::MAX)
     }
 
-    fn remove_one(&mut self, threshold: u32) {
+    fn evict_one(&mut self, threshold: u32) {
         let worst = || {
             let ranks = self.probes.iter().map(|probe| probe.rank(threshold)).enumerate();
             ranks.max_by(|(_, left), (_, right)| compare(left, right)).map(|(index, _)| index)
         };
-        let leaves = if self.oldest_leaves { Some(0) } else { worst() };
-        self.oldest_leaves = !self.oldest_leaves;
-        if let Some(index) = leaves.filter(|index| *index < self.probes.len()) {
+        let victim = if self.evict_oldest { Some(0) } else { worst() };
+        self.evict_oldest = !self.evict_oldest;
+        if let Some(index) = victim.filter(|index| *index < self.probes.len()) {
             self.probes.remove(index);
         }
     }
@@ -97,11 +97,11 @@ impl Probe {
 }
 
 impl Rival for Prequal {
-    fn choose(&mut self, ask: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
-        self.probes.retain(|probe| ask.at_ms - probe.at_ms <= MAX_AGE_MS);
-        let probed = draw(&mut self.rng, &mut (0..pools.len()).collect(), PROBES_PER_ASK);
+    fn choose(&mut self, request: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
+        self.probes.retain(|probe| request.at_ms - probe.at_ms <= MAX_AGE_MS);
+        let probed = draw(&mut self.rng, &mut (0..pools.len()).collect(), PROBES_PER_REQUEST);
         for sight in probed.into_iter().filter_map(|index| pools.get(index)) {
-            self.probe(ask.at_ms, sight);
+            self.probe(request.at_ms, sight);
         }
         let threshold = self.threshold();
         // Probes of pools that are not on offer are kept, but not used.
@@ -112,14 +112,14 @@ impl Rival for Prequal {
         let (index, best) =
             known.min_by(|(_, left), (_, right)| compare(&left.rank(threshold), &right.rank(threshold)))?;
         best.rif = best.rif.saturating_add(1);
-        self.remove_one(threshold);
+        self.evict_one(threshold);
         Some(index)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{ask, sight};
+    use super::super::tests::{request, sight};
     use super::*;
 
     /// A policy that has already seen each of `rifs`.
@@ -139,38 +139,38 @@ mod tests {
     #[test]
     fn among_cold_pools_the_lowest_latency_wins_however_loaded() {
         let pools = [sight("a", 4.0, 1), sight("b", 3.0, 6), sight("c", 5.0, 0)];
-        assert_eq!(after(&[7; 100]).choose(&ask(0.0), &pools), Some(1));
+        assert_eq!(after(&[7; 100]).choose(&request(0.0), &pools), Some(1));
     }
 
     #[test]
     fn a_hot_pool_loses_to_a_slower_cold_one() {
         let pools = [sight("a", 9.0, 2), sight("b", 1.0, 3)];
-        assert_eq!(after(&[2; 100]).choose(&ask(0.0), &pools), Some(0));
+        assert_eq!(after(&[2; 100]).choose(&request(0.0), &pools), Some(0));
     }
 
     #[test]
     fn if_all_are_hot_the_fewest_requests_in_flight_win() {
         let pools = [sight("a", 1.0, 7), sight("b", 9.0, 5), sight("c", 2.0, 6)];
-        assert_eq!(after(&[1; 100]).choose(&ask(0.0), &pools), Some(1));
+        assert_eq!(after(&[1; 100]).choose(&request(0.0), &pools), Some(1));
     }
 
     #[test]
     fn a_placement_increments_the_rif_of_its_probe() {
-        let mut rival = after(&[9; 100]);
+        let mut baseline = after(&[9; 100]);
         let pools = [sight("a", 5.0, 0), sight("b", 1.0, 3), sight("c", 5.0, 0)];
-        assert_eq!(rival.choose(&ask(0.0), &pools), Some(1));
-        assert_eq!(rival.probes.iter().find(|probe| probe.name == "b").unwrap().rif, 4);
+        assert_eq!(baseline.choose(&request(0.0), &pools), Some(1));
+        assert_eq!(baseline.probes.iter().find(|probe| probe.name == "b").unwrap().rif, 4);
     }
 
     #[test]
     fn a_probe_is_kept_for_a_second() {
-        let mut rival = after(&[9; 100]);
+        let mut baseline = after(&[9; 100]);
         for name in ["a", "b", "c", "d"] {
-            rival.probe(0.0, &sight(name, 1.0, 0));
+            baseline.probe(0.0, &sight(name, 1.0, 0));
         }
         let mut old_after = |at_ms: f64| {
-            rival.choose(&ask(at_ms), &[sight("e", 5.0, 0)]);
-            rival.probes.iter().filter(|probe| probe.at_ms == 0.0).count()
+            baseline.choose(&request(at_ms), &[sight("e", 5.0, 0)]);
+            baseline.probes.iter().filter(|probe| probe.at_ms == 0.0).count()
         };
         // At 1,000 ms the slowest probe is evicted, which is e itself.
         assert_eq!([old_after(1_000.0), old_after(1_000.1)], [4, 0]);
@@ -180,34 +180,34 @@ mod tests {
     fn a_kept_probe_wins_unless_its_pool_cannot_be_chosen() {
         let pools: Vec<Sight<'_>> = ["a", "b", "c", "d", "e", "f"].map(|name| sight(name, 5.0, 0)).to_vec();
         let kept = |seed| {
-            let mut rival = Prequal { rng: ChaCha8Rng::seed_from_u64(seed), ..after(&[9; 100]) };
-            rival.probe(0.0, &sight("f", 1.0, 0));
-            rival
+            let mut baseline = Prequal { rng: ChaCha8Rng::seed_from_u64(seed), ..after(&[9; 100]) };
+            baseline.probe(0.0, &sight("f", 1.0, 0));
+            baseline
         };
         // The stored probe counts, although f has become as slow as the others.
-        let mut unasked = 0;
+        let mut unprobed = 0;
         for seed in 0..20 {
-            let mut rival = kept(seed);
-            let chosen = rival.choose(&ask(1.0), &pools);
-            if rival.probes.iter().any(|probe| probe.name == "f" && probe.at_ms == 0.0) {
-                unasked += 1;
+            let mut baseline = kept(seed);
+            let chosen = baseline.choose(&request(1.0), &pools);
+            if baseline.probes.iter().any(|probe| probe.name == "f" && probe.at_ms == 0.0) {
+                unprobed += 1;
                 assert_eq!(chosen, Some(5));
             }
         }
-        assert!((4..17).contains(&unasked), "of 20 asks 10 or so do not probe f: {unasked}");
-        assert!(kept(1).choose(&ask(1.0), &pools[..5]).unwrap() < 5);
+        assert!((4..17).contains(&unprobed), "of 20 asks 10 or so do not probe f: {unprobed}");
+        assert!(kept(1).choose(&request(1.0), &pools[..5]).unwrap() < 5);
     }
 
     #[test]
     fn eviction_alternates_between_the_worst_and_the_oldest_probe() {
-        let mut rival = Prequal::new(1);
+        let mut baseline = Prequal::new(1);
         for (name, latency_ms, active) in [("old", 1.0, 0), ("slow", 9.0, 0), ("hot", 2.0, 5), ("new", 3.0, 0)] {
-            rival.probe(0.0, &sight(name, latency_ms, active));
+            baseline.probe(0.0, &sight(name, latency_ms, active));
         }
         let mut gone = |threshold: u32| {
-            let before: Vec<String> = rival.probes.iter().map(|probe| probe.name.clone()).collect();
-            rival.remove_one(threshold);
-            before.into_iter().find(|name| rival.probes.iter().all(|probe| probe.name != *name)).unwrap()
+            let before: Vec<String> = baseline.probes.iter().map(|probe| probe.name.clone()).collect();
+            baseline.evict_one(threshold);
+            before.into_iter().find(|name| baseline.probes.iter().all(|probe| probe.name != *name)).unwrap()
         };
         assert_eq!([gone(4), gone(4), gone(4), gone(4)], ["hot", "old", "slow", "new"]);
     }
@@ -216,10 +216,10 @@ mod tests {
     fn probes_and_the_rif_window_are_bounded() {
         let names: Vec<String> = (0..200).map(|pool| format!("pool-{pool}")).collect();
         let pools: Vec<Sight<'_>> = names.iter().map(|name| sight(name, 1.0, 0)).collect();
-        let mut rival = Prequal::new(1);
+        let mut baseline = Prequal::new(1);
         for _ in 0..200 {
-            rival.choose(&ask(0.0), &pools);
+            baseline.choose(&request(0.0), &pools);
         }
-        assert_eq!((rival.probes.len(), rival.rifs.len()), (MAX_PROBES - 1, RIF_WINDOW));
+        assert_eq!((baseline.probes.len(), baseline.rifs.len()), (MAX_PROBES - 1, RIF_WINDOW));
     }
 }

@@ -13,7 +13,7 @@ pub(super) struct RoundRobin {
 }
 
 impl Rival for RoundRobin {
-    fn choose(&mut self, _ask: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
+    fn choose(&mut self, _request: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
         self.rotation.next(pools.iter().enumerate())
     }
 }
@@ -37,36 +37,36 @@ impl Rotation {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{ask, sight};
+    use super::super::tests::{request, sight};
     use super::*;
 
     /// The names chosen when each of `offers` is offered once.
-    fn turns(offers: &[&[&'static str]]) -> Vec<&'static str> {
-        let mut rival = RoundRobin::default();
-        let mut turn = |names: &[&'static str]| {
+    fn choices(offers: &[&[&'static str]]) -> Vec<&'static str> {
+        let mut baseline = RoundRobin::default();
+        let mut choose = |names: &[&'static str]| {
             let pools: Vec<Sight<'_>> = names.iter().map(|name| sight(name, 1.0, 0)).collect();
-            names[rival.choose(&ask(0.0), &pools).unwrap()]
+            names[baseline.choose(&request(0.0), &pools).unwrap()]
         };
-        offers.iter().map(|names| turn(names)).collect()
+        offers.iter().map(|names| choose(names)).collect()
     }
 
     #[test]
     fn rotation_follows_names_not_input_order() {
         let shuffled: &[&str] = &["c", "a", "b"];
-        assert_eq!(turns(&[shuffled; 5]), ["a", "b", "c", "a", "b"]);
-        assert_eq!(turns(&[&["c", "a"], &["a", "c"], &["c", "a"]]), ["a", "c", "a"]);
+        assert_eq!(choices(&[shuffled; 5]), ["a", "b", "c", "a", "b"]);
+        assert_eq!(choices(&[&["c", "a"], &["a", "c"], &["c", "a"]]), ["a", "c", "a"]);
     }
 
     #[test]
     fn an_unavailable_pool_does_not_shift_the_rotation() {
         let all: &[&str] = &["a", "b", "c", "d"];
         let without_b: &[&str] = &["a", "c", "d"];
-        assert_eq!(turns(&[all, without_b, all, all, all]), ["a", "c", "d", "a", "b"]);
+        assert_eq!(choices(&[all, without_b, all, all, all]), ["a", "c", "d", "a", "b"]);
     }
 
     #[test]
     fn pools_that_join_or_leave_keep_name_order() {
         let offers: [&[&str]; 5] = [&["a", "c"], &["a", "b", "c"], &["a", "b"], &["b", "c"], &["b", "c"]];
-        assert_eq!(turns(&offers), ["a", "b", "a", "b", "c"]);
+        assert_eq!(choices(&offers), ["a", "b", "a", "b", "c"]);
     }
 }

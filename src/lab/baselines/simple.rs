@@ -12,8 +12,8 @@ use crate::base::model::PathState;
 pub(super) struct LowestLatency;
 
 impl Rival for LowestLatency {
-    fn choose(&mut self, _ask: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
-        least(pools.iter().enumerate(), |sight| [sight.latency_ms, sight.gfs, sight.load.utilization])
+    fn choose(&mut self, _request: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
+        argmin(pools.iter().enumerate(), |sight| [sight.latency_ms, sight.gfs, sight.load.utilization])
     }
 }
 
@@ -22,10 +22,10 @@ impl Rival for LowestLatency {
 pub(super) struct BinaryHealthOnly;
 
 impl Rival for BinaryHealthOnly {
-    fn choose(&mut self, _ask: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
+    fn choose(&mut self, _request: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
         let healthy = pools.iter().enumerate().filter(|(_, sight)| sight.state == PathState::Healthy);
-        least(healthy, |sight| [sight.latency_ms])
-            .or_else(|| least(pools.iter().enumerate(), |sight| [sight.latency_ms, sight.load.utilization]))
+        argmin(healthy, |sight| [sight.latency_ms])
+            .or_else(|| argmin(pools.iter().enumerate(), |sight| [sight.latency_ms, sight.load.utilization]))
     }
 }
 
@@ -34,13 +34,13 @@ impl Rival for BinaryHealthOnly {
 pub(super) struct CapacityOnly;
 
 impl Rival for CapacityOnly {
-    fn choose(&mut self, _ask: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
-        least(pools.iter().enumerate(), |sight| [-f64::from(sight.load.remaining), sight.latency_ms])
+    fn choose(&mut self, _request: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
+        argmin(pools.iter().enumerate(), |sight| [-f64::from(sight.load.remaining), sight.latency_ms])
     }
 }
 
 /// The index of the smallest key, the first on a tie.
-pub(super) fn least<'a, 'b: 'a, const N: usize>(
+pub(super) fn argmin<'a, 'b: 'a, const N: usize>(
     pools: impl Iterator<Item = (usize, &'a Sight<'b>)>,
     key: impl Fn(&Sight<'b>) -> [f64; N],
 ) -> Option<usize> {
@@ -55,11 +55,11 @@ pub(super) fn compare<const N: usize>(left: &[f64; N], right: &[f64; N]) -> Orde
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{ask, sight};
+    use super::super::tests::{request, sight};
     use super::*;
 
-    fn choose(mut rival: impl Rival, pools: &[Sight<'_>]) -> Option<usize> {
-        rival.choose(&ask(0.0), pools)
+    fn choose(mut baseline: impl Rival, pools: &[Sight<'_>]) -> Option<usize> {
+        baseline.choose(&request(0.0), pools)
     }
 
     #[test]

@@ -6,7 +6,7 @@ use super::*;
 use crate::base::model::{Capacity, PathState};
 use crate::cores::policy::decide::Load;
 
-pub(super) fn ask(at_ms: f64) -> Ask<'static> {
+pub(super) fn request(at_ms: f64) -> Ask<'static> {
     Ask { at_ms, prefix_blocks: None }
 }
 
@@ -25,22 +25,22 @@ pub(super) fn finished(name: &str, at_ms: f64, elapsed_ms: f64) -> Finished<'_> 
     Finished { at_ms, name, elapsed_ms, ideal_ms: 10.0, ok: true }
 }
 
-fn rivals() -> impl Iterator<Item = Policy> {
+fn baselines() -> impl Iterator<Item = Policy> {
     Policy::ALL.iter().copied().filter(|policy| *policy != Policy::Seam)
 }
 
 #[test]
 fn every_policy_but_seam_is_a_baseline() {
     assert!(Policy::Seam.rival(1).is_none());
-    assert_eq!(rivals().filter(|policy| policy.rival(1).is_some()).count(), Policy::ALL.len() - 1);
+    assert_eq!(baselines().filter(|policy| policy.rival(1).is_some()).count(), Policy::ALL.len() - 1);
 }
 
 #[test]
 fn every_baseline_picks_the_only_pool_and_nothing_from_an_empty_list() {
-    for policy in rivals() {
-        let mut rival = policy.rival(1).unwrap();
-        assert_eq!(rival.choose(&ask(0.0), &[]), None, "{policy}");
-        assert_eq!(rival.choose(&ask(0.0), &[full("a")]), Some(0), "{policy}");
+    for policy in baselines() {
+        let mut baseline = policy.rival(1).unwrap();
+        assert_eq!(baseline.choose(&request(0.0), &[]), None, "{policy}");
+        assert_eq!(baseline.choose(&request(0.0), &[full("a")]), Some(0), "{policy}");
     }
 }
 
@@ -49,10 +49,10 @@ fn only_random_baselines_depend_on_the_seed() {
     let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
     let pools = names.map(|name| sight(name, 1.0, 0));
     let run = |policy: Policy, seed| {
-        let mut rival = policy.rival(seed).unwrap();
-        (0..32).map(|at| rival.choose(&ask(f64::from(at)), &pools).unwrap()).collect::<Vec<_>>()
+        let mut baseline = policy.rival(seed).unwrap();
+        (0..32).map(|at| baseline.choose(&request(f64::from(at)), &pools).unwrap()).collect::<Vec<_>>()
     };
-    let drawing: Vec<Policy> = rivals().filter(|policy| run(*policy, 1) != run(*policy, 2)).collect();
+    let drawing: Vec<Policy> = baselines().filter(|policy| run(*policy, 1) != run(*policy, 2)).collect();
     assert_eq!(drawing, [Policy::P2cEwma, Policy::P2cSlowdownLease, Policy::Prequal]);
 }
 
@@ -89,12 +89,12 @@ fn an_unknown_name_error_lists_the_nearest_and_all_policies() {
 /// One call to a baseline.
 #[derive(Clone, Debug)]
 enum Event {
-    Ask { pools: Vec<Seen>, blocks: Option<Vec<u64>> },
+    Ask { pools: Vec<PoolState>, blocks: Option<Vec<u64>> },
     Finished { pool: u8, elapsed_ms: f64, ideal_ms: f64, ok: bool },
 }
 
 #[derive(Clone, Debug)]
-struct Seen {
+struct PoolState {
     state: PathState,
     gfs: f64,
     latency_ms: f64,
@@ -107,10 +107,10 @@ fn number() -> impl Strategy<Value = f64> {
     prop_oneof![8 => 0.0..500.0, 1 => Just(f64::NAN), 1 => Just(f64::INFINITY), 1 => Just(-1.0), 1 => Just(0.0)]
 }
 
-fn seen() -> impl Strategy<Value = Seen> {
+fn pool_state() -> impl Strategy<Value = PoolState> {
     let states = prop::sample::select(PathState::ALL.to_vec());
     let sessions = prop_oneof![8 => 0_u32..10, 1 => Just(u32::MAX)];
-    (states, number(), number(), sessions, 1_u32..9).prop_map(|(state, gfs, latency_ms, active, max)| Seen {
+    (states, number(), number(), sessions, 1_u32..9).prop_map(|(state, gfs, latency_ms, active, max)| PoolState {
         state,
         gfs,
         latency_ms,
@@ -121,33 +121,34 @@ fn seen() -> impl Strategy<Value = Seen> {
 
 fn event() -> impl Strategy<Value = Event> {
     let blocks = prop::option::of(prop::collection::vec(0_u64..40, 0..12));
-    let asks = (prop::collection::vec(seen(), 0..12), blocks).prop_map(|(pools, blocks)| Event::Ask { pools, blocks });
+    let requests =
+        (prop::collection::vec(pool_state(), 0..12), blocks).prop_map(|(pools, blocks)| Event::Ask { pools, blocks });
     let ends = (0_u8..12, number(), number(), any::<bool>())
         .prop_map(|(pool, elapsed_ms, ideal_ms, ok)| Event::Finished { pool, elapsed_ms, ideal_ms, ok });
-    prop_oneof![asks, ends]
+    prop_oneof![requests, ends]
 }
 
 /// A baseline's choice for each request, with the number of pools that it was offered.
-fn answers(policy: Policy, seed: u64, history: &[(f64, Event)]) -> Vec<(Option<usize>, usize)> {
-    let mut rival = policy.rival(seed).unwrap();
-    let mut answers = Vec::new();
+fn choices(policy: Policy, seed: u64, history: &[(f64, Event)]) -> Vec<(Option<usize>, usize)> {
+    let mut baseline = policy.rival(seed).unwrap();
+    let mut choices = Vec::new();
     let mut at_ms = 0.0;
     let names: Vec<String> = (0..12).map(|pool| format!("pool-{pool}")).collect();
     for (after_ms, event) in history {
         at_ms += after_ms;
         match event {
             Event::Ask { pools, blocks } => {
-                let sight = |(seen, name)| {
-                    let Seen { state, gfs, latency_ms, active, max } = seen;
+                let sight = |(pool_state, name)| {
+                    let PoolState { state, gfs, latency_ms, active, max } = pool_state;
                     let capacity = Capacity { active_sessions: active, max_capacity: max, soft_fraction: 0.75 };
                     Sight { name, state, gfs, latency_ms, load: Load::of(&capacity) }
                 };
                 let sights: Vec<Sight<'_>> =
                     pools.iter().cloned().zip(names.iter().map(String::as_str)).map(sight).collect();
-                let ask = Ask { at_ms, prefix_blocks: blocks.as_deref() };
-                answers.push((rival.choose(&ask, &sights), sights.len()));
+                let request = Ask { at_ms, prefix_blocks: blocks.as_deref() };
+                choices.push((baseline.choose(&request, &sights), sights.len()));
             }
-            Event::Finished { pool, elapsed_ms, ideal_ms, ok } => rival.finished(&Finished {
+            Event::Finished { pool, elapsed_ms, ideal_ms, ok } => baseline.finished(&Finished {
                 at_ms,
                 name: &names[usize::from(*pool)],
                 elapsed_ms: *elapsed_ms,
@@ -156,7 +157,7 @@ fn answers(policy: Policy, seed: u64, history: &[(f64, Event)]) -> Vec<(Option<u
             }),
         }
     }
-    answers
+    choices
 }
 
 proptest! {
@@ -165,13 +166,13 @@ proptest! {
         history in prop::collection::vec((0.0..9_000.0, event()), 0..60),
         seed in any::<u64>(),
     ) {
-        for policy in rivals() {
-            let answers_once = answers(policy, seed, &history);
-            for (chosen, offered) in &answers_once {
+        for policy in baselines() {
+            let first_run = choices(policy, seed, &history);
+            for (chosen, offered) in &first_run {
                 prop_assert_eq!(chosen.is_none(), *offered == 0, "{}", policy);
                 prop_assert!(chosen.is_none_or(|index| index < *offered), "{}", policy);
             }
-            prop_assert_eq!(answers_once, answers(policy, seed, &history), "{}", policy);
+            prop_assert_eq!(first_run, choices(policy, seed, &history), "{}", policy);
         }
     }
 }

@@ -160,14 +160,15 @@ pub fn write(folder: &Path, artifacts: &[Artifact]) -> Result<Vec<Written>, Writ
     let before: Vec<Written> = before.collect::<Result<_, _>>()?;
     for (artifact, before) in artifacts.iter().zip(&before) {
         if *before != Written::Same {
-            whole(&folder.join(&artifact.path), artifact.text.as_bytes()).map_err(|error| named(artifact, error))?;
+            write_atomically(&folder.join(&artifact.path), artifact.text.as_bytes())
+                .map_err(|error| named(artifact, error))?;
         }
     }
     Ok(before)
 }
 
 /// Writes a file atomically, by renaming a temporary one.
-fn whole(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let folder = path.parent().unwrap_or(Path::new("."));
     let mut file = tempfile::Builder::new().prefix(".seam-").permissions(readable()).tempfile_in(folder)?;
     file.write_all(bytes)?;

@@ -128,7 +128,7 @@ impl Routed {
 /// request it gets the samples taken so far as if they were its own requests' results, ordered by time and then by
 /// pool.
 pub struct Chooser {
-    rival: Option<Box<dyn Rival + Send>>,
+    baseline: Option<Box<dyn Rival + Send>>,
     began_ms: f64,
 }
 
@@ -136,7 +136,7 @@ impl Chooser {
     /// Creates a chooser with no state. `seed` is for random policies.
     #[must_use]
     pub fn new(policy: Policy, seed: u64) -> Self {
-        Self { rival: policy.rival(seed), began_ms: 0.0 }
+        Self { baseline: policy.rival(seed), began_ms: 0.0 }
     }
 }
 
@@ -149,21 +149,27 @@ impl Episode {
         let settings = Settings { profile, thresholds: self.thresholds_under(profile)?, ..Settings::default() };
         let began_ms = chooser.began_ms + EPISODES_APART_MS;
         chooser.began_ms = began_ms;
-        let rival = chooser.rival.as_deref_mut();
-        let mut stage =
-            Stage { settings, pools: Vec::new(), rival, ideal_ms: self.ideal_ms(), began_ms, untold: Vec::new() };
+        let baseline = chooser.baseline.as_deref_mut();
+        let mut state = EpisodeState {
+            settings,
+            pools: Vec::new(),
+            baseline,
+            ideal_ms: self.ideal_ms(),
+            began_ms,
+            unreported: Vec::new(),
+        };
         let mut played = Played::default();
         let mut taken = None;
         for op in &self.ops {
             match op {
-                Op::Pool(name, max, soft) => stage.pools.push(Pool::new(profile, name, *max, *soft)?),
+                Op::Pool(name, max, soft) => state.pools.push(Pool::new(profile, name, *max, *soft)?),
                 Op::Sample(name, latency_ms, drop_rate) => {
-                    played.states.push(stage.sample(name, *latency_ms, *drop_rate)?);
+                    played.states.push(state.sample(name, *latency_ms, *drop_rate)?);
                 }
-                Op::Active(name, count) => stage.pool(name)?.1.capacity.active_sessions = *count,
+                Op::Active(name, count) => state.pool(name)?.1.capacity.active_sessions = *count,
                 Op::Route(workload) => {
-                    let routed = stage.route(workload, u64::from(self.trial));
-                    if let Some(pool) = routed.chosen.and_then(|index| stage.pools.get_mut(index)) {
+                    let routed = state.route(workload, u64::from(self.trial));
+                    if let Some(pool) = routed.chosen.and_then(|index| state.pools.get_mut(index)) {
                         pool.capacity.active_sessions += 1;
                     }
                     taken = routed.chosen;
@@ -171,7 +177,7 @@ impl Episode {
                 }
                 // The log names the prototype's choice; release the session taken in this run instead.
                 Op::Release => {
-                    if let Some(pool) = taken.take().and_then(|index: usize| stage.pools.get_mut(index)) {
+                    if let Some(pool) = taken.take().and_then(|index: usize| state.pools.get_mut(index)) {
                         pool.capacity.active_sessions -= 1;
                     }
                 }
@@ -198,18 +204,18 @@ impl Episode {
 }
 
 /// The pools of one episode.
-struct Stage<'a> {
+struct EpisodeState<'a> {
     settings: Settings,
     pools: Vec<Pool>,
-    rival: Option<&'a mut (dyn Rival + Send + 'static)>,
+    baseline: Option<&'a mut (dyn Rival + Send + 'static)>,
     ideal_ms: f64,
     began_ms: f64,
     /// Samples not yet reported to the baseline.
-    untold: Vec<Untold>,
+    unreported: Vec<Unreported>,
 }
 
 /// A sample not yet reported to the baseline.
-struct Untold {
+struct Unreported {
     /// The sample's number on its path, from 1, which also gives its time.
     number: u64,
     /// The pool's index.
@@ -237,7 +243,7 @@ impl Pool {
     }
 }
 
-impl Stage<'_> {
+impl EpisodeState<'_> {
     /// Finds a pool and its index by name.
     fn pool(&mut self, name: &str) -> Result<(usize, &mut Pool), String> {
         let mut pools = self.pools.iter_mut().enumerate();
@@ -245,24 +251,24 @@ impl Stage<'_> {
     }
 
     fn sample(&mut self, name: &str, latency_ms: f64, drop_rate: f64) -> Result<PathState, String> {
-        let (place, found) = self.pool(name)?;
+        let (index, found) = self.pool(name)?;
         found.samples += 1;
         let number = found.samples;
-        self.untold.push(Untold { number, pool: place, latency_ms, drop_rate });
-        let Some(found) = self.pools.get_mut(place) else { return Ok(PathState::Healthy) };
+        self.unreported.push(Unreported { number, pool: index, latency_ms, drop_rate });
+        let Some(found) = self.pools.get_mut(index) else { return Ok(PathState::Healthy) };
         let at = Mono(0).plus_ms(number * SAMPLES_APART_MS);
         Ok(found.track.feed(&self.settings, at, Point { latency_ms, drop_rate, bytes: 0 }).state)
     }
 
     /// Reports all pending samples to the baseline, and returns the current time.
-    fn tell(&mut self) -> f64 {
-        self.untold.sort_by_key(|sample| (sample.number, sample.pool));
+    fn report_samples(&mut self) -> f64 {
+        self.unreported.sort_by_key(|sample| (sample.number, sample.pool));
         let newest = self.pools.iter().map(|pool| pool.samples).max().unwrap_or(0);
         let at_ms = |number: u64| self.began_ms + (number * SAMPLES_APART_MS) as f64;
-        if let Some(rival) = &mut self.rival {
-            for sample in &self.untold {
+        if let Some(baseline) = &mut self.baseline {
+            for sample in &self.unreported {
                 let Some(pool) = self.pools.get(sample.pool) else { continue };
-                rival.finished(&Finished {
+                baseline.finished(&Finished {
                     at_ms: at_ms(sample.number),
                     name: pool.target.pool.as_str(),
                     elapsed_ms: sample.latency_ms,
@@ -272,12 +278,12 @@ impl Stage<'_> {
             }
         }
         let now_ms = at_ms(newest);
-        self.untold.clear();
+        self.unreported.clear();
         now_ms
     }
 
     fn route(&mut self, workload: &Workload, tie: u64) -> Routed {
-        let now_ms = self.tell();
+        let now_ms = self.report_samples();
         let thresholds = &self.settings.thresholds;
         let candidate = |pool: &Pool| Candidate {
             health_age_ms: Some(0),
@@ -290,15 +296,15 @@ impl Stage<'_> {
             ..Terms::new(self.settings.profile, thresholds, workload)
         };
         let decision = decide(&terms, &candidates);
-        let chosen = match &mut self.rival {
+        let chosen = match &mut self.baseline {
             None => decision.choice.chosen,
-            Some(rival) => {
+            Some(baseline) => {
                 let judged = candidates.iter().zip(&decision.assessments).enumerate();
                 let open = judged.filter(|(_, (one, found))| Choosable::UpAndNotFull.includes(one, &found.verdict));
                 let (open, sights): (Vec<usize>, Vec<Sight<'_>>) =
                     open.map(|(index, (one, _))| (index, Sight::of(one))).unzip();
                 let ask = Ask { at_ms: now_ms, prefix_blocks: None };
-                rival.choose(&ask, &sights).and_then(|index| open.get(index).copied())
+                baseline.choose(&ask, &sights).and_then(|index| open.get(index).copied())
             }
         };
         Routed { workload: workload.clone(), candidates, decision, chosen }

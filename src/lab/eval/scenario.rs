@@ -260,8 +260,8 @@ pub fn run(scenario: &Scenario, profile: Profile, seed: u64) -> ScenarioResult {
         .pools
         .iter()
         .zip(0..)
-        .map(|(pool, place)| {
-            let samples = pool.draw(&mut sequence(seed, scenario.name, place));
+        .map(|(pool, index)| {
+            let samples = pool.draw(&mut sequence(seed, scenario.name, index));
             pool.candidate(profile, &thresholds, &samples)
         })
         .collect();
@@ -290,10 +290,10 @@ pub fn run(scenario: &Scenario, profile: Profile, seed: u64) -> ScenarioResult {
     ScenarioResult { summary, records }
 }
 
-/// The random generator for the pool at index `place`.
-fn sequence(seed: u64, name: ScenarioName, place: u64) -> ChaCha8Rng {
+/// The random generator for the pool at `index`.
+fn sequence(seed: u64, name: ScenarioName, index: u64) -> ChaCha8Rng {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
-    rng.set_stream(((name as u64) << 32) | place);
+    rng.set_stream(((name as u64) << 32) | index);
     rng
 }
 

@@ -60,7 +60,7 @@ impl Column {
 
 /// The position of each column in a line.
 pub(super) struct Columns {
-    places: [usize; NAMES.len()],
+    positions: [usize; NAMES.len()],
     prefix_blocks: Option<usize>,
     /// The number of fields in the header, which every line must match.
     width: usize,
@@ -69,7 +69,7 @@ pub(super) struct Columns {
 impl Columns {
     /// Reads the header: the first line that is not blank.
     pub(super) fn read(lines: &mut Lines, fields: &mut Fields) -> Result<Self, TraceError> {
-        if !fields.take_header(lines)? {
+        if !fields.read_header(lines)? {
             return Err(lines.malformed("the file", "no line", "a header and at least one request"));
         }
         let no_trace = |lines: &Lines, found: &str| {
@@ -80,11 +80,11 @@ impl Columns {
         let json = fields.begins_json();
         fields.split(lines).map_err(|error| if json { no_trace(lines, "JSON") } else { error })?;
         let header: Vec<&str> = (0..fields.len()).map(|index| fields.get(index)).collect();
-        let mut places = [usize::MAX; NAMES.len()];
+        let mut positions = [usize::MAX; NAMES.len()];
         let mut missing = Vec::new();
-        for (name, at) in NAMES.iter().zip(&mut places) {
-            match place(lines, &header, name)? {
-                Some(place) => *at = place,
+        for (name, at) in NAMES.iter().zip(&mut positions) {
+            match position(lines, &header, name)? {
+                Some(position) => *at = position,
                 None => missing.push(*name),
             }
         }
@@ -97,13 +97,13 @@ impl Columns {
                 let allowed = "a header in each file, also where one trace is split into several";
                 return Err(lines.malformed("the first line", "a row and no header", allowed));
             }
-            return Err(no_trace(lines, &what_it_is(&header)));
+            return Err(no_trace(lines, &guess_file_kind(&header)));
         }
         if !missing.is_empty() {
             let found = format!("no column {}", missing.join(", "));
-            return Err(lines.malformed_whole("the header", found, "each of the columns once, in any order"));
+            return Err(lines.malformed_untruncated("the header", found, "each of the columns once, in any order"));
         }
-        Ok(Self { places, prefix_blocks: place(lines, &header, PREFIX_BLOCKS)?, width: header.len() })
+        Ok(Self { positions, prefix_blocks: position(lines, &header, PREFIX_BLOCKS)?, width: header.len() })
     }
 
     /// Whether requests carry the ids of their prompts' prefix blocks.
@@ -122,28 +122,28 @@ impl Columns {
 
     /// The text in a column; empty if there is none.
     pub(super) fn text<'a>(&self, fields: &'a Fields, column: Column) -> &'a str {
-        self.places.get(column as usize).map_or("", |place| fields.get(*place))
+        self.positions.get(column as usize).map_or("", |position| fields.get(*position))
     }
 
     /// The text in a column, with a decimal comma normalised for parsing.
     pub(super) fn decimal<'a>(&self, fields: &'a Fields, column: Column) -> Cow<'a, str> {
-        self.places.get(column as usize).map_or("".into(), |place| fields.decimal(*place))
+        self.positions.get(column as usize).map_or("".into(), |position| fields.decimal(*position))
     }
 
     /// The raw text of the prefix blocks; empty if the column is absent.
     pub(super) fn prefix_blocks<'a>(&self, fields: &'a Fields) -> &'a str {
-        self.prefix_blocks.map_or("", |place| fields.get(place))
+        self.prefix_blocks.map_or("", |position| fields.get(position))
     }
 }
 
 /// A column's position, if present. An exact match takes precedence over a loose one.
-fn place(lines: &Lines, header: &[&str], name: &str) -> Result<Option<usize>, TraceError> {
-    let places = |is_it: fn(&str, &str) -> bool| {
-        let mut places = header.iter().enumerate().filter(move |(_, field)| is_it(field, name)).map(|(at, _)| at);
-        (places.next(), places.next())
+fn position(lines: &Lines, header: &[&str], name: &str) -> Result<Option<usize>, TraceError> {
+    let positions = |is_it: fn(&str, &str) -> bool| {
+        let mut positions = header.iter().enumerate().filter(move |(_, field)| is_it(field, name)).map(|(at, _)| at);
+        (positions.next(), positions.next())
     };
-    let found = match places(|field, name| field == name) {
-        (None, _) => places(is_alike),
+    let found = match positions(|field, name| field == name) {
+        (None, _) => positions(is_alike),
         exact => exact,
     };
     match found {
@@ -158,7 +158,7 @@ fn is_row(line: &[&str]) -> bool {
 }
 
 /// Guesses what the file is, for the error message.
-fn what_it_is(header: &[&str]) -> String {
+fn guess_file_kind(header: &[&str]) -> String {
     let has = |name: &str| header.contains(&name);
     let start: String = header.join(",").chars().take(40).collect();
     if has("ContextTokens") || has("input_tokens") || has("Request tokens") {

@@ -27,7 +27,7 @@ pub(super) struct Pool {
 /// The pools seen so far, each with a stable index.
 #[derive(Default)]
 pub(super) struct Pools {
-    places: HashMap<Box<str>, usize>,
+    positions: HashMap<Box<str>, usize>,
     pools: Vec<Pool>,
 }
 
@@ -41,17 +41,17 @@ pub(super) enum Refused {
 impl Pools {
     /// Registers pool `name` as a candidate of request number `request`, and returns its index.
     pub(super) fn candidate(&mut self, name: &str, request: u64, latency_ms: f64) -> Result<usize, Refused> {
-        let place = match self.places.get(name) {
-            Some(place) => *place,
+        let position = match self.positions.get(name) {
+            Some(position) => *position,
             None => self.add(name)?,
         };
-        let pool = self.pools.get_mut(place).ok_or(Refused::TooMany)?;
+        let pool = self.pools.get_mut(position).ok_or(Refused::TooMany)?;
         if pool.last_request == request {
             return Err(Refused::Twice);
         }
         pool.last_request = request;
         pool.ideal_ms = pool.ideal_ms.min(latency_ms).max(MIN_IDEAL_MS);
-        Ok(place)
+        Ok(position)
     }
 
     fn add(&mut self, name: &str) -> Result<usize, Refused> {
@@ -59,14 +59,14 @@ impl Pools {
         if self.pools.len() >= MAX_POOLS {
             return Err(Refused::TooMany);
         }
-        let place = self.pools.len();
+        let position = self.pools.len();
         self.pools.push(Pool { target: Arc::new(target), ideal_ms: f64::INFINITY, last_request: 0 });
-        self.places.insert(name.into(), place);
-        Ok(place)
+        self.positions.insert(name.into(), position);
+        Ok(position)
     }
 
-    pub(super) fn get(&self, place: usize) -> Option<&Pool> {
-        self.pools.get(place)
+    pub(super) fn get(&self, position: usize) -> Option<&Pool> {
+        self.pools.get(position)
     }
 
     pub(super) fn len(&self) -> usize {

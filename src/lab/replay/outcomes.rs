@@ -7,7 +7,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 /// The most choices in flight, over all policies. Beyond this, the one that would finish first is reported at once.
-const MAX_UNDER_WAY: usize = 65_536;
+const MAX_IN_FLIGHT: usize = 65_536;
 
 /// Non-negative milliseconds, stored as float bits, which sort in numeric order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +25,7 @@ impl Ms {
 
 /// A choice in flight. Ordered by finish time, then by sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct UnderWay {
+pub(super) struct InFlight {
     pub(super) ends: Ms,
     /// The choice's sequence number.
     pub(super) number: u64,
@@ -41,22 +41,22 @@ pub(super) struct UnderWay {
 /// The choices in flight.
 #[derive(Default)]
 pub(super) struct Outcomes {
-    under_way: BinaryHeap<Reverse<UnderWay>>,
+    in_flight: BinaryHeap<Reverse<InFlight>>,
 }
 
 impl Outcomes {
-    pub(super) fn add(&mut self, choice: UnderWay) {
-        self.under_way.push(Reverse(choice));
+    pub(super) fn add(&mut self, choice: InFlight) {
+        self.in_flight.push(Reverse(choice));
     }
 
     /// Pops the next choice that has finished by `now_ms`, or that is finished early to stay within the limit.
-    pub(super) fn next_ended(&mut self, now_ms: f64) -> Option<UnderWay> {
-        let Reverse(first) = self.under_way.peek()?;
-        if first.ends > Ms::new(now_ms) && self.under_way.len() <= MAX_UNDER_WAY {
+    pub(super) fn next_ended(&mut self, now_ms: f64) -> Option<InFlight> {
+        let Reverse(first) = self.in_flight.peek()?;
+        if first.ends > Ms::new(now_ms) && self.in_flight.len() <= MAX_IN_FLIGHT {
             return None;
         }
-        let Reverse(first) = self.under_way.pop()?;
-        Some(UnderWay { ends: first.ends.min(Ms::new(now_ms)), ..first })
+        let Reverse(first) = self.in_flight.pop()?;
+        Some(InFlight { ends: first.ends.min(Ms::new(now_ms)), ..first })
     }
 }
 
@@ -101,9 +101,9 @@ mod tests {
         assert_eq!(run(1, 1.0), [] as [bool; 0], "what loses everything fails at once");
     }
 
-    fn choice(number: u64, ends_ms: f64) -> UnderWay {
+    fn choice(number: u64, ends_ms: f64) -> InFlight {
         let ms = Ms::new(1.0);
-        UnderWay { ends: Ms::new(ends_ms), number, player: 0, pool: 0, elapsed: ms, ideal: ms, ok: true }
+        InFlight { ends: Ms::new(ends_ms), number, player: 0, pool: 0, elapsed: ms, ideal: ms, ok: true }
     }
 
     #[test]
@@ -121,16 +121,16 @@ mod tests {
     #[test]
     fn beyond_the_limit_the_earliest_choice_finishes_at_once() {
         let mut outcomes = Outcomes::default();
-        for number in 0..=MAX_UNDER_WAY as u64 + 1 {
+        for number in 0..=MAX_IN_FLIGHT as u64 + 1 {
             outcomes.add(choice(number, 1e6 - number as f64));
         }
         let ended: Vec<_> = std::iter::from_fn(|| outcomes.next_ended(7.0)).collect();
-        let (first, second) = (MAX_UNDER_WAY as u64 + 1, MAX_UNDER_WAY as u64);
+        let (first, second) = (MAX_IN_FLIGHT as u64 + 1, MAX_IN_FLIGHT as u64);
         assert_eq!(
             ended,
             [
-                UnderWay { ends: Ms::new(7.0), ..choice(first, 0.0) },
-                UnderWay { ends: Ms::new(7.0), ..choice(second, 0.0) }
+                InFlight { ends: Ms::new(7.0), ..choice(first, 0.0) },
+                InFlight { ends: Ms::new(7.0), ..choice(second, 0.0) }
             ]
         );
     }

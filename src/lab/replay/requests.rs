@@ -27,7 +27,7 @@ pub(super) struct Request {
     /// The id's hash, for detecting duplicates.
     pub(super) hash: u128,
     /// The arrival time, in milliseconds since the trace's epoch.
-    pub(super) came_ms: f64,
+    pub(super) arrival_ms: f64,
     pub(super) workload: Workload,
     /// The ids of its prompt's prefix blocks; empty where the trace has none.
     pub(super) prefix_blocks: Vec<u64>,
@@ -91,7 +91,7 @@ impl Request {
         Ok(Self {
             id: String::new(),
             hash: 0,
-            came_ms: 0.0,
+            arrival_ms: 0.0,
             workload,
             prefix_blocks: Vec::new(),
             rows: Vec::new(),
@@ -192,7 +192,7 @@ impl Requests {
             let found = format!("{:?} again, after other requests", request.id);
             return Err(self.malformed("request_id", &found, "the rows of one request next to each other"));
         }
-        request.came_ms = self.read_timestamp()?;
+        request.arrival_ms = self.read_timestamp()?;
         SHARED.iter().try_for_each(|column| self.read_into(*column, &mut request.workload))?;
         self.read_prefix_blocks(&mut request.prefix_blocks)?;
         for (text, column) in self.shared.iter_mut().zip(SHARED) {
@@ -286,7 +286,7 @@ impl Requests {
         let jitter_ms = self.read(Column::JitterMs, ms, MS)?;
         let drop_rate = self.read(Column::DropRate, share, SHARE)?;
         let sessions = |text: &str| u32::try_from(whole_number(text)?).ok();
-        let max_capacity = self.read(Column::MaxCapacity, |text| sessions(text).filter(|most| *most > 0), SESSIONS)?;
+        let max_capacity = self.read(Column::MaxCapacity, |text| sessions(text).filter(|max| *max > 0), SESSIONS)?;
         let within = |text: &str| sessions(text).filter(|active| *active <= max_capacity);
         let active_sessions = within(&self.columns.decimal(&self.fields, Column::Occupancy)).ok_or_else(|| {
             let allowed = format!("a whole number of sessions, 0 to max_capacity, which is {max_capacity}");

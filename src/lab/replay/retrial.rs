@@ -14,10 +14,10 @@
 //! The requests are either the recorded ones or those of a trace. A trace's requests have no recorded decisions, and
 //! see the load of the recorded traffic.
 
-mod book;
+mod histogram;
 mod import;
+mod pending;
 mod rules;
-mod spread;
 mod tally;
 mod world;
 
@@ -25,8 +25,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-pub use book::{Change, Choice, Explained, Rule};
 pub use import::{Import, Imported};
+pub use pending::{Change, Choice, Explained, Rule};
 pub use rules::{Rules, ThresholdChange};
 pub use tally::{ClassRow, Row};
 
@@ -40,8 +40,8 @@ use crate::cores::policy::{self, Costs};
 use crate::io::journal::{Entry, Input, Part, Said, Snapshot, Turn};
 use crate::io::trace::TraceError;
 use crate::lab::baselines::{Ask, Choosable, Finished, Policy, Rival, Sight};
-use book::{Book, Observed, Tried};
 use import::{Arrivals, Stream};
+use pending::{Decided, Observed, PendingRequests};
 use tally::Tallies;
 use world::World;
 
@@ -143,10 +143,10 @@ pub struct Report {
 /// A retrial: decides a history's requests again, one incarnation at a time.
 pub struct Retrial {
     settings: Settings,
-    rivals: Vec<(Policy, Box<dyn Rival + Send>)>,
+    baselines: Vec<(Policy, Box<dyn Rival + Send>)>,
     recorded: World,
     changed: Option<World>,
-    book: Book,
+    pending: PendingRequests,
     /// The lowest p99 latency seen on each path, in milliseconds.
     ideals: BTreeMap<String, f64>,
     began: Option<Now>,
@@ -177,10 +177,10 @@ impl Retrial {
         }
         let opened = settings.import.as_ref().map(Import::open).transpose()?;
         let mut retrial = Self {
-            rivals: Vec::new(),
+            baselines: Vec::new(),
             recorded: World::new(Rules::default()),
             changed: None,
-            book: Book::default(),
+            pending: PendingRequests::default(),
             ideals: BTreeMap::new(),
             began: None,
             tallies: Tallies::new(settings.import.is_none()),
@@ -198,21 +198,21 @@ impl Retrial {
 
     /// Starts the next incarnation, of the same node or another.
     pub fn next_life(&mut self) {
-        self.end_life();
-        let mut rivals = Vec::new();
+        self.end_incarnation();
+        let mut baselines = Vec::new();
         for policy in &self.settings.policies {
-            if rivals.iter().all(|(known, _)| known != policy) {
-                rivals.extend(policy.rival(self.settings.seed).map(|rival| (*policy, rival)));
+            if baselines.iter().all(|(known, _)| known != policy) {
+                baselines.extend(policy.rival(self.settings.seed).map(|baseline| (*policy, baseline)));
             }
         }
-        self.rivals = rivals;
+        self.baselines = baselines;
         self.recorded = World::new(Rules::default());
         let rules = Some(&self.settings.rules).filter(|rules| !rules.is_empty());
         self.changed = rules.map(|rules| World::new(rules.clone()));
-        self.book = Book::default();
+        self.pending = PendingRequests::default();
         self.ideals.clear();
         self.began = None;
-        self.tallies.next_life();
+        self.tallies.next_incarnation();
     }
 
     /// Records that entries are missing here. Every core resumes from its next snapshot.
@@ -228,7 +228,7 @@ impl Retrial {
     pub(super) fn entry_with_costs(&mut self, entry: Entry, costs: &Costs) {
         match entry {
             Entry::Snapshot(snapshot) => {
-                let now = self.book.now();
+                let now = self.pending.now();
                 self.recorded.begin(now, &snapshot);
                 if let Snapshot::Policy(core) = &snapshot {
                     self.tallies.changes(self.settings.rules.changes(core.settings()));
@@ -256,17 +256,17 @@ impl Retrial {
     /// # Errors
     /// The imported trace cannot be read.
     pub fn finish(mut self) -> Result<(Report, Vec<Explained>), TraceError> {
-        self.end_life();
+        self.end_incarnation();
         match self.broken {
             Some(error) => Err(error),
             None => Ok((self.tallies.report(self.not_tried, self.imported), self.explained)),
         }
     }
 
-    fn end_life(&mut self) {
+    fn end_incarnation(&mut self) {
         self.close_until(None);
         if let (Some(mut stream), Some(imported)) = (self.stream.take(), &mut self.imported) {
-            imported.cut_short += u64::from(stream.is_left());
+            imported.cut_short += u64::from(stream.has_more());
         }
     }
 
@@ -281,11 +281,11 @@ impl Retrial {
         let Turn { now, input, said, .. } = turn;
         self.began.get_or_insert(now);
         if self.imported.is_some()
-            && let Err(error) = self.ask_what_has_come(now)
+            && let Err(error) = self.decide_arrivals(now)
         {
             self.broken.get_or_insert(error);
         }
-        self.book.reach(now);
+        self.pending.advance_to(now);
         match input {
             Input::Health(input) => {
                 if let health::Input::Sample(sample) = &input
@@ -304,9 +304,9 @@ impl Retrial {
                 }
                 self.recorded.health(now, input);
             }
-            Input::Policy(question @ (policy::Input::Route { .. } | policy::Input::Serve { .. })) => {
+            Input::Policy(route @ (policy::Input::Route { .. } | policy::Input::Serve { .. })) => {
                 if self.imported.is_none() {
-                    self.question(now, &question, costs);
+                    self.decide_request(now, &route, costs);
                 }
             }
             Input::Policy(input) => {
@@ -317,16 +317,16 @@ impl Retrial {
             }
             Input::Ledger(_) | Input::Mesh(_) => {}
         }
-        for said in said {
-            if let Said::Decided(record) = said {
-                self.book.decided(record);
+        for output in said {
+            if let Said::Decided(record) = output {
+                self.pending.attach_record(record);
             }
         }
         self.close_until(Some(now));
     }
 
     /// Decides the trace's requests that have arrived by `now`.
-    fn ask_what_has_come(&mut self, now: Now) -> Result<(), TraceError> {
+    fn decide_arrivals(&mut self, now: Now) -> Result<(), TraceError> {
         if let (None, None, Some(import)) = (&self.broken, &self.stream, &self.settings.import)
             && self.recorded.routes(now)
         {
@@ -336,25 +336,25 @@ impl Retrial {
         }
         // The stream is put back unless reading fails.
         let Some(mut stream) = self.stream.take() else { return Ok(()) };
-        while let Some((at, question)) = stream.next(now)? {
-            self.book.reach(at);
-            self.question(at, &question, &Costs::default());
+        while let Some((at, route)) = stream.next(now)? {
+            self.pending.advance_to(at);
+            self.decide_request(at, &route, &Costs::default());
             self.close_until(Some(at));
         }
         self.stream = Some(stream);
         Ok(())
     }
 
-    fn question(&mut self, now: Now, question: &policy::Input, costs: &Costs) {
+    fn decide_request(&mut self, now: Now, route: &policy::Input, costs: &Costs) {
         let (policy::Input::Route { request_id, request, .. } | policy::Input::Serve { request_id, request, .. }) =
-            question
+            route
         else {
             return;
         };
-        if request.dry_run || self.book.knows(request_id) {
+        if request.dry_run || self.pending.contains(request_id) {
             return;
         }
-        let seam = match self.recorded.decide(now, question, costs) {
+        let seam = match self.recorded.decide(now, route, costs) {
             Some(Ok(seam)) => seam,
             Some(Err(problem)) => return self.refused(&problem),
             None => {
@@ -363,8 +363,8 @@ impl Retrial {
             }
         };
         let changed = match &mut self.changed {
-            Some(world) => match world.decide(now, question, costs) {
-                Some(answer) => Some(answer.map_err(|problem| words(&problem))),
+            Some(world) => match world.decide(now, route, costs) {
+                Some(result) => Some(result.map_err(|problem| describe(&problem))),
                 None => {
                     self.not_tried += 1;
                     return;
@@ -372,13 +372,13 @@ impl Retrial {
             },
             None => None,
         };
-        let mut choices = Vec::with_capacity(self.rivals.len() + 2);
+        let mut choices = Vec::with_capacity(self.baselines.len() + 2);
         choices.push((Chooser::Seam, chosen_path(&seam)));
         if let Some(changed) = &changed {
             choices.push((Chooser::Changed, changed.as_deref().ok().and_then(chosen_path)));
         }
-        choices.extend(self.rivals_choose(now, &seam));
-        self.book.add(Tried { at: now, request_id: request_id.clone(), seam, changed, choices });
+        choices.extend(self.baseline_choices(now, &seam));
+        self.pending.add(Decided { at: now, request_id: request_id.clone(), seam, changed, choices });
     }
 
     /// Counts an invalid request. A recorded one was also refused at the time.
@@ -388,11 +388,11 @@ impl Retrial {
             return;
         };
         imported.refused += 1;
-        imported.first_refusal.get_or_insert_with(|| words(problem));
+        imported.first_refusal.get_or_insert_with(|| describe(problem));
     }
 
     /// Each baseline's choice among the candidates of `seam`.
-    fn rivals_choose(&mut self, now: Now, seam: &DecisionRecord) -> Vec<(Chooser, Option<PathId>)> {
+    fn baseline_choices(&mut self, now: Now, seam: &DecisionRecord) -> Vec<(Chooser, Option<PathId>)> {
         let up = |candidate: &CandidateRecord| candidate.path_state.carries() && !candidate.capacity.hard_saturated;
         let seen: Vec<(&PathId, String, &CandidateRecord)> = seam
             .candidates
@@ -405,10 +405,10 @@ impl Retrial {
             .collect();
         for (_, name, candidate) in &seen {
             let latency_ms = candidate.health.p99_latency_ms.max(MIN_IDEAL_MS);
-            let room = self.ideals.len() < MAX_IDEALS;
+            let fits = self.ideals.len() < MAX_IDEALS;
             match self.ideals.get_mut(name) {
                 Some(ideal) => *ideal = ideal.min(latency_ms),
-                None if room => {
+                None if fits => {
                     self.ideals.insert(name.clone(), latency_ms);
                 }
                 None => {}
@@ -425,40 +425,40 @@ impl Retrial {
             })
             .collect();
         let ask = Ask { at_ms: at_ms(self.began, now), prefix_blocks: None };
-        let choose = |(policy, rival): &mut (Policy, Box<dyn Rival + Send>)| {
-            let index = (!sights.is_empty()).then(|| rival.choose(&ask, &sights)).flatten();
+        let choose = |(policy, baseline): &mut (Policy, Box<dyn Rival + Send>)| {
+            let index = (!sights.is_empty()).then(|| baseline.choose(&ask, &sights)).flatten();
             let path = index.and_then(|index| seen.get(index)).map(|(path, ..)| (*path).clone());
             (Chooser::Rival(*policy), path)
         };
-        self.rivals.iter_mut().map(choose).collect()
+        self.baselines.iter_mut().map(choose).collect()
     }
 
     /// Applies a probe's result to every choice of that path since its previous probe.
     fn observe(&mut self, path: &PathId, observed: Observed) {
-        let at_ms = at_ms(self.began, self.book.now());
-        let told = self.book.observe(path, observed);
-        if !told.iter().any(|chooser| matches!(chooser, Chooser::Rival(_))) {
+        let at_ms = at_ms(self.began, self.pending.now());
+        let choosers = self.pending.observe(path, observed);
+        if !choosers.iter().any(|chooser| matches!(chooser, Chooser::Rival(_))) {
             return;
         }
         let name = path.to_string();
         let ideal_ms = self.ideals.get(&name).copied();
-        for chooser in told {
+        for chooser in choosers {
             let Chooser::Rival(policy) = chooser else { continue };
-            let rival = self.rivals.iter_mut().find(|(known, _)| *known == policy);
-            if let (Some((_, rival)), Some(ideal_ms)) = (rival, ideal_ms) {
+            let baseline = self.baselines.iter_mut().find(|(known, _)| *known == policy);
+            if let (Some((_, baseline)), Some(ideal_ms)) = (baseline, ideal_ms) {
                 let (elapsed_ms, ok) = match observed {
                     Observed::Took(elapsed_ms) => (elapsed_ms, true),
                     Observed::Lost => (ideal_ms, false),
                 };
-                rival.finished(&Finished { at_ms, name: &name, elapsed_ms, ideal_ms, ok });
+                baseline.finished(&Finished { at_ms, name: &name, elapsed_ms, ideal_ms, ok });
             }
         }
     }
 
     /// Counts the requests whose wait is over at `now`; all of them if `now` is `None`.
     fn close_until(&mut self, now: Option<Now>) {
-        while let Some(closed) = self.book.close(now) {
-            if self.settings.explain.as_ref() == Some(&closed.tried.request_id) {
+        while let Some(closed) = self.pending.close(now) {
+            if self.settings.explain.as_ref() == Some(&closed.decided.request_id) {
                 self.explained.push(closed.explained());
                 // Keep the newest, which are the likeliest to be wanted.
                 if self.explained.len() > MAX_EXPLAINED {
@@ -473,7 +473,7 @@ impl Retrial {
 /// The most decisions kept for one request id, which may recur in a later incarnation.
 const MAX_EXPLAINED: usize = 64;
 
-fn words(problem: &policy::RouteProblem) -> String {
+fn describe(problem: &policy::RouteProblem) -> String {
     problem.field().map_or_else(|| problem.to_string(), |field| format!("{field}: {problem}"))
 }
 

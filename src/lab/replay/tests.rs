@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use super::*;
 
 /// A log of the calls that a baseline received.
-type Heard = Arc<Mutex<Vec<String>>>;
+type CallLog = Arc<Mutex<Vec<String>>>;
 
 /// Takes the first pool that it sees.
-struct First(Heard);
+struct First(CallLog);
 
 impl Rival for First {
     fn choose(&mut self, ask: &Ask<'_>, pools: &[Sight<'_>]) -> Option<usize> {
@@ -25,20 +25,20 @@ impl Rival for First {
 }
 
 /// The calls that a baseline receives for rows of (seconds, request, pool, latency, drop rate, occupancy of 8).
-fn heard(rivals_see: Choosable, rows: &[(&str, &str, &str, &str, &str, &str)]) -> Vec<String> {
+fn calls(rivals_see: Choosable, rows: &[(&str, &str, &str, &str, &str, &str)]) -> Vec<String> {
     let mut trace = columns::NAMES.join(",") + "\n";
     for (seconds, request, pool, latency_ms, drop_rate, occupancy) in rows {
         trace.push_str(&format!(
             "{seconds},{request},batch,{pool},{latency_ms},0,{drop_rate},{occupancy},8,0.75,0.2,200,0.9,false,false,0\n"
         ));
     }
-    let heard = Heard::default();
+    let calls = CallLog::default();
     let mut replay = Replay::new(Settings { rivals_see, ..Settings::of(Profile::Reference) }).unwrap();
     replay.policies.push(Policy::LowestLatency);
-    replay.players.push(Player::new(Some(Box::new(First(Arc::clone(&heard)))), replay.settings.seed));
+    replay.players.push(Player::new(Some(Box::new(First(Arc::clone(&calls)))), replay.settings.seed));
     replay.feed("t", Cursor::new(trace), &mut ()).unwrap();
-    let heard = heard.lock().unwrap();
-    heard.clone()
+    let calls = calls.lock().unwrap();
+    calls.clone()
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn results_arrive_when_choices_finish_and_time_never_goes_back() {
         let (ms, rest) = line.split_once(' ').unwrap();
         format!("{:.0} {rest}", ms.parse::<f64>().unwrap())
     };
-    let found = heard(Choosable::AdmissibleOnly, &rows);
+    let found = calls(Choosable::AdmissibleOnly, &rows);
     assert_eq!(found.iter().map(rounded).collect::<Vec<_>>(), expected);
 }
 
@@ -80,18 +80,18 @@ fn the_ideal_is_the_lowest_latency_so_far_and_lossy_pools_are_not_offered() {
         ("3", "r4", "a", "5", "0.05", "0"),
         ("4", "r5", "a", "5", "0", "0"),
     ];
-    let told: Vec<String> =
-        heard(Choosable::UpAndNotFull, &rows).into_iter().filter(|line| line.contains("took")).collect();
+    let results: Vec<String> =
+        calls(Choosable::UpAndNotFull, &rows).into_iter().filter(|line| line.contains("took")).collect();
     // A 5 % drop rate quarantines the pool, so r4 is not placed and has no result.
-    assert_eq!(told, ["3 a took 3 of 3 true", "1000 a took 0 of 0.001 true", "2005 a took 5 of 0.001 true"]);
+    assert_eq!(results, ["3 a took 3 of 3 true", "1000 a took 0 of 0.001 true", "2005 a took 5 of 0.001 true"]);
 }
 
 #[test]
 fn choices_fail_at_the_drop_rate_of_their_pool() {
     let ids: Vec<String> = (0..2_000).map(|request| request.to_string()).collect();
     let rows: Vec<_> = ids.iter().map(|id| (id.as_str(), id.as_str(), "a", "5", "0.04", "0")).collect();
-    let told = heard(Choosable::UpAndNotFull, &rows);
-    let failed = told.iter().filter(|line| line.ends_with(" false")).count();
+    let results = calls(Choosable::UpAndNotFull, &rows);
+    let failed = results.iter().filter(|line| line.ends_with(" false")).count();
     // The mean is 80, the standard deviation below 9.
     assert!((45..115).contains(&failed), "{failed}");
 }
@@ -104,8 +104,8 @@ fn baselines_see_admissible_pools_or_those_up_and_not_full() {
         ("0", "r1", "restricted", "20", "0", "0"),
         ("0", "r1", "sound", "1", "0", "0"),
     ];
-    assert_eq!(heard(Choosable::UpAndNotFull, &rows), ["0 asked restricted sound"]);
-    assert_eq!(heard(Choosable::AdmissibleOnly, &rows), ["0 asked restricted sound"]);
+    assert_eq!(calls(Choosable::UpAndNotFull, &rows), ["0 asked restricted sound"]);
+    assert_eq!(calls(Choosable::AdmissibleOnly, &rows), ["0 asked restricted sound"]);
     // Above the SLA of 200 ms and quarantined, so the baseline is not called.
-    assert!(heard(Choosable::UpAndNotFull, &[("0", "r1", "a", "300", "0", "0")]).is_empty());
+    assert!(calls(Choosable::UpAndNotFull, &[("0", "r1", "a", "300", "0", "0")]).is_empty());
 }

@@ -12,7 +12,7 @@ const MS_BELOW: f64 = 1e14;
 
 /// The reason why a timestamp is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoTime {
+pub(crate) enum TimestampError {
     /// A date without a UTC offset.
     NoOffset,
     /// A number that is neither seconds nor milliseconds.
@@ -21,7 +21,7 @@ pub(crate) enum NoTime {
     Other,
 }
 
-impl NoTime {
+impl TimestampError {
     /// The `allowed` part of the error message for this fault.
     pub(crate) fn allowed(self) -> &'static str {
         match self {
@@ -42,23 +42,23 @@ impl NoTime {
 }
 
 /// Parses a timestamp to milliseconds since 1970, or since the trace's own epoch.
-pub(crate) fn parse_ms(text: &str) -> Result<f64, NoTime> {
+pub(crate) fn parse_ms(text: &str) -> Result<f64, TimestampError> {
     if let Some(number) = number(text) {
         return match number {
             seconds if seconds < MS_FROM => Ok(seconds * 1_000.0),
             ms if ms < MS_BELOW => Ok(ms),
-            _ => Err(NoTime::TooLarge),
+            _ => Err(TimestampError::TooLarge),
         };
     }
-    let (date, offset_minutes) = offset(text).ok_or(NoTime::Other)?;
-    let found = humantime::parse_rfc3339_weak(date).map_err(|_| NoTime::Other)?;
-    let since = found.duration_since(UNIX_EPOCH).map_err(|_| NoTime::Other)?;
+    let (date, offset_minutes) = offset(text).ok_or(TimestampError::Other)?;
+    let found = humantime::parse_rfc3339_weak(date).map_err(|_| TimestampError::Other)?;
+    let since = found.duration_since(UNIX_EPOCH).map_err(|_| TimestampError::Other)?;
     let ms = since.as_secs_f64() * 1_000.0;
     match (offset_minutes, date.ends_with('Z')) {
         (Some(minutes), false) => Ok(ms - minutes * 60_000.0),
         (None, true) => Ok(ms),
-        (None, false) => Err(NoTime::NoOffset),
-        (Some(_), true) => Err(NoTime::Other),
+        (None, false) => Err(TimestampError::NoOffset),
+        (Some(_), true) => Err(TimestampError::Other),
     }
 }
 
@@ -74,9 +74,9 @@ fn offset(text: &str) -> Option<(&str, Option<f64>)> {
         (hours, "") => Some((hours, "00")),
         both => Some(both),
     })?;
-    let part = |text: &str, most: u32| {
+    let part = |text: &str, max: u32| {
         let digits = text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_digit());
-        text.parse::<u32>().ok().filter(|part| digits && *part <= most)
+        text.parse::<u32>().ok().filter(|part| digits && *part <= max)
     };
     let minutes = f64::from(part(hours, 23)? * 60 + part(minutes, 59)?);
     Some((date, Some(if sign == "-" { -minutes } else { minutes })))
@@ -113,16 +113,16 @@ mod tests {
     #[test]
     fn dates_without_offset_and_oversized_numbers_get_their_own_errors() {
         for (text, expected) in [
-            ("2026-05-02 12:00:00", NoTime::NoOffset),
-            ("2026-05-02T12:00:00.25", NoTime::NoOffset),
-            ("100000000000000", NoTime::TooLarge),
-            ("1777723200000000", NoTime::TooLarge),
-            ("1e300", NoTime::TooLarge),
+            ("2026-05-02 12:00:00", TimestampError::NoOffset),
+            ("2026-05-02T12:00:00.25", TimestampError::NoOffset),
+            ("100000000000000", TimestampError::TooLarge),
+            ("1777723200000000", TimestampError::TooLarge),
+            ("1e300", TimestampError::TooLarge),
         ] {
             assert_eq!(parse_ms(text), Err(expected), "{text}");
         }
-        assert!(NoTime::NoOffset.allowed().contains("ambiguous"));
-        assert!(NoTime::TooLarge.allowed().contains("below 100000000000000"));
+        assert!(TimestampError::NoOffset.allowed().contains("ambiguous"));
+        assert!(TimestampError::TooLarge.allowed().contains("below 100000000000000"));
     }
 
     #[test]
@@ -142,7 +142,7 @@ mod tests {
             "+99:99",
             "é9:00:00",
         ] {
-            assert_eq!(parse_ms(text), Err(NoTime::Other), "{text}");
+            assert_eq!(parse_ms(text), Err(TimestampError::Other), "{text}");
         }
     }
 }

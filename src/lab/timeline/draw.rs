@@ -1,12 +1,12 @@
 //! Lays out the timeline from top to bottom, and wraps it in an SVG document.
 
+mod captions;
 mod example;
 mod head;
 mod members;
 mod paths;
 mod processes;
 mod sheet;
-mod words;
 
 use std::fmt::Write as _;
 
@@ -18,24 +18,24 @@ use super::scale::Scale;
 use crate::lab::eval::chart::ink::Ink;
 use crate::lab::eval::chart::svg::{self, AXIS, LABEL, PAD};
 use crate::lab::eval::chart::text;
+use captions::Counts;
 use sheet::{HEADING, Sheet};
-use words::Counts;
 
 /// The maximum width of lane names, as a fraction of the picture's width.
 const LABELS: f64 = 0.24;
 /// The width of the summary to the right of a lane.
-const BEHIND: f64 = 118.0;
+const SUMMARY_WIDTH: f64 = 118.0;
 
 pub(super) fn draw(facts: &Facts, folded: &Folded<'_>, options: &Options, window: Window) -> Picture {
     let width = f64::from(options.width);
     let counts = Counts::of(facts, folded, window);
     let left = PAD + names(facts, folded).min(width * LABELS).ceil() + 12.0;
-    let scale = Scale { window, left, right: width - PAD - BEHIND };
+    let scale = Scale { window, left, right: width - PAD - SUMMARY_WIDTH };
     let mut sheet = Sheet::new(scale, width);
-    let title = words::title(facts);
+    let title = captions::title(facts);
     let incomplete = if facts.left_out > 0 { " · not complete: see below" } else { "" };
     let shown = processes::shown(facts);
-    head::draw(&mut sheet, &title, &(counts.line(window) + incomplete), shown.has(window));
+    head::draw(&mut sheet, &title, &(counts.line(window) + incomplete), shown.legend_extras(window));
     let top = sheet.y;
     sheet.y += 22.0;
     shown.draw(&mut sheet);
@@ -44,13 +44,13 @@ pub(super) fn draw(facts: &Facts, folded: &Folded<'_>, options: &Options, window
     paths::draw(&mut sheet, facts, folded);
     let bottom = sheet.y + 4.0;
     sheet.y = bottom + 24.0;
-    head::notes(&mut sheet, &words::notes(facts, &counts));
+    head::notes(&mut sheet, &captions::notes(facts, &counts));
     let height = (sheet.y + PAD - 6.0).ceil();
 
-    let description = words::description(&counts, folded, window);
+    let description = captions::description(&counts, folded, window);
     let body = axis(&scale, top, bottom) + &sheet.body;
     let svg = svg::document(&title, &description, (width, height), &sheet::unknown_pattern(), &body);
-    let (from_ms, to_ms, when) = (window.from, window.to, words::when(window));
+    let (from_ms, to_ms, when) = (window.from, window.to, captions::when(window));
     let first_trouble = folded.first_trouble.map(crate::lab::replay::journal::utc);
     let example = folded.first_trouble.and_then(|_| example::example(facts, folded));
     let Counts { lanes, folded, crowded_out, decisions, refused, transfers, failed } = counts;
@@ -66,7 +66,7 @@ pub(super) fn draw(facts: &Facts, folded: &Folded<'_>, options: &Options, window
 /// The width of the longest name of a lane.
 fn names(facts: &Facts, folded: &Folded<'_>) -> f64 {
     let shown = folded.groups.values().flat_map(|group| &group.shown).map(|shown| shown.lane.path.to_string());
-    let others = facts.lives.iter().map(|life| life.node.to_string());
+    let others = facts.incarnations.iter().map(|incarnation| incarnation.node.to_string());
     let overrides = facts.overrides.keys().map(|(_, target)| target.to_string());
     let names = shown.chain(others).chain(overrides).chain(folded.groups.values().flat_map(paths::names));
     names.map(|name| LABEL.width(&name)).fold(130.0, f64::max)
@@ -77,11 +77,11 @@ fn axis(scale: &Scale, top: f64, bottom: f64) -> String {
     let mut out = String::new();
     let (above, below) = (top + 12.0, bottom + 16.0);
     let mut line = String::new();
-    let mut words = String::new();
+    let mut labels = String::new();
     for tick in scale.ticks() {
         let _ = write!(line, "M{} {}V{bottom}", tick.x, top + 18.0);
         for y in [above, below] {
-            let _ = writeln!(words, r#"<text x="{}" y="{y}">{}</text>"#, tick.x, text::escape(&tick.text));
+            let _ = writeln!(labels, r#"<text x="{}" y="{y}">{}</text>"#, tick.x, text::escape(&tick.text));
         }
     }
     let _ = writeln!(out, r#"<path d="{line}" fill="none" {}/>"#, Ink::Grid.stroke());
@@ -92,7 +92,7 @@ fn axis(scale: &Scale, top: f64, bottom: f64) -> String {
         Ink::Axis.stroke(),
         y = top + 18.0
     );
-    let _ = writeln!(out, "<g font-size=\"{}\" text-anchor=\"middle\" {}>\n{words}</g>", AXIS.size, AXIS.ink.fill());
+    let _ = writeln!(out, "<g font-size=\"{}\" text-anchor=\"middle\" {}>\n{labels}</g>", AXIS.size, AXIS.ink.fill());
     let _ = writeln!(out, r#"<text x="{PAD}" y="{above}" font-size="{}" {}>UTC</text>"#, AXIS.size, HEADING.ink.fill());
     out
 }

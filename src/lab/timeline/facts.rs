@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::error::TimelineError;
-use super::lack::Lacks;
+use super::lack::HoleCauses;
 use super::options::Options;
 use super::time::LAST_MS;
 use crate::base::model::{Generation, LeaseId, NodeName, Outcome, PathId, PathState, RequestId, WorkloadName};
@@ -29,9 +29,9 @@ pub(super) struct Window {
 #[derive(Debug)]
 pub(super) struct Facts {
     /// The requested range. Events outside it are not kept.
-    pub(super) asked: Window,
-    pub(super) lives: Vec<Life>,
-    pub(super) life_of: BTreeMap<(NodeName, Generation), usize>,
+    pub(super) requested: Window,
+    pub(super) incarnations: Vec<Incarnation>,
+    pub(super) incarnation_of: BTreeMap<(NodeName, Generation), usize>,
     /// The index of the incarnation being fed.
     pub(super) current: Option<usize>,
     pub(super) lanes: Vec<Lane>,
@@ -42,7 +42,7 @@ pub(super) struct Facts {
     pub(super) members: BTreeMap<NodeName, Member>,
     pub(super) overrides: BTreeMap<(NodeName, OverrideTarget), Vec<Overridden>>,
     /// The times of the first and the last entry, in the requested range or not.
-    pub(super) there: Option<(u64, u64)>,
+    pub(super) recorded: Option<(u64, u64)>,
     /// The times of the first and the last entry in the requested range.
     pub(super) within: Option<(u64, u64)>,
     pub(super) events: usize,
@@ -54,7 +54,7 @@ pub(super) struct Facts {
 
 /// One incarnation of a node.
 #[derive(Debug)]
-pub(super) struct Life {
+pub(super) struct Incarnation {
     pub(super) node: NodeName,
     pub(super) generation: Generation,
     pub(super) axis: Axis,
@@ -70,7 +70,7 @@ pub(super) struct Life {
     /// The times at which it rejoined after others had declared it down.
     pub(super) renewed: Vec<u64>,
     /// The start and kind of the current hole in the journal; `None` once entries resume.
-    pub(super) interrupted: Option<(u64, Lacks)>,
+    pub(super) interrupted: Option<(u64, HoleCauses)>,
     /// Whether it began before its journal does: the segments before `opened` are not there.
     pub(super) begins_late: bool,
     /// Its leases: the lane, and the transfer that uses it.
@@ -104,7 +104,7 @@ pub(super) struct Lane {
     pub(super) observer: NodeName,
     pub(super) path: PathId,
     /// The index of the observer's incarnation that last reported the path.
-    pub(super) life: usize,
+    pub(super) incarnation: usize,
     /// State changes, by time. `None` means unknown.
     pub(super) changes: Vec<(u64, Option<PathState>)>,
     /// The time from which changes were dropped at the limit, so that the state is unknown.
@@ -148,32 +148,32 @@ pub(super) enum Ended {
 pub(super) struct Member {
     /// By observer: the member's last known generation, and when it was live, gone or unknown.
     pub(super) seen: BTreeMap<NodeName, Seen>,
-    pub(super) moves: Vec<Move>,
+    pub(super) events: Vec<MemberEvent>,
 }
 
 /// One observer's view of a member.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     pub(super) known: Option<(Generation, bool)>,
-    pub(super) life: usize,
+    pub(super) incarnation: usize,
     pub(super) changes: Vec<(u64, Option<bool>)>,
 }
 
 /// A membership change.
 #[derive(Clone, Debug)]
-pub(super) struct Move {
+pub(super) struct MemberEvent {
     pub(super) at: u64,
     pub(super) observer: NodeName,
-    pub(super) kind: Moved,
+    pub(super) kind: MemberEventKind,
 }
 
 /// The kind of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Moved {
-    Came,
+pub(super) enum MemberEventKind {
+    Joined,
     /// The member reappeared with a later generation.
     Restarted,
-    Went,
+    Left,
 }
 
 /// An operator's override, for as long as it was in effect.
@@ -184,23 +184,23 @@ pub(super) struct Overridden {
     pub(super) to: u64,
     pub(super) state: PathState,
     pub(super) reason: String,
-    pub(super) life: usize,
+    pub(super) incarnation: usize,
     pub(super) open: bool,
 }
 
 impl Facts {
     pub(super) fn new(options: &Options) -> Self {
         Self {
-            asked: Window { from: options.from_ms.unwrap_or(0), to: options.to_ms.unwrap_or(LAST_MS) },
-            lives: Vec::new(),
-            life_of: BTreeMap::new(),
+            requested: Window { from: options.from_ms.unwrap_or(0), to: options.to_ms.unwrap_or(LAST_MS) },
+            incarnations: Vec::new(),
+            incarnation_of: BTreeMap::new(),
             current: None,
             lanes: Vec::new(),
             lane_of: BTreeMap::new(),
             refused: BTreeMap::new(),
             members: BTreeMap::new(),
             overrides: BTreeMap::new(),
-            there: None,
+            recorded: None,
             within: None,
             events: 0,
             changes: 0,
@@ -214,9 +214,9 @@ impl Facts {
         let Some((first, last)) = self.within else {
             let asked = match (options.from_ms, options.to_ms) {
                 (None, None) => "at any time".to_owned(),
-                _ => format!("from {} to {}", utc(self.asked.from), utc(self.asked.to)),
+                _ => format!("from {} to {}", utc(self.requested.from), utc(self.requested.to)),
             };
-            let there = match self.there {
+            let there = match self.recorded {
                 None => "the journals are empty".to_owned(),
                 Some((first, last)) => format!("there are some from {} to {}", utc(first), utc(last)),
             };
@@ -227,41 +227,41 @@ impl Facts {
     }
 
     /// Whether one more decision or transfer is kept.
-    pub(super) fn room_for_event(&mut self) -> bool {
-        room(&mut self.events, MAX_EVENTS, &mut self.left_out)
+    pub(super) fn reserve_event(&mut self) -> bool {
+        reserve(&mut self.events, MAX_EVENTS, &mut self.left_out)
     }
 
     /// Whether one more change is kept.
-    pub(super) fn room_for_change(&mut self) -> bool {
-        room(&mut self.changes, MAX_CHANGES, &mut self.left_out)
+    pub(super) fn reserve_change(&mut self) -> bool {
+        reserve(&mut self.changes, MAX_CHANGES, &mut self.left_out)
     }
 
     /// The index of an observer's lane for a path, created if needed; `None` at the limit.
-    pub(super) fn lane(&mut self, observer: &NodeName, path: &PathId, life: usize) -> Option<usize> {
+    pub(super) fn lane(&mut self, observer: &NodeName, path: &PathId, incarnation: usize) -> Option<usize> {
         let key = (observer.clone(), path.clone());
         if let Some(lane) = self.lane_of.get(&key) {
             return Some(*lane);
         }
-        if !self.room_for_change() {
+        if !self.reserve_change() {
             return None;
         }
         let (changes, gone, decisions, transfers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let (observer, path) = key.clone();
-        self.lanes.push(Lane { observer, path, life, changes, cut: None, gone, decisions, transfers });
+        self.lanes.push(Lane { observer, path, incarnation, changes, cut: None, gone, decisions, transfers });
         self.lane_of.insert(key, self.lanes.len() - 1);
         Some(self.lanes.len() - 1)
     }
 }
 
-/// Takes one slot if fewer than `most` are taken; otherwise counts the item in `left_out`.
-pub(super) fn room(taken: &mut usize, most: usize, left_out: &mut u64) -> bool {
-    let room = *taken < most;
-    *taken += usize::from(room);
-    *left_out += u64::from(!room);
-    room
+/// Takes one slot if fewer than `limit` are taken; otherwise counts the item in `left_out`.
+pub(super) fn reserve(taken: &mut usize, limit: usize, left_out: &mut u64) -> bool {
+    let fits = *taken < limit;
+    *taken += usize::from(fits);
+    *left_out += u64::from(!fits);
+    fits
 }
 
-impl Life {
+impl Incarnation {
     /// Creates an incarnation from the header of its first available segment.
     pub(super) fn new(header: &Header) -> Self {
         let axis = Axis::of(header);
@@ -285,7 +285,7 @@ impl Life {
     }
 
     /// Records a lease granted to a decision.
-    pub(super) fn leased(&mut self, lease: LeaseId, leased: Leased) {
+    pub(super) fn add_lease(&mut self, lease: LeaseId, leased: Leased) {
         while self.leases.len() >= MAX_LEASES
             && let Some(oldest) = self.oldest_leases.pop_front()
         {

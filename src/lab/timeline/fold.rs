@@ -52,7 +52,7 @@ pub(super) fn fold<'a>(facts: &'a Facts, options: &Options, window: Window) -> R
     }
     let mut bad = Vec::new();
     for lane in facts.lanes.iter().filter(wanted) {
-        let end = facts.lives.get(lane.life).map_or(window.to, |life| life.last);
+        let end = facts.incarnations.get(lane.incarnation).map_or(window.to, |incarnation| incarnation.last);
         let spans = spans(lane, end, window);
         let known = spans.iter().any(|span| span.state.is_some());
         match trouble(lane, &spans, window) {

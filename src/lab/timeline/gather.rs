@@ -4,61 +4,65 @@ mod events;
 
 use std::collections::BTreeSet;
 
-use super::facts::{End, Ended, Facts, Lane, Leased, Life, MAX_CHANGES, room};
-use super::lack::{Lack, Lacks};
+use super::facts::{End, Ended, Facts, Incarnation, Lane, Leased, MAX_CHANGES, reserve};
+use super::lack::{HoleCauses, Lack};
 use crate::base::core::Now;
 use crate::base::model::{NodeName, PathId, PathState};
 use crate::cores::health;
 use crate::cores::mesh::MemberState;
 use crate::cores::policy;
 use crate::io::journal::{Entry, Header, Input, Part, Said, Snapshot, Turn};
-use events::words;
+use events::truncated;
 
 impl Facts {
-    pub(super) fn life(&mut self, header: &Header) {
+    pub(super) fn start_segment(&mut self, header: &Header) {
         let key = (header.node.clone(), header.generation);
-        if let Some(life) = self.life_of.get(&key) {
-            self.current = Some(*life);
+        if let Some(incarnation) = self.incarnation_of.get(&key) {
+            self.current = Some(*incarnation);
             return;
         }
-        if !self.room_for_change() {
+        if !self.reserve_change() {
             self.current = None;
             return;
         }
-        self.end_what_was_known(&header.node);
-        self.lives.push(Life::new(header));
-        self.life_of.insert(key, self.lives.len() - 1);
-        self.current = Some(self.lives.len() - 1);
+        self.end_previous_incarnation(&header.node);
+        self.incarnations.push(Incarnation::new(header));
+        self.incarnation_of.insert(key, self.incarnations.len() - 1);
+        self.current = Some(self.incarnations.len() - 1);
     }
 
     /// Marks the paths and members of a node's earlier incarnation as unknown from its end.
-    fn end_what_was_known(&mut self, node: &NodeName) {
-        let ends: Vec<u64> = self.lives.iter().map(|life| life.last).collect();
-        let end = |life: usize| ends.get(life).copied().unwrap_or_default();
+    fn end_previous_incarnation(&mut self, node: &NodeName) {
+        let ends: Vec<u64> = self.incarnations.iter().map(|incarnation| incarnation.last).collect();
+        let end = |incarnation: usize| ends.get(incarnation).copied().unwrap_or_default();
         let known = |(_, lane): &(usize, &Lane)| lane.observer == *node && lane.state().is_some();
         let lanes: Vec<(usize, usize)> =
-            self.lanes.iter().enumerate().filter(known).map(|(index, lane)| (index, lane.life)).collect();
-        lanes.into_iter().for_each(|(lane, life)| self.change(lane, life, end(life), None));
+            self.lanes.iter().enumerate().filter(known).map(|(index, lane)| (index, lane.incarnation)).collect();
+        lanes.into_iter().for_each(|(lane, incarnation)| self.change(lane, incarnation, end(incarnation), None));
         for seen in self.members.values_mut().filter_map(|member| member.seen.get_mut(node)) {
-            if seen.known.take().is_some() && room(&mut self.changes, MAX_CHANGES, &mut self.left_out) {
-                seen.changes.push((end(seen.life), None));
+            if seen.known.take().is_some() && reserve(&mut self.changes, MAX_CHANGES, &mut self.left_out) {
+                seen.changes.push((end(seen.incarnation), None));
             }
         }
     }
 
-    pub(super) fn entry(&mut self, entry: &Entry) {
+    pub(super) fn add_entry(&mut self, entry: &Entry) {
         let Some(index) = self.current else {
             self.left_out += 1;
             return;
         };
-        let Some(at) = self.at(index, entry.now()) else { return };
+        let Some(at) = self.advance_to(index, entry.now()) else { return };
         match entry {
             Entry::Snapshot(snapshot) => self.snapshot(index, at, snapshot),
-            Entry::Turn(turn) => self.turn(index, at, turn),
+            Entry::Turn(turn) => self.add_step(index, at, turn),
             Entry::Gap(gap) => {
-                let since = self.lives.get(index).map_or(at, |life| life.axis.at_ms(gap.since.mono)).min(at);
-                let words = format!("{} turns of {} are not in the journal", gap.lost, gap.part);
-                self.gap(index, since, at, words);
+                let since = self
+                    .incarnations
+                    .get(index)
+                    .map_or(at, |incarnation| incarnation.axis.at_ms(gap.since.mono))
+                    .min(at);
+                let description = format!("{} turns of {} are not in the journal", gap.lost, gap.part);
+                self.gap(index, since, at, description);
                 if gap.part == Part::Health {
                     self.forget_paths(index, since);
                 }
@@ -67,64 +71,64 @@ impl Facts {
             Entry::Closed(_) => self.end(index, End::Closed),
             Entry::Heard(..) => {}
             Entry::Unknown(unknown) if unknown.panicked => self.end(index, End::Panicked(unknown.part.as_str())),
-            Entry::Unknown(unknown) => self.said(index, at, &unknown.said),
+            Entry::Unknown(unknown) => self.add_outputs(index, at, &unknown.said),
         }
     }
 
     pub(super) fn interrupted(&mut self, lack: Lack) {
         let Some(index) = self.current else { return };
-        let Some(life) = self.lives.get_mut(index) else { return };
-        let last = life.last;
-        life.interrupted.get_or_insert((last, Lacks::default())).1.add(lack);
+        let Some(incarnation) = self.incarnations.get_mut(index) else { return };
+        let last = incarnation.last;
+        incarnation.interrupted.get_or_insert((last, HoleCauses::default())).1.add(lack);
         self.forget_paths(index, last);
     }
 
     /// An entry's time, never earlier than that of the incarnation's previous entry.
-    fn at(&mut self, index: usize, now: Option<Now>) -> Option<u64> {
-        let life = self.lives.get_mut(index)?;
+    fn advance_to(&mut self, index: usize, now: Option<Now>) -> Option<u64> {
+        let incarnation = self.incarnations.get_mut(index)?;
         if let Some(now) = now {
-            life.last = life.last.max(life.axis.at_ms(now.mono));
+            incarnation.last = incarnation.last.max(incarnation.axis.at_ms(now.mono));
         }
-        let at = life.last;
+        let at = incarnation.last;
         let widen = |range: &mut Option<(u64, u64)>| {
             *range = Some(range.map_or((at, at), |(first, last)| (first.min(at), last.max(at))));
         };
-        widen(&mut self.there);
-        if (self.asked.from..=self.asked.to).contains(&at) {
+        widen(&mut self.recorded);
+        if (self.requested.from..=self.requested.to).contains(&at) {
             widen(&mut self.within);
         }
-        let life = self.lives.get_mut(index)?;
-        let unread = now.and(life.interrupted.take());
-        if let Some((since, lacks)) = unread {
-            self.gap(index, since, at, lacks.words());
+        let incarnation = self.incarnations.get_mut(index)?;
+        let unread = now.and(incarnation.interrupted.take());
+        if let Some((since, causes)) = unread {
+            self.gap(index, since, at, causes.describe());
         }
         Some(at)
     }
 
-    fn gap(&mut self, index: usize, since: u64, until: u64, words: String) {
-        if self.room_for_change()
-            && let Some(life) = self.lives.get_mut(index)
+    fn gap(&mut self, index: usize, since: u64, until: u64, description: String) {
+        if self.reserve_change()
+            && let Some(incarnation) = self.incarnations.get_mut(index)
         {
-            life.gaps.push((since, until, words));
+            incarnation.gaps.push((since, until, description));
         }
     }
 
     fn end(&mut self, index: usize, end: End) {
-        if let Some(life) = self.lives.get_mut(index) {
-            life.end = end;
+        if let Some(incarnation) = self.incarnations.get_mut(index) {
+            incarnation.end = end;
         }
     }
 
     fn node(&self, index: usize) -> Option<NodeName> {
-        self.lives.get(index).map(|life| life.node.clone())
+        self.incarnations.get(index).map(|incarnation| incarnation.node.clone())
     }
 
     fn snapshot(&mut self, index: usize, at: u64, snapshot: &Snapshot) {
         match snapshot {
             Snapshot::Health(snapshot) => self.health(index, at, snapshot),
             Snapshot::Policy(policy) => {
-                for (said, left_ms) in policy.overrides().list(policy_time(self.lives.get(index), at)) {
-                    self.overridden(index, at, said, left_ms);
+                for (rule, left_ms) in policy.overrides().list(policy_time(self.incarnations.get(index), at)) {
+                    self.overridden(index, at, rule, left_ms);
                 }
             }
             Snapshot::Ledger(_) | Snapshot::Mesh(_) | Snapshot::MeshRunning => {}
@@ -134,34 +138,35 @@ impl Facts {
     fn health(&mut self, index: usize, at: u64, snapshot: &health::Snapshot) {
         let there: BTreeSet<&PathId> = snapshot.paths.iter().map(|known| &known.path).collect();
         for known in &snapshot.paths {
-            self.path_is(index, at, &known.path, known.track.state());
+            self.set_path_state(index, at, &known.path, known.track.state());
         }
-        let gone =
-            |(_, lane): &(usize, &Lane)| lane.life == index && lane.state().is_some() && !there.contains(&lane.path);
+        let gone = |(_, lane): &(usize, &Lane)| {
+            lane.incarnation == index && lane.state().is_some() && !there.contains(&lane.path)
+        };
         let lanes: Vec<usize> = self.lanes.iter().enumerate().filter(gone).map(|(lane, _)| lane).collect();
         lanes.into_iter().for_each(|lane| self.change(lane, index, at, None));
         self.frozen(index, at, snapshot.stall.frozen());
     }
 
-    fn turn(&mut self, index: usize, at: u64, turn: &Turn) {
+    fn add_step(&mut self, index: usize, at: u64, turn: &Turn) {
         match &turn.input {
             Input::Health(health::Input::PathUp(spec)) => {
                 let usable = spec.bandwidth_gbps.is_finite() && spec.bandwidth_gbps > 0.0;
                 let known = self.lane_state(index, &spec.id).is_some();
                 if usable && !known {
-                    self.path_is(index, at, &spec.id, PathState::Healthy);
+                    self.set_path_state(index, at, &spec.id, PathState::Healthy);
                 }
             }
             Input::Policy(input) => self.policy(index, at, input),
             Input::Health(_) | Input::Ledger(_) | Input::Mesh(_) => {}
         }
-        self.said(index, at, &turn.said);
+        self.add_outputs(index, at, &turn.said);
     }
 
-    fn said(&mut self, index: usize, at: u64, said: &[Said]) {
-        for said in said {
-            match said {
-                Said::Transition { path, to, .. } => self.path_is(index, at, path, *to),
+    fn add_outputs(&mut self, index: usize, at: u64, outputs: &[Said]) {
+        for output in outputs {
+            match output {
+                Said::Transition { path, to, .. } => self.set_path_state(index, at, path, *to),
                 Said::Gone(path) => self.path_gone(index, at, path),
                 Said::Frozen(frozen) => self.frozen(index, at, *frozen),
                 Said::Decided(record) => self.decided(index, at, record),
@@ -172,10 +177,10 @@ impl Facts {
                 }
                 Said::NodeGone { node, generation } => self.member(index, at, node, *generation, false),
                 Said::Renewed(_) => {
-                    if self.room_for_change()
-                        && let Some(life) = self.lives.get_mut(index)
+                    if self.reserve_change()
+                        && let Some(incarnation) = self.incarnations.get_mut(index)
                     {
-                        life.renewed.push(at);
+                        incarnation.renewed.push(at);
                     }
                 }
                 Said::Staged { .. } => {}
@@ -190,7 +195,8 @@ impl Facts {
             policy::Input::Override { said, ttl_ms, .. } => self.overridden(index, at, said.clone(), *ttl_ms),
             policy::Input::Withdraw { target, .. } => self.override_ended(index, at, target),
             policy::Input::TransferStart { lease, .. } => {
-                let known = self.lives.get_mut(index).and_then(|life| life.lease_mut(lease)).copied();
+                let known =
+                    self.incarnations.get_mut(index).and_then(|incarnation| incarnation.lease_mut(lease)).copied();
                 match known {
                     Some(Leased { lane, transfer: None, .. }) => self.transfer(index, at, lease, lane),
                     Some(_) => {}
@@ -198,14 +204,14 @@ impl Facts {
                 }
             }
             policy::Input::TransferFailed { lease, detail, .. } => {
-                self.transfer_ended(index, at, lease, Ended::Failed(words(detail)));
+                self.transfer_ended(index, at, lease, Ended::Failed(truncated(detail)));
             }
             policy::Input::TransferEnded { lease, delivered } => {
                 let end = if *delivered { Ended::Delivered } else { Ended::Cancelled };
                 self.transfer_ended(index, at, lease, end);
             }
             policy::Input::Release { lease, .. } => {
-                self.lives.get_mut(index).map(|life| life.end_lease(lease));
+                self.incarnations.get_mut(index).map(|incarnation| incarnation.end_lease(lease));
             }
             policy::Input::Load { .. }
             | policy::Input::Host { .. }
@@ -228,7 +234,7 @@ impl Facts {
         self.lanes.get(*self.lane_of.get(&key)?)?.state()
     }
 
-    fn path_is(&mut self, index: usize, at: u64, path: &PathId, state: PathState) {
+    fn set_path_state(&mut self, index: usize, at: u64, path: &PathId, state: PathState) {
         let Some(node) = self.node(index) else { return };
         let Some(lane) = self.lane(&node, path, index) else { return };
         self.change(lane, index, at, Some(state));
@@ -239,19 +245,19 @@ impl Facts {
         let Some(lane) = self.lane(&node, path, index) else { return };
         self.change(lane, index, at, None);
         if let Some(lane) = self.lanes.get_mut(lane)
-            && self.asked.from <= at
-            && at <= self.asked.to
+            && self.requested.from <= at
+            && at <= self.requested.to
         {
             lane.gone.push(at);
         }
     }
 
     /// Records a path's new state. Of the changes before the requested range, only the last is kept.
-    fn change(&mut self, lane: usize, life: usize, at: u64, state: Option<PathState>) {
-        let from = self.asked.from;
+    fn change(&mut self, lane: usize, incarnation: usize, at: u64, state: Option<PathState>) {
+        let from = self.requested.from;
         let Some(known) = self.lanes.get_mut(lane) else { return };
-        known.life = life;
-        if known.state() == state || at > self.asked.to {
+        known.incarnation = incarnation;
+        if known.state() == state || at > self.requested.to {
             return;
         }
         let at = at.max(known.changes.last().map_or(0, |(before, _)| *before));
@@ -266,8 +272,7 @@ impl Facts {
             self.left_out += 1;
             return;
         }
-        let room = room(&mut self.changes, MAX_CHANGES, &mut self.left_out);
-        match room {
+        match reserve(&mut self.changes, MAX_CHANGES, &mut self.left_out) {
             true => known.changes.push((at, state)),
             false => {
                 known.cut.get_or_insert(at);
@@ -277,21 +282,21 @@ impl Facts {
 
     /// Marks all paths of an incarnation as unknown.
     fn forget_paths(&mut self, index: usize, at: u64) {
-        let of_life = |(_, lane): &(usize, &Lane)| lane.life == index && lane.state().is_some();
-        let lanes: Vec<usize> = self.lanes.iter().enumerate().filter(of_life).map(|(lane, _)| lane).collect();
+        let is_known = |(_, lane): &(usize, &Lane)| lane.incarnation == index && lane.state().is_some();
+        let lanes: Vec<usize> = self.lanes.iter().enumerate().filter(is_known).map(|(lane, _)| lane).collect();
         lanes.into_iter().for_each(|lane| self.change(lane, index, at, None));
     }
 
     fn frozen(&mut self, index: usize, at: u64, frozen: bool) {
-        let Some(life) = self.lives.get_mut(index) else { return };
-        match (life.frozen_since, frozen) {
-            (None, true) => life.frozen_since = Some(at),
+        let Some(incarnation) = self.incarnations.get_mut(index) else { return };
+        match (incarnation.frozen_since, frozen) {
+            (None, true) => incarnation.frozen_since = Some(at),
             (Some(since), false) => {
-                life.frozen_since = None;
-                if self.room_for_change()
-                    && let Some(life) = self.lives.get_mut(index)
+                incarnation.frozen_since = None;
+                if self.reserve_change()
+                    && let Some(incarnation) = self.incarnations.get_mut(index)
                 {
-                    life.frozen.push((since, at));
+                    incarnation.frozen.push((since, at));
                 }
             }
             (None, false) | (Some(_), true) => {}
@@ -300,6 +305,6 @@ impl Facts {
 }
 
 /// The incarnation's monotonic time that corresponds to `at`.
-fn policy_time(life: Option<&Life>, at: u64) -> crate::base::core::Mono {
-    life.map_or_else(Default::default, |life| life.axis.mono(at))
+fn policy_time(incarnation: Option<&Incarnation>, at: u64) -> crate::base::core::Mono {
+    incarnation.map_or_else(Default::default, |incarnation| incarnation.axis.mono(at))
 }

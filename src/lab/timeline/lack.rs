@@ -11,12 +11,12 @@ pub enum Lack {
 
 /// All causes of one hole.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Lacks {
+pub(super) struct HoleCauses {
     damaged: bool,
     missing: u64,
 }
 
-impl Lacks {
+impl HoleCauses {
     pub(super) fn add(&mut self, lack: Lack) {
         match lack {
             Lack::Damaged => self.damaged = true,
@@ -29,7 +29,7 @@ impl Lacks {
         if self.damaged { "journal damaged" } else { "segments missing" }
     }
 
-    pub(super) fn words(self) -> String {
+    pub(super) fn describe(self) -> String {
         let missing = match self.missing {
             1 => "1 segment is missing".to_owned(),
             segments => format!("{segments} segments are missing"),

@@ -81,8 +81,8 @@ impl Scale {
         let Window { from, to } = self.window;
         let days = from / DAY != to / DAY;
         let fits = |step: &&u64| {
-            let room = **step as f64 / to.saturating_sub(from).max(1) as f64 * self.width();
-            room >= BETWEEN + 6.8 * text(from, **step, days).len() as f64
+            let spacing = **step as f64 / to.saturating_sub(from).max(1) as f64 * self.width();
+            spacing >= BETWEEN + 6.8 * text(from, **step, days).len() as f64
         };
         let step = STEPS.iter().find(fits).copied().unwrap_or(u64::MAX);
         let first = from.div_ceil(step).saturating_mul(step);

@@ -64,21 +64,21 @@ pub(super) struct Drawn {
     pub(super) span: Span,
 }
 
-/// Lays out spans so that none is narrower than `least` pixels. A short span is widened at the expense of the next. One
-/// that has no space left is merged into the previous span, which shows the worse state.
-pub(super) fn legible(spans: &[Span], scale: &Scale, least: f64) -> Vec<Drawn> {
+/// Lays out spans so that none is narrower than `min_width` pixels. A short span is widened at the expense of the next.
+/// One that has no space left is merged into the previous span, which shows the worse state.
+pub(super) fn legible(spans: &[Span], scale: &Scale, min_width: f64) -> Vec<Drawn> {
     let mut all: Vec<Drawn> = Vec::new();
     for span in spans {
         let edge = all.last().map_or(scale.left, |last| last.right);
         let right = scale.x(span.to);
         match all.last_mut() {
-            Some(last) if right <= edge || edge + least > scale.right => {
+            Some(last) if right <= edge || edge + min_width > scale.right => {
                 last.span.to = span.to;
                 last.span.state = last.span.state.max(span.state);
                 last.span.states = last.span.states.saturating_add(1);
             }
             _ => {
-                let right = tenth(right.max(edge + least).min(scale.right));
+                let right = tenth(right.max(edge + min_width).min(scale.right));
                 all.push(Drawn { left: edge, right, span: *span });
             }
         }
@@ -129,7 +129,7 @@ mod tests {
         Lane {
             observer: "p0".parse().unwrap(),
             path: "p0>d0/r0/quic".parse().unwrap(),
-            life: 0,
+            incarnation: 0,
             changes: changes.to_vec(),
             cut: None,
             gone: Vec::new(),

@@ -2,7 +2,7 @@
 
 use super::error::TimelineError;
 use crate::lab::replay::journal::utc;
-use crate::lab::replay::timestamp::{self, NoTime};
+use crate::lab::replay::timestamp::{self, TimestampError};
 
 /// The last millisecond of the year 9999, the last that has a date.
 pub(super) const LAST_MS: u64 = 253_402_300_799_999;
@@ -14,11 +14,13 @@ pub(super) const LAST_MS: u64 = 253_402_300_799_999;
 /// # Errors
 /// Says what was found and what is allowed.
 pub fn parse_time(text: &str) -> Result<u64, TimelineError> {
-    let refused =
-        |fault: NoTime| TimelineError::Time { found: text.chars().take(80).collect(), allowed: fault.allowed() };
+    let refused = |fault: TimestampError| TimelineError::Time {
+        found: text.chars().take(80).collect(),
+        allowed: fault.allowed(),
+    };
     let ms = timestamp::parse_ms(text).map_err(refused)?;
     // The value is in range, so the cast drops only fractions of a millisecond.
-    if (0.0..=LAST_MS as f64).contains(&ms) { Ok(ms as u64) } else { Err(refused(NoTime::Other)) }
+    if (0.0..=LAST_MS as f64).contains(&ms) { Ok(ms as u64) } else { Err(refused(TimestampError::Other)) }
 }
 
 /// The part of [`utc`] from one character to another.

@@ -19,7 +19,7 @@ impl<'a> Fields<'a> {
         let fields = Self { at, map };
         match map.keys().find(|name| !known.contains(&name.as_str())) {
             None => Ok(fields),
-            Some(name) => Err(complaint(fields.path(&shown(name)), "an unknown field", one_of(name, known))),
+            Some(name) => Err(field_error(fields.path(&shown(name)), "an unknown field", one_of(name, known))),
         }
     }
 
@@ -33,7 +33,7 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn missing(&self, name: &str, allowed: impl Into<String>) -> WhatIfError {
-        complaint(self.path(name), "nothing", allowed)
+        field_error(self.path(name), "nothing", allowed)
     }
 
     /// Converts the field's value with `read`, if the field is present.
@@ -50,7 +50,7 @@ impl<'a> Fields<'a> {
         self.get(name).map(|value| range.number(value, || self.path(name))).transpose()
     }
 
-    pub(super) fn whole(&self, name: &str, low: u32, high: u32) -> Result<Option<u32>, WhatIfError> {
+    pub(super) fn integer(&self, name: &str, low: u32, high: u32) -> Result<Option<u32>, WhatIfError> {
         self.read(name, &format!("a whole number, {low} to {high}"), |value| {
             u32::try_from(value.as_u64()?).ok().filter(|number| (low..=high).contains(number))
         })
@@ -87,16 +87,20 @@ impl Range {
     }
 }
 
-pub(super) fn complaint(field: impl Into<String>, found: impl Into<String>, allowed: impl Into<String>) -> WhatIfError {
+pub(super) fn field_error(
+    field: impl Into<String>,
+    found: impl Into<String>,
+    allowed: impl Into<String>,
+) -> WhatIfError {
     WhatIfError::Field { field: field.into(), found: found.into(), allowed: allowed.into() }
 }
 
 pub(super) fn wrong(field: impl Into<String>, found: &Value, allowed: impl Into<String>) -> WhatIfError {
-    complaint(field, shown(&brief(found)), allowed)
+    field_error(field, shown(&brief(found)), allowed)
 }
 
 pub(super) fn invalid(field: impl Into<String>, error: &InvalidName) -> WhatIfError {
-    complaint(field, format!("{:?}", error.found), error.allowed)
+    field_error(field, format!("{:?}", error.found), error.allowed)
 }
 
 /// Formats a value for an error; lists and objects only by their size.

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::fields::{Fields, Range, complaint, invalid, one_of, wrong};
-use super::{MAX_LINE_BYTES, MAX_POOLS, MAX_SAMPLES, Pool, Question, WhatIfError};
+use super::fields::{Fields, Range, field_error, invalid, one_of, wrong};
+use super::{MAX_LINE_BYTES, MAX_POOLS, MAX_SAMPLES, Pool, Query, WhatIfError};
 use crate::base::codec::whole_numbers;
 use crate::base::model::{Capacity, Mode, OnNoAdmissible, Profile, Workload, WorkloadName, builtin_workloads};
 use crate::cores::health::Thresholds;
@@ -41,7 +41,7 @@ const SHARE: Range = Range { zero: true, high: 1.0 };
 /// A latency or an age in milliseconds: a day at most.
 const MS: Range = Range { zero: true, high: 86_400_000.0 };
 
-pub(super) fn line(text: &str, profile: Profile) -> Result<Question, WhatIfError> {
+pub(super) fn line(text: &str, profile: Profile) -> Result<Query, WhatIfError> {
     if text.len() > MAX_LINE_BYTES {
         return Err(WhatIfError::TooLong { found: text.len() });
     }
@@ -55,7 +55,7 @@ pub(super) fn line(text: &str, profile: Profile) -> Result<Question, WhatIfError
     }
     let workload = workload(needed("workload", "a class name or the fields of a class")?)?;
     let pools = pools(needed("pools", "a list of pools")?, &thresholds)?;
-    Ok(Question { thresholds, workload, pools })
+    Ok(Query { thresholds, workload, pools })
 }
 
 /// Sets the thresholds that a line names.
@@ -100,7 +100,7 @@ fn pools(value: &Value, thresholds: &Thresholds) -> Result<Vec<Pool>, WhatIfErro
     let allowed = || format!("a list of 1 to {MAX_POOLS} pools");
     let list = value.as_array().ok_or_else(|| wrong("pools", value, allowed()))?;
     if list.is_empty() || list.len() > MAX_POOLS {
-        return Err(complaint("pools", format!("{} pools", list.len()), allowed()));
+        return Err(field_error("pools", format!("{} pools", list.len()), allowed()));
     }
     let mut samples_left = MAX_SAMPLES;
     let mut seen = BTreeSet::new();
@@ -110,7 +110,7 @@ fn pools(value: &Value, thresholds: &Thresholds) -> Result<Vec<Pool>, WhatIfErro
         let pool = pool(&at, value, thresholds, &mut samples_left)?;
         if !seen.insert(pool.target.pool.clone()) {
             let found = format!("{:?} a second time", pool.target.pool);
-            return Err(complaint(format!("{at}.pool_id"), found, "each pool once"));
+            return Err(field_error(format!("{at}.pool_id"), found, "each pool once"));
         }
         pools.push(pool);
     }
@@ -121,10 +121,10 @@ fn pool(at: &str, value: &Value, thresholds: &Thresholds, samples_left: &mut usi
     let fields = Fields::of(at, value, POOL_FIELDS)?;
     let nameless = || fields.missing("pool_id", "1 to 64 letters, digits, '-', '_' or '.'");
     let pool = fields.parsed("pool_id")?.ok_or_else(nameless)?;
-    let max_capacity = fields.whole("max_capacity", 1, u32::MAX)?.unwrap_or(thresholds.default_pool_capacity);
+    let max_capacity = fields.integer("max_capacity", 1, u32::MAX)?.unwrap_or(thresholds.default_pool_capacity);
     let soft_fraction = fields.number("soft_capacity_fraction", Range { zero: false, ..SHARE })?;
     let soft_fraction = soft_fraction.unwrap_or(thresholds.default_soft_capacity_fraction);
-    let active_sessions = fields.whole("active_sessions", 0, max_capacity)?.unwrap_or(0);
+    let active_sessions = fields.integer("active_sessions", 0, max_capacity)?.unwrap_or(0);
     let samples = match fields.get("samples") {
         Some(value) => samples(&fields.path("samples"), value, samples_left)?,
         None => Vec::new(),
@@ -144,7 +144,7 @@ fn samples(at: &str, value: &Value, left: &mut usize) -> Result<Vec<Point>, What
     let list = value.as_array().ok_or_else(|| wrong(at, value, "a list of [latency_ms, drop_rate]"))?;
     *left = left.checked_sub(list.len()).ok_or_else(|| {
         let allowed = format!("at most {MAX_SAMPLES} in a line, {left} of them left here");
-        complaint(at, format!("{} samples", list.len()), allowed)
+        field_error(at, format!("{} samples", list.len()), allowed)
     })?;
     let point = |(index, value): (usize, &Value)| {
         let Some([latency_ms, drop_rate]) = value.as_array().map(Vec::as_slice) else {
@@ -164,7 +164,7 @@ fn ages(at: &str, value: &Value, samples: usize) -> Result<Vec<u64>, WhatIfError
     let allowed = || format!("one age per sample, {samples} in all, the oldest first");
     let list = value.as_array().ok_or_else(|| wrong(at, value, allowed()))?;
     if list.len() != samples {
-        return Err(complaint(at, format!("{} ages", list.len()), allowed()));
+        return Err(field_error(at, format!("{} ages", list.len()), allowed()));
     }
     // Each age is at most the one before it.
     let mut range = MS;

@@ -10,7 +10,7 @@ use super::{BarChart, ChartError, text};
 const PLOT: f64 = 240.0;
 const PLOT_ROW: f64 = 150.0;
 /// Space below the plot for the labels of negative bars.
-const VALUE_ROOM: f64 = 18.0;
+const VALUE_MARGIN: f64 = 18.0;
 /// The maximum bar width, and the minimum gap between groups.
 const WIDEST: f64 = 46.0;
 const APART: f64 = 22.0;
@@ -25,7 +25,7 @@ struct Plot<'a> {
     slot: f64,
     group: f64,
     /// Groups per row.
-    each: usize,
+    per_row: usize,
     decimals: u8,
 }
 
@@ -37,12 +37,12 @@ pub(super) fn draw(chart: &BarChart) -> Result<String, ChartError> {
         footnote: &chart.footnote,
         label: &chart.y.label,
         series: chart.series.iter().map(|series| (series.name.as_str(), series.style)).collect(),
-        words: plot.describe(),
+        description: plot.describe(),
     };
     let sample =
         |canvas: &mut Canvas, (x, y): Point, style| bar(canvas, (x + 0.5, y - 6.5), (SAMPLE - 1.0, 13.0), style);
     Ok(frame.around(sample, |canvas| {
-        for first in (0..chart.groups.len()).step_by(plot.each) {
+        for first in (0..chart.groups.len()).step_by(plot.per_row) {
             plot.draw_row(canvas, first);
         }
     }))
@@ -60,31 +60,31 @@ impl<'a> Plot<'a> {
         let value = LABEL.width(&widest) + 5.0;
         let names = chart.groups.iter().map(|name| text::widest_piece(&text::clean(name), AXIS.size, AXIS.bold));
         let bars = chart.series.len() as f64;
-        let least = (bars * value + APART).max(names.fold(0.0, f64::max).min(PIECE) + 12.0);
-        if least > RIGHT - left {
+        let min_width = (bars * value + APART).max(names.fold(0.0, f64::max).min(PIECE) + 12.0);
+        if min_width > RIGHT - left {
             return Err(ChartError::Misfit {
                 field: "values, as text".to_owned(),
                 found: format!("{widest:?}"),
                 allowed: format!("what fits above a bar of {bars} series: another unit or fewer decimals"),
             });
         }
-        let room = ((RIGHT - left) / least) as usize;
+        let max_per_row = ((RIGHT - left) / min_width) as usize;
         // Spread the groups evenly over the rows.
-        let each = chart.groups.len().div_ceil(chart.groups.len().div_ceil(room));
-        let group = (RIGHT - left) / each as f64;
+        let per_row = chart.groups.len().div_ceil(chart.groups.len().div_ceil(max_per_row));
+        let group = (RIGHT - left) / per_row as f64;
         let slot = ((group - APART) / bars).min((WIDEST + 6.0).max(value));
-        Ok(Self { chart, y, left, slot, group, each, decimals })
+        Ok(Self { chart, y, left, slot, group, per_row, decimals })
     }
 
     /// Draws one row of groups, starting at index `first`.
     fn draw_row(&self, canvas: &mut Canvas, first: usize) {
         let top = canvas.y + 14.0;
-        let bottom = top + if self.each < self.chart.groups.len() { PLOT_ROW } else { PLOT };
-        let y_of = |value| self.y.place(value, bottom, top);
+        let bottom = top + if self.per_row < self.chart.groups.len() { PLOT_ROW } else { PLOT };
+        let y_of = |value| self.y.position(value, bottom, top);
         canvas.ticks(&self.y, self.left, (top, bottom));
-        let names = bottom + if self.y.from < 0.0 { VALUE_ROOM } else { 0.0 } + 17.0;
+        let names = bottom + if self.y.from < 0.0 { VALUE_MARGIN } else { 0.0 } + 17.0;
         let mut middle = self.left + self.group / 2.0;
-        for (index, name) in self.chart.groups.iter().enumerate().skip(first).take(self.each) {
+        for (index, name) in self.chart.groups.iter().enumerate().skip(first).take(self.per_row) {
             let next = canvas.text((middle, names), Anchor::Middle, AXIS, name, self.group - 10.0);
             canvas.y = canvas.y.max(next);
             self.draw_group(canvas, index, middle, y_of);
@@ -111,7 +111,7 @@ impl<'a> Plot<'a> {
             let text = self.value(value);
             // Mask the gridlines behind the label.
             let half = LABEL.width(&text) / 2.0;
-            rect(canvas, (at - half, baseline - 10.5), (2.0 * half, 12.5), &Ink::Card.fill());
+            rect(canvas, (at - half, baseline - 10.5), (2.0 * half, 12.5), &Ink::Background.fill());
             canvas.text((at, baseline), Anchor::Middle, LABEL, &text, f64::INFINITY);
             at += self.slot;
         }
@@ -122,13 +122,13 @@ impl<'a> Plot<'a> {
     }
 
     fn describe(&self) -> String {
-        let mut words = format!("Bar chart. Vertical axis: {}.", self.chart.y.label);
+        let mut description = format!("Bar chart. Vertical axis: {}.", self.chart.y.label);
         for (index, group) in self.chart.groups.iter().enumerate() {
             let value = |values: &[Option<f64>]| self.value(values.get(index).copied().flatten());
             let bars = self.chart.series.iter().map(|series| format!("{} {}", series.name, value(&series.values)));
-            words += &format!(" {group}: {}.", bars.collect::<Vec<_>>().join(", "));
+            description += &format!(" {group}: {}.", bars.collect::<Vec<_>>().join(", "));
         }
-        words
+        description
     }
 }
 

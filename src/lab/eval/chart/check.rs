@@ -137,20 +137,20 @@ fn name(field: &str, name: &str) -> Result<(), ChartError> {
     length(&format!("{field}, {name:?}"), name, 1, MAX_NAME_CHARS)
 }
 
-fn length(field: &str, text: &str, least: usize, most: usize) -> Result<(), ChartError> {
+fn length(field: &str, text: &str, min: usize, max: usize) -> Result<(), ChartError> {
     let found = text.chars().count();
-    if (least..=most).contains(&found) && (least == 0 || !text.trim().is_empty()) {
+    if (min..=max).contains(&found) && (min == 0 || !text.trim().is_empty()) {
         return Ok(());
     }
-    let blank = if least == 0 { "" } else { ", not all blank" };
-    Err(ChartError::Count { field: field.to_owned(), found, allowed: format!("{least} to {most} characters{blank}") })
+    let blank = if min == 0 { "" } else { ", not all blank" };
+    Err(ChartError::Count { field: field.to_owned(), found, allowed: format!("{min} to {max} characters{blank}") })
 }
 
-fn count(field: &str, found: usize, least: usize, most: usize) -> Result<(), ChartError> {
-    if (least..=most).contains(&found) {
+fn count(field: &str, found: usize, min: usize, max: usize) -> Result<(), ChartError> {
+    if (min..=max).contains(&found) {
         return Ok(());
     }
-    Err(ChartError::Count { field: field.to_owned(), found, allowed: format!("{least} to {most}") })
+    Err(ChartError::Count { field: field.to_owned(), found, allowed: format!("{min} to {max}") })
 }
 
 fn misfit(field: &str, found: &str, allowed: &str) -> ChartError {

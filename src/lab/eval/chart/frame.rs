@@ -36,7 +36,7 @@ pub(super) struct Frame<'a> {
     /// Name and style of each series.
     pub(super) series: Vec<(&'a str, usize)>,
     /// A description of the plot, for screen readers.
-    pub(super) words: String,
+    pub(super) description: String,
 }
 
 impl Frame<'_> {
@@ -52,22 +52,22 @@ impl Frame<'_> {
         plot(&mut canvas);
         canvas.y += 10.0;
         canvas.paragraph(self.footnote, AXIS);
-        let words = [self.subtitle, &self.words, self.footnote].map(str::trim);
-        let words = words.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ");
-        svg::document(self.title, &words, (WIDTH, canvas.y + 4.0), "", &canvas.body)
+        let content = [self.subtitle, &self.description, self.footnote].map(str::trim);
+        let content = content.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ");
+        svg::document(self.title, &content, (WIDTH, canvas.y + 4.0), "", &canvas.body)
     }
 
     fn legend(&self, canvas: &mut Canvas, sample: fn(&mut Canvas, Point, usize)) {
         const INDENT: f64 = SAMPLE + 8.0;
-        let room = RIGHT - PAD - INDENT;
+        let available = RIGHT - PAD - INDENT;
         let mut x = PAD;
         for &(name, style) in &self.series {
-            let width = INDENT + LABEL.width(name).min(room);
+            let width = INDENT + LABEL.width(name).min(available);
             if x > PAD && x + width > RIGHT {
                 (x, canvas.y) = (PAD, canvas.y + 21.0);
             }
             sample(canvas, (x, canvas.y - 4.0), style);
-            let next = canvas.text((x + INDENT, canvas.y), Anchor::Start, LABEL, name, room);
+            let next = canvas.text((x + INDENT, canvas.y), Anchor::Start, LABEL, name, available);
             canvas.y = next - leading(LABEL);
             x = (x + width + 20.0).ceil();
         }
@@ -83,25 +83,25 @@ impl Canvas {
         self.body.push('\n');
     }
 
-    /// Draws text wrapped to `most` pixels, starting at this baseline. Returns the next baseline.
-    pub(super) fn text(&mut self, (x, mut y): Point, anchor: Anchor, face: Face, words: &str, most: f64) -> f64 {
-        for line in face.wrap(words, most) {
+    /// Draws text wrapped to `max_width` pixels, starting at this baseline. Returns the next baseline.
+    pub(super) fn text(&mut self, (x, mut y): Point, anchor: Anchor, face: Face, content: &str, max_width: f64) -> f64 {
+        for line in face.wrap(content, max_width) {
             self.body += &svg::text((x, y), anchor, face, &line);
             y += leading(face);
         }
         y
     }
 
-    fn paragraph(&mut self, words: &str, face: Face) {
-        if !words.trim().is_empty() {
-            self.y = self.text((PAD, self.y), Anchor::Start, face, words, RIGHT - PAD);
+    fn paragraph(&mut self, content: &str, face: Face) {
+        if !content.trim().is_empty() {
+            self.y = self.text((PAD, self.y), Anchor::Start, face, content, RIGHT - PAD);
         }
     }
 
     /// The ticks of a vertical axis, with lines from `left` on.
     pub(super) fn ticks(&mut self, scale: &Scale, left: f64, (top, bottom): (f64, f64)) {
         for tick in &scale.ticks {
-            let y = scale.place(tick.at, bottom, top);
+            let y = scale.position(tick.at, bottom, top);
             self.level(y, left, Ink::Grid);
             let first = y + 12.0 - tick_height(&tick.text) / 2.0;
             self.text((left - 8.0, first), Anchor::End, AXIS, &tick.text, TICK);

@@ -11,7 +11,7 @@ use super::limits::MAX_SERIES;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ink {
     /// The chart's background.
-    Card,
+    Background,
     /// The card's edge.
     Edge,
     /// Lines at the ticks.
@@ -74,7 +74,7 @@ impl Ink {
     /// hue, so that it can be spoken of.
     fn look(self) -> (&'static str, &'static str, &'static str) {
         match self {
-            Self::Card => ("card", "#ffffff", "#13181e"),
+            Self::Background => ("card", "#ffffff", "#13181e"),
             Self::Edge => ("edge", "#d3d8de", "#333b44"),
             Self::Grid => ("grid", "#e6e9ed", "#293038"),
             Self::Axis => ("axis", "#7d8690", "#7d8792"),
@@ -85,7 +85,7 @@ impl Ink {
     }
 
     fn all() -> impl Iterator<Item = Self> {
-        let parts = [Self::Card, Self::Edge, Self::Grid, Self::Axis, Self::Text, Self::Muted];
+        let parts = [Self::Background, Self::Edge, Self::Grid, Self::Axis, Self::Text, Self::Muted];
         parts.into_iter().chain((0..MAX_SERIES).map(Self::Series))
     }
 
@@ -123,12 +123,12 @@ pub(crate) fn hatch(style: usize) -> Option<String> {
 /// The definitions of the hatchings.
 pub(crate) fn hatches() -> String {
     let mut defs = String::from("<defs>\n");
-    for (style, (side, turn, tile)) in (1..).zip(HATCHES) {
-        let tile = tile.replace("INK", &Ink::Card.fill());
+    for (style, (side, angle, tile)) in (1..).zip(HATCHES) {
+        let tile = tile.replace("INK", &Ink::Background.fill());
         // Writing to a string cannot fail.
         let _ = writeln!(
             defs,
-            r#"<pattern id="seam-hatch-{style}" width="{side}" height="{side}" patternUnits="userSpaceOnUse" patternTransform="rotate({turn})">{tile}</pattern>"#
+            r#"<pattern id="seam-hatch-{style}" width="{side}" height="{side}" patternUnits="userSpaceOnUse" patternTransform="rotate({angle})">{tile}</pattern>"#
         );
     }
     defs + "</defs>\n"
@@ -185,25 +185,25 @@ mod tests {
     fn every_series_keeps_a_contrast_of_3_to_either_card_and_more_in_the_dark_scheme() {
         for style in 0..MAX_SERIES {
             let ink = Ink::Series(style);
-            for card in [Ink::Card.light(), Ink::Card.dark()] {
+            for card in [Ink::Background.light(), Ink::Background.dark()] {
                 assert!(contrast(ink.light(), card) >= 3.0, "{ink:?} on {card:?}: {}", contrast(ink.light(), card));
             }
-            assert!(contrast(ink.dark(), Ink::Card.dark()) >= 4.5, "{ink:?}, dark");
+            assert!(contrast(ink.dark(), Ink::Background.dark()) >= 4.5, "{ink:?}, dark");
         }
     }
 
     #[test]
     fn text_keeps_a_contrast_of_4_5_to_its_card_and_axes_3() {
-        for (ink, least) in [(Ink::Text, 4.5), (Ink::Muted, 4.5), (Ink::Axis, 3.0)] {
-            assert!(contrast(ink.light(), Ink::Card.light()) >= least, "{ink:?}, light");
-            assert!(contrast(ink.dark(), Ink::Card.dark()) >= least, "{ink:?}, dark");
+        for (ink, min) in [(Ink::Text, 4.5), (Ink::Muted, 4.5), (Ink::Axis, 3.0)] {
+            assert!(contrast(ink.light(), Ink::Background.light()) >= min, "{ink:?}, light");
+            assert!(contrast(ink.dark(), Ink::Background.dark()) >= min, "{ink:?}, dark");
         }
     }
 
     #[test]
     fn gridlines_stay_faint() {
-        assert!(contrast(Ink::Grid.light(), Ink::Card.light()) < 1.5);
-        assert!(contrast(Ink::Grid.dark(), Ink::Card.dark()) < 1.5);
+        assert!(contrast(Ink::Grid.light(), Ink::Background.light()) < 1.5);
+        assert!(contrast(Ink::Grid.dark(), Ink::Background.dark()) < 1.5);
     }
 
     #[test]

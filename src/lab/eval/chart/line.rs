@@ -29,7 +29,7 @@ pub(super) fn draw(chart: &LineChart) -> String {
         footnote: &chart.footnote,
         label: &chart.y.label,
         series: chart.series.iter().map(|series| (series.name.as_str(), series.style)).collect(),
-        words: describe(chart),
+        description: describe(chart),
     };
     let sample = |canvas: &mut Canvas, (x, y): Point, style| {
         line(canvas, &format!("M{} {}h{SAMPLE}", tenth(x), tenth(y)), style);
@@ -73,10 +73,10 @@ impl<'a> Plot<'a> {
             Ticks::Named(_) => (index as f64 - (self.chart.series.len() as f64 - 1.0) / 2.0) * APART,
             Ticks::Auto => 0.0,
         };
-        let place = |&(x, y): &Point| {
-            (tenth(self.x.place(x, self.left, RIGHT)), tenth(self.y.place(y, self.bottom, self.top) + aside))
+        let to_pixels = |&(x, y): &Point| {
+            (tenth(self.x.position(x, self.left, RIGHT)), tenth(self.y.position(y, self.bottom, self.top) + aside))
         };
-        let mut points = series.points.iter().map(place).collect::<Vec<_>>();
+        let mut points = series.points.iter().map(to_pixels).collect::<Vec<_>>();
         points.dedup();
         let mut d = String::new();
         for (x, y) in &points {
@@ -142,7 +142,7 @@ fn x_scale(chart: &LineChart, left: f64) -> Scale {
 /// Each tick's position, its label's centre (kept within the chart) and the label.
 fn x_labels(scale: &Scale, left: f64) -> Vec<(f64, f64, &str)> {
     let ticks = scale.ticks.iter().map(|tick| {
-        let at = scale.place(tick.at, left, RIGHT);
+        let at = scale.position(tick.at, left, RIGHT);
         let edge = PAD / 2.0 + AXIS.width(&tick.text) / 2.0;
         (at, at.min(WIDTH - edge).max(edge), tick.text.as_str())
     });
@@ -155,10 +155,10 @@ fn marked(points: &[Point], style: usize) -> Vec<Point> {
     let [first, between @ .., last] = points else { return points.to_vec() };
     let apart = |one: &Point, other: &Point| (one.0 - other.0).abs() + (one.1 - other.1).abs();
     let wide = points.iter().zip(points.iter().skip(1)).all(|(one, next)| apart(one, next) >= 16.0);
-    let least = if wide { 0.0 } else { 45.0 + 9.0 * style as f64 };
+    let min_gap = if wide { 0.0 } else { 45.0 + 9.0 * style as f64 };
     let mut marked = vec![*first];
     for point in between {
-        if apart(point, last) >= least && marked.last().is_some_and(|before| apart(before, point) >= least) {
+        if apart(point, last) >= min_gap && marked.last().is_some_and(|before| apart(before, point) >= min_gap) {
             marked.push(*point);
         }
     }
@@ -169,17 +169,17 @@ fn marked(points: &[Point], style: usize) -> Vec<Point> {
 /// A description of the chart, for screen readers.
 fn describe(chart: &LineChart) -> String {
     let kind = if chart.join == Join::Step { "Step chart" } else { "Line chart" };
-    let mut words = format!("{kind}. Horizontal axis: {}. Vertical axis: {}.", chart.x.label, chart.y.label);
+    let mut description = format!("{kind}. Horizontal axis: {}. Vertical axis: {}.", chart.x.label, chart.y.label);
     for series in &chart.series {
-        words += &describe_series(chart, series);
+        description += &describe_series(chart, series);
     }
-    words
+    description
 }
 
 fn describe_series(chart: &LineChart, series: &Series) -> String {
     let values = || series.points.iter().map(|point| point.1);
     let auto = decimals(values());
-    let word = |value: f64| match &chart.y.ticks {
+    let format_value = |value: f64| match &chart.y.ticks {
         Ticks::Named(names) => names.get(value as usize).cloned().unwrap_or_default(),
         Ticks::Auto => fixed(value, auto),
     };
@@ -188,10 +188,10 @@ fn describe_series(chart: &LineChart, series: &Series) -> String {
         1 => "1 point".to_owned(),
         count => format!("{count} points"),
     };
-    let mut text = format!(" {}: {count}, first {}, last {}", series.name, word(first), word(last));
+    let mut text = format!(" {}: {count}, first {}, last {}", series.name, format_value(first), format_value(last));
     if chart.y.ticks == Ticks::Auto {
         let (low, high) = values().fold((first, first), |(low, high), value| (low.min(value), high.max(value)));
-        text += &format!(", lowest {}, highest {}", word(low), word(high));
+        text += &format!(", lowest {}, highest {}", format_value(low), format_value(high));
     }
     text + "."
 }

@@ -47,7 +47,7 @@ impl Scale {
     }
 
     /// Maps a value to a pixel position, with the scale's ends at `from` and `to`.
-    pub(super) fn place(&self, value: f64, from: f64, to: f64) -> f64 {
+    pub(super) fn position(&self, value: f64, from: f64, to: f64) -> f64 {
         from + (value - self.from) / (self.to - self.from) * (to - from)
     }
 }
@@ -84,14 +84,14 @@ struct Step {
 impl Step {
     /// The smallest step that cuts `span` into at most `intervals` and that can be written.
     fn new(span: f64, intervals: u32) -> Self {
-        let least = span / f64::from(intervals.max(1)) * (1.0 - 1e-9);
+        let min_width = span / f64::from(intervals.max(1)) * (1.0 - 1e-9);
         let lowest = -i32::from(MAX_DECIMALS);
         for exponent in lowest..=13 {
             for tenths in [10, 20, 25, 50] {
                 let step = Self { tenths, exponent };
                 // 2.5 at the units reads badly where only whole numbers occur; 25 and 0.25 do not.
                 let written = tenths != 25 || (exponent != 0 && exponent > lowest);
-                if written && step.width() >= least {
+                if written && step.width() >= min_width {
                     return step;
                 }
             }

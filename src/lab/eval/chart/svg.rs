@@ -31,12 +31,12 @@ pub(crate) enum Anchor {
 }
 
 impl Face {
-    pub(crate) fn width(&self, words: &str) -> f64 {
-        text::width(words, self.size, self.bold)
+    pub(crate) fn width(&self, content: &str) -> f64 {
+        text::width(content, self.size, self.bold)
     }
 
-    pub(crate) fn wrap(&self, words: &str, most: f64) -> Vec<String> {
-        text::wrap(&text::clean(words), self.size, self.bold, most)
+    pub(crate) fn wrap(&self, content: &str, max_width: f64) -> Vec<String> {
+        text::wrap(&text::clean(content), self.size, self.bold, max_width)
     }
 }
 
@@ -46,15 +46,15 @@ pub(crate) fn tenth(length: f64) -> f64 {
 }
 
 /// A text whose baseline is at this point.
-pub(crate) fn text((x, y): (f64, f64), anchor: Anchor, face: Face, words: &str) -> String {
+pub(crate) fn text((x, y): (f64, f64), anchor: Anchor, face: Face, content: &str) -> String {
     let anchor = match anchor {
         Anchor::Start => "",
         Anchor::Middle => r#" text-anchor="middle""#,
         Anchor::End => r#" text-anchor="end""#,
     };
     let bold = if face.bold { r#" font-weight="600""# } else { "" };
-    let (x, y, size, ink, words) = (tenth(x), tenth(y), face.size, face.ink.fill(), text::escape(words));
-    format!("<text x=\"{x}\" y=\"{y}\"{anchor} font-size=\"{size}\"{bold} {ink}>{words}</text>\n")
+    let (x, y, size, ink, content) = (tenth(x), tenth(y), face.size, face.ink.fill(), text::escape(content));
+    format!("<text x=\"{x}\" y=\"{y}\"{anchor} font-size=\"{size}\"{bold} {ink}>{content}</text>\n")
 }
 
 /// Wraps `body` in an SVG document with a background of this size and an accessible description. `patterns` defines any
@@ -80,7 +80,7 @@ pub(crate) fn document(
     svg += patterns;
     let card = format!(r#"x="0.5" y="0.5" width="{}" height="{}" rx="8""#, width - 1.0, height - 1.0);
     // Writing to a string cannot fail.
-    let _ = writeln!(svg, "<rect {card} {}/>", Ink::Card.fill());
+    let _ = writeln!(svg, "<rect {card} {}/>", Ink::Background.fill());
     let _ = writeln!(svg, r#"<rect {card} fill="none" {}/>"#, Ink::Edge.stroke());
     svg + body + "</svg>\n"
 }

@@ -1,3 +1,5 @@
+//! Snapshot, validation and layout tests of the charts.
+
 mod page;
 
 use proptest::prelude::*;
@@ -145,34 +147,34 @@ fn bars_stand_on_zero() {
 #[test]
 fn invalid_data_gives_an_error_that_names_the_field() {
     let with = |point| LineChart { series: vec![Series::new("a", 0, [(0.0, 0.0), point])], ..lines() }.to_svg();
-    let said = |chart: Result<String, ChartError>| chart.unwrap_err().to_string();
-    assert_eq!(said(with((1.0, f64::NAN))), "series \"a\", point 1, y: found NaN, allowed a finite number");
-    assert_eq!(said(with((f64::INFINITY, 1.0))), "series \"a\", point 1, x: found inf, allowed a finite number");
-    assert!(said(with((1.0, 2e12))).ends_with("allowed -1e12 to 1e12"));
+    let message = |chart: Result<String, ChartError>| chart.unwrap_err().to_string();
+    assert_eq!(message(with((1.0, f64::NAN))), "series \"a\", point 1, y: found NaN, allowed a finite number");
+    assert_eq!(message(with((f64::INFINITY, 1.0))), "series \"a\", point 1, x: found inf, allowed a finite number");
+    assert!(message(with((1.0, 2e12))).ends_with("allowed -1e12 to 1e12"));
     let mut chart = bars();
     chart.series[1].values[2] = Some(f64::NEG_INFINITY);
     assert_eq!(
-        said(chart.to_svg()),
+        message(chart.to_svg()),
         "series \"round robin\", group \"congestion\": found -inf, allowed a finite number"
     );
     chart.series[1].values[2] = Some(100.5);
-    assert!(said(chart.to_svg()).ends_with("found 100.5, allowed 0 to 100, the range of the axis"));
+    assert!(message(chart.to_svg()).ends_with("found 100.5, allowed 0 to 100, the range of the axis"));
     chart.series[1].values.pop();
-    assert_eq!(said(chart.to_svg()), "series \"round robin\", values: found 2, allowed 3, one for each group");
+    assert_eq!(message(chart.to_svg()), "series \"round robin\", values: found 2, allowed 3, one for each group");
     let mut chart = states();
     chart.series[0].points[1].1 = 1.5;
-    assert_eq!(said(chart.to_svg()), "series \"Seam\", point 1, y: found 1.5, allowed a whole number, 0 to 2");
+    assert_eq!(message(chart.to_svg()), "series \"Seam\", point 1, y: found 1.5, allowed a whole number, 0 to 2");
     chart.series[0].points[1] = (-1.0, 1.0);
-    assert!(said(chart.to_svg()).starts_with("series \"Seam\", point 1, x: found -1, allowed at least the x of"));
+    assert!(message(chart.to_svg()).starts_with("series \"Seam\", point 1, x: found -1, allowed at least the x of"));
     let twice = lines().series(Series::new("third", 0, [(0.0, 0.0)]));
     assert_eq!(
-        said(twice.to_svg()),
+        message(twice.to_svg()),
         "series \"third\", style: found 0, the style of \"Seam\" too, allowed a style of its own"
     );
     let wide = (0..6).fold(BarChart::new("t", Axis::new("y")).groups(["g"]), |chart, style| {
         chart.series(BarSeries::new("s", style, [Some(-1e12)]))
     });
-    assert!(said(wide.to_svg()).starts_with("values, as text: found \"-1,000,000,000,000\""));
+    assert!(message(wide.to_svg()).starts_with("values, as text: found \"-1,000,000,000,000\""));
 }
 
 #[test]
@@ -224,7 +226,10 @@ proptest! {
         title in name(),
         label in name(),
         groups in prop::collection::vec(name(), 1..12),
-        series in prop::collection::vec((name(), prop::collection::vec(prop::option::weighted(0.9, value()), 12)), 1..=MAX_SERIES),
+        series in prop::collection::vec(
+            (name(), prop::collection::vec(prop::option::weighted(0.9, value()), 12)),
+            1..=MAX_SERIES,
+        ),
     ) {
         let chart = BarChart::new(title, Axis::new(label)).groups(groups.clone());
         let chart = series.into_iter().enumerate().fold(chart, |chart, (style, (name, values))| {

@@ -24,14 +24,14 @@ fn char_width(c: char, size: f64, bold: bool) -> f64 {
     em * size * if bold { 1.15 } else { 1.0 }
 }
 
-/// Breaks a text into lines of at most `most` pixels: at blanks, which then vanish, after `_`, `-`
+/// Breaks a text into lines of at most `max_width` pixels: at blanks, which then vanish, after `_`, `-`
 /// and `/`, and inside a word only where it is wider than a line. At least one line.
-pub(crate) fn wrap(text: &str, size: f64, bold: bool, most: f64) -> Vec<String> {
+pub(crate) fn wrap(text: &str, size: f64, bold: bool, max_width: f64) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = String::new();
     for piece in pieces(text) {
         let together = line.clone() + piece;
-        if width(together.trim_end(), size, bold) <= most {
+        if width(together.trim_end(), size, bold) <= max_width {
             line = together;
             continue;
         }
@@ -40,7 +40,7 @@ pub(crate) fn wrap(text: &str, size: f64, bold: bool, most: f64) -> Vec<String> 
         }
         line = String::new();
         for c in piece.chars() {
-            if c != ' ' && !line.is_empty() && width(&line, size, bold) + char_width(c, size, bold) > most {
+            if c != ' ' && !line.is_empty() && width(&line, size, bold) + char_width(c, size, bold) > max_width {
                 lines.push(std::mem::take(&mut line));
             }
             line.push(c);
@@ -112,9 +112,9 @@ mod tests {
     #[test]
     fn every_line_of_a_wrapped_text_is_within_the_width() {
         let text = "p99 of the slowdown, by policy and by the kind of failure/degradation_that_was_injected";
-        for most in [40.0, 80.0, 200.0, 2000.0] {
-            for line in wrap(text, 12.0, true, most) {
-                assert!(width(&line, 12.0, true) <= most, "{line:?} at {most}");
+        for max_width in [40.0, 80.0, 200.0, 2000.0] {
+            for line in wrap(text, 12.0, true, max_width) {
+                assert!(width(&line, 12.0, true) <= max_width, "{line:?} at {max_width}");
             }
         }
     }

@@ -91,7 +91,7 @@ pub(super) fn run(trials: &Trials) -> Result<Baselines, BadEpisode> {
         let seeds = if policy.draws() { SEEDS } else { 1 };
         let mut played = Vec::new();
         for seed in 0..seeds {
-            played.extend(trials.under("baseline_comparison", policy, seed)?);
+            played.extend(trials.run_policy("baseline_comparison", policy, seed)?);
         }
         Ok((policy, Standing { seeds, ..standing(&played) }))
     };
@@ -114,9 +114,9 @@ fn standing(played: &[Played]) -> Standing {
             }
         }
     }
-    let mean_p99_ms = |asks: fn(f64) -> bool| {
-        let asks = routes().filter(|routed| asks(routed.workload.effective_criticality()));
-        rounded(mean(asks.filter_map(Routed::on).map(|one| one.health.p99_latency_ms)), 1)
+    let mean_p99_ms = |includes: fn(f64) -> bool| {
+        let selected = routes().filter(|routed| includes(routed.workload.effective_criticality()));
+        rounded(mean(selected.filter_map(Routed::on).map(|one| one.health.p99_latency_ms)), 1)
     };
     let chosen = || routes().filter_map(|routed| routed.decision.assessments.get(routed.chosen?));
     let admissions = routes().filter(|routed| routed.chosen.is_some()).count();
@@ -135,9 +135,9 @@ fn standing(played: &[Played]) -> Standing {
         mean_fae: rounded(mean(chosen().map(|found| found.fae)), 3),
         strict_mean_p99_ms: mean_p99_ms(|criticality| criticality >= STRICT_FROM),
         tolerant_mean_p99_ms: mean_p99_ms(|criticality| criticality <= TOLERANT_UP_TO),
-        strict_trials: strict.of,
-        tolerant_trials: tolerant.of,
-        headroom_trials: headroom.of,
+        strict_trials: strict.total,
+        tolerant_trials: tolerant.total,
+        headroom_trials: headroom.total,
     }
 }
 

@@ -41,7 +41,7 @@ pub struct BoundaryPoint {
 }
 
 pub(super) fn run(trials: &Trials) -> Result<Boundary, BadEpisode> {
-    let played = trials.of("admissibility_boundary")?;
+    let played = trials.run_seam("admissibility_boundary")?;
     let points = played.chunks(TRIALS).enumerate().map(|(index, chunk)| point(index + 1, chunk)).collect();
     Ok(Boundary { points })
 }

@@ -76,9 +76,9 @@ fn hysteresis(reports: &[(Profile, Report)]) -> Result<String, ChartError> {
     let chart =
         LineChart::steps("One noisy path, judged four ways", Axis::new("sample"), Axis::named("path state", names));
     let line = |name: String, style: usize, stability: &Stability| {
-        let place = |state: &PathState| PathState::ALL.iter().position(|one| one == state).unwrap_or(0) as f64;
+        let level = |state: &PathState| PathState::ALL.iter().position(|one| one == state).unwrap_or(0) as f64;
         let points = stability.states.iter().enumerate();
-        Series::new(name, style, points.map(|(sample, state)| ((sample + 1) as f64, place(state))))
+        Series::new(name, style, points.map(|(sample, state)| ((sample + 1) as f64, level(state))))
     };
     let mut chart = chart.footnote(SOURCE);
     for (at, (profile, report)) in reports.iter().enumerate() {
@@ -109,8 +109,8 @@ fn scarcity(reports: &[(Profile, Report)]) -> Result<String, ChartError> {
 fn baselines(reports: &[(Profile, Report)]) -> Result<String, ChartError> {
     let seam = reports.iter().rev().map(|(profile, report)| (format!("seam {profile}"), report, Policy::Seam));
     let others = reports.iter().take(1).flat_map(|(_, report)| {
-        let rivals = report.baseline_comparison.standings.iter().filter(|(policy, _)| *policy != Policy::Seam);
-        rivals.map(move |(policy, _)| (policy.to_string(), report, *policy))
+        let baselines = report.baseline_comparison.standings.iter().filter(|(policy, _)| *policy != Policy::Seam);
+        baselines.map(move |(policy, _)| (policy.to_string(), report, *policy))
     });
     let shown: Vec<_> = seam
         .chain(others)

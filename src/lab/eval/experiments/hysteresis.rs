@@ -42,7 +42,7 @@ pub struct Stability {
 }
 
 pub(super) fn run(trials: &Trials) -> Result<Hysteresis, BadEpisode> {
-    let mut played = trials.of("hysteresis_stability")?.into_iter().map(|played| Stability::of(played.states));
+    let mut played = trials.run_seam("hysteresis_stability")?.into_iter().map(|played| Stability::of(played.states));
     let mut next = || played.next().ok_or(BadEpisode { line: 0, what: "hysteresis_stability: missing".to_owned() });
     let (default, no_hysteresis_baseline) = (next()?, next()?);
     let count = |stability: &Stability| i64::try_from(stability.oscillation_count).unwrap_or(i64::MAX);
@@ -65,7 +65,7 @@ impl Stability {
 }
 
 fn oscillations(states: &[PathState]) -> usize {
-    let in_vain = |at: usize| {
+    let is_oscillation = |at: usize| {
         let (Some(before), Some(state)) = (at.checked_sub(1).and_then(|before| states.get(before)), states.get(at))
         else {
             return false;
@@ -77,7 +77,7 @@ fn oscillations(states: &[PathState]) -> usize {
         };
         before != state && states.iter().skip(at + 1).take(within).any(|later| later != state)
     };
-    (0..states.len()).filter(|&at| in_vain(at)).count()
+    (0..states.len()).filter(|&at| is_oscillation(at)).count()
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ pub struct ScarcityPoint {
 }
 
 pub(super) fn run(trials: &Trials) -> Result<Scarcity, BadEpisode> {
-    let played = trials.of("alternate_scarcity")?;
+    let played = trials.run_seam("alternate_scarcity")?;
     let mut by_count = BTreeMap::<usize, Vec<&Routed>>::new();
     for routed in played.iter().flat_map(|played| &played.routes) {
         by_count.entry(routed.candidates.len().saturating_sub(1)).or_default().push(routed);

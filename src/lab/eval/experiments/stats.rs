@@ -2,16 +2,16 @@
 
 use crate::base::model::PathState;
 
-/// A ratio: `met` out of `of`.
+/// A ratio: `met` out of `total`.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Share {
-    pub(super) of: u32,
+    pub(super) total: u32,
     pub(super) met: u32,
 }
 
 impl Share {
     pub(super) fn count(&mut self, met: bool) {
-        self.of += 1;
+        self.total += 1;
         self.met += u32::from(met);
     }
 
@@ -23,7 +23,7 @@ impl Share {
 
     /// The percentage, to one decimal; 0 if nothing was counted.
     pub(super) fn pct(self) -> f64 {
-        if self.of == 0 { 0.0 } else { rounded(f64::from(self.met) * 100.0 / f64::from(self.of), 1) }
+        if self.total == 0 { 0.0 } else { rounded(f64::from(self.met) * 100.0 / f64::from(self.total), 1) }
     }
 }
 

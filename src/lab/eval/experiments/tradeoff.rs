@@ -36,7 +36,7 @@ pub struct TradeoffPoint {
 }
 
 pub(super) fn run(trials: &Trials) -> Result<Tradeoff, BadEpisode> {
-    let played = trials.of("capacity_tradeoff")?;
+    let played = trials.run_seam("capacity_tradeoff")?;
     let mut by_fill = BTreeMap::<u32, Vec<&Routed>>::new();
     for routed in played.iter().flat_map(|played| &played.routes) {
         let healthy = routed.candidates.iter().find(|candidate| candidate.target.pool.as_str() == HEALTHY);

@@ -12,12 +12,12 @@ pub(super) struct Trials {
 
 impl Trials {
     /// Every episode of an experiment as Seam plays it.
-    pub(super) fn of(&self, experiment: &str) -> Result<Vec<Played>, BadEpisode> {
-        self.under(experiment, Policy::Seam, 0)
+    pub(super) fn run_seam(&self, experiment: &str) -> Result<Vec<Played>, BadEpisode> {
+        self.run_policy(experiment, Policy::Seam, 0)
     }
 
     /// Every episode of an experiment as `policy` plays it with `seed`.
-    pub(super) fn under(&self, experiment: &str, policy: Policy, seed: u64) -> Result<Vec<Played>, BadEpisode> {
+    pub(super) fn run_policy(&self, experiment: &str, policy: Policy, seed: u64) -> Result<Vec<Played>, BadEpisode> {
         let episodes = self.episodes.iter().enumerate().filter(|(_, episode)| episode.experiment == experiment);
         let mut chooser = Chooser::new(policy, seed);
         let play = |(index, episode): (usize, &Episode)| {

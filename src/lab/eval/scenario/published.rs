@@ -15,14 +15,14 @@ const SOFT_FRACTION: f64 = 0.75;
 /// Name, pattern, base latency in milliseconds, samples, active sessions.
 type PoolRow = (&'static str, FaultPattern, f64, u32, u32);
 /// Class, the pattern of the pool it is expected on, whether it must be there.
-type AskRow = (&'static str, FaultPattern, Binding);
+type RequestRow = (&'static str, FaultPattern, Binding);
 
 struct Row {
     name: ScenarioName,
     title: &'static str,
     node: &'static str,
     pools: &'static [PoolRow],
-    asks: &'static [AskRow],
+    asks: &'static [RequestRow],
 }
 
 /// A healthy path has a base latency of 2 ms. A path has 24 samples unless the publication says otherwise.
@@ -91,7 +91,7 @@ impl Row {
             title: self.title,
             node: NodeName::new(self.node).ok()?,
             pools: self.pools.iter().map(pool).collect::<Option<_>>()?,
-            asks: self.asks.iter().map(ask).collect::<Option<_>>()?,
+            asks: self.asks.iter().map(request).collect::<Option<_>>()?,
         })
     }
 }
@@ -102,7 +102,7 @@ fn pool(&(name, pattern, base_ms, samples, active_sessions): &PoolRow) -> Option
     Some(PoolSetup { pool, pattern, base_ms, samples, capacity })
 }
 
-fn ask(&(class, pattern, binding): &AskRow) -> Option<Ask> {
+fn request(&(class, pattern, binding): &RequestRow) -> Option<Ask> {
     let workload = builtin_workloads().into_iter().find(|workload| workload.name.as_str() == class)?;
     Some(Ask { workload: Arc::new(workload), expected: Expected { pattern, binding } })
 }

@@ -14,26 +14,26 @@ use crate::io::journal::Said;
 /// values come from another build and have only the fields that it knew.
 pub(super) fn departure(recorded: &[impl AsRef<[u8]>], replayed: &[Said]) -> Option<(String, String)> {
     let mut was = recorded.iter().map(|bytes| from_named(bytes.as_ref()).unwrap_or_default());
-    let mut is = replayed.iter().map(|said| {
+    let mut is = replayed.iter().map(|output| {
         let mut bytes = Vec::new();
         // A value that fails to serialise becomes null, which matches no recorded value.
-        append_named("output", said, &mut bytes).and_then(|()| from_named(&bytes)).unwrap_or_default()
+        append_named("output", output, &mut bytes).and_then(|()| from_named(&bytes)).unwrap_or_default()
     });
     loop {
         match (was.next(), is.next()) {
             (None, None) => return None,
             (Some(was), Some(is)) if alike(&was, &is) => {}
             (was, is) => {
-                let (said, says) = (words(was.as_ref()), words(is.as_ref()));
-                if said != says {
-                    return Some((said, says));
+                let (recorded_text, replayed_text) = (describe(was.as_ref()), describe(is.as_ref()));
+                if recorded_text != replayed_text {
+                    return Some((recorded_text, replayed_text));
                 }
                 let (differing, _) = fields(&was, &is);
                 let field = differing.iter().find(|field| field.recorded.is_some() && field.replayed.is_some());
-                let Some(field) = field else { return Some((said, "something else".to_owned())) };
+                let Some(field) = field else { return Some((recorded_text, "something else".to_owned())) };
                 let value = |value: &Option<Value>| value.as_ref().map(Value::to_string).unwrap_or_default();
-                let said = format!("{said}, {} {}", field.field, value(&field.recorded));
-                return Some((said, value(&field.replayed)));
+                let recorded_text = format!("{recorded_text}, {} {}", field.field, value(&field.recorded));
+                return Some((recorded_text, value(&field.replayed)));
             }
         }
     }
@@ -54,9 +54,9 @@ fn alike(was: &Value, is: &Value) -> bool {
 }
 
 /// A short description of an output, such as `decided d1`.
-fn words(said: Option<&Value>) -> String {
-    let Some(said) = said else { return "nothing".to_owned() };
-    let Some(record) = said.get("Decided") else { return short(&format_args!("{said}")) };
+fn describe(output: Option<&Value>) -> String {
+    let Some(output) = output else { return "nothing".to_owned() };
+    let Some(record) = output.get("Decided") else { return short(&format_args!("{output}")) };
     let text = |value: Option<&Value>| value.and_then(Value::as_str).map(str::to_owned);
     let chosen = record.get("chosen");
     let node = text(chosen.and_then(|chosen| chosen.get("node")));
@@ -98,7 +98,8 @@ mod tests {
         let none: [Vec<u8>; 0] = [];
         assert_eq!(departure(&none, &[]), None);
         assert_eq!(departure(&[recorded(json!({"Frozen": true}))], &frozen), None);
-        let both = |said: &str, says: &str| Some((said.to_owned(), says.to_owned()));
+        let both =
+            |recorded_text: &str, replayed_text: &str| Some((recorded_text.to_owned(), replayed_text.to_owned()));
         let other = [recorded(json!({"Frozen": false}))];
         assert_eq!(departure(&other, &frozen), both("{\"Frozen\":false}", "{\"Frozen\":true}"));
         assert_eq!(departure(&none, &frozen), both("nothing", "{\"Frozen\":true}"));

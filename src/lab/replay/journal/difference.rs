@@ -93,7 +93,7 @@ pub struct FieldDifference {
 impl Wrong {
     /// Describes the first pair of outputs for which `differ` is true, field by field. Lists both sides instead if
     /// their lengths differ, or if that pair differs in kind.
-    pub(super) fn said(recorded: &[Said], replayed: &[Said], differ: impl Fn(&Said, &Said) -> bool) -> Self {
+    pub(super) fn from_outputs(recorded: &[Said], replayed: &[Said], differ: impl Fn(&Said, &Said) -> bool) -> Self {
         // If the lengths differ, outputs at the same index may be unrelated.
         let comparable = recorded.len() == replayed.len();
         let pair = recorded.iter().zip(replayed).find(|(recorded, replayed)| differ(recorded, replayed));
@@ -103,7 +103,7 @@ impl Wrong {
                 Self::Said { what: name(was), fields, more }
             }
             _ => {
-                let names = |said: &[Said]| said.iter().take(MAX_FIELDS).map(name).collect();
+                let names = |outputs: &[Said]| outputs.iter().take(MAX_FIELDS).map(name).collect();
                 Self::SaidOthers { recorded: names(recorded), replayed: names(replayed) }
             }
         }
@@ -266,14 +266,14 @@ mod tests {
         let (frozen, thawed) = (Said::Frozen(true), Said::Frozen(false));
         let differ = |recorded: &Said, replayed: &Said| recorded != replayed;
         let both = [frozen.clone(), thawed.clone()];
-        let fewer = Wrong::said(&both, &both[1..], differ);
+        let fewer = Wrong::from_outputs(&both, &both[1..], differ);
         let Wrong::SaidOthers { recorded, replayed } = &fewer else { panic!("{fewer:?}") };
         assert_eq!((recorded.len(), replayed.len()), (2, 1));
-        let more = Wrong::said(&both[..1], &both, differ);
+        let more = Wrong::from_outputs(&both[..1], &both, differ);
         assert!(
             matches!(&more, Wrong::SaidOthers { recorded, replayed } if (recorded.len(), replayed.len()) == (1, 2))
         );
-        let other = Wrong::said(&both, &[frozen.clone(), frozen], differ);
+        let other = Wrong::from_outputs(&both, &[frozen.clone(), frozen], differ);
         assert!(matches!(&other, Wrong::Said { fields, .. } if fields.len() == 1), "{other:?}");
     }
 

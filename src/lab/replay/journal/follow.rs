@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::axis::Axis;
 use super::departure::departure;
 use super::difference::{Difference, Wrong, fields};
-use super::life::Place;
 use super::outputs::{kinds, short};
+use super::reader::Place;
 use super::report::CoreReport;
 use crate::base::codec::{self, Blob};
 use crate::base::core::{Core, Mono};
@@ -59,11 +59,11 @@ pub fn in_step() -> bool {
 }
 
 /// A core that can be restored from a journal and fed its recorded inputs.
-pub(super) trait Played: Taped {
+pub(super) trait Replayable: Taped {
     /// `None` if the snapshot is insufficient or belongs to another core.
     fn restored(snapshot: Snapshot) -> Option<Self>;
 
-    fn told(input: Input, costs: Costs) -> Option<Self::Input>;
+    fn extract_input(input: Input, costs: Costs) -> Option<Self::Input>;
 }
 
 /// The replay state of one core.
@@ -83,7 +83,7 @@ pub(super) struct Track<C: Core> {
     replayed: Vec<u8>,
 }
 
-impl<C: Played> Track<C> {
+impl<C: Replayable> Track<C> {
     pub(super) fn new() -> Self {
         Self {
             core: Err(Lost::NoSnapshot),
@@ -108,7 +108,7 @@ impl<C: Played> Track<C> {
     }
 
     /// Marks the core's state as unknown until its next snapshot.
-    pub(super) fn lose(&mut self, why: Lost) {
+    pub(super) fn invalidate(&mut self, why: Lost) {
         self.core = Err(why);
     }
 
@@ -120,7 +120,7 @@ impl<C: Played> Track<C> {
         }
         if let Ok(core) = &self.core {
             let own = core.taped_snapshot();
-            let (recorded, replayed) = (weighed(&snapshot), weighed(&own));
+            let (recorded, replayed) = (size_and_hash(&snapshot), size_and_hash(&own));
             if recorded == replayed {
                 self.report.snapshots_compared += 1;
                 return true;
@@ -128,13 +128,13 @@ impl<C: Played> Track<C> {
             let (fields, more) = fields(&snapshot, &own);
             let (recorded_bytes, replayed_bytes) = (recorded.0, replayed.0);
             let wrong = Wrong::Snapshot { fields, more, recorded_bytes, replayed_bytes };
-            self.differs(axis, self.last, place, None, wrong);
+            self.record_difference(axis, self.last, place, None, wrong);
         }
         // Restoring from a snapshot that no real core produced may panic.
         match guarded(|| C::restored(snapshot)) {
             Ok(Some(core)) => self.core = Ok(core),
             Ok(None) => self.core = Err(Lost::MeshRunning),
-            Err(message) => self.differs(axis, self.last, place, None, Wrong::Panicked { message }),
+            Err(message) => self.record_difference(axis, self.last, place, None, Wrong::Panicked { message }),
         }
         self.core.is_ok()
     }
@@ -153,7 +153,7 @@ impl<C: Played> Track<C> {
 
     /// Replays one step and adds its outputs to `hash`. `recorded` holds the step's outputs if another build wrote it.
     /// Returns a description if this build's rules diverge from those outputs.
-    pub(super) fn turn(
+    pub(super) fn replay_step(
         &mut self,
         axis: Axis,
         place: &Place,
@@ -173,55 +173,55 @@ impl<C: Played> Track<C> {
                 return None;
             }
         };
-        let input = C::told(turn.input, costs)?;
+        let input = C::extract_input(turn.input, costs)?;
         self.out.clear();
         let stepped = guarded(|| core.step(turn.now, input.clone(), &mut self.out));
         if let Err(message) = stepped {
             hash.update(&[C::PART as u8]).update(message.as_bytes());
             if self.foreign.is_some() {
-                return self.departs(("did not panic", &format!("panic: {message}")));
+                return self.record_departure(("did not panic", &format!("panic: {message}")));
             }
-            self.differs(axis, turn.now.mono, place, Some(short(&input)), Wrong::Panicked { message });
+            self.record_difference(axis, turn.now.mono, place, Some(short(&input)), Wrong::Panicked { message });
             return None;
         }
         let digest = digest(&self.out, &mut self.replayed);
         hash.update(&[C::PART as u8]).update(&digest.to_le_bytes());
-        let said: Vec<Said> = self.out.iter().filter_map(C::said).collect();
+        let outputs: Vec<Said> = self.out.iter().filter_map(C::said).collect();
         if let Some(header) = &self.foreign {
             // Ignore kinds of output that the other build could not record.
-            let said: Vec<Said> = said.into_iter().filter(|said| header.says(said.kind())).collect();
-            if let Some((said, says)) = departure(recorded, &said) {
-                return self.departs((&said, &says));
+            let outputs: Vec<Said> = outputs.into_iter().filter(|output| header.says(output.kind())).collect();
+            if let Some((recorded_text, replayed_text)) = departure(recorded, &outputs) {
+                return self.record_departure((&recorded_text, &replayed_text));
             }
             self.report.verified += 1;
             return None;
         }
-        let same_said = same(&turn.said, &said, &mut self.recorded, &mut self.replayed);
-        if same_said && digest == turn.digest {
+        let same_outputs = same(&turn.said, &outputs, &mut self.recorded, &mut self.replayed);
+        if same_outputs && digest == turn.digest {
             self.report.verified += 1;
             return None;
         }
-        let wrong = if same_said {
+        let wrong = if same_outputs {
             Wrong::Digest { replayed: kinds(&self.out) }
         } else {
             let differ = |was: &Said, is: &Said| !same(was, is, &mut Vec::new(), &mut Vec::new());
-            Wrong::said(&turn.said, &said, differ)
+            Wrong::from_outputs(&turn.said, &outputs, differ)
         };
-        self.differs(axis, turn.now.mono, place, Some(short(&input)), wrong);
+        self.record_difference(axis, turn.now.mono, place, Some(short(&input)), wrong);
         None
     }
 
     /// Records a divergence from another build's rules. The core's later steps are no longer comparable.
-    fn departs(&mut self, (said, says): (&str, &str)) -> Option<String> {
+    fn record_departure(&mut self, (recorded_text, replayed_text): (&str, &str)) -> Option<String> {
         self.report.departures += 1;
         self.core = Err(Lost::OtherRules);
         let build = self.foreign.as_ref().map_or("", |header| header.build.as_str());
         let (part, turn) = (C::PART, self.report.turns);
-        Some(format!("{build} {said}, this build {says} ({part} core, step {turn})"))
+        Some(format!("{build} {recorded_text}, this build {replayed_text} ({part} core, step {turn})"))
     }
 
     /// Counts a difference, keeps the first one, and marks the core's state as unknown.
-    fn differs(&mut self, axis: Axis, at: Mono, place: &Place, input: Option<String>, wrong: Wrong) {
+    fn record_difference(&mut self, axis: Axis, at: Mono, place: &Place, input: Option<String>, wrong: Wrong) {
         self.report.differences += 1;
         let difference = || Difference {
             part: C::PART,
@@ -240,7 +240,7 @@ impl<C: Played> Track<C> {
 }
 
 /// A snapshot's size in bytes and its hash, so that comparing a large core needs no two serialised copies.
-fn weighed(snapshot: &Snapshot) -> (u64, blake3::Hash) {
+fn size_and_hash(snapshot: &Snapshot) -> (u64, blake3::Hash) {
     let mut hasher = blake3::Hasher::new();
     let mut buffered = BufWriter::new(&mut hasher);
     // An unserialisable value was never recorded, and writing to a hasher cannot fail.
@@ -271,49 +271,49 @@ fn guarded<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     })
 }
 
-impl Played for HealthCore {
+impl Replayable for HealthCore {
     fn restored(snapshot: Snapshot) -> Option<Self> {
         let Snapshot::Health(snapshot) = snapshot else { return None };
         Some(Self::restore(*snapshot))
     }
 
-    fn told(input: Input, _: Costs) -> Option<Self::Input> {
+    fn extract_input(input: Input, _: Costs) -> Option<Self::Input> {
         let Input::Health(input) = input else { return None };
         Some(input)
     }
 }
 
-impl Played for CostedPolicy {
+impl Replayable for CostedPolicy {
     fn restored(snapshot: Snapshot) -> Option<Self> {
         let Snapshot::Policy(snapshot) = snapshot else { return None };
         Some(Self::restore(*snapshot))
     }
 
-    fn told(input: Input, costs: Costs) -> Option<Self::Input> {
+    fn extract_input(input: Input, costs: Costs) -> Option<Self::Input> {
         let Input::Policy(input) = input else { return None };
         Some(CostedInput { input, costs })
     }
 }
 
-impl Played for Ledger {
+impl Replayable for Ledger {
     fn restored(snapshot: Snapshot) -> Option<Self> {
         let Snapshot::Ledger(snapshot) = snapshot else { return None };
         Some(Self::restore(*snapshot))
     }
 
-    fn told(input: Input, _: Costs) -> Option<Self::Input> {
+    fn extract_input(input: Input, _: Costs) -> Option<Self::Input> {
         let Input::Ledger(input) = input else { return None };
         Some(input)
     }
 }
 
-impl Played for MeshCore {
+impl Replayable for MeshCore {
     fn restored(snapshot: Snapshot) -> Option<Self> {
         let Snapshot::Mesh(snapshot) = snapshot else { return None };
         Some(Self::restore(*snapshot))
     }
 
-    fn told(input: Input, _: Costs) -> Option<Self::Input> {
+    fn extract_input(input: Input, _: Costs) -> Option<Self::Input> {
         let Input::Mesh(input) = input else { return None };
         Some(input)
     }

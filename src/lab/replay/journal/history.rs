@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::axis::Axis;
-use super::life::LifeReader;
 use super::merge::Merged;
+use super::reader::LifeReader;
 use crate::base::model::{Generation, NodeName};
 use crate::io::journal::{self, Header, JournalError, Reader};
 

@@ -5,19 +5,19 @@ use std::collections::BinaryHeap;
 
 use super::axis::Axis;
 use super::history::Life;
-use super::life::{Item, LifeReader, What};
+use super::reader::{Item, LifeReader, What};
 
 /// The items of several incarnations, ordered by time. Each incarnation's items keep their order, and its files are
 /// open only from its first item to its last.
 pub struct Merged<'a> {
     lives: &'a [Life],
-    under_way: Vec<Option<UnderWay<'a>>>,
+    cursors: Vec<Option<Cursor<'a>>>,
     /// The time of each incarnation's next item. Ties go by node and generation.
     next: BinaryHeap<Reverse<(u64, usize)>>,
 }
 
 /// An incarnation that is being read.
-struct UnderWay<'a> {
+struct Cursor<'a> {
     reader: LifeReader<'a>,
     axis: Axis,
     /// Never decreases within an incarnation.
@@ -49,13 +49,13 @@ impl<'a> Merged<'a> {
         };
         Self {
             lives,
-            under_way: lives.iter().map(|_| None).collect(),
+            cursors: lives.iter().map(|_| None).collect(),
             next: lives.iter().enumerate().map(start).collect(),
         }
     }
 
     /// Reads an incarnation's next item and queues it by time.
-    fn read_on(&mut self, index: usize, mut reader: LifeReader<'a>, axis: Axis, at_ns: u64) {
+    fn read_next(&mut self, index: usize, mut reader: LifeReader<'a>, axis: Axis, at_ns: u64) {
         let Some(item) = reader.next() else { return };
         let now = match &item.what {
             What::Entry(entry) => entry.now(),
@@ -63,8 +63,8 @@ impl<'a> Merged<'a> {
             What::Missing(_) | What::Broken(_) | What::Skipped(_) => None,
         };
         let at_ns = now.map_or(at_ns, |now| axis.at_ns(now.mono)).max(at_ns);
-        if let Some(slot) = self.under_way.get_mut(index) {
-            *slot = Some(UnderWay { reader, axis, at_ns, item });
+        if let Some(slot) = self.cursors.get_mut(index) {
+            *slot = Some(Cursor { reader, axis, at_ns, item });
             self.next.push(Reverse((at_ns, index)));
         }
     }
@@ -77,10 +77,10 @@ impl<'a> Iterator for Merged<'a> {
         loop {
             let Reverse((start_ns, index)) = self.next.pop()?;
             let life = self.lives.get(index)?;
-            match self.under_way.get_mut(index).and_then(Option::take) {
-                None => self.read_on(index, life.items(), life.axis().unwrap_or_default(), start_ns),
-                Some(UnderWay { reader, axis, at_ns, item }) => {
-                    self.read_on(index, reader, axis, at_ns);
+            match self.cursors.get_mut(index).and_then(Option::take) {
+                None => self.read_next(index, life.items(), life.axis().unwrap_or_default(), start_ns),
+                Some(Cursor { reader, axis, at_ns, item }) => {
+                    self.read_next(index, reader, axis, at_ns);
                     return Some(MergedItem { life, index, at_ns, item });
                 }
             }

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::life::{Item, Place, What};
 use super::outputs::short;
+use super::reader::{Item, Place, What};
 use super::tally::Tally;
 use crate::base::model::{Generation, NodeName, coded};
 use crate::io::journal::{Entry, Part, Skipped, Unknown};
@@ -89,8 +89,8 @@ impl Overview {
             What::Broken(broken) if broken.is_of_other_format() => (Noted::OtherFormat, broken.fault.to_string()),
             What::Broken(broken) => (Noted::Damaged, broken.fault.to_string()),
             What::Entry(Entry::Gap(gap)) => {
-                let turns = if gap.lost == 1 { "step" } else { "steps" };
-                (Noted::Gap, format!("gap: {} {} {turns} not recorded", gap.lost, gap.part))
+                let noun = if gap.lost == 1 { "step" } else { "steps" };
+                (Noted::Gap, format!("gap: {} {} {noun} not recorded", gap.lost, gap.part))
             }
             What::Entry(Entry::Panicked(input, _)) => {
                 (Noted::Panicked, format!("the {} core panicked at this input: {}", input.part(), short_input(input)))
@@ -104,13 +104,13 @@ impl Overview {
                 Entry::Snapshot(_) | Entry::Turn(_) | Entry::Closed(_) | Entry::Heard(..) | Entry::Unknown(_),
             ) => return,
         };
-        self.note(noted, &item.place, text);
+        self.add_note(noted, &item.place, text);
     }
 
-    pub(super) fn note(&mut self, noted: Noted, place: &Place, text: String) {
+    pub(super) fn add_note(&mut self, noted: Noted, place: &Place, text: String) {
         // Divergences can recur in every segment, so cap them lower to leave space for notes on damage.
-        let most = if noted == Noted::OtherRules { MAX_NOTES / 2 } else { MAX_NOTES };
-        if self.notes.len() < most {
+        let limit = if noted == Noted::OtherRules { MAX_NOTES / 2 } else { MAX_NOTES };
+        if self.notes.len() < limit {
             self.notes.push(Note { noted, file: place.path.to_path_buf(), at: place.at, text });
         } else {
             self.notes_left_out += 1;

@@ -13,8 +13,8 @@ pub(super) fn short(value: &impl Debug) -> String {
     cut(value, SHORT)
 }
 
-fn cut(value: &impl Debug, most: usize) -> String {
-    let mut text = Cut { text: String::new(), left: most };
+fn cut(value: &impl Debug, max_chars: usize) -> String {
+    let mut text = Cut { text: String::new(), left: max_chars };
     if write!(text, "{value:?}").is_err() {
         text.text.push('…');
     }
@@ -49,8 +49,8 @@ pub(super) fn kinds(outputs: &[impl Debug]) -> BTreeMap<String, u64> {
 }
 
 /// A short description of a recorded output.
-pub(super) fn name(said: &Said) -> String {
-    match said {
+pub(super) fn name(output: &Said) -> String {
+    match output {
         Said::Decided(record) => match &record.request_id {
             Some(request) => format!("decision {} of request {request}", record.id),
             None => format!("decision {}", record.id),

@@ -9,8 +9,8 @@ use serde::Serialize;
 use super::difference::Difference;
 use super::follow::Lost;
 use super::history::{History, Life};
-use super::life::Item;
 use super::note::Overview;
+use super::reader::Item;
 use super::verify::Verifier;
 use crate::io::journal::Part;
 
@@ -152,15 +152,15 @@ impl Report {
 }
 
 impl History {
-    /// Replays each incarnation in turn. `heard` is a progress callback: for each item it gets how many of the
+    /// Replays each incarnation in turn. For each item, `progress` gets how many of the
     /// history's [bytes](Self::bytes) have been read.
-    pub fn verify(&self, mut heard: impl FnMut(u64)) -> Report {
+    pub fn verify(&self, mut progress: impl FnMut(u64)) -> Report {
         let mut hash = blake3::Hasher::new();
         let mut before = 0;
         let mut verified = Vec::new();
         for life in self.lives() {
             let mut verifier = Verifier::new(life.node.clone(), life.generation);
-            let _ = each(life, before, &mut heard, |item| {
+            let _ = each(life, before, &mut progress, |item| {
                 verifier.take(item);
                 ControlFlow::Continue(())
             });
@@ -172,25 +172,25 @@ impl History {
         Report { lives: verified, strays: self.stray_reports(), hash: hash.finalize().to_hex().to_string() }
     }
 
-    /// Passes every item to `take`, one incarnation after another, until it breaks. `heard` reports progress as in
+    /// Passes every item to `take`, one incarnation after another, until it breaks. `progress` is called as in
     /// [`verify`](Self::verify).
-    pub fn each_item(&self, mut heard: impl FnMut(u64), mut take: impl FnMut(&Life, Item) -> ControlFlow<()>) {
+    pub fn each_item(&self, mut progress: impl FnMut(u64), mut take: impl FnMut(&Life, Item) -> ControlFlow<()>) {
         let mut before = 0;
         for life in self.lives() {
-            if each(life, before, &mut heard, |item| take(life, item)).is_break() {
+            if each(life, before, &mut progress, |item| take(life, item)).is_break() {
                 return;
             }
             before += life.bytes();
         }
     }
 
-    /// Summarises each incarnation without replaying it. `heard` reports progress as in [`verify`](Self::verify).
-    pub fn overviews(&self, mut heard: impl FnMut(u64)) -> Vec<Overview> {
+    /// Summarises each incarnation without replaying it. `progress` is called as in [`verify`](Self::verify).
+    pub fn overviews(&self, mut progress: impl FnMut(u64)) -> Vec<Overview> {
         let mut before = 0;
         let mut overviews = Vec::new();
         for life in self.lives() {
             let mut overview = Overview::new(life.node.clone(), life.generation);
-            let _ = each(life, before, &mut heard, |item| {
+            let _ = each(life, before, &mut progress, |item| {
                 overview.take(&item);
                 ControlFlow::Continue(())
             });
@@ -208,11 +208,11 @@ impl History {
     }
 }
 
-/// Passes an incarnation's items to `take` until it breaks, and reports the bytes read to `heard`.
+/// Passes an incarnation's items to `take` until it breaks, and reports the bytes read to `progress`.
 fn each(
     life: &Life,
     before: u64,
-    heard: &mut impl FnMut(u64),
+    progress: &mut impl FnMut(u64),
     mut take: impl FnMut(Item) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
     let mut segments = life.segments.iter();
@@ -225,7 +225,7 @@ fn each(
             behind += segment.bytes;
             current = segments.next();
         }
-        heard(behind.saturating_add(item.place.at));
+        progress(behind.saturating_add(item.place.at));
         take(item)?;
     }
     ControlFlow::Continue(())

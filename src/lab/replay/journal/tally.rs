@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::axis::Axis;
-use super::life::{Item, What};
+use super::reader::{Item, What};
 use crate::base::model::Outcome;
 use crate::io::journal::{Entry, Header, Part, Said, Skipped, Unknown};
 
@@ -97,10 +97,10 @@ impl Tally {
         }
         match entry {
             Entry::Snapshot(_) => {}
-            Entry::Turn(turn) => self.turn(Some(turn.input.part()), &turn.said),
+            Entry::Turn(turn) => self.count_step(Some(turn.input.part()), &turn.said),
             Entry::Unknown(Unknown { panicked: true, .. }) => self.panics += 1,
             // An entry without a time was a snapshot.
-            Entry::Unknown(Unknown { part, now, said, .. }) => self.turn(now.map(|_| *part), said),
+            Entry::Unknown(Unknown { part, now, said, .. }) => self.count_step(now.map(|_| *part), said),
             Entry::Gap(gap) => {
                 self.gaps += 1;
                 self.lost_turns = self.lost_turns.saturating_add(gap.lost);
@@ -111,11 +111,11 @@ impl Tally {
         }
     }
 
-    fn turn(&mut self, part: Option<Part>, said: &[Said]) {
+    fn count_step(&mut self, part: Option<Part>, outputs: &[Said]) {
         part.into_iter().for_each(|part| *self.turns.entry(part).or_default() += 1);
-        for said in said {
-            if let Said::Decided(record) = said {
-                self.decided(record.workload.name.as_str(), record.outcome);
+        for output in outputs {
+            if let Said::Decided(record) = output {
+                self.count_decision(record.workload.name.as_str(), record.outcome);
             }
         }
     }
@@ -124,7 +124,7 @@ impl Tally {
         self.to_ms = Some(self.to_ms.map_or(ms, |last| last.max(ms)));
     }
 
-    fn decided(&mut self, class: &str, outcome: Outcome) {
+    fn count_decision(&mut self, class: &str, outcome: Outcome) {
         self.decisions += 1;
         let known = self.outcomes.contains_key(class) || self.outcomes.len() < MAX_CLASSES;
         let class = if known { class } else { "other" };

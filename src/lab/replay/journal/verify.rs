@@ -2,8 +2,8 @@
 
 use super::axis::Axis;
 use super::follow::{Lost, Track};
-use super::life::{Item, Place, What};
 use super::note::{Noted, Overview};
+use super::reader::{Item, Place, What};
 use super::report::LifeReport;
 use crate::base::model::{Generation, NodeName};
 use crate::cores::health::HealthCore;
@@ -45,29 +45,29 @@ impl Verifier {
     pub fn take(&mut self, item: Item) {
         self.overview.take(&item);
         let axis = self.overview.tally.axis();
-        let Item { place, what, said, costs } = item;
+        let Item { place, what, outputs, costs } = item;
         match what {
             What::Segment(header) => self.segment(&header),
-            What::Missing(_) => self.lose_all(Lost::Missing),
-            What::Broken(_) => self.lose_all(Lost::Damage),
+            What::Missing(_) => self.invalidate_all(Lost::Missing),
+            What::Broken(_) => self.invalidate_all(Lost::Damage),
             What::Entry(Entry::Snapshot(snapshot)) => self.snapshot(axis, &place, snapshot),
             What::Entry(Entry::Turn(turn)) => {
                 let hash = &mut self.hash;
                 let departure = match &turn.input {
-                    Input::Health(_) => self.health.turn(axis, &place, turn, costs, &said, hash),
-                    Input::Policy(_) => self.policy.turn(axis, &place, turn, costs, &said, hash),
-                    Input::Ledger(_) => self.ledger.turn(axis, &place, turn, costs, &said, hash),
-                    Input::Mesh(_) => self.mesh.turn(axis, &place, turn, costs, &said, hash),
+                    Input::Health(_) => self.health.replay_step(axis, &place, turn, costs, &outputs, hash),
+                    Input::Policy(_) => self.policy.replay_step(axis, &place, turn, costs, &outputs, hash),
+                    Input::Ledger(_) => self.ledger.replay_step(axis, &place, turn, costs, &outputs, hash),
+                    Input::Mesh(_) => self.mesh.replay_step(axis, &place, turn, costs, &outputs, hash),
                 };
                 if let Some(departure) = departure {
-                    self.overview.note(Noted::OtherRules, &place, departure);
+                    self.overview.add_note(Noted::OtherRules, &place, departure);
                 }
             }
             // The core's state after an unknown entry is unknown too.
-            What::Entry(Entry::Unknown(unknown)) => self.lose(unknown.part, Lost::NotUnderstood),
+            What::Entry(Entry::Unknown(unknown)) => self.invalidate(unknown.part, Lost::NotUnderstood),
             What::Skipped(_) => {}
-            What::Entry(Entry::Gap(gap)) => self.lose(gap.part, Lost::Gap),
-            What::Entry(Entry::Panicked(input, _)) => self.lose(input.part(), Lost::Panicked),
+            What::Entry(Entry::Gap(gap)) => self.invalidate(gap.part, Lost::Gap),
+            What::Entry(Entry::Panicked(input, _)) => self.invalidate(input.part(), Lost::Panicked),
             What::Entry(Entry::Closed(_) | Entry::Heard(..)) => {}
         }
     }
@@ -97,30 +97,30 @@ impl Verifier {
 
     fn snapshot(&mut self, axis: Axis, place: &Place, snapshot: Snapshot) {
         let part = snapshot.part();
-        let goes_on = match part {
+        let is_known = match part {
             Part::Health => self.health.snapshot(axis, place, snapshot),
             Part::Policy => self.policy.snapshot(axis, place, snapshot),
             Part::Ledger => self.ledger.snapshot(axis, place, snapshot),
             Part::Mesh => self.mesh.snapshot(axis, place, snapshot),
         };
-        let known = self.overview.notes.iter().any(|note| note.noted == Noted::MeshRunning);
-        if part == Part::Mesh && !goes_on && !known {
+        let is_noted = self.overview.notes.iter().any(|note| note.noted == Noted::MeshRunning);
+        if part == Part::Mesh && !is_known && !is_noted {
             let text =
                 "the mesh core cannot be verified from here on: it has a snapshot only at the start of an incarnation";
-            self.overview.note(Noted::MeshRunning, place, text.to_owned());
+            self.overview.add_note(Noted::MeshRunning, place, text.to_owned());
         }
     }
 
-    fn lose(&mut self, part: Part, why: Lost) {
+    fn invalidate(&mut self, part: Part, why: Lost) {
         match part {
-            Part::Health => self.health.lose(why),
-            Part::Policy => self.policy.lose(why),
-            Part::Ledger => self.ledger.lose(why),
-            Part::Mesh => self.mesh.lose(why),
+            Part::Health => self.health.invalidate(why),
+            Part::Policy => self.policy.invalidate(why),
+            Part::Ledger => self.ledger.invalidate(why),
+            Part::Mesh => self.mesh.invalidate(why),
         }
     }
 
-    fn lose_all(&mut self, why: Lost) {
-        Part::ALL.iter().for_each(|part| self.lose(*part, why));
+    fn invalidate_all(&mut self, why: Lost) {
+        Part::ALL.iter().for_each(|part| self.invalidate(*part, why));
     }
 }

@@ -71,11 +71,11 @@ impl Stream {
             mono: Mono(self.began.mono.0.saturating_add(nanos(&arrival))),
             wall_ms: self.began.wall_ms.saturating_add(arrival.at_ms as u64),
         };
-        Ok(self.name().map(|request_id| (at, question(arrival, self.number, request_id))))
+        Ok(self.name().map(|request_id| (at, route_input(arrival, self.number, request_id))))
     }
 
     /// Whether any requests remain.
-    pub(super) fn is_left(&mut self) -> bool {
+    pub(super) fn has_more(&mut self) -> bool {
         self.arrivals.peek().is_some()
     }
 
@@ -90,7 +90,7 @@ fn nanos(arrival: &Arrival) -> u64 {
     (arrival.at_ms * 1e6) as u64
 }
 
-fn question(arrival: Arrival, key: u64, request_id: RequestId) -> policy::Input {
+fn route_input(arrival: Arrival, key: u64, request_id: RequestId) -> policy::Input {
     let request = RouteRequest::new(arrival.workload, arrival.kv_bytes);
     policy::Input::Route { key, request_id, request, traceparent: None }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::book::{Change, Closed, Observed, Rule};
-use super::spread::Spread;
+use super::histogram::Histogram;
+use super::pending::{Change, Observed, PendingRequest, Rule};
 use super::{Chooser, Imported, MAX_CHANGES, Report, ThresholdChange, chosen_path};
 use crate::base::model::{PathId, PathState, Workload, WorkloadName};
 use crate::cores::policy::explain::explain_candidate;
@@ -96,36 +96,37 @@ impl Tallies {
         }
     }
 
-    pub(super) fn next_life(&mut self) {
+    pub(super) fn next_incarnation(&mut self) {
         self.diverged = false;
     }
 
-    pub(super) fn count(&mut self, closed: &Closed) {
+    pub(super) fn count(&mut self, closed: &PendingRequest) {
         if self.recorded && closed.recorded.is_empty() {
             self.not_decided += 1;
             return;
         }
-        let tried = &closed.tried;
-        let seam = chosen_path(&tried.seam);
+        let decided = &closed.decided;
+        let seam = chosen_path(&decided.seam);
         let recorded = closed.recorded.first().map(|record| chosen_path(record));
         self.requests += 1;
         self.as_first_chosen += u64::from(recorded.as_ref() == Some(&seam));
         self.estimates += u64::from(self.diverged);
-        if let Some(changed) = &tried.changed
+        if let Some(changed) = &decided.changed
             && changed.as_deref().ok().and_then(chosen_path) != seam
         {
             // Incarnations are processed in sequence, but may overlap in time.
-            self.first_change = Some(self.first_change.map_or(tried.at.wall_ms, |first| first.min(tried.at.wall_ms)));
+            self.first_change =
+                Some(self.first_change.map_or(decided.at.wall_ms, |first| first.min(decided.at.wall_ms)));
             match self.changes.len() < MAX_CHANGES {
                 true => self.changes.push(change(closed, changed.as_deref(), self.diverged)),
                 false => self.changes_left_out += 1,
             }
             self.diverged = true;
         }
-        let choices = tried.choices.iter().map(|(chooser, path)| (*chooser, path));
+        let choices = decided.choices.iter().map(|(chooser, path)| (*chooser, path));
         let recorded = recorded.as_ref().map(|path| (Chooser::Recorded, path));
         for (chooser, path) in recorded.into_iter().chain(choices) {
-            let class = (tried.seam.workload.name.clone(), chooser);
+            let class = (decided.seam.workload.name.clone(), chooser);
             self.rows.entry(chooser).or_default().count(closed, path.as_ref(), *path != seam);
             if self.classes.len() < MAX_CLASS_ROWS || self.classes.contains_key(&class) {
                 self.classes.entry(class).or_default().count(closed, path.as_ref(), *path != seam);
@@ -169,14 +170,14 @@ struct Tally {
     tolerant: u64,
     tolerant_on_degraded: u64,
     tolerant_on_healthy: u64,
-    observed: Spread,
+    observed: Histogram,
     observed_lost: u64,
     not_observed: u64,
 }
 
 impl Tally {
-    fn count(&mut self, closed: &Closed, chosen: Option<&PathId>, differs: bool) {
-        let workload: &Workload = &closed.tried.seam.workload;
+    fn count(&mut self, closed: &PendingRequest, chosen: Option<&PathId>, differs: bool) {
+        let workload: &Workload = &closed.decided.seam.workload;
         let (strict, tolerant) = (is_strict(workload), is_tolerant(workload));
         self.requests += 1;
         self.differs += u64::from(differs);
@@ -221,26 +222,26 @@ impl Tally {
 }
 
 /// A path's state under the recorded rules when the request arrived.
-fn state_of(closed: &Closed, path: &PathId) -> Option<PathState> {
-    let records = std::iter::once(&closed.tried.seam).chain(closed.recorded.first());
+fn state_of(closed: &PendingRequest, path: &PathId) -> Option<PathState> {
+    let records = std::iter::once(&closed.decided.seam).chain(closed.recorded.first());
     let mut candidates = records.flat_map(|record| &record.candidates);
     candidates.find(|candidate| candidate.target.path.as_ref() == Some(path)).map(|candidate| candidate.path_state)
 }
 
-fn change(closed: &Closed, changed: Result<&DecisionRecord, &String>, estimate: bool) -> Change {
-    let tried = &closed.tried;
-    let (from, to) = (chosen_path(&tried.seam), changed.ok().and_then(chosen_path));
+fn change(closed: &PendingRequest, changed: Result<&DecisionRecord, &String>, estimate: bool) -> Change {
+    let decided = &closed.decided;
+    let (from, to) = (chosen_path(&decided.seam), changed.ok().and_then(chosen_path));
     let now = from.as_ref().and_then(|path| judged(changed.ok()?, path));
-    let then = to.as_ref().and_then(|path| judged(&tried.seam, path));
+    let then = to.as_ref().and_then(|path| judged(&decided.seam, path));
     let judged = [("changed rules:", &now), ("recorded rules:", &then)];
     let why: Vec<String> = match changed {
-        Ok(_) => judged.iter().filter_map(|(when, said)| Some(format!("{when} {}", said.as_ref()?.0))).collect(),
+        Ok(_) => judged.iter().filter_map(|(when, verdict)| Some(format!("{when} {}", verdict.as_ref()?.0))).collect(),
         Err(problem) => vec![format!("changed rules: refused, {problem}")],
     };
     Change {
-        at: tried.at.wall_ms,
-        request_id: tried.request_id.clone(),
-        workload: tried.seam.workload.name.clone(),
+        at: decided.at.wall_ms,
+        request_id: decided.request_id.clone(),
+        workload: decided.seam.workload.name.clone(),
         from: from.map(|path| path.to_string()),
         to: to.map(|path| path.to_string()),
         why: why.join("; "),

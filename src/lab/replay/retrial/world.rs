@@ -10,7 +10,7 @@ use crate::cores::policy::{self, Costs, Policy, RouteProblem};
 use crate::io::journal::{Part, Snapshot};
 
 /// A decision, or why there is none.
-pub(super) type Answer = Result<Arc<DecisionRecord>, RouteProblem>;
+pub(super) type RouteResult = Result<Arc<DecisionRecord>, RouteProblem>;
 
 /// One node's health and policy cores.
 ///
@@ -22,13 +22,13 @@ pub(super) struct World {
     policy: Option<Policy>,
     now: Mono,
     reports: Vec<health::Output>,
-    answers: Vec<policy::Output>,
+    policy_outputs: Vec<policy::Output>,
 }
 
 impl World {
     pub(super) fn new(rules: Rules) -> Self {
-        let (reports, answers) = (Vec::new(), Vec::new());
-        Self { rules, health: None, policy: None, now: Mono::default(), reports, answers }
+        let (reports, policy_outputs) = (Vec::new(), Vec::new());
+        Self { rules, health: None, policy: None, now: Mono::default(), reports, policy_outputs }
     }
 
     /// Restores a core from a snapshot, unless that core is already running.
@@ -38,7 +38,7 @@ impl World {
                 let rules = self.rules.health(snapshot.settings.clone());
                 let mut core = HealthCore::restore((**snapshot).clone());
                 if rules != snapshot.settings {
-                    let now = self.forward(now);
+                    let now = self.monotonic(now);
                     core.step(now, health::Input::Configure(rules), &mut self.reports);
                     self.reports.clear();
                 }
@@ -48,8 +48,8 @@ impl World {
                 let mut core = Policy::restore((**snapshot).clone());
                 core.forget_requests();
                 let rules = self.rules.policy(core.settings().clone());
-                core.step(self.forward(now), policy::Input::Configure(Box::new(rules)), &mut self.answers);
-                self.answers.clear();
+                core.step(self.monotonic(now), policy::Input::Configure(Box::new(rules)), &mut self.policy_outputs);
+                self.policy_outputs.clear();
                 self.policy = Some(core);
             }
             _ => {}
@@ -66,7 +66,7 @@ impl World {
     }
 
     pub(super) fn health(&mut self, now: Now, input: health::Input) {
-        let now = self.forward(now);
+        let now = self.monotonic(now);
         let Some(core) = &mut self.health else { return };
         let input = match input {
             health::Input::Configure(settings) => health::Input::Configure(self.rules.health(settings)),
@@ -75,15 +75,15 @@ impl World {
         core.step(now, input, &mut self.reports);
         for report in self.reports.drain(..) {
             if let (health::Output::Report(report), Some(policy)) = (report, &mut self.policy) {
-                policy.step(now, policy::Input::Report(report), &mut self.answers);
+                policy.step(now, policy::Input::Report(report), &mut self.policy_outputs);
             }
         }
-        self.answers.clear();
+        self.policy_outputs.clear();
     }
 
     /// Feeds the policy an input, unless it belongs to an individual request.
     pub(super) fn policy(&mut self, now: Now, input: policy::Input) {
-        let now = self.forward(now);
+        let now = self.monotonic(now);
         let Some(core) = &mut self.policy else { return };
         let input = match input {
             policy::Input::Report(_) if self.health.is_some() => return,
@@ -99,7 +99,7 @@ impl World {
             | policy::Input::Renewed { .. }
             | policy::Input::Unheard { .. }
             | policy::Input::Cancel { .. } => return,
-            told @ (policy::Input::Peer { .. }
+            other @ (policy::Input::Peer { .. }
             | policy::Input::PeerGone { .. }
             | policy::Input::Load { .. }
             | policy::Input::Host { .. }
@@ -107,40 +107,40 @@ impl World {
             | policy::Input::Report(_)
             | policy::Input::Override { .. }
             | policy::Input::Withdraw { .. }
-            | policy::Input::Tick) => told,
+            | policy::Input::Tick) => other,
         };
-        core.step(now, input, &mut self.answers);
-        self.answers.clear();
+        core.step(now, input, &mut self.policy_outputs);
+        self.policy_outputs.clear();
     }
 
     /// Whether the node has a health report for one of its paths and knows a host's load. Until then it is starting up,
     /// and can only refuse.
     pub(super) fn routes(&self, now: Now) -> bool {
-        let heard = |policy: &Policy| {
+        let is_informed = |policy: &Policy| {
             let view = policy.view();
             view.paths(now).any(|path| path.age_ms.is_some()) && view.loads(now).next().is_some()
         };
-        self.health.is_some() && self.policy.as_ref().is_some_and(heard)
+        self.health.is_some() && self.policy.as_ref().is_some_and(is_informed)
     }
 
     /// Decides a request as a dry run, or returns why it is invalid. `None` while the policy core's state is unknown.
-    pub(super) fn decide(&mut self, now: Now, question: &policy::Input, costs: &Costs) -> Option<Answer> {
-        let now = self.forward(now);
-        let mut question = question.clone();
-        let (policy::Input::Route { request, .. } | policy::Input::Serve { request, .. }) = &mut question else {
+    pub(super) fn decide(&mut self, now: Now, input: &policy::Input, costs: &Costs) -> Option<RouteResult> {
+        let now = self.monotonic(now);
+        let mut input = input.clone();
+        let (policy::Input::Route { request, .. } | policy::Input::Serve { request, .. }) = &mut input else {
             return None;
         };
         request.dry_run = true;
         let core = self.policy.as_mut()?;
-        core.step_with_costs(now, question, costs.clone(), &mut self.answers);
-        self.answers.drain(..).find_map(|output| match output {
+        core.step_with_costs(now, input, costs.clone(), &mut self.policy_outputs);
+        self.policy_outputs.drain(..).find_map(|output| match output {
             policy::Output::Answer { result, .. } => Some(result),
             _ => None,
         })
     }
 
     /// Keeps time monotonic: steps of different cores can reach the journal microseconds out of order.
-    fn forward(&mut self, now: Now) -> Now {
+    fn monotonic(&mut self, now: Now) -> Now {
         self.now = self.now.max(now.mono);
         Now { mono: self.now, ..now }
     }

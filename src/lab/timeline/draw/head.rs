@@ -1,6 +1,6 @@
 //! Title, legend and notes.
 
-use super::processes::{Has, draw_frozen, draw_hole};
+use super::processes::{LegendExtras, draw_frozen, draw_hole};
 use super::sheet::{Shape, Sheet};
 use crate::base::model::{PathState, STRICT_FROM};
 use crate::lab::eval::chart::ink::Ink;
@@ -11,13 +11,13 @@ const LINE: f64 = 18.0;
 const SAMPLE: f64 = 24.0;
 
 /// Draws the title, the counts and the legend.
-pub(super) fn draw(sheet: &mut Sheet, title: &str, counts: &str, has: Has) {
+pub(super) fn draw(sheet: &mut Sheet, title: &str, counts: &str, extras: LegendExtras) {
     sheet.y += 15.0;
     lines(sheet, TITLE, 22.0, title);
     sheet.y += 1.0;
     lines(sheet, AXIS, LINE, counts);
     sheet.y += 8.0;
-    legend(sheet, has);
+    legend(sheet, extras);
     sheet.y += 14.0;
 }
 
@@ -29,9 +29,9 @@ pub(super) fn notes(sheet: &mut Sheet, notes: &[String]) {
     }
 }
 
-fn lines(sheet: &mut Sheet, face: Face, line: f64, words: &str) {
-    for words in face.wrap(words, sheet.width - 2.0 * PAD) {
-        sheet.text((PAD, sheet.y), face, &words);
+fn lines(sheet: &mut Sheet, face: Face, line: f64, text: &str) {
+    for text in face.wrap(text, sheet.width - 2.0 * PAD) {
+        sheet.text((PAD, sheet.y), face, &text);
         sheet.y += line;
     }
 }
@@ -48,7 +48,7 @@ enum Sample {
     Mark(Shape),
 }
 
-fn legend(sheet: &mut Sheet, has: Has) {
+fn legend(sheet: &mut Sheet, extras: LegendExtras) {
     let states = PathState::ALL.iter().map(|state| (Sample::State(*state), state.as_str().to_owned()));
     let marks = [
         (Sample::Unknown, "not known".to_owned()),
@@ -61,9 +61,9 @@ fn legend(sheet: &mut Sheet, has: Has) {
         (Sample::Mark(Shape::Square), "closed in order".to_owned()),
     ];
     let seldom = [
-        (has.frozen, Sample::Frozen, "a process was frozen"),
-        (has.hole, Sample::Hole, "missing in the journal"),
-        (has.late, Sample::Mark(Shape::From), "recorded from here on"),
+        (extras.frozen, Sample::Frozen, "a process was frozen"),
+        (extras.hole, Sample::Hole, "missing in the journal"),
+        (extras.late, Sample::Mark(Shape::From), "recorded from here on"),
     ];
     let seldom = seldom.into_iter().filter(|(there, ..)| *there).map(|(_, sample, name)| (sample, name.to_owned()));
     sheet.line(format_args!("<g class=\"legend\">"));

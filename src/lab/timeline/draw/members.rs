@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use super::sheet::{Mark, Shape, Sheet};
 use crate::base::model::NodeName;
 use crate::lab::eval::chart::ink::{self, Ink};
-use crate::lab::timeline::facts::{Facts, Member, Move, Moved, Window};
+use crate::lab::timeline::facts::{Facts, Member, MemberEvent, MemberEventKind, Window};
 use crate::lab::timeline::time::{clock, length};
 
 /// The most members that get a lane.
-const MOST: usize = 60;
+const MAX_MEMBERS: usize = 60;
 /// The most overridden paths and hosts that get a lane.
-const MOST_OVERRIDES: usize = 40;
+const MAX_OVERRIDES: usize = 40;
 /// A member first seen this soon after an observer's start counts as already present, in milliseconds.
 const SETTLED_MS: u64 = 10_000;
 const HEIGHT: f64 = 22.0;
@@ -23,13 +23,13 @@ pub(super) fn draw(sheet: &mut Sheet, facts: &Facts) {
         return;
     }
     let still = facts.members.len() - moved.len();
-    let left_out = moved.len().saturating_sub(MOST);
+    let left_out = moved.len().saturating_sub(MAX_MEMBERS);
     let mut more = if still == 0 { String::new() } else { format!("{still} there throughout") };
     if left_out > 0 {
         more += &format!("; {left_out} more that came or went are not drawn");
     }
     sheet.heading("Members", &more);
-    for (name, member) in moved.into_iter().take(MOST) {
+    for (name, member) in moved.into_iter().take(MAX_MEMBERS) {
         draw_member(sheet, facts, name, member);
     }
 }
@@ -37,25 +37,26 @@ pub(super) fn draw(sheet: &mut Sheet, facts: &Facts) {
 /// Whether the member left, restarted, or joined after its observer had settled.
 fn has_moved(facts: &Facts, member: &Member, window: Window) -> bool {
     let start = |observer: &NodeName, at: u64| {
-        let lives = facts.lives.iter().filter(|life| life.node == *observer && life.opened <= at);
-        lives.map(|life| life.opened).max().unwrap_or(0)
+        let incarnations =
+            facts.incarnations.iter().filter(|incarnation| incarnation.node == *observer && incarnation.opened <= at);
+        incarnations.map(|incarnation| incarnation.opened).max().unwrap_or(0)
     };
-    let counts = |moved: &Move| match moved.kind {
-        Moved::Went | Moved::Restarted => true,
-        Moved::Came => moved.at.saturating_sub(start(&moved.observer, moved.at)) > SETTLED_MS,
+    let counts = |moved: &MemberEvent| match moved.kind {
+        MemberEventKind::Left | MemberEventKind::Restarted => true,
+        MemberEventKind::Joined => moved.at.saturating_sub(start(&moved.observer, moved.at)) > SETTLED_MS,
     };
-    member.moves.iter().any(|moved| (window.from..=window.to).contains(&moved.at) && counts(moved))
+    member.events.iter().any(|moved| (window.from..=window.to).contains(&moved.at) && counts(moved))
 }
 
 fn draw_member(sheet: &mut Sheet, facts: &Facts, name: &NodeName, member: &Member) {
     let window = sheet.scale.window;
-    let went = member.moves.iter().filter(|moved| moved.kind == Moved::Went).map(|moved| &moved.observer);
+    let went = member.events.iter().filter(|moved| moved.kind == MemberEventKind::Left).map(|moved| &moved.observer);
     let (went, all) = (went.collect::<BTreeSet<_>>().len(), member.seen.len());
-    let behind = if went == 0 { String::new() } else { format!("{went} of {all} saw it go") };
+    let summary = if went == 0 { String::new() } else { format!("{went} of {all} saw it go") };
     let seen = format!("known to {all} of the nodes whose journals these are");
     sheet.begin("member", HEIGHT, &format!("member {name}, {seen}"));
     let middle = sheet.y + 11.0;
-    sheet.names(middle + 4.0, name.as_str(), &behind);
+    sheet.names(middle + 4.0, name.as_str(), &summary);
     for (from, to, here, gone) in presence(facts, member, window) {
         let across = (sheet.scale.x(from), sheet.scale.x(to));
         if across.0 >= across.1 {
@@ -76,50 +77,50 @@ fn draw_member(sheet: &mut Sheet, facts: &Facts, name: &NodeName, member: &Membe
             }
         }
     }
-    let mark = |moved: &Move| {
+    let mark = |moved: &MemberEvent| {
         let (shape, did) = match moved.kind {
-            Moved::Came => (Shape::Up, "came"),
-            Moved::Restarted => (Shape::Up, "came in a new life"),
-            Moved::Went => (Shape::Down, "went"),
+            MemberEventKind::Joined => (Shape::Up, "came"),
+            MemberEventKind::Restarted => (Shape::Up, "came in a new life"),
+            MemberEventKind::Left => (Shape::Down, "went"),
         };
-        Mark { at: moved.at, shape, words: format!("{name} {did}, says {}", moved.observer) }
+        Mark { at: moved.at, shape, label: format!("{name} {did}, says {}", moved.observer) }
     };
-    let within = |moved: &&Move| (window.from..=window.to).contains(&moved.at);
-    sheet.marks(middle, member.moves.iter().filter(within).map(mark).collect());
+    let within = |moved: &&MemberEvent| (window.from..=window.to).contains(&moved.at);
+    sheet.marks(middle, member.events.iter().filter(within).map(mark).collect());
     sheet.end();
     sheet.y += HEIGHT;
 }
 
 /// Periods of (from, to, observers that see it as a member, observers that see it as gone).
 fn presence(facts: &Facts, member: &Member, window: Window) -> Vec<(u64, u64, usize, usize)> {
-    let mut turns: Vec<u64> = vec![window.from, window.to];
+    let mut boundaries: Vec<u64> = vec![window.from, window.to];
     for seen in member.seen.values() {
-        let end = facts.lives.get(seen.life).map_or(window.to, |life| life.last);
-        turns.extend(seen.changes.iter().map(|(at, _)| *at).chain([end]));
+        let end = facts.incarnations.get(seen.incarnation).map_or(window.to, |incarnation| incarnation.last);
+        boundaries.extend(seen.changes.iter().map(|(at, _)| *at).chain([end]));
     }
-    turns.retain(|at| (window.from..=window.to).contains(at));
-    turns.sort_unstable();
-    turns.dedup();
+    boundaries.retain(|at| (window.from..=window.to).contains(at));
+    boundaries.sort_unstable();
+    boundaries.dedup();
     // One pass over each observer's changes, in step with the boundaries.
-    let mut said: Vec<(usize, usize)> = vec![(0, 0); turns.len()];
+    let mut votes: Vec<(usize, usize)> = vec![(0, 0); boundaries.len()];
     for seen in member.seen.values() {
-        let end = facts.lives.get(seen.life).map_or(window.to, |life| life.last);
+        let end = facts.incarnations.get(seen.incarnation).map_or(window.to, |incarnation| incarnation.last);
         let mut changes = seen.changes.iter().peekable();
         let mut state = None;
-        for (at, said) in turns.iter().zip(&mut said) {
+        for (at, votes) in boundaries.iter().zip(&mut votes) {
             while let Some((_, then)) = changes.next_if(|(change, _)| change <= at) {
                 state = *then;
             }
             match state.filter(|_| *at < end) {
-                Some(true) => said.0 += 1,
-                Some(false) => said.1 += 1,
+                Some(true) => votes.0 += 1,
+                Some(false) => votes.1 += 1,
                 None => {}
             }
         }
     }
-    let ends = turns.iter().skip(1);
+    let ends = boundaries.iter().skip(1);
     let mut all: Vec<(u64, u64, usize, usize)> = Vec::new();
-    for ((from, to), (here, gone)) in turns.iter().zip(ends).zip(said) {
+    for ((from, to), (here, gone)) in boundaries.iter().zip(ends).zip(votes) {
         match all.last_mut() {
             Some(last) if (last.2, last.3) == (here, gone) => last.1 = *to,
             _ => all.push((*from, *to, here, gone)),
@@ -131,11 +132,13 @@ fn presence(facts: &Facts, member: &Member, window: Window) -> Vec<(u64, u64, us
 /// Draws each override for as long as it was in effect.
 pub(super) fn overrides(sheet: &mut Sheet, facts: &Facts) {
     let window = sheet.scale.window;
-    let end = |life: usize| facts.lives.get(life).map_or(window.to, |life| life.last);
+    let end =
+        |incarnation: usize| facts.incarnations.get(incarnation).map_or(window.to, |incarnation| incarnation.last);
     let mut lanes = Vec::new();
     for ((node, target), spans) in &facts.overrides {
-        let held =
-            spans.iter().map(|span| (span.from, if span.open { span.to.min(end(span.life)) } else { span.to }, span));
+        let held = spans
+            .iter()
+            .map(|span| (span.from, if span.open { span.to.min(end(span.incarnation)) } else { span.to }, span));
         let held: Vec<_> = held.filter(|(from, to, _)| *from <= window.to && *to >= window.from).collect();
         if !held.is_empty() {
             lanes.push((node, target, held));
@@ -144,10 +147,10 @@ pub(super) fn overrides(sheet: &mut Sheet, facts: &Facts) {
     if lanes.is_empty() {
         return;
     }
-    let left_out = lanes.len().saturating_sub(MOST_OVERRIDES);
+    let left_out = lanes.len().saturating_sub(MAX_OVERRIDES);
     let more = if left_out == 0 { String::new() } else { format!("{left_out} more are not drawn") };
     sheet.heading("Overrides", &more);
-    for (node, target, held) in lanes.into_iter().take(MOST_OVERRIDES) {
+    for (node, target, held) in lanes.into_iter().take(MAX_OVERRIDES) {
         sheet.begin("override", HEIGHT, &format!("override of {target} at {node}"));
         let floor = sheet.y + 16.0;
         sheet.names(sheet.y + 15.0, &target.to_string(), &format!("at {node}"));

@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
+use super::captions::plural;
 use super::sheet::{Mark, Shape, Sheet};
-use super::words::many;
 use crate::lab::eval::chart::ink::Ink;
 use crate::lab::eval::chart::svg::tenth;
 use crate::lab::eval::chart::text;
@@ -23,16 +23,16 @@ const FLOOR: f64 = 33.0;
 const MAX_SPANS: usize = 10_000;
 
 pub(super) fn draw(sheet: &mut Sheet, facts: &Facts, folded: &Folded<'_>) {
-    let least = least_width(sheet, folded);
+    let min_width = min_span_width(sheet, folded);
     let none = Vec::new();
     for (node, group) in &folded.groups {
         let refused = facts.refused.get(*node).unwrap_or(&none);
-        sheet.heading(&format!("Paths of {node}"), &what_of(group, refused));
+        sheet.heading(&format!("Paths of {node}"), &summary_of(group, refused));
         if !refused.is_empty() {
             decisions_only(sheet, "refused", "no admissible path", refused.iter(), "refused");
         }
         for shown in &group.shown {
-            lane(sheet, shown, least);
+            lane(sheet, shown, min_width);
         }
         let [crowded_out, healthy] = names(group);
         if !group.crowded_out.is_empty() {
@@ -46,26 +46,26 @@ pub(super) fn draw(sheet: &mut Sheet, facts: &Facts, folded: &Folded<'_>) {
 
 /// The names of the lanes that stand for many paths.
 pub(super) fn names(group: &Group<'_>) -> [String; 2] {
-    let crowded_out = format!("{} with trouble", many(group.crowded_out.len() as u64, "more path"));
-    [crowded_out, format!("{} healthy throughout", many(group.healthy.len() as u64, "path"))]
+    let crowded_out = format!("{} with trouble", plural(group.crowded_out.len() as u64, "more path"));
+    [crowded_out, format!("{} healthy throughout", plural(group.healthy.len() as u64, "path"))]
 }
 
-fn what_of(group: &Group<'_>, refused: &[Decision]) -> String {
+fn summary_of(group: &Group<'_>, refused: &[Decision]) -> String {
     let bad = group.shown.len() + group.crowded_out.len();
     let all = bad + group.healthy.len();
     let decided = |lanes: &mut dyn Iterator<Item = &Lane>| lanes.map(|lane| lane.decisions.len()).sum::<usize>();
     let mut lanes = group.shown.iter().map(|shown| shown.lane).chain(group.healthy.iter().copied());
     let decisions = decided(&mut lanes) + decided(&mut group.crowded_out.iter().copied()) + refused.len();
-    let mut words =
-        format!("{bad} of {} with trouble; {}", many(all as u64, "path"), many(decisions as u64, "decision"));
+    let mut label =
+        format!("{bad} of {} with trouble; {}", plural(all as u64, "path"), plural(decisions as u64, "decision"));
     if !refused.is_empty() {
-        let _ = write!(words, ", {} refused", refused.len());
+        let _ = write!(label, ", {} refused", refused.len());
     }
-    words
+    label
 }
 
 /// The least width of a span: a pixel, or more where there would be too many of them.
-fn least_width(sheet: &Sheet, folded: &Folded<'_>) -> f64 {
+fn min_span_width(sheet: &Sheet, folded: &Folded<'_>) -> f64 {
     let shown = folded.groups.values().flat_map(|group| &group.shown);
     let spans: usize = shown.clone().map(|shown| shown.spans.len()).sum();
     if spans <= MAX_SPANS {
@@ -75,25 +75,25 @@ fn least_width(sheet: &Sheet, folded: &Folded<'_>) -> f64 {
     tenth(sheet.scale.width() * lanes as f64 / MAX_SPANS as f64).max(1.0)
 }
 
-fn lane(sheet: &mut Sheet, shown: &Shown<'_>, least: f64) {
+fn lane(sheet: &mut Sheet, shown: &Shown<'_>, min_width: f64) {
     let lane = shown.lane;
     let window = sheet.scale.window;
     let within = |transfer: &&Transfer| transfer.from <= window.to && transfer.to >= window.from;
     let transfers: Vec<&Transfer> = lane.transfers.iter().filter(within).collect();
     let failed = transfers.iter().filter(|transfer| matches!(transfer.end, Ended::Failed(_))).count();
     let name = lane.path.to_string();
-    let mut behind = many(lane.decisions.len() as u64, "decision");
+    let mut summary = plural(lane.decisions.len() as u64, "decision");
     if failed > 0 {
-        behind = format!("{} chose, {failed} failed", lane.decisions.len());
+        summary = format!("{} chose, {failed} failed", lane.decisions.len());
     }
-    let moved = many(transfers.len() as u64, "transfer");
+    let moved = plural(transfers.len() as u64, "transfer");
     let title =
-        format!("{name}: chosen by {}; {moved}, {failed} failed", many(lane.decisions.len() as u64, "decision"));
+        format!("{name}: chosen by {}; {moved}, {failed} failed", plural(lane.decisions.len() as u64, "decision"));
     sheet.begin("path", HEIGHT, &title);
     sheet.divide();
     let top = sheet.y;
-    sheet.names(top + FLOOR - 1.0, &name, &behind);
-    for Drawn { left, right, span } in legible(&shown.spans, &sheet.scale, least) {
+    sheet.names(top + FLOOR - 1.0, &name, &summary);
+    for Drawn { left, right, span } in legible(&shown.spans, &sheet.scale, min_width) {
         let long = length(span.to.saturating_sub(span.from));
         let state = span.state.map_or("not known", |state| state.as_str());
         let worst = if span.states > 1 { format!(", the worst of {} states", span.states) } else { String::new() };
@@ -101,17 +101,17 @@ fn lane(sheet: &mut Sheet, shown: &Shown<'_>, least: f64) {
         sheet.state((left, right), top + FLOOR, span.state, &title);
     }
     ticks(sheet, top, lane.decisions.iter());
-    moves(sheet, top + FLOOR + 2.0, &transfers);
+    draw_transfers(sheet, top + FLOOR + 2.0, &transfers);
     let fail = |transfer: &&Transfer| match &transfer.end {
         Ended::Failed(why) => {
-            let words = format!("a transfer failed on {name}: {why}");
-            Some(Mark { at: transfer.to, shape: Shape::Cross, words })
+            let label = format!("a transfer failed on {name}: {why}");
+            Some(Mark { at: transfer.to, shape: Shape::Cross, label })
         }
         Ended::Unknown | Ended::Delivered | Ended::Cancelled => None,
     };
     sheet.marks(top + FLOOR + 3.0, transfers.iter().filter_map(fail).collect());
     let gone = lane.gone.iter().filter(|at| (window.from..=window.to).contains(at));
-    let gone = gone.map(|at| Mark { at: *at, shape: Shape::Down, words: format!("{name} exists no longer") });
+    let gone = gone.map(|at| Mark { at: *at, shape: Shape::Down, label: format!("{name} exists no longer") });
     sheet.marks(top + FLOOR - 4.0, gone.collect());
     sheet.end();
     sheet.y += HEIGHT;
@@ -137,11 +137,11 @@ fn decisions_only<'a>(
 ) {
     const LOW: f64 = 30.0;
     let count = decisions.clone().count() as u64;
-    let behind = if what == "refused" { format!("{count} refused") } else { many(count, what) };
-    sheet.begin(class, LOW, &format!("{name}: {behind}"));
+    let summary = if what == "refused" { format!("{count} refused") } else { plural(count, what) };
+    sheet.begin(class, LOW, &format!("{name}: {summary}"));
     sheet.divide();
     let top = sheet.y;
-    sheet.names(top + DIVIDE + 4.0, name, &behind);
+    sheet.names(top + DIVIDE + 4.0, name, &summary);
     ticks(sheet, top, decisions);
     sheet.end();
     sheet.y += LOW;
@@ -153,9 +153,9 @@ fn ticks<'a>(sheet: &mut Sheet, top: f64, decisions: impl Iterator<Item = &'a De
     if columns.is_empty() {
         return;
     }
-    let most = columns.iter().map(|column| column.strict.max(column.tolerant)).max().unwrap_or(1);
+    let peak = columns.iter().map(|column| column.strict.max(column.tolerant)).max().unwrap_or(1);
     // A single decision stays visible, and the busiest column fills the height.
-    let long = |count: u32| tenth(4.5 + (TICK - 4.5) * f64::from(count - 1) / f64::from(most.max(2) - 1));
+    let long = |count: u32| tenth(4.5 + (TICK - 4.5) * f64::from(count - 1) / f64::from(peak.max(2) - 1));
     let divide = tenth(top + DIVIDE);
     let detailed = columns.len() * 2 <= sheet.details();
     for (ink, up) in [(Ink::Text, true), (Ink::Axis, false)] {
@@ -172,10 +172,10 @@ fn ticks<'a>(sheet: &mut Sheet, top: f64, decisions: impl Iterator<Item = &'a De
         if detailed {
             let mut lines = format!("<g stroke-width=\"2\" {stroke}>\n");
             for column in of_kind() {
-                let title = text::escape(&column_words(column, up));
+                let title = text::escape(&column_title(column, up));
                 let (x, long) = (x(column), long(count(column)));
                 let _ = writeln!(lines, r#"<path d="M{x} {begin}v{sign}{long}"><title>{title}</title></path>"#);
-                sheet.detail();
+                sheet.take_detail();
             }
             sheet.line(format_args!("{lines}</g>"));
         } else {
@@ -188,26 +188,26 @@ fn ticks<'a>(sheet: &mut Sheet, top: f64, decisions: impl Iterator<Item = &'a De
     }
 }
 
-fn column_words(column: &Column<'_>, strict: bool) -> String {
+fn column_title(column: &Column<'_>, strict: bool) -> String {
     let (count, kind) = if strict { (column.strict, "strict") } else { (column.tolerant, "tolerant") };
     let when = match column.first == column.last {
         true => clock(column.first),
         false => format!("{} to {}", clock(column.first), clock(column.last)),
     };
     let named = column.named.iter().filter(|decision| decision.strict == strict);
-    let names: Vec<String> = named.map(|decision| decision_words(decision)).collect();
+    let names: Vec<String> = named.map(|decision| decision_title(decision)).collect();
     let more = (count as usize).saturating_sub(names.len());
     let more = if more > 0 { format!("; {more} more") } else { String::new() };
     format!("{when}: {count} {kind}: {}{more}", names.join("; "))
 }
 
-fn decision_words(decision: &Decision) -> String {
+fn decision_title(decision: &Decision) -> String {
     let request = decision.request.as_ref().map(|request| format!(" {request}")).unwrap_or_default();
     format!("{}{request} {}", decision.class, decision.outcome)
 }
 
 /// Draws a line wherever at least one transfer was in flight.
-fn moves(sheet: &mut Sheet, y: f64, transfers: &[&Transfer]) {
+fn draw_transfers(sheet: &mut Sheet, y: f64, transfers: &[&Transfer]) {
     let mut spans: Vec<(f64, f64)> = transfers
         .iter()
         .map(|transfer| {

@@ -7,36 +7,36 @@ use std::collections::BTreeMap;
 use super::sheet::{Mark, Shape, Sheet};
 use crate::base::model::NodeName;
 use crate::lab::eval::chart::ink::{self, Ink};
-use crate::lab::timeline::facts::{End, Facts, Life, Window};
+use crate::lab::timeline::facts::{End, Facts, Incarnation, Window};
 use crate::lab::timeline::time::{clock, length};
 
 /// Up to this many processes are all drawn; beyond that, only those with notable events.
 const ALL_UP_TO: usize = 8;
 /// The most processes drawn.
-const MOST: usize = 60;
+const MAX_PROCESSES: usize = 60;
 const HEIGHT: f64 = 22.0;
 /// The minimum width of a freeze or a hole.
-const LEAST: f64 = 2.0;
+const MIN_WIDTH: f64 = 2.0;
 /// The minimum width of a hole at the end of a journal, since nothing else marks that end.
 const END: f64 = 6.0;
 
 /// The processes that are drawn, and how many are not.
 pub(super) struct Shown<'a> {
-    nodes: BTreeMap<&'a NodeName, Vec<&'a Life>>,
+    nodes: BTreeMap<&'a NodeName, Vec<&'a Incarnation>>,
     more: usize,
 }
 
 pub(super) fn shown(facts: &Facts) -> Shown<'_> {
-    let mut nodes: BTreeMap<&NodeName, Vec<&Life>> = BTreeMap::new();
-    for life in &facts.lives {
-        nodes.entry(&life.node).or_default().push(life);
+    let mut nodes: BTreeMap<&NodeName, Vec<&Incarnation>> = BTreeMap::new();
+    for incarnation in &facts.incarnations {
+        nodes.entry(&incarnation.node).or_default().push(incarnation);
     }
-    nodes.values_mut().for_each(|lives| lives.sort_by_key(|life| life.generation));
+    nodes.values_mut().for_each(|incarnations| incarnations.sort_by_key(|incarnation| incarnation.generation));
     let all = nodes.len();
     if all > ALL_UP_TO {
-        nodes.retain(|_, lives| is_remarkable(lives));
+        nodes.retain(|_, incarnations| is_remarkable(incarnations));
     }
-    let nodes: BTreeMap<_, _> = nodes.into_iter().take(MOST).collect();
+    let nodes: BTreeMap<_, _> = nodes.into_iter().take(MAX_PROCESSES).collect();
     Shown { more: all - nodes.len(), nodes }
 }
 
@@ -48,24 +48,24 @@ impl Shown<'_> {
             more => format!("{more} more, of which nothing has to be said"),
         };
         sheet.heading("Processes", &more);
-        self.nodes.iter().for_each(|(node, lives)| process(sheet, node, lives));
+        self.nodes.iter().for_each(|(node, incarnations)| process(sheet, node, incarnations));
     }
 
     /// The optional legend entries that this window needs.
-    pub(super) fn has(&self, window: Window) -> Has {
-        let lives = || self.nodes.values().flatten().filter(|life| is_within(life, window));
+    pub(super) fn legend_extras(&self, window: Window) -> LegendExtras {
+        let incarnations = || self.nodes.values().flatten().filter(|incarnation| is_within(incarnation, window));
         let meets = |from: u64, to: u64| from <= window.to && to >= window.from;
-        Has {
-            frozen: lives().any(|life| frozen(life).any(|(from, to)| meets(from, to))),
-            hole: lives().any(|life| holes(life).any(|(from, to, ..)| meets(from, to))),
-            late: lives().any(|life| life.begins_late && window.from <= life.opened),
+        LegendExtras {
+            frozen: incarnations().any(|incarnation| frozen(incarnation).any(|(from, to)| meets(from, to))),
+            hole: incarnations().any(|incarnation| holes(incarnation).any(|(from, to, ..)| meets(from, to))),
+            late: incarnations().any(|incarnation| incarnation.begins_late && window.from <= incarnation.opened),
         }
     }
 }
 
 /// The rare elements that a picture contains.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Has {
+pub(super) struct LegendExtras {
     /// A process was frozen.
     pub(super) frozen: bool,
     /// Part of a journal is missing.
@@ -74,99 +74,101 @@ pub(super) struct Has {
     pub(super) late: bool,
 }
 
-fn is_within(life: &Life, window: Window) -> bool {
-    life.opened <= window.to && life.last >= window.from
+fn is_within(incarnation: &Incarnation, window: Window) -> bool {
+    incarnation.opened <= window.to && incarnation.last >= window.from
 }
 
 /// The periods in which the process was frozen.
-fn frozen(life: &Life) -> impl Iterator<Item = (u64, u64)> {
-    life.frozen.iter().copied().chain(life.frozen_since.map(|since| (since, life.last)))
+fn frozen(incarnation: &Incarnation) -> impl Iterator<Item = (u64, u64)> {
+    incarnation.frozen.iter().copied().chain(incarnation.frozen_since.map(|since| (since, incarnation.last)))
 }
 
 /// The holes in a journal, as (from, to, description, minimum width).
-fn holes(life: &Life) -> impl Iterator<Item = (u64, u64, String, f64)> {
-    let gaps = life.gaps.iter().map(|(from, to, what)| (*from, *to, what.clone(), LEAST));
-    let end = life.interrupted.map(|(since, lacks)| {
-        let words = format!("{}, and nothing after this can be read", lacks.words());
-        (since, life.last.max(since), words, END)
+fn holes(incarnation: &Incarnation) -> impl Iterator<Item = (u64, u64, String, f64)> {
+    let gaps = incarnation.gaps.iter().map(|(from, to, what)| (*from, *to, what.clone(), MIN_WIDTH));
+    let end = incarnation.interrupted.map(|(since, causes)| {
+        let label = format!("{}, and nothing after this can be read", causes.describe());
+        (since, incarnation.last.max(since), label, END)
     });
     gaps.chain(end)
 }
 
 /// Whether there was a restart, a panic, a freeze, a rejoin or a hole in the journal.
-fn is_remarkable(lives: &[&Life]) -> bool {
-    let of_life = |life: &&Life| {
-        matches!(life.end, End::Panicked(_))
-            || !life.gaps.is_empty()
-            || !life.frozen.is_empty()
-            || life.frozen_since.is_some()
-            || life.interrupted.is_some()
-            || !life.renewed.is_empty()
+fn is_remarkable(incarnations: &[&Incarnation]) -> bool {
+    let is_notable = |incarnation: &&Incarnation| {
+        matches!(incarnation.end, End::Panicked(_))
+            || !incarnation.gaps.is_empty()
+            || !incarnation.frozen.is_empty()
+            || incarnation.frozen_since.is_some()
+            || incarnation.interrupted.is_some()
+            || !incarnation.renewed.is_empty()
     };
-    lives.len() > 1 || lives.iter().any(of_life)
+    incarnations.len() > 1 || incarnations.iter().any(is_notable)
 }
 
-fn process(sheet: &mut Sheet, node: &NodeName, lives: &[&Life]) {
-    let behind = match lives {
-        [life] => match (&life.end, life.interrupted) {
-            (End::Open, Some((_, lacks))) => lacks.short().to_owned(),
+fn process(sheet: &mut Sheet, node: &NodeName, incarnations: &[&Incarnation]) {
+    let summary = match incarnations {
+        [incarnation] => match (&incarnation.end, incarnation.interrupted) {
+            (End::Open, Some((_, causes))) => causes.short().to_owned(),
             (End::Open, None) => String::new(),
             (End::Closed, _) => "closed in order".to_owned(),
             (End::Panicked(_), _) => "panicked".to_owned(),
         },
-        lives => format!("{} lives", lives.len()),
+        incarnations => format!("{} lives", incarnations.len()),
     };
     sheet.begin("process", HEIGHT, &format!("process {node}"));
     let middle = sheet.y + 11.0;
-    sheet.names(middle + 4.0, node.as_str(), &behind);
+    sheet.names(middle + 4.0, node.as_str(), &summary);
     let window = sheet.scale.window;
     let within = |at: u64| (window.from..=window.to).contains(&at);
     let mut marks = Vec::new();
-    for life in lives {
-        if !is_within(life, window) {
+    for incarnation in incarnations {
+        if !is_within(incarnation, window) {
             continue;
         }
-        let ends = match (&life.end, life.interrupted) {
-            (End::Open, Some((_, lacks))) => lacks.words(),
+        let ends = match (&incarnation.end, incarnation.interrupted) {
+            (End::Open, Some((_, causes))) => causes.describe(),
             (End::Open, None) => "the journal ends here without a word: killed, or it still ran".to_owned(),
             (End::Closed, _) => "closed in order".to_owned(),
             (End::Panicked(part), _) => format!("the {part} core panicked"),
         };
-        let ran = length(life.last.saturating_sub(life.opened));
-        let begins = if life.begins_late { "the segments before this are not there; " } else { "" };
+        let ran = length(incarnation.last.saturating_sub(incarnation.opened));
+        let begins = if incarnation.begins_late { "the segments before this are not there; " } else { "" };
         let title = format!(
             "{node}, life {}: {} to {} ({ran}); {begins}{ends}",
-            life.generation,
-            clock(life.opened),
-            clock(life.last)
+            incarnation.generation,
+            clock(incarnation.opened),
+            clock(incarnation.last)
         );
-        let across = (sheet.scale.x(life.opened), sheet.scale.x(life.last));
+        let across = (sheet.scale.x(incarnation.opened), sheet.scale.x(incarnation.last));
         sheet.rect(across, (middle - 3.0, 6.0), &Ink::Axis.fill(), &title);
-        over(sheet, life, middle);
-        if within(life.opened) {
-            let (shape, what) = match life.begins_late {
+        over(sheet, incarnation, middle);
+        if within(incarnation.opened) {
+            let (shape, what) = match incarnation.begins_late {
                 true => (Shape::From, "is recorded from here on"),
                 false => (Shape::Up, "started"),
             };
-            let words = format!("{node} {what}, life {}", life.generation);
-            marks.push(Mark { at: life.opened, shape, words });
+            let label = format!("{node} {what}, life {}", incarnation.generation);
+            marks.push(Mark { at: incarnation.opened, shape, label });
         }
-        for at in life.renewed.iter().filter(|at| within(**at)) {
-            let words = format!("{node} appeared anew: others had taken it for down");
-            marks.push(Mark { at: *at, shape: Shape::Up, words });
+        for at in incarnation.renewed.iter().filter(|at| within(**at)) {
+            let label = format!("{node} appeared anew: others had taken it for down");
+            marks.push(Mark { at: *at, shape: Shape::Up, label });
         }
-        match life.end {
-            _ if !within(life.last) => {}
-            End::Closed => marks.push(Mark { at: life.last, shape: Shape::Square, words: format!("{node} {ends}") }),
+        match incarnation.end {
+            _ if !within(incarnation.last) => {}
+            End::Closed => {
+                marks.push(Mark { at: incarnation.last, shape: Shape::Square, label: format!("{node} {ends}") })
+            }
             End::Panicked(_) => {
-                marks.push(Mark { at: life.last, shape: Shape::Cross, words: format!("{node}: {ends}") })
+                marks.push(Mark { at: incarnation.last, shape: Shape::Cross, label: format!("{node}: {ends}") })
             }
             // The hole is already drawn, with its own title.
-            End::Open if life.interrupted.is_some() => {}
+            End::Open if incarnation.interrupted.is_some() => {}
             // No mark is needed if the journal ends where the picture does.
             End::Open if across.1 + 8.0 < sheet.scale.right => {
-                let words = format!("{node}: {ends}");
-                marks.push(Mark { at: life.last, shape: Shape::Down, words });
+                let label = format!("{node}: {ends}");
+                marks.push(Mark { at: incarnation.last, shape: Shape::Down, label });
             }
             End::Open => {}
         }
@@ -177,17 +179,20 @@ fn process(sheet: &mut Sheet, node: &NodeName, lives: &[&Life]) {
 }
 
 /// Draws an incarnation's freezes and holes over its bar.
-fn over(sheet: &mut Sheet, life: &Life, middle: f64) {
-    for (from, to) in frozen(life) {
-        let Some(across) = across(sheet, from, to, LEAST) else { continue };
+fn over(sheet: &mut Sheet, incarnation: &Incarnation, middle: f64) {
+    for (from, to) in frozen(incarnation) {
+        let Some(across) = across(sheet, from, to, MIN_WIDTH) else { continue };
         let long = length(to.saturating_sub(from));
-        let title =
-            format!("{} frozen from {} for {long}: it was late itself, so it timed no path", life.node, clock(from));
+        let title = format!(
+            "{} frozen from {} for {long}: it was late itself, so it timed no path",
+            incarnation.node,
+            clock(from)
+        );
         draw_frozen(sheet, across, middle, &title);
     }
-    for (from, to, what, least) in holes(life) {
-        let Some(across) = across(sheet, from, to, least) else { continue };
-        let title = format!("{}: {what}, {} to {}", life.node, clock(from), clock(to));
+    for (from, to, what, min_width) in holes(incarnation) {
+        let Some(across) = across(sheet, from, to, min_width) else { continue };
+        let title = format!("{}: {what}, {} to {}", incarnation.node, clock(from), clock(to));
         draw_hole(sheet, across, middle, &title);
     }
 }
@@ -202,18 +207,18 @@ pub(super) fn draw_frozen(sheet: &mut Sheet, across: (f64, f64), middle: f64, ti
 
 /// Draws a hole in a journal.
 pub(super) fn draw_hole(sheet: &mut Sheet, across: (f64, f64), middle: f64, title: &str) {
-    sheet.rect(across, (middle - 6.0, 12.0), &Ink::Card.fill(), "");
+    sheet.rect(across, (middle - 6.0, 12.0), &Ink::Background.fill(), "");
     let paint = format!(r#"fill="url(#seam-unknown)" stroke-width="1" {}"#, Ink::Series(5).stroke());
     sheet.rect(across, (middle - 6.0, 12.0), &paint, title);
 }
 
-/// The x range of a period, at least `least` pixels wide; `None` outside the window.
-fn across(sheet: &Sheet, from: u64, to: u64, least: f64) -> Option<(f64, f64)> {
+/// The x range of a period, at least `min_width` pixels wide; `None` outside the window.
+fn across(sheet: &Sheet, from: u64, to: u64, min_width: f64) -> Option<(f64, f64)> {
     let window = sheet.scale.window;
     if from > window.to || to < window.from {
         return None;
     }
     let (left, right) = (sheet.scale.x(from), sheet.scale.x(to));
-    let left = left.min(sheet.scale.right - least);
-    Some((left, right.max(left + least)))
+    let left = left.min(sheet.scale.right - min_width);
+    Some((left, right.max(left + min_width)))
 }

@@ -44,7 +44,7 @@ pub(super) enum Shape {
 pub(super) struct Mark {
     pub(super) at: u64,
     pub(super) shape: Shape,
-    pub(super) words: String,
+    pub(super) label: String,
 }
 
 impl Shape {
@@ -73,7 +73,7 @@ impl Sheet {
     }
 
     /// Takes one title from the budget, and returns whether there was one left.
-    pub(super) fn detail(&mut self) -> bool {
+    pub(super) fn take_detail(&mut self) -> bool {
         let may = self.details > 0;
         self.details -= usize::from(may);
         may
@@ -90,8 +90,8 @@ impl Sheet {
         self.body.push('\n');
     }
 
-    pub(super) fn text(&mut self, at: (f64, f64), face: Face, words: &str) {
-        self.body += &svg::text(at, Anchor::Start, face, words);
+    pub(super) fn text(&mut self, at: (f64, f64), face: Face, label: &str) {
+        self.body += &svg::text(at, Anchor::Start, face, label);
     }
 
     /// Draws the heading of a group of lanes, followed by the summary `more`.
@@ -106,13 +106,13 @@ impl Sheet {
     }
 
     /// Draws a lane's name on the left and its summary on the right, at baseline `y`, shortened to fit.
-    pub(super) fn names(&mut self, y: f64, name: &str, behind: &str) {
+    pub(super) fn names(&mut self, y: f64, name: &str, summary: &str) {
         let short = shortened(name, LABEL, self.scale.left - PAD - 10.0);
         self.text((PAD, y), LABEL, &short);
-        if !behind.is_empty() {
+        if !summary.is_empty() {
             let x = tenth(self.scale.right + 8.0);
-            let behind = shortened(behind, SIDE, self.width - PAD - x + 8.0);
-            self.text((x, y), SIDE, &behind);
+            let summary = shortened(summary, SIDE, self.width - PAD - x + 8.0);
+            self.text((x, y), SIDE, &summary);
         }
     }
 
@@ -140,7 +140,7 @@ impl Sheet {
     pub(super) fn rect(&mut self, (left, right): (f64, f64), (top, height): (f64, f64), paint: &str, title: &str) {
         let (top, width) = (tenth(top), tenth(right - left));
         let shape = format!(r#"<rect x="{left}" y="{top}" width="{width}" height="{height}" {paint}"#);
-        match !title.is_empty() && self.detail() {
+        match !title.is_empty() && self.take_detail() {
             true => self.line(format_args!("{shape}><title>{}</title></rect>", text::escape(title))),
             false => self.line(format_args!("{shape}/>")),
         }
@@ -161,26 +161,26 @@ impl Sheet {
 
     /// Draws marks on a line, merging nearby ones of the same shape.
     pub(super) fn marks(&mut self, y: f64, mut marks: Vec<Mark>) {
-        marks.sort_by(|one, other| (one.at, &one.words).cmp(&(other.at, &other.words)));
+        marks.sort_by(|one, other| (one.at, &one.label).cmp(&(other.at, &other.label)));
         let mut together: Vec<(f64, Shape, Vec<String>, usize)> = Vec::new();
         for mark in marks {
             let x = self.scale.x(mark.at);
-            let words = format!("{} {}", time::clock(mark.at), mark.words);
+            let label = format!("{} {}", time::clock(mark.at), mark.label);
             let near =
                 together.iter_mut().rev().take(4).find(|(at, shape, ..)| *shape == mark.shape && x - at < MARKS_APART);
             match near {
                 Some((_, _, all, more)) if all.len() >= NAMED => *more += 1,
-                Some((_, _, all, _)) => all.push(words),
-                None => together.push((x, mark.shape, vec![words], 0)),
+                Some((_, _, all, _)) => all.push(label),
+                None => together.push((x, mark.shape, vec![label], 0)),
             }
         }
-        for (x, shape, words, more) in together {
-            let mut title = words.join("; ");
+        for (x, shape, label, more) in together {
+            let mut title = label.join("; ");
             if more > 0 {
                 let _ = write!(title, "; and {more} more");
             }
             let (d, paint) = shape.at(x, tenth(y));
-            match self.detail() {
+            match self.take_detail() {
                 true => {
                     self.line(format_args!(r#"<path d="{d}" {paint}><title>{}</title></path>"#, text::escape(&title)))
                 }
@@ -211,17 +211,17 @@ pub(super) fn unknown_pattern() -> String {
     )
 }
 
-/// Shortens a text to `most` pixels by eliding its middle.
-pub(super) fn shortened(words: &str, face: Face, most: f64) -> String {
-    if face.width(words) <= most {
-        return words.to_owned();
+/// Shortens a text to `max_width` pixels by eliding its middle.
+pub(super) fn shortened(label: &str, face: Face, max_width: f64) -> String {
+    if face.width(label) <= max_width {
+        return label.to_owned();
     }
-    let letters: Vec<char> = words.chars().collect();
+    let letters: Vec<char> = label.chars().collect();
     let cut = |kept: usize| -> String {
         let (head, tail) = (kept.div_ceil(2), kept / 2);
         let head: String = letters.iter().take(head).collect();
         let tail: String = letters.iter().skip(letters.len() - tail).collect();
         format!("{head}…{tail}")
     };
-    (0..letters.len()).rev().map(cut).find(|text| face.width(text) <= most).unwrap_or_default()
+    (0..letters.len()).rev().map(cut).find(|text| face.width(text) <= max_width).unwrap_or_default()
 }

@@ -3,10 +3,10 @@
 use crate::base::model::{Generation, LeaseId, NodeName, Outcome, STRICT_FROM, Workload};
 use crate::cores::policy::overrides::{Override, OverrideTarget};
 use crate::cores::policy::record::DecisionRecord;
-use crate::lab::timeline::facts::{Decision, Ended, Facts, Leased, Move, Moved, Overridden, Transfer};
+use crate::lab::timeline::facts::{Decision, Ended, Facts, Leased, MemberEvent, MemberEventKind, Overridden, Transfer};
 
 /// The most characters kept of a free-form text.
-const MAX_WORDS: usize = 200;
+const MAX_TEXT_CHARS: usize = 200;
 
 impl Facts {
     pub(super) fn decided(&mut self, index: usize, at: u64, record: &DecisionRecord) {
@@ -14,15 +14,15 @@ impl Facts {
         let path = record.chosen.as_ref().and_then(|chosen| chosen.path.as_ref());
         let lane = path.and_then(|path| self.lane(&node, path, index));
         if let (Some(lane), Some(lease)) = (lane, &record.lease) {
-            if let Some(life) = self.lives.get_mut(index) {
-                life.leased(lease.id.clone(), Leased { lane, granted: at, transfer: None });
+            if let Some(incarnation) = self.incarnations.get_mut(index) {
+                incarnation.add_lease(lease.id.clone(), Leased { lane, granted: at, transfer: None });
             }
             // A retry's transfer starts with its decision.
             if record.attempt > 1 {
                 self.transfer(index, at, &lease.id, lane);
             }
         }
-        if !self.is_asked_for(at) || !self.room_for_event() {
+        if !self.is_requested(at) || !self.reserve_event() {
             return;
         }
         let decision = Decision {
@@ -41,31 +41,31 @@ impl Facts {
         }
     }
 
-    fn is_asked_for(&self, at: u64) -> bool {
-        (self.asked.from..=self.asked.to).contains(&at)
+    fn is_requested(&self, at: u64) -> bool {
+        (self.requested.from..=self.requested.to).contains(&at)
     }
 
     pub(super) fn transfer(&mut self, index: usize, at: u64, lease: &LeaseId, lane: usize) {
-        if at > self.asked.to || !self.room_for_event() {
+        if at > self.requested.to || !self.reserve_event() {
             return;
         }
         let Some(lane) = self.lanes.get_mut(lane) else { return };
         lane.transfers.push(Transfer { from: at, to: at, end: Ended::Unknown });
         let transfer = lane.transfers.len() - 1;
-        if let Some(leased) = self.lives.get_mut(index).and_then(|life| life.lease_mut(lease)) {
+        if let Some(leased) = self.incarnations.get_mut(index).and_then(|incarnation| incarnation.lease_mut(lease)) {
             leased.transfer = Some(transfer);
         }
     }
 
     pub(super) fn transfer_ended(&mut self, index: usize, at: u64, lease: &LeaseId, end: Ended) {
-        let Some(leased) = self.lives.get_mut(index).and_then(|life| life.end_lease(lease)) else {
+        let Some(leased) = self.incarnations.get_mut(index).and_then(|incarnation| incarnation.end_lease(lease)) else {
             self.unknown_leases += 1;
             return;
         };
         let Some(lane) = self.lanes.get_mut(leased.lane) else { return };
         if let Some(transfer) = leased.transfer.and_then(|transfer| lane.transfers.get_mut(transfer)) {
             (transfer.to, transfer.end) = (at.max(transfer.from), end);
-        } else if matches!(end, Ended::Failed(_)) && self.room_for_event() {
+        } else if matches!(end, Ended::Failed(_)) && self.reserve_event() {
             let failed = Transfer { from: leased.granted, to: at.max(leased.granted), end };
             if let Some(lane) = self.lanes.get_mut(leased.lane) {
                 lane.transfers.push(failed);
@@ -81,29 +81,29 @@ impl Facts {
             (Some((later, _)), _) if later > generation => return,
             (Some((same, true)), true) if same == generation => return,
             (Some((_, false)), false) => return,
-            (Some((_, true)), true) => Moved::Restarted,
-            (Some((_, false)) | None, true) => Moved::Came,
+            (Some((_, true)), true) => MemberEventKind::Restarted,
+            (Some((_, false)) | None, true) => MemberEventKind::Joined,
             // This includes a member that joined before the journal begins.
-            (Some((_, true)) | None, false) => Moved::Went,
+            (Some((_, true)) | None, false) => MemberEventKind::Left,
         };
-        if !self.room_for_change() {
+        if !self.reserve_change() {
             return;
         }
         let member = self.members.entry(member.clone()).or_default();
         let seen = member.seen.entry(observer.clone()).or_default();
-        (seen.known, seen.life) = (Some((generation, here)), index);
+        (seen.known, seen.incarnation) = (Some((generation, here)), index);
         let at = at.max(seen.changes.last().map_or(0, |(before, _)| *before));
         seen.changes.push((at, Some(here)));
-        member.moves.push(Move { at, observer, kind });
+        member.events.push(MemberEvent { at, observer, kind });
     }
 
-    pub(super) fn overridden(&mut self, index: usize, at: u64, said: Override, ttl_ms: u64) {
+    pub(super) fn overridden(&mut self, index: usize, at: u64, rule: Override, ttl_ms: u64) {
         let Some(node) = self.node(index) else { return };
-        let key = (node, said.target);
-        let (state, reason, to) = (said.state, words(&said.reason), at.saturating_add(ttl_ms));
+        let key = (node, rule.target);
+        let (state, reason, to) = (rule.state, truncated(&rule.reason), at.saturating_add(ttl_ms));
         if let Some(last) = self.overrides.get_mut(&key).and_then(|spans| spans.last_mut())
             && last.open
-            && last.life == index
+            && last.incarnation == index
         {
             if (last.state, &last.reason) == (state, &reason) {
                 last.to = to;
@@ -111,8 +111,8 @@ impl Facts {
             }
             (last.to, last.open) = (at, false);
         }
-        if self.room_for_change() {
-            let span = Overridden { from: at, to, state, reason, life: index, open: true };
+        if self.reserve_change() {
+            let span = Overridden { from: at, to, state, reason, incarnation: index, open: true };
             self.overrides.entry(key).or_default().push(span);
         }
     }
@@ -122,7 +122,7 @@ impl Facts {
         let spans = self.overrides.get_mut(&(node, target.clone()));
         if let Some(last) = spans.and_then(|spans| spans.last_mut())
             && last.open
-            && last.life == index
+            && last.incarnation == index
         {
             (last.to, last.open) = (at, false);
         }
@@ -133,6 +133,6 @@ fn is_strict(workload: &Workload) -> bool {
     workload.effective_criticality() >= STRICT_FROM
 }
 
-pub(super) fn words(text: &str) -> String {
-    text.chars().take(MAX_WORDS).collect()
+pub(super) fn truncated(text: &str) -> String {
+    text.chars().take(MAX_TEXT_CHARS).collect()
 }

@@ -24,14 +24,14 @@ pub struct Item {
     /// The content.
     pub what: What,
     /// The step's recorded outputs, still encoded, if another build wrote it.
-    pub(super) said: Vec<Blob>,
+    pub(super) outputs: Vec<Blob>,
     /// The gateway's costs that accompanied a step of the policy core.
     pub(crate) costs: Costs,
 }
 
 impl Item {
     fn new(place: Place, what: What) -> Self {
-        Self { place, what, said: Vec::new(), costs: Costs::default() }
+        Self { place, what, outputs: Vec::new(), costs: Costs::default() }
     }
 }
 
@@ -195,7 +195,7 @@ struct SegmentItems<R> {
     reader: Reader<R>,
     newest: bool,
     /// Whether the skipped parts have been reported.
-    told: bool,
+    skipped_reported: bool,
 }
 
 impl<R: Read> SegmentItems<R> {
@@ -204,7 +204,7 @@ impl<R: Read> SegmentItems<R> {
         match Reader::open(source) {
             Ok(reader) => {
                 let what = What::Segment(reader.header().clone());
-                (Some(Self { path, reader, newest, told: false }), Item::new(place, what))
+                (Some(Self { path, reader, newest, skipped_reported: false }), Item::new(place, what))
             }
             Err(error) => {
                 let what = What::Broken(Broken { fault: Fault::Opening(error), newest });
@@ -221,13 +221,13 @@ impl<R: Read> Iterator for SegmentItems<R> {
         let place = Place { path: Arc::clone(&self.path), at: self.reader.at() };
         let what = match self.reader.next_entry().transpose() {
             Some(Ok(entry)) => {
-                let (said, costs) = (self.reader.take_said(), self.reader.take_costs());
-                return Some(Item { place, what: What::Entry(entry), said, costs });
+                let (outputs, costs) = (self.reader.take_said(), self.reader.take_costs());
+                return Some(Item { place, what: What::Entry(entry), outputs, costs });
             }
             Some(Err(damage)) => What::Broken(Broken { fault: Fault::Reading(damage), newest: self.newest }),
-            None if self.told || self.reader.skipped().is_empty() => return None,
+            None if self.skipped_reported || self.reader.skipped().is_empty() => return None,
             None => {
-                self.told = true;
+                self.skipped_reported = true;
                 What::Skipped(self.reader.skipped().clone())
             }
         };

@@ -19,7 +19,7 @@ const MAX_WAITING: usize = 65_536;
 
 /// A request, and what each chooser chose for it.
 #[derive(Clone, Debug)]
-pub(super) struct Tried {
+pub(super) struct Decided {
     pub(super) at: Now,
     pub(super) request_id: RequestId,
     /// The decision under the recorded rules.
@@ -40,8 +40,8 @@ pub(super) enum Observed {
 
 /// A request with the results collected for it.
 #[derive(Debug)]
-pub(super) struct Closed {
-    pub(super) tried: Tried,
+pub(super) struct PendingRequest {
+    pub(super) decided: Decided,
     /// The recorded decisions, one per attempt.
     pub(super) recorded: Vec<Arc<DecisionRecord>>,
     observed: Vec<(PathId, Observed)>,
@@ -108,9 +108,9 @@ pub struct Choice {
 
 /// The waiting requests, oldest first.
 #[derive(Default)]
-pub(super) struct Book {
+pub(super) struct PendingRequests {
     now: Now,
-    waiting: VecDeque<Closed>,
+    waiting: VecDeque<PendingRequest>,
     /// The sequence number of the oldest waiting request.
     first: u64,
     numbers: BTreeMap<RequestId, u64>,
@@ -118,42 +118,42 @@ pub(super) struct Book {
     on_path: BTreeMap<PathId, VecDeque<u64>>,
 }
 
-impl Book {
+impl PendingRequests {
     pub(super) fn now(&self) -> Now {
         self.now
     }
 
-    pub(super) fn reach(&mut self, now: Now) {
+    pub(super) fn advance_to(&mut self, now: Now) {
         if now.mono >= self.now.mono {
             self.now = now;
         }
     }
 
-    pub(super) fn knows(&self, request_id: &RequestId) -> bool {
+    pub(super) fn contains(&self, request_id: &RequestId) -> bool {
         self.numbers.contains_key(request_id)
     }
 
-    pub(super) fn add(&mut self, tried: Tried) {
+    pub(super) fn add(&mut self, decided: Decided) {
         let number = self.first + self.waiting.len() as u64;
-        let mut paths: Vec<&PathId> = tried.choices.iter().filter_map(|(_, path)| path.as_ref()).collect();
+        let mut paths: Vec<&PathId> = decided.choices.iter().filter_map(|(_, path)| path.as_ref()).collect();
         paths.sort_unstable();
         paths.dedup();
         for path in paths {
             self.on_path.entry(path.clone()).or_default().push_back(number);
         }
-        self.numbers.insert(tried.request_id.clone(), number);
-        self.waiting.push_back(Closed { tried, recorded: Vec::new(), observed: Vec::new() });
+        self.numbers.insert(decided.request_id.clone(), number);
+        self.waiting.push_back(PendingRequest { decided, recorded: Vec::new(), observed: Vec::new() });
     }
 
     /// Attaches a recorded decision to its request.
-    pub(super) fn decided(&mut self, record: Arc<DecisionRecord>) {
+    pub(super) fn attach_record(&mut self, record: Arc<DecisionRecord>) {
         let number = record.request_id.as_ref().and_then(|id| self.numbers.get(id)).copied();
         if let Some(waiting) = number.and_then(|number| self.waiting.get_mut((number - self.first) as usize)) {
             let path = record.chosen.as_ref().and_then(|chosen| chosen.path.as_ref());
             if let (true, Some(path), Some(number)) = (waiting.recorded.is_empty(), path, number) {
                 let on_path = self.on_path.entry(path.clone()).or_default();
-                if let (false, Err(place)) = (waiting.observed(path).is_some(), on_path.binary_search(&number)) {
-                    on_path.insert(place, number);
+                if let (false, Err(position)) = (waiting.observed(path).is_some(), on_path.binary_search(&number)) {
+                    on_path.insert(position, number);
                 }
             }
             waiting.recorded.push(record);
@@ -162,37 +162,37 @@ impl Book {
 
     /// Records a probe's result, and returns the choosers that picked the path, once per request.
     pub(super) fn observe(&mut self, path: &PathId, observed: Observed) -> Vec<Chooser> {
-        let mut told = Vec::new();
+        let mut choosers = Vec::new();
         for number in self.on_path.remove(path).unwrap_or_default() {
             let Some(index) = number.checked_sub(self.first) else { continue };
             let Some(waiting) = self.waiting.get_mut(index as usize) else { continue };
             waiting.observed.push((path.clone(), observed));
-            let choices = waiting.tried.choices.iter();
-            told.extend(choices.filter(|(_, chosen)| chosen.as_ref() == Some(path)).map(|(chooser, _)| *chooser));
+            let choices = waiting.decided.choices.iter();
+            choosers.extend(choices.filter(|(_, chosen)| chosen.as_ref() == Some(path)).map(|(chooser, _)| *chooser));
         }
-        told
+        choosers
     }
 
     /// Removes the oldest request if its wait is over at `now`, or unconditionally if `now` is `None`.
-    pub(super) fn close(&mut self, now: Option<Now>) -> Option<Closed> {
+    pub(super) fn close(&mut self, now: Option<Now>) -> Option<PendingRequest> {
         let oldest = self.waiting.front()?;
-        let waits = now.is_some_and(|now| now.mono.ms_since(oldest.tried.at.mono) < WAIT_MS);
+        let waits = now.is_some_and(|now| now.mono.ms_since(oldest.decided.at.mono) < WAIT_MS);
         if waits && self.waiting.len() <= MAX_WAITING {
             return None;
         }
         let closed = self.waiting.pop_front()?;
-        self.numbers.remove(&closed.tried.request_id);
+        self.numbers.remove(&closed.decided.request_id);
         self.first += 1;
         self.forget_paths(&closed);
         Some(closed)
     }
 }
 
-impl Book {
+impl PendingRequests {
     /// Removes this request and earlier ones from the wait lists of its paths.
-    fn forget_paths(&mut self, closed: &Closed) {
+    fn forget_paths(&mut self, closed: &PendingRequest) {
         let chosen = closed.recorded.first().and_then(|record| record.chosen.as_ref()?.path.as_ref());
-        for path in closed.tried.choices.iter().filter_map(|(_, path)| path.as_ref()).chain(chosen) {
+        for path in closed.decided.choices.iter().filter_map(|(_, path)| path.as_ref()).chain(chosen) {
             let Some(on_path) = self.on_path.get_mut(path) else { continue };
             while on_path.front().is_some_and(|number| *number < self.first) {
                 on_path.pop_front();
@@ -204,20 +204,20 @@ impl Book {
     }
 }
 
-impl Closed {
+impl PendingRequest {
     pub(super) fn observed(&self, path: &PathId) -> Option<Observed> {
         self.observed.iter().find(|(seen, _)| seen == path).map(|(_, observed)| *observed)
     }
 
     pub(super) fn explained(&self) -> Explained {
         Explained {
-            at: self.tried.at.wall_ms,
+            at: self.decided.at.wall_ms,
             recorded: self.recorded.clone(),
-            seam: Arc::clone(&self.tried.seam),
-            changed: self.tried.changed.as_ref().and_then(|changed| changed.as_ref().ok()).cloned(),
-            refused: self.tried.changed.as_ref().and_then(|changed| changed.as_ref().err()).cloned(),
+            seam: Arc::clone(&self.decided.seam),
+            changed: self.decided.changed.as_ref().and_then(|changed| changed.as_ref().ok()).cloned(),
+            refused: self.decided.changed.as_ref().and_then(|changed| changed.as_ref().err()).cloned(),
             others: self
-                .tried
+                .decided
                 .choices
                 .iter()
                 .filter(|(chooser, _)| matches!(chooser, Chooser::Rival(_)))
@@ -253,42 +253,42 @@ mod tests {
         Now { mono: Mono(ms * 1_000_000), wall_ms: ms }
     }
 
-    fn ask(book: &mut Book, ms: u64, choices: &[&PathId]) -> RequestId {
+    fn add_request(pending: &mut PendingRequests, ms: u64, choices: &[&PathId]) -> RequestId {
         let request_id: RequestId = format!("r{ms}").parse().unwrap();
         let choices = choices.iter().map(|path| (Chooser::Seam, Some((*path).clone()))).collect();
-        book.add(Tried { at: at(ms), request_id: request_id.clone(), seam: record(None), changed: None, choices });
+        pending.add(Decided { at: at(ms), request_id: request_id.clone(), seam: record(None), changed: None, choices });
         request_id
     }
 
     #[test]
     fn requests_on_an_unprobed_path_are_closed_after_the_wait() {
         let path: PathId = "p0>d0/r0/quic".parse().unwrap();
-        let mut book = Book::default();
+        let mut pending = PendingRequests::default();
         for ms in 0..20_000 {
-            ask(&mut book, ms, &[&path]);
-            while book.close(Some(at(ms))).is_some() {}
-            assert!(book.waiting.len() as u64 <= WAIT_MS && book.on_path[&path].len() as u64 <= WAIT_MS);
+            add_request(&mut pending, ms, &[&path]);
+            while pending.close(Some(at(ms))).is_some() {}
+            assert!(pending.waiting.len() as u64 <= WAIT_MS && pending.on_path[&path].len() as u64 <= WAIT_MS);
         }
-        while book.close(None).is_some() {}
-        assert!(book.on_path.is_empty() && book.numbers.is_empty());
+        while pending.close(None).is_some() {}
+        assert!(pending.on_path.is_empty() && pending.numbers.is_empty());
     }
 
     #[test]
     fn a_probe_reaches_each_request_once_even_if_its_decision_came_late() {
         let (own, recorded): (PathId, PathId) = ("p0>d0/r0/quic".parse().unwrap(), "p0>d1/r0/quic".parse().unwrap());
-        let mut book = Book::default();
-        let ids: Vec<RequestId> = (0..3).map(|ms| ask(&mut book, ms, &[&own])).collect();
+        let mut pending = PendingRequests::default();
+        let ids: Vec<RequestId> = (0..3).map(|ms| add_request(&mut pending, ms, &[&own])).collect();
         // Decisions arrive out of request order.
         for id in [&ids[2], &ids[0], &ids[0]] {
             let mut record = (*record(Some(&recorded))).clone();
             record.request_id = Some(id.clone());
-            book.decided(Arc::new(record));
+            pending.attach_record(Arc::new(record));
         }
-        assert_eq!(book.on_path[&recorded], [0, 2]);
-        assert_eq!(book.observe(&recorded, Observed::Took(2.0)), [], "no chooser chose it");
-        assert_eq!(book.observe(&own, Observed::Lost), [Chooser::Seam; 3]);
-        assert_eq!(book.observe(&own, Observed::Took(1.0)), []);
-        let closed: Vec<Closed> = std::iter::from_fn(|| book.close(None)).collect();
+        assert_eq!(pending.on_path[&recorded], [0, 2]);
+        assert_eq!(pending.observe(&recorded, Observed::Took(2.0)), [], "no chooser chose it");
+        assert_eq!(pending.observe(&own, Observed::Lost), [Chooser::Seam; 3]);
+        assert_eq!(pending.observe(&own, Observed::Took(1.0)), []);
+        let closed: Vec<PendingRequest> = std::iter::from_fn(|| pending.close(None)).collect();
         let seen =
             closed.iter().map(|closed| (closed.recorded.len(), closed.observed(&recorded), closed.observed(&own)));
         let expected = [(2, Some(Observed::Took(2.0))), (0, None), (1, Some(Observed::Took(2.0)))];

@@ -9,12 +9,12 @@ const MIN_MS: f64 = 0.001;
 
 /// A latency histogram with a resolution of 2.2 %.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Spread {
+pub(super) struct Histogram {
     buckets: BTreeMap<i32, u64>,
     count: u64,
 }
 
-impl Spread {
+impl Histogram {
     pub(super) fn add(&mut self, latency_ms: f64) {
         let bucket = libm::floor(libm::log2(latency_ms.max(MIN_MS)) * BUCKETS_PER_DOUBLING) as i32;
         *self.buckets.entry(bucket).or_default() += 1;
@@ -40,14 +40,14 @@ mod tests {
 
     #[test]
     fn quantiles_are_accurate_to_one_bucket() {
-        let mut spread = Spread::default();
-        assert_eq!(spread.quantile(0.5), None);
-        (1..=1000).for_each(|ms| spread.add(f64::from(ms)));
+        let mut histogram = Histogram::default();
+        assert_eq!(histogram.quantile(0.5), None);
+        (1..=1000).for_each(|ms| histogram.add(f64::from(ms)));
         for (share, exact) in [(0.5, 500.0), (0.99, 990.0), (1.0, 1000.0), (0.0, 1.0)] {
-            let found = spread.quantile(share).unwrap();
+            let found = histogram.quantile(share).unwrap();
             assert!((found / exact - 1.0).abs() < 0.025, "{share}: {found}");
         }
-        spread.add(0.0);
-        assert!(spread.quantile(0.0).unwrap() < 0.0011);
+        histogram.add(0.0);
+        assert!(histogram.quantile(0.0).unwrap() < 0.0011);
     }
 }

@@ -58,9 +58,9 @@ impl Counts {
             when(window),
             length(window.to - window.from),
             lanes + crowded_out,
-            many(lanes + crowded_out + folded, "path"),
-            many(*decisions, "decision"),
-            many(*transfers, "transfer"),
+            plural(lanes + crowded_out + folded, "path"),
+            plural(*decisions, "decision"),
+            plural(*transfers, "transfer"),
         )
     }
 }
@@ -71,7 +71,7 @@ fn lanes_of<'a>(group: &'a Group<'a>) -> impl Iterator<Item = &'a Lane> {
 }
 
 /// Formats a count with its noun, pluralised.
-pub(super) fn many(count: u64, what: &str) -> String {
+pub(super) fn plural(count: u64, what: &str) -> String {
     if count == 1 { format!("1 {what}") } else { format!("{count} {what}s") }
 }
 
@@ -80,7 +80,7 @@ pub(super) fn when(window: Window) -> String {
 }
 
 pub(super) fn title(facts: &Facts) -> String {
-    let mut nodes: Vec<&str> = facts.lives.iter().map(|life| life.node.as_str()).collect();
+    let mut nodes: Vec<&str> = facts.incarnations.iter().map(|incarnation| incarnation.node.as_str()).collect();
     nodes.sort_unstable();
     nodes.dedup();
     let more = nodes.len().saturating_sub(NODES);
@@ -96,15 +96,15 @@ pub(super) fn notes(facts: &Facts, counts: &Counts) -> Vec<String> {
         notes.push(format!(
             "Not complete: {} beyond the first {MAX_EVENTS} decisions and transfers and {MAX_CHANGES} changes; draw a \
              shorter time to see them.",
-            many(facts.left_out, "fact")
+            plural(facts.left_out, "fact")
         ));
     }
     if facts.unknown_leases > 0 {
-        let words = many(facts.unknown_leases, "word");
-        notes.push(format!("{words} of transfers on leases whose decision is not in the journals: not drawn."));
+        let text = plural(facts.unknown_leases, "word");
+        notes.push(format!("{text} of transfers on leases whose decision is not in the journals: not drawn."));
     }
     if counts.crowded_out > 0 {
-        let paths = many(counts.crowded_out, "path");
+        let paths = plural(counts.crowded_out, "path");
         notes.push(format!("{paths} with trouble without a lane: draw a part of the paths to see them."));
     }
     notes
@@ -112,24 +112,24 @@ pub(super) fn notes(facts: &Facts, counts: &Counts) -> Vec<String> {
 
 /// A description of the picture, for screen readers.
 pub(super) fn description(counts: &Counts, folded: &Folded<'_>, window: Window) -> String {
-    let mut words = counts.line(window) + ".";
+    let mut text = counts.line(window) + ".";
     let mut shown: Vec<&Shown<'_>> = folded.groups.values().flat_map(|group| &group.shown).collect();
     shown.sort_by(|one, other| (one.trouble, &one.lane.path).cmp(&(other.trouble, &other.lane.path)));
     for shown in shown.iter().take(DESCRIBED) {
         // Writing to a string cannot fail.
-        let _ = write!(words, " {}:", shown.lane.path);
+        let _ = write!(text, " {}:", shown.lane.path);
         for (number, span) in shown.spans.iter().take(STATES).enumerate() {
             let state = span.state.map_or("not known", |state| state.as_str());
             let comma = if number > 0 { "," } else { "" };
-            let _ = write!(words, "{comma} {state} from {}", clock(span.from));
+            let _ = write!(text, "{comma} {state} from {}", clock(span.from));
         }
-        words.push_str(match shown.spans.len() > STATES {
+        text.push_str(match shown.spans.len() > STATES {
             true => ", and so on.",
             false => ".",
         });
     }
     if let Some(more) = shown.len().checked_sub(DESCRIBED).filter(|more| *more > 0) {
-        let _ = write!(words, " {} more with trouble.", many(more as u64, "path"));
+        let _ = write!(text, " {} more with trouble.", plural(more as u64, "path"));
     }
-    words
+    text
 }
