@@ -14,23 +14,24 @@
     reason = "a check fails by panicking"
 )]
 
-#[path = "../tests/agents/common.rs"]
-#[allow(dead_code, reason = "each program uses its own part")]
-mod common;
-#[path = "../tests/agents/process.rs"]
-#[allow(dead_code, reason = "each user has its own part")]
-mod process;
+#[path = "../tests/support"]
+#[allow(dead_code, reason = "each crate uses a part of the shared support")]
+mod support {
+    pub(crate) mod common;
+    pub(crate) mod ports;
+    pub(crate) mod process;
+}
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use process::{Process, Setup, Site, request, until};
 use rustix::process::Signal;
 use seam::api::{Done, TransferResult};
 use seam::client::Client;
 use seam::model::LeaseId;
 use seam::policy::record::DecisionRecord;
 use serde_json::{Value, json};
+use support::process::{Process, Setup, Site, request, until};
 use tokio::time::{Instant, interval, sleep};
 
 const SHORT_S: u64 = 75;

@@ -4,23 +4,21 @@
 #![cfg(any(feature = "nixl", feature = "ucx"))]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
-#[path = "agents/common.rs"]
-#[allow(dead_code, reason = "each test file uses its own part")]
-mod common;
-#[path = "agents/fabric.rs"]
-#[allow(dead_code, reason = "each test file uses its own part")]
-mod fabric;
-#[path = "agents/process.rs"]
-#[allow(dead_code, reason = "each test file uses its own part")]
-mod process;
+#[allow(dead_code, reason = "each crate uses a part of the shared support")]
+mod support {
+    pub(crate) mod common;
+    pub(crate) mod fabric;
+    pub(crate) mod ports;
+    pub(crate) mod process;
+}
 
 use std::path::{Path, PathBuf};
 
-use fabric::{Kit, ONE_AT_A_TIME, moved, why};
-use process::{Pace, Setup, Site, request, until};
 use rustix::process::Signal;
 use seam::api::{PathLine, TransferResult};
 use seam::model::Extent;
+use support::fabric::{Kit, ONE_AT_A_TIME, moved, why};
+use support::process::{Pace, Setup, Site, request, until};
 
 /// A library that moves bytes.
 #[derive(Clone, Copy)]

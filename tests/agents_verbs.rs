@@ -2,22 +2,20 @@
 //! second rail. Tests that need devices are skipped without them; `testbed/rdma-vm/run` creates some.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
-#[path = "agents/common.rs"]
-#[allow(dead_code, reason = "each test file uses its own part")]
-mod common;
-#[path = "agents/fabric.rs"]
-#[allow(dead_code, reason = "each test file uses its own part")]
-mod fabric;
-#[path = "agents/process.rs"]
-#[allow(dead_code, reason = "each test file uses its own part")]
-mod process;
+#[allow(dead_code, reason = "each crate uses a part of the shared support")]
+mod support {
+    pub(crate) mod common;
+    pub(crate) mod fabric;
+    pub(crate) mod ports;
+    pub(crate) mod process;
+}
 
 use std::process::Command;
 
-use fabric::{Kit, ONE_AT_A_TIME, moved};
-use process::{Pace, Process, Setup, Site, request, until};
 use seam::api::{PathLine, TransferReport, TransferResult};
 use seam::model::{Extent, PathState};
+use support::fabric::{Kit, ONE_AT_A_TIME, moved};
+use support::process::{Pace, Process, Setup, Site, request, until};
 
 /// Relaxed limits, because emulated machines are slow and these tests are not about speed.
 const MORE: &str = "[transfer]\nbudget = \"40s\"\n[policy.thresholds]\nlatency_degraded_ms = 50\nlatency_restricted_ms = 150\n\

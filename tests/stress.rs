@@ -2,15 +2,13 @@
 #![cfg(feature = "agent")]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
-#[path = "agents/common.rs"]
-#[allow(dead_code, reason = "each test file uses its own part")]
-mod common;
-#[path = "agents/process.rs"]
-#[allow(dead_code, reason = "each test file uses its own part")]
-mod process;
-#[path = "agents/world.rs"]
-#[allow(dead_code, reason = "each test file uses its own part of the world")]
-mod world;
+#[allow(dead_code, reason = "each crate uses a part of the shared support")]
+mod support {
+    pub(crate) mod common;
+    pub(crate) mod in_process;
+    pub(crate) mod ports;
+    pub(crate) mod process;
+}
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,14 +16,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use process::{Process, Setup, Site, request, until};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use seam::agent::service::ServiceError;
 use seam::client::Client;
+use support::in_process::{Terms, World};
+use support::process::{Process, Setup, Site, request, until};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
-use world::{Terms, World};
 
 /// Serialises the tests, because each needs the whole machine.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());

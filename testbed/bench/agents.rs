@@ -2,7 +2,7 @@
 //! and memory use.
 #![allow(dead_code, reason = "each benchmark uses a part")]
 
-#[path = "../../tests/agents/ports.rs"]
+#[path = "../../tests/support/ports.rs"]
 pub(crate) mod ports;
 
 use std::fmt::Write as _;

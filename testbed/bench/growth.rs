@@ -5,7 +5,6 @@
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
 
 mod agents;
-#[path = "route/client.rs"]
 #[allow(dead_code, reason = "shared with the benchmark of routes")]
 mod client;
 

@@ -7,7 +7,6 @@
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
 
 mod agents;
-#[path = "route/client.rs"]
 mod client;
 
 use std::io::{BufRead as _, BufReader};

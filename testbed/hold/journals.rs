@@ -8,7 +8,7 @@ use seam::model::RequestId;
 use seam::replay::journal::{History, Life, LifeReport, SegmentFile, What};
 use serde_json::Value;
 
-use crate::process::Site;
+use crate::support::process::Site;
 
 /// A host's journal configuration, with small segments so that they rotate often.
 pub(crate) fn section(site: &Site, name: &str) -> String {

@@ -11,10 +11,10 @@ use seam::replay::journal::History;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::common::until;
 use crate::journals::{folder, seamctl_replay, section, told, verified, verified_from_each_segment};
 use crate::load::{Load, wall_ms};
-use crate::process::{Process, Setup, Site};
+use crate::support::common::until;
+use crate::support::process::{Process, Setup, Site};
 
 pub(crate) const SHORT: u64 = 8;
 /// The default `journal.fsync`, which bounds the loss.

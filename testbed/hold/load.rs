@@ -10,7 +10,7 @@ use seam::policy::record::DecisionRecord;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::process::{Process, request};
+use crate::support::process::{Process, request};
 
 const CLASSES: [&str; 3] = ["batch", "interactive", "release"];
 /// Backoff after a host did not respond.

@@ -15,15 +15,18 @@
     reason = "a check fails by panicking"
 )]
 
-#[path = "../../tests/agents/common.rs"]
-mod common;
 mod journals;
 mod kills;
 mod load;
 mod mesh;
-#[path = "../../tests/agents/process.rs"]
-#[allow(dead_code, reason = "each user has its own part")]
-mod process;
+
+#[path = "../../tests/support"]
+#[allow(dead_code, reason = "each crate uses a part of the shared support")]
+mod support {
+    pub(crate) mod common;
+    pub(crate) mod ports;
+    pub(crate) mod process;
+}
 
 const USAGE: &str = "mesh [REQUESTS] | kills [TIMES [SEED]]";
 

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use crate::journals::{folder, seamctl_replay, section, verified_from_each_segment};
 use crate::load::Load;
-use crate::process::{Process, Setup, Site};
+use crate::support::process::{Process, Setup, Site};
 
 pub(crate) const REQUESTS: u64 = 2_000;
 /// Callers per prefill host.

@@ -4,7 +4,7 @@ use seam::agent::Agent;
 use seam::client::Client;
 use seam::config::Config;
 
-use crate::world::{Host, Terms, World, decode_section, request};
+use crate::support::in_process::{Host, Terms, World, decode_section, request};
 
 /// Starts a host that listens on the unspecified or loopback address `bind` and advertises `advertise`.
 async fn start(world: &World, role: &str, (bind, advertise): (&str, &str), seed: Option<&Host>) -> Host {

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::process::{Setup, Site};
-use crate::tapes::{Start, life, play};
-use crate::world::{Host, Terms, World, decode_section, request, until};
+use crate::support::in_process::{Host, Terms, World, decode_section, request, until};
+use crate::support::journals::{Start, life, play};
+use crate::support::process::{Setup, Site};
 use rustix::process::Signal;
 use seam::agent::Agent;
 use seam::api::TransferResult;
@@ -161,7 +161,7 @@ async fn a_killed_agents_journal_replays_and_a_restart_adds_a_segment() {
     let more = format!("[journal]\ndir = \"{}\"\nfsync = \"10ms\"\n", dir.display());
     let mut d0 = site.start("d0", Setup { more: &more, ..Setup::DECODE }).await;
     until("the first segment has turns of every core", async || {
-        let segments = crate::tapes::life_so_far(&dir);
+        let segments = crate::support::journals::life_so_far(&dir);
         let entries = segments.iter().flat_map(|(_, entries)| entries);
         play(entries, Start::FirstSnapshot).turns.len() >= 3
     })

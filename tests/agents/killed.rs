@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::process::{Process, Setup, Site, request, until};
+use crate::support::process::{Process, Setup, Site, request, until};
 use rustix::process::Signal;
 use seam::api::{Done, PathLine, RouteRequest, TransferResult};
 use seam::arena::Arena;

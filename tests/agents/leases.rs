@@ -9,8 +9,8 @@ use seam::model::LeaseId;
 use seam::policy::record::DecisionRecord;
 use serde_json::json;
 
-use crate::process::{Setup, Site};
-use crate::world::{Terms, World, request, until};
+use crate::support::in_process::{Terms, World, request, until};
+use crate::support::process::{Setup, Site};
 
 /// Leases that outlast all of these tests.
 const LASTING: &str = "[transfer]\nlease_ttl = \"10m\"\n";

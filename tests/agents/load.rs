@@ -2,7 +2,7 @@
 
 use std::process::{Child, Command, Stdio};
 
-use crate::process::{Process, Setup, Site, until};
+use crate::support::process::{Process, Setup, Site, until};
 use rustix::process::{Pid, Signal, kill_process};
 use seam::api::Done;
 use serde_json::{Value, json};

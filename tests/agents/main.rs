@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
 mod api_http;
-mod common;
 mod demo;
 mod families;
 mod journal;
@@ -12,14 +11,18 @@ mod leases;
 mod load;
 mod mesh_live;
 mod operations;
-// Included by path, as in other test programs, so that its `ports` module is found beside it.
-#[path = "process.rs"]
-#[allow(dead_code, reason = "shared with other programs")]
-mod process;
-mod tapes;
 mod wired;
-mod wiring;
-mod world;
+
+#[path = "../support"]
+#[allow(dead_code, reason = "each crate uses a part of the shared support")]
+mod support {
+    pub(crate) mod common;
+    pub(crate) mod in_process;
+    pub(crate) mod journals;
+    pub(crate) mod ports;
+    pub(crate) mod process;
+    pub(crate) mod wiring;
+}
 
 use std::collections::BTreeMap;
 
@@ -30,7 +33,7 @@ use seam::client::ClientError;
 use seam::model::{LeaseId, Outcome, PathState, Reason};
 use seam::policy::record::DecisionRecord;
 use serde_json::{Value, json};
-use world::{Host, Terms, World, request, until};
+use support::in_process::{Host, Terms, World, request, until};
 
 const MIB: u64 = 1 << 20;
 

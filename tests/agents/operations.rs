@@ -5,7 +5,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::process::{Process, Setup, Site, request, until};
+use crate::support::process::{Process, Setup, Site, request, until};
 use rustix::process::Signal;
 use seam::client::Client;
 use seam::net::certs;

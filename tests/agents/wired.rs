@@ -12,9 +12,9 @@ use seam::journal::Entry;
 use seam::model::{Extent, LeaseId, PathState};
 use serde_json::json;
 
-use crate::process::{Pace, Process, Setup, Site, request, until};
-use crate::tapes::{life, life_so_far};
-use crate::wiring::{Sender, follow};
+use crate::support::journals::{life, life_so_far};
+use crate::support::process::{Pace, Process, Setup, Site, request, until};
+use crate::support::wiring::{Sender, follow};
 
 const MIB: u64 = 1 << 20;
 

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::common::until;
 use crate::engines::{Leg, Options, options};
 use crate::mesh::{Mesh, chat, end, plain, with};
+use crate::support::common::until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn class_comes_from_header_key_model_or_route_and_sets_the_engine_priority() {

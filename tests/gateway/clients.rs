@@ -7,10 +7,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::client::{asks, open};
-use crate::common::until;
 use crate::engines::{Options, expected_text, options};
 use crate::mesh::{Host, Mesh, PLAIN, plain};
+use crate::support::common::until;
+use crate::support::http::{asks, open};
 
 /// Sends raw bytes to the gateway and returns its response, read until the connection closes.
 async fn says(gateway: &Host, head: &str, body: &[u8]) -> String {

@@ -6,9 +6,9 @@ use seam::model::{Mode, Reason};
 use seam::policy::record::DecisionRecord;
 use serde_json::{Value, json};
 
-use crate::common::until;
 use crate::engines::Leg;
 use crate::mesh::{Host, Mesh, end, plain};
+use crate::support::common::until;
 
 /// `p0`, `d0`, `d1` and a gateway, which all know each other.
 async fn four(mesh: &mut Mesh) -> [Host; 4] {

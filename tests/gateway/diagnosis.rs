@@ -17,11 +17,11 @@ use seam::unstable::{AgentConfig, examine_engines};
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::client::{asks, open};
-use crate::common::until;
 use crate::direct::aggregated;
 use crate::engines::{Connector, Engines, Kind, Options, Role, options};
 use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, end, listen, plain, with};
+use crate::support::common::until;
+use crate::support::http::{asks, open};
 
 /// The output of a successful `seamctl`, with runs of white space as one space.
 async fn seamctl(host: &Host, args: &[&str]) -> String {
@@ -305,7 +305,7 @@ fn systemd_is_asked_to_wait_for_the_gateways_drain() {
     );
     std::fs::write(&config, text).unwrap();
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(crate::common::patience())).unwrap();
+    socket.set_read_timeout(Some(crate::support::common::patience())).unwrap();
     let receive = || {
         let mut buffer = [0; 200];
         let count = socket.recv(&mut buffer).unwrap();

@@ -13,10 +13,10 @@ use seam::unstable::engines::State;
 use seam::unstable::routing::EngineRole::{Both, Decode, Prefill};
 use serde_json::{Value, json};
 
-use crate::client::{asks, get, open};
-use crate::common::until;
 use crate::engines::{Engines, Kind, Leg, Options, Role, expected_text, options};
 use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, chat, end, listen, long, plain, route, text, with};
+use crate::support::common::until;
+use crate::support::http::{asks, get, open};
 
 pub(crate) fn aggregated() -> Options {
     Options { role: Role::Both, ..options() }

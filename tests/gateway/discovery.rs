@@ -11,11 +11,11 @@ use seam::unstable::engines::State;
 use seam::unstable::{AgentConfig, reload, start};
 use serde_json::{Value, json};
 
-use crate::client::{asks, open};
-use crate::common::until;
 use crate::direct::{aggregated, serves};
 use crate::engines::{Engines, Kind, Leg, Options, Role, expected_text, options};
 use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, end, plain, text, with};
+use crate::support::common::until;
+use crate::support::http::{asks, open};
 use api_server::ApiServer;
 
 /// A ready pod with the labels `app=llm` and `role`, and an engine at `address`.

@@ -6,10 +6,10 @@ mod table;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::client::{Reply, get, open};
-use crate::common::until;
 use crate::engines::{Connector, Engine, Engines, Kind, Options, Role, options};
 use crate::mesh::{Host, Mesh};
+use crate::support::common::until;
+use crate::support::http::{Reply, get, open};
 use futures_util::{StreamExt, stream};
 use http_body_util::Full;
 use hyper::Request;

@@ -6,12 +6,12 @@ use seam::unstable::routing::EngineRole::{Decode, Prefill};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::client::{asks, open};
-use crate::common::until;
 use crate::direct::{aggregated, serves};
 use crate::engines::{Connector, Engines, Options, Role, options};
 use crate::mesh::{Host, PLAIN, chat, plain, with};
 use crate::scripted::{self, Scripted, events};
+use crate::support::common::until;
+use crate::support::http::{asks, open};
 
 /// Three engines that fail a request as its `"fail"` field specifies.
 async fn failing_pool() -> (Vec<Scripted>, Host) {

@@ -6,10 +6,10 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use crate::client::{Reply, asks, open};
-use crate::common::until;
 use crate::engines::{Engine, Leg, Options, expected_text, options};
 use crate::mesh::{Host, Mesh, chat, plain, route, text};
+use crate::support::common::until;
+use crate::support::http::{Reply, asks, open};
 
 /// Number of seeds. `SEAM_GATEWAY_RUNS` overrides it.
 const RUNS: u64 = 20;

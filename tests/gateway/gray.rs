@@ -5,10 +5,10 @@ use std::time::Duration;
 use seam::policy::record::{CandidateRecord, DecisionRecord};
 use serde_json::json;
 
-use crate::client::post;
-use crate::common::until;
 use crate::engines::{Leg, Options, options};
 use crate::mesh::{Host, Mesh, PLAIN, plain};
+use crate::support::common::until;
+use crate::support::http::post;
 
 /// A prefill host's current assessment of a decode host.
 async fn seen(prefill: &Host, decode: &str) -> Option<CandidateRecord> {

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::client::{asks, open};
 use crate::direct::aggregated;
 use crate::engines::{Engines, Kind, Options, expected_text};
 use crate::mesh::{Host, PLAIN, chat, plain, with};
 use crate::scripted::{self, Scripted};
+use crate::support::http::{asks, open};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bodies_are_decompressed_within_the_limit_and_rejections_are_explained() {

@@ -19,11 +19,11 @@ use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::client::{Reply, asks, get};
-use crate::common::until;
 use crate::direct::aggregated;
 use crate::engines::{Engines, expected_text};
 use crate::mesh::{Host, PLAIN, plain, with};
+use crate::support::common::until;
+use crate::support::http::{Reply, asks, get};
 
 /// Writes `tls.crt` and `tls.key` into `dir`, from a new CA in `dir/ca`.
 fn issue(dir: &Path, ca: &str) {

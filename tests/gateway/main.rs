@@ -10,11 +10,7 @@
 
 mod affinity;
 mod classes;
-mod client;
 mod clients;
-#[path = "../agents/common.rs"]
-#[allow(dead_code, reason = "each test file uses its own part")]
-mod common;
 mod console;
 mod diagnosis;
 mod direct;
@@ -23,7 +19,6 @@ mod engine_cases;
 mod engines;
 mod errors;
 mod faults;
-mod front;
 mod gray;
 mod intake;
 mod listener;
@@ -39,29 +34,33 @@ mod ranks;
 mod scripted;
 mod several;
 mod slow_status;
-#[path = "../agents/tapes.rs"]
-#[allow(dead_code, reason = "shared with the tests of agents")]
-mod tapes;
 mod tls;
 mod together;
 mod traces;
 mod wired;
-#[path = "../agents/wiring.rs"]
-#[allow(dead_code, reason = "shared with the tests of agents")]
-mod wiring;
 mod workers;
+
+#[path = "../support"]
+#[allow(dead_code, reason = "each crate uses a part of the shared support")]
+mod support {
+    pub(crate) mod common;
+    pub(crate) mod http;
+    pub(crate) mod journals;
+    pub(crate) mod tls_proxy;
+    pub(crate) mod wiring;
+}
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use client::{asks, get, open, post};
-use common::until;
 use engines::{Leg, Options, expected_text, expected_texts, options};
 use mesh::{CHAT, GATEWAY, Mesh, PLAIN, chat, long, plain, route, text};
 use seam::api::MemberLine;
 use seam::gateway::{Way, Why};
 use seam::policy::record::DecisionRecord;
 use serde_json::{Value, json};
+use support::common::until;
+use support::http::{asks, get, open, post};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_prompts_are_split_and_match_the_aggregated_response() {

@@ -6,10 +6,10 @@ use std::process::Command;
 use seam::agent::Agent;
 use seam::config::Config;
 
-use crate::client::post;
-use crate::common::until;
 use crate::engines::{Engines, expected_text, options};
 use crate::mesh::{PLAIN, plain};
+use crate::support::common::until;
+use crate::support::http::post;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_role_starts_from_its_shortest_file_and_together_they_split_a_request() {

@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::client::{Reply, asks, open, post};
-use crate::common::until;
 use crate::engines::{Engine, Engines, Options, options};
+use crate::support::common::until;
+use crate::support::http::{Reply, asks, open, post};
 
 pub(crate) const CHAT: &str = "/v1/chat/completions";
 /// A gateway section with no shutdown notice period.

@@ -6,10 +6,10 @@ use std::process::{Child, Command, Stdio};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use crate::client::{Reply, asks, get, open, post};
-use crate::common::until;
 use crate::engines::expected_text;
 use crate::mesh::{PLAIN, plain, with};
+use crate::support::common::until;
+use crate::support::http::{Reply, asks, get, open, post};
 
 /// A mock engine process, killed on drop.
 struct Process {

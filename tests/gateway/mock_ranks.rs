@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::client::{Reply, asks, get, open, post};
-use crate::common::until;
 use crate::engines::{Connector, Engine, Kind, Options, Role, expected_text, expected_texts, options};
 use crate::mesh::{CHAT, PLAIN, chat, plain, with};
+use crate::support::common::until;
+use crate::support::http::{Reply, asks, get, open, post};
 
 const RESPONSES: &str = "/v1/responses";
 const TOKENS: &str = "/inference/v1/generate";

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::{Reply, asks, get, open, post};
-use crate::common::until;
 use crate::engines::{Engine, Engines, Leg, Options, expected_text, expected_texts, options};
+use crate::support::common::until;
+use crate::support::http::{Reply, asks, get, open, post};
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;

@@ -1,7 +1,7 @@
 //! Several gateways sharing what they know of prefix caches.
 
-use crate::common::until;
 use crate::mesh::{Host, Mesh, PLAIN, end, plain};
+use crate::support::common::until;
 
 /// Sends a prompt. Returns whether the gateway expected a cache hit, and the prefill engine that it chose.
 async fn goes(gateway: &Host, number: usize) -> (bool, String) {

@@ -4,9 +4,9 @@ use seam::api::{SampleVerdict, Status};
 use seam::policy::record::DecisionRecord;
 use serde_json::{Value, json};
 
-use crate::common::until;
 use crate::engines::{Leg, Options, Role, expected_text, options};
 use crate::mesh::{Mesh, PLAIN, end, plain};
+use crate::support::common::until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn during_an_upgrade_only_compatible_engines_are_paired() {

@@ -8,10 +8,10 @@ use seam::api::{PathLine, Status};
 use seam::model::PathState;
 use serde_json::{Value, json};
 
-use crate::client::{asks, get, open};
-use crate::common::until;
 use crate::engines::{Leg, Options, Role, expected_text, options};
 use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, plain};
+use crate::support::common::until;
+use crate::support::http::{asks, get, open};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_keys_stop_at_the_gateway_and_engines_get_their_own() {

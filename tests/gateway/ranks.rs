@@ -3,10 +3,10 @@
 use seam::unstable::routing::EngineRole::{Both, Decode, Prefill};
 use serde_json::{Value, json};
 
-use crate::common::until;
 use crate::direct::{aggregated, serves};
 use crate::engines::{Connector, Engine, Engines, Kind, Options, Role, options};
 use crate::mesh::{Host, Mesh, end, long, plain};
+use crate::support::common::until;
 
 const CONVERSATIONS: usize = 8;
 

@@ -14,9 +14,9 @@ use hyper::header::{CONTENT_TYPE, TRANSFER_ENCODING};
 use serde_json::Value;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::client::open;
 use crate::engines::{Engine, Options};
 use crate::mesh::listen;
+use crate::support::http::open;
 
 pub(crate) struct Scripted {
     pub(crate) url: String,

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::client::{asks, open, post};
-use crate::common::until;
 use crate::engines::{Leg, Options, expected_texts, options};
 use crate::mesh::{Mesh, PLAIN, chat, end, long, plain, route, with};
+use crate::support::common::until;
+use crate::support::http::{asks, open, post};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_choice_gets_its_own_legs_and_the_response_matches_one_engine() {

@@ -8,11 +8,11 @@ use axum::response::IntoResponse;
 use seam::unstable::engines::State;
 use serde_json::json;
 
-use crate::common::until;
 use crate::direct::{aggregated, serves};
 use crate::engines::{Kind, Options};
 use crate::mesh::{Host, plain};
 use crate::scripted::{self, Scripted};
+use crate::support::common::until;
 
 fn sglang() -> Options {
     Options { kind: Kind::Sglang, ..aggregated() }

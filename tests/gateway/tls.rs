@@ -3,10 +3,10 @@
 use seam::api::Status;
 use seam::net::certs;
 
-use crate::common::until;
 use crate::engines::{expected_text, options};
-use crate::front::{Front, front};
 use crate::mesh::{Host, Mesh, PLAIN, plain};
+use crate::support::common::until;
+use crate::support::tls_proxy::{Front, front};
 
 impl Mesh {
     async fn behind_tls(&mut self, name: &str, role: &str, has_ca: bool) -> (Host, Front) {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use seam::api::Status;
 use serde_json::{Value, json};
 
-use crate::common::until;
 use crate::engines::{Connector, Engine, Kind, Options, Role, expected_text, expected_texts, options};
 use crate::mesh::{Host, Mesh, PLAIN, end, plain, with};
+use crate::support::common::until;
 
 /// SGLang's `max_req_input_len`.
 const MAX_INPUT: usize = 500;

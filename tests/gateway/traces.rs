@@ -4,8 +4,8 @@ use axum::routing::post;
 use axum::{Json, Router};
 use serde_json::Value;
 
-use crate::common::until;
 use crate::mesh::{Mesh, end, listen, plain};
+use crate::support::common::until;
 
 const TRACE: &str = "0123456789abcdef0123456789abcdef";
 const PARENT: &str = "00000000000000a1";

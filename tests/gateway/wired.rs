@@ -1,8 +1,8 @@
 //! Checks the wiring between cores against the journals of hosts whose engines transfer the KV.
 
 use crate::mesh::{Mesh, PLAIN, plain};
-use crate::tapes::life;
-use crate::wiring::follow;
+use crate::support::journals::life;
+use crate::support::wiring::follow;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn journaled_core_inputs_match_the_wiring_of_core_outputs() {
@@ -18,7 +18,7 @@ async fn journaled_core_inputs_match_the_wiring_of_core_outputs() {
     for number in 0..8 {
         assert_eq!(gateway.ask(PLAIN, &plain(number)).await.status, 200);
     }
-    crate::common::until("no lease is left", async || hosts[1].leases().await.is_empty()).await;
+    crate::support::common::until("no lease is left", async || hosts[1].leases().await.is_empty()).await;
     gateway.ends().await;
     for host in hosts {
         host.ends().await;

@@ -5,11 +5,11 @@ use hyper::Request;
 use seam::unstable::routing::EngineRole::Both;
 use serde_json::{Value, json};
 
-use crate::client::{Reply, get, open};
-use crate::common::until;
 use crate::direct::{aggregated, serves};
 use crate::engines::{Engines, Leg, Options};
 use crate::mesh::{Host, plain};
+use crate::support::common::until;
+use crate::support::http::{Reply, get, open};
 
 const TOKEN: &str = "0123456789abcdef0123";
 const OPT_IN: &str = "gateway.allow_worker_changes=true";

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use seam::net::certs::{self, CA_CERT};
 
 use crate::cli_asks::agent;
-use crate::front::front;
+use crate::support::tls_proxy::front;
 
 /// Runs `seamctl status` and returns its exit status and standard error. `system` is the system trust store.
 async fn status(url: &str, ca: Option<&Path>, system: &Path) -> (i32, String) {

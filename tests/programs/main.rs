@@ -14,10 +14,13 @@ mod cli;
 mod cli_asks;
 mod compare;
 mod config;
-#[path = "../gateway/front.rs"]
-mod front;
 mod https;
 mod init;
 mod replay;
 mod simulate;
 mod timeline;
+
+#[path = "../support"]
+mod support {
+    pub(crate) mod tls_proxy;
+}

@@ -11,12 +11,12 @@ use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{ApiServer, pod, terminating, unready};
-use crate::client::{asks, open};
-use crate::common::until;
 use crate::direct::{aggregated, serves};
 use crate::engines::{Engines, Options};
-use crate::front::front;
 use crate::mesh::{Host, PLAIN, plain, with};
+use crate::support::common::until;
+use crate::support::http::{asks, open};
+use crate::support::tls_proxy::front;
 
 /// An unrelated vLLM server that reports no start time.
 struct Stranger {

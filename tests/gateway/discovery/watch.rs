@@ -8,11 +8,11 @@ use serde_json::json;
 
 use super::api_server::Cluster;
 use super::{ApiServer, pod};
-use crate::common::until;
 use crate::direct::{aggregated, serves};
 use crate::engines::Engines;
-use crate::front::front;
 use crate::mesh::plain;
+use crate::support::common::until;
+use crate::support::tls_proxy::front;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_resumes_from_a_bookmark_and_replaces_a_silent_connection() {

@@ -7,8 +7,8 @@ use seam::api::MemberLine;
 use seam::console::Overview;
 
 use super::*;
-use crate::client::get;
 use crate::engines::{Kind, Role, expected_text};
+use crate::support::http::get;
 
 async fn readiness(gateway: &Host) -> u16 {
     get(&gateway.url(), "/readiness").await.unwrap().status

@@ -2,18 +2,16 @@
 #![cfg(feature = "agent")]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
-#[path = "launch_lines/certificates.rs"]
 mod certificates;
-#[path = "gateway/client.rs"]
-#[allow(dead_code, reason = "each test file uses its own part")]
-mod client;
-#[path = "agents/common.rs"]
-#[allow(dead_code, reason = "each test file uses its own part")]
-mod common;
-#[path = "agents/ports.rs"]
-mod ports;
-#[path = "launch_lines/secret.rs"]
 mod secret;
+
+#[path = "../support"]
+#[allow(dead_code, reason = "each crate uses a part of the shared support")]
+mod support {
+    pub(crate) mod common;
+    pub(crate) mod http;
+    pub(crate) mod ports;
+}
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -24,8 +22,9 @@ use seam::unstable::mock::{Engine, Faults, Kind, Leg, Options, Role, expected_te
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use client::{get, post};
-use common::until;
+use support::common::until;
+use support::http::{get, post};
+use support::ports;
 
 const FREE_PORTS: &str = "--port 0 --set api.bind=127.0.0.1:0";
 
@@ -298,7 +297,7 @@ async fn sighup_without_a_file_reloads_the_keys() {
     let gateway = Gateway::start(&format!("{FREE_PORTS} {flags}")).await;
     let status = async || {
         let request = hyper::Request::get("/v1/models").header("authorization", "Bearer second-key-0123456789");
-        client::open(&gateway.origin(), request.body(Default::default()).unwrap()).await.unwrap().status()
+        support::http::open(&gateway.origin(), request.body(Default::default()).unwrap()).await.unwrap().status()
     };
     assert_eq!(status().await, 401);
 

@@ -9,7 +9,7 @@ use seam::model::{Extent, LeaseId};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::process::{Pace, Process, Setup, Site, request, until};
+use super::process::{Pace, Process, Setup, Site, request, until};
 
 /// Agents measure time: two sites at once would disturb each other.
 pub(crate) static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());

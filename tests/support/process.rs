@@ -1,7 +1,5 @@
 //! Agents that are processes of their own, so that they can be signalled, stopped and killed.
 
-mod ports;
-
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -16,8 +14,9 @@ use seam::policy::record::DecisionRecord;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use crate::common::patience;
-pub(crate) use crate::common::{request, until};
+use super::common::patience;
+pub(crate) use super::common::{request, until};
+use super::ports;
 
 /// A directory and a mesh shared by some agents.
 pub(crate) struct Site {

@@ -4,8 +4,7 @@
 //! `cargo bench --bench verify -- [--turns N] [--dir DIR]`; with `--dir` the journal is kept.
 #![allow(missing_docs, clippy::unwrap_used, clippy::indexing_slicing, reason = "a program, not a library")]
 
-#[path = "verify/life.rs"]
-mod life;
+mod incarnation;
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -22,7 +21,7 @@ fn main() {
     let folder = tempfile::tempdir().unwrap();
     let dir = said("--dir").map_or(folder.path(), Path::new);
     let began = Instant::now();
-    let written = life::write(dir, turns);
+    let written = incarnation::write(dir, turns);
     let took = began.elapsed().as_secs_f64();
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     println!("{turns} turns ({written}), made in {took:.0} s; load {}", load.trim());

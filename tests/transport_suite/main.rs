@@ -2,39 +2,31 @@
 #![cfg(feature = "agent")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
 
-#[path = "transport_suite/fabric.rs"]
 mod fabric;
-#[path = "transport_suite/hostile.rs"]
 mod hostile;
-#[path = "transport_suite/leaks.rs"]
-mod leaks;
-#[path = "transport_suite/memory.rs"]
-mod memory;
-#[path = "transport_suite/proxy.rs"]
-mod proxy;
 #[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
-#[path = "transport_suite/under_way.rs"]
-mod under_way;
+mod in_flight;
+mod leaks;
+mod memory;
+mod proxy;
 #[cfg(feature = "verbs")]
-#[path = "transport_suite/verbs.rs"]
 mod verbs_only;
-#[path = "transport_suite/world.rs"]
 mod world;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+#[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
+use in_flight::{
+    a_large_write_cancelled_in_flight_is_quiet_and_nothing_lands_later,
+    a_large_write_that_times_out_leaves_the_lease_quiet,
+};
 use proxy::Proxy;
 use rand::{RngExt as _, SeedableRng as _};
 use seam::arena::Arena;
 use seam::model::Extent;
 use seam::transport::quic::QuicRail;
 use seam::transport::{Backend as _, Blocks, Feed, PathError, Peer, Write, Written};
-#[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
-use under_way::{
-    a_large_write_cancelled_in_flight_is_quiet_and_nothing_lands_later,
-    a_large_write_that_times_out_leaves_the_lease_quiet,
-};
 use world::{AMPLE, Kind, Ledger, Node, World, extent, lease, name};
 
 const MIB: u64 = 1024 * 1024;

@@ -16,7 +16,7 @@ use seam::policy::record::DecisionRecord;
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard};
 
-pub(crate) use crate::common::{request, until};
+pub(crate) use super::common::{request, until};
 
 /// Agents measure time: two worlds at once would disturb each other.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
