@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use agents::{Mesh, load, until};
 use client::Script;
+use seam::unstable::quantile;
 
 const CANDIDATES: usize = 8;
 const QUESTION: &str = r#"{"workload":"batch","kv_bytes":65536}"#;
@@ -66,8 +67,7 @@ fn median_ms(mut work: impl FnMut()) -> f64 {
     let mut times = [(); 9].map(|()| {
         let begun = Instant::now();
         work();
-        begun.elapsed()
+        begun.elapsed().as_secs_f64() * 1e3
     });
-    times.sort();
-    times[times.len() / 2].as_secs_f64() * 1e3
+    quantile(&mut times, 0.5).unwrap()
 }

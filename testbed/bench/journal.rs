@@ -20,6 +20,7 @@ use seam::metrics::Metrics;
 use seam::model::{BackendKind, LoadRecord, Mover, NodeRecord, PathSpec, Profile, RailRecord, Role, builtin_workloads};
 use seam::policy::view::Own;
 use seam::policy::{self, Policy};
+use seam::unstable::quantile;
 use tempfile::TempDir;
 
 /// A number of steps that fits the queue with some margin.
@@ -189,10 +190,7 @@ fn writer<C: Recorded>(name: &str, taken: &Taken<C>) {
         send(&journal, taken, count);
         start.elapsed().as_secs_f64()
     };
-    let median = |mut values: Vec<f64>| {
-        values.sort_by(f64::total_cmp);
-        values[values.len() / 2]
-    };
+    let median = |mut values: Vec<f64>| quantile(&mut values, 0.5).unwrap();
     let (small, large) = (500, BATCH);
     let rounds: Vec<(f64, f64)> = (0..ROUNDS).map(|_| (time(small), time(large))).collect();
     let (short, long) = (median(rounds.iter().map(|r| r.0).collect()), median(rounds.iter().map(|r| r.1).collect()));

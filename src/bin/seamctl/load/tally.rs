@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use seam::model::Outcome;
+use seam::unstable::quantile;
 use serde::{Serialize, Serializer};
 
 use crate::table::{bytes, count, numbers};
@@ -124,8 +125,8 @@ impl Tally {
 
     pub(super) fn to_text(&self) -> String {
         let rows = self.classes.iter().map(|(name, class)| {
-            let ms = |share| quantile(&class.times_ms, share).map_or("-".to_owned(), |ms| format!("{ms:.1}"));
-            [name.clone(), class.requests.to_string(), class.delivered.to_string(), ms(0.5), ms(0.99)]
+            let [p50, p99] = p50_and_p99(&class.times_ms).map(|ms| ms.map_or("-".to_owned(), |ms| format!("{ms:.1}")));
+            [name.clone(), class.requests.to_string(), class.delivered.to_string(), p50, p99]
         });
         let table = numbers(["class", "requests", "delivered", "p50 ms", "p99 ms"], rows);
         let mut text = format!(
@@ -150,16 +151,14 @@ impl Tally {
     }
 }
 
-/// The `share` quantile (0 to 1) of `times`.
-fn quantile(times: &VecDeque<f64>, share: f64) -> Option<f64> {
-    let mut sorted: Vec<f64> = times.iter().copied().collect();
-    sorted.sort_by(f64::total_cmp);
-    sorted.get(((sorted.len() as f64 * share).ceil() as usize).saturating_sub(1)).copied()
+fn p50_and_p99(times: &VecDeque<f64>) -> [Option<f64>; 2] {
+    let mut times: Vec<f64> = times.iter().copied().collect();
+    [0.5, 0.99].map(|share| quantile(&mut times, share))
 }
 
 fn percentiles<S: Serializer>(times: &VecDeque<f64>, serializer: S) -> Result<S::Ok, S::Error> {
-    let all = [("p50_ms", 0.5), ("p99_ms", 0.99)].map(|(name, share)| (name, quantile(times, share)));
-    BTreeMap::from(all).serialize(serializer)
+    let [p50, p99] = p50_and_p99(times);
+    BTreeMap::from([("p50_ms", p50), ("p99_ms", p99)]).serialize(serializer)
 }
 
 #[cfg(test)]
@@ -185,7 +184,7 @@ mod tests {
         let sum = tally.shed + tally.unanswered + tally.refused + tally.failed + tally.delivered + tally.left;
         assert_eq!((tally.requests, tally.retried), (sum, tally.delivered));
         let times = &tally.classes["release"].times_ms;
-        assert_eq!((times.len(), quantile(times, 0.0), quantile(times, 1.0)), (MAX_TIMES, Some(100.0), Some(16_483.0)));
+        assert_eq!((times.len(), times.back(), times.front()), (MAX_TIMES, Some(&100.0), Some(&16_483.0)));
         let json = serde_json::to_value(&tally).unwrap();
         assert_eq!(json["classes"]["release"]["p50_ms"], 8_291.0);
         assert_eq!(json["classes"]["batch"]["p99_ms"], serde_json::Value::Null);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use seam::unstable::quantile;
 use serde::Serialize;
 
 use super::client::Response;
@@ -129,13 +130,8 @@ impl Summary {
 impl Percentiles {
     /// By the nearest-rank method, in milliseconds; `None` without samples.
     fn of(times: impl Iterator<Item = Duration>) -> Option<Self> {
-        let mut times: Vec<Duration> = times.collect();
-        times.sort_unstable();
-        let at = |percent: usize| {
-            let rank = (times.len() * percent).div_ceil(100);
-            Some(times.get(rank.checked_sub(1)?)?.as_micros() as f64 / 1_000.0)
-        };
-        Some(Self { p50: at(50)?, p95: at(95)? })
+        let mut times_ms: Vec<f64> = times.map(|time| time.as_micros() as f64 / 1_000.0).collect();
+        Some(Self { p50: quantile(&mut times_ms, 0.5)?, p95: quantile(&mut times_ms, 0.95)? })
     }
 }
 
