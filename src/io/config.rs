@@ -1,14 +1,19 @@
 //! The agent's configuration: one TOML file, parsed and validated as a whole at startup and at each reload. A loaded
 //! [`Config`] is always valid. An error lists every problem, each with its key, the value found and the values allowed.
 
+mod added_keys;
 mod address;
 pub(crate) mod agent;
 mod check;
 pub(crate) mod discovery;
 mod engine;
+mod engine_defaults;
+mod engine_url;
 mod engines;
+mod error;
 mod gateway;
 pub mod plan;
+mod policy;
 mod policy_file;
 mod reader;
 mod secret;
@@ -18,23 +23,26 @@ mod suggest;
 mod thresholds;
 mod units;
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::model::{Role, Workload};
+use crate::io::net::Advertised;
 
 pub(crate) use agent::AgentConfig;
-pub use engine::{EngineUrl, LocalEngineConfig, LocalEngineKind};
-pub(crate) use engine::{MAX_SESSIONS as DEFAULT_SESSIONS_PER_RANK, probe_port};
+pub use engine::{LocalEngineConfig, LocalEngineKind};
+pub(crate) use engine_defaults::{MAX_SESSIONS as DEFAULT_SESSIONS_PER_RANK, probe_port};
+pub use engine_url::EngineUrl;
 pub(crate) use engines::{EngineEntry, EngineSpec};
+pub use error::{ConfigError, Problem};
 pub(crate) use gateway::GatewayOptions;
 pub use gateway::{ClassRule, GatewayConfig};
+pub use policy::{PolicyConfig, WorkloadConfig};
 pub use policy_file::{PolicyText, Said};
 pub use sections::{
     ApiConfig, ApiTls, ArenaConfig, DecodeConfig, EngineConfig, EngineKind, JournalConfig, MeshConfig, MetricsConfig,
-    NodeConfig, PolicyConfig, ProbeConfig, RailConfig, RecordsConfig, TlsConfig, TransferConfig, WorkloadConfig,
+    NodeConfig, ProbeConfig, RailConfig, RecordsConfig, TlsConfig, TransferConfig,
 };
 pub(crate) use source::ConfigSource;
 pub(crate) use suggest::unknown_key;
@@ -42,8 +50,6 @@ pub use units::{format_size, parse_duration, parse_size};
 
 /// Maximum number of engines that one agent watches.
 pub(crate) const MAX_ENGINES: usize = 4_096;
-/// Maximum size of a configuration file, in bytes.
-const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 /// The configuration of one agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -129,7 +135,7 @@ impl Config {
     /// Fills in the defaults that depend on other keys, and checks the result.
     fn settle(document: &reader::Document<'_, Self>, has_secret: bool) -> (Self, Vec<Problem>) {
         let mut config = document.value.clone();
-        config.policy.settle(document.names(policy_file::PRS_LIMIT));
+        config.policy.settle(document.names(policy::PRS_LIMIT));
         let missing = config.settle_engine(|key| document.names(key));
         // A missing key would also be reported as out of range.
         let problems = if missing.is_empty() { check::check(&config, has_secret) } else { missing };
@@ -141,7 +147,7 @@ impl Config {
     /// # Errors
     /// The file cannot be read, or as [`Config::from_toml`].
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let (text, origin) = read_file(path)?;
+        let (text, origin) = reader::read_file(path)?;
         Self::from_toml(&text, &origin)
     }
 
@@ -191,6 +197,21 @@ impl Config {
         self.policy.classes()
     }
 
+    /// The advertised address of this host's mesh endpoint.
+    #[must_use]
+    pub fn mesh_host(&self) -> Advertised {
+        let told = self.mesh.advertise.clone().unwrap_or_else(|| self.mesh.bind.ip().into());
+        Advertised { port: None, ..told }
+    }
+
+    /// A rail's advertised address, if it differs from its bind address. A rail that listens on all interfaces is
+    /// advertised at the mesh's host.
+    #[must_use]
+    pub fn rail_advertise(&self, rail: &RailConfig) -> Option<Advertised> {
+        let everywhere = || rail.bind.ip().is_unspecified().then(|| self.mesh_host());
+        rail.advertise.clone().or_else(everywhere)
+    }
+
     /// The source of the agent's certificate.
     #[must_use]
     pub fn credentials(&self) -> Credentials {
@@ -208,74 +229,3 @@ impl Config {
 fn fingerprint(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_hex().chars().take(16).collect()
 }
-
-/// Returns the file's text and its name for error messages.
-fn read_file(path: &Path) -> Result<(String, String), ConfigError> {
-    let origin = path.display().to_string();
-    let unreadable = |detail: String| ConfigError::of(&origin, "", detail);
-    let size = std::fs::metadata(path).map_err(|error| unreadable(format!("cannot be read: {error}")))?.len();
-    if size > MAX_FILE_BYTES {
-        return Err(unreadable(format!("found {size} bytes, allowed at most {MAX_FILE_BYTES}")));
-    }
-    let text = std::fs::read_to_string(path).map_err(|error| unreadable(format!("cannot be read: {error}")))?;
-    Ok((text, origin))
-}
-
-/// One problem in a configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
-    /// The 1-based line number, if known.
-    pub line: Option<usize>,
-    /// The key, as `section.key` or `section[index].key`; empty for the file as a whole.
-    pub key: String,
-    /// The value found and the values allowed.
-    pub detail: String,
-}
-
-/// An invalid configuration, with all of its problems.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConfigError {
-    /// The name of the file or other source.
-    pub origin: String,
-    /// Every problem found, at least one.
-    pub problems: Vec<Problem>,
-}
-
-impl ConfigError {
-    fn of(origin: &str, key: &str, detail: String) -> Self {
-        Self { origin: origin.to_owned(), problems: vec![Problem { line: None, key: key.to_owned(), detail }] }
-    }
-
-    /// Merges the problems of several passes over one text, without duplicates and in line order.
-    fn merge(origin: &str, errors: impl Iterator<Item = Self>) -> Self {
-        let mut problems: Vec<Problem> = Vec::new();
-        for problem in errors.flat_map(|error| error.problems) {
-            if !problems.contains(&problem) {
-                problems.push(problem);
-            }
-        }
-        problems.sort_by_key(|problem| (problem.line.is_none(), problem.line));
-        Self { origin: origin.to_owned(), problems }
-    }
-}
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, problem) in self.problems.iter().enumerate() {
-            if index > 0 {
-                f.write_str("\n")?;
-            }
-            f.write_str(&self.origin)?;
-            if let Some(line) = problem.line {
-                write!(f, ":{line}")?;
-            }
-            if !problem.key.is_empty() {
-                write!(f, ": {}", problem.key)?;
-            }
-            write!(f, ": {}", problem.detail)?;
-        }
-        Ok(())
-    }
-}
-
-impl std::error::Error for ConfigError {}

@@ -10,14 +10,14 @@ mod family;
 mod gateway;
 mod gauges;
 mod models;
+mod registry;
 mod totals;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use metrics::{Counter, Histogram, Key, Label, Metadata, Recorder};
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
+use metrics::{Counter, Histogram, Label};
 
 use crate::base::model::{
     BackendKind, LeaseRefusal, Outcome, PathId, PathState, PoolName, RailName, Reason, WorkloadName,
@@ -26,6 +26,7 @@ use crate::cores::health::Discard;
 use family::{Durations, Family, Grid};
 use gauges::Gauges;
 use models::Models;
+use registry::Registry;
 use totals::Totals;
 
 pub use definitions::{DEFINITIONS, Definition, Kind};
@@ -37,9 +38,6 @@ const MAX_WORKLOADS: usize = 300;
 
 /// Maximum number of series of a counter labelled by strings, such as queues or gossip kinds.
 const MAX_WORDS: usize = 64;
-
-/// The `version` label of `seam_build_info`.
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The metrics of one agent.
 pub struct Metrics {
@@ -317,48 +315,6 @@ impl Metrics {
         counters.entry(key).or_insert_with(|| self.registry.counter(name, labels())).clone()
     }
 }
-
-/// A recorder with every metric described.
-pub(crate) struct Registry {
-    recorder: PrometheusRecorder,
-    handle: PrometheusHandle,
-}
-
-impl Registry {
-    fn new() -> Self {
-        let mut builder = PrometheusBuilder::new();
-        for definition in DEFINITIONS.iter().filter(|definition| definition.kind == Kind::Histogram) {
-            // This fails only for an empty bucket list, which the table does not have.
-            builder = builder
-                .set_buckets_for_metric(Matcher::Full(definition.name.to_owned()), definition.buckets)
-                .unwrap_or_else(|_| PrometheusBuilder::new());
-        }
-        let recorder = builder.build_recorder();
-        for definition in DEFINITIONS {
-            let (name, help) = (definition.name.into(), definition.help.into());
-            match definition.kind {
-                Kind::Counter => recorder.describe_counter(name, definition.unit, help),
-                Kind::Gauge => recorder.describe_gauge(name, definition.unit, help),
-                Kind::Histogram => recorder.describe_histogram(name, definition.unit, help),
-            }
-        }
-        Self { handle: recorder.handle(), recorder }
-    }
-
-    fn counter(&self, name: &'static str, labels: Vec<Label>) -> Counter {
-        self.recorder.register_counter(&Key::from_parts(name, labels), &METADATA)
-    }
-
-    fn gauge(&self, name: &'static str, labels: Vec<Label>) -> metrics::Gauge {
-        self.recorder.register_gauge(&Key::from_parts(name, labels), &METADATA)
-    }
-
-    fn histogram(&self, name: &'static str, labels: Vec<Label>) -> Histogram {
-        self.recorder.register_histogram(&Key::from_parts(name, labels), &METADATA)
-    }
-}
-
-const METADATA: Metadata<'static> = Metadata::new("seam", metrics::Level::INFO, None);
 
 #[cfg(test)]
 mod tests;

@@ -11,6 +11,7 @@
 //! Entries that do not fit the queue or the disk are dropped and counted: routing never waits for the journal.
 
 mod control;
+mod epoch;
 mod lines;
 mod lost;
 mod outage;
@@ -43,7 +44,7 @@ use crate::io::metrics::Metrics;
 use control::Control;
 pub(crate) use control::flush_all;
 use lines::Lines;
-use queue::Sender;
+use queue::{RECORDS, Sender, TURNS};
 use recorder::{Recorder, TakeCosts};
 use segments::Segments;
 use writer::Writer;
@@ -51,11 +52,6 @@ use writer::Writer;
 pub use crate::agent::folder::FolderError;
 pub use tape::{Tape, TapeOf, Turn};
 pub use weight::Recorded;
-
-/// The `queue` label of `seam_queue_dropped_total` for dropped steps.
-const TURNS: &str = "journal";
-/// The same for decision records.
-const RECORDS: &str = "records";
 
 /// The config key of the journal's directory.
 const DIR: &str = "journal.dir";
@@ -218,15 +214,4 @@ impl Journal {
     pub fn close(&self, limit: Duration) -> bool {
         self.sender.control.close(limit)
     }
-}
-
-/// A counter of opened segments, which tells the recorders when a snapshot is due.
-type Epoch = Arc<AtomicU64>;
-
-fn first_epoch() -> Epoch {
-    Arc::new(AtomicU64::new(1))
-}
-
-fn next_epoch(epoch: &Epoch) {
-    epoch.fetch_add(1, Ordering::Release);
 }

@@ -12,161 +12,54 @@
 
 mod actor;
 mod calls;
+mod error;
 mod exchange;
 mod frames;
 mod generation;
+mod lease_server;
 mod line;
 mod mailbox;
+mod message;
 mod peers;
 mod questions;
 mod rivals;
 mod seeds;
 mod serve;
+mod settings;
 mod stats;
 mod thread;
 mod views;
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use ractor::ActorRef;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
-use self::actor::{Message, Shared};
+use self::actor::Shared;
 use self::frames::{Kind, StreamError, check_reply, lease_call};
 use self::mailbox::{Latest, Mailbox};
+use self::message::Message;
 use self::peers::Peers;
+use self::settings::validate;
 use self::views::View;
-use crate::agent::actors::journal::TapeOf;
 use crate::agent::clock::Clock;
 use crate::base::api::MemberLine;
 use crate::base::codec::{self, Wire as _};
 use crate::base::model::{
     Generation, HostRecord, LeaseCall, LeaseCallReply, LoadRecord, NodeName, NodeRecord, Order, PathsRecord,
 };
-use crate::cores::mesh::{Input, MeshCore, MeshEvent, MeshSize, NotEd25519, RecordSigner, first};
-use crate::io::net::{Endpoint, EndpointCounters, InvalidHostPort, NetError, NodeIdentity, RenewError};
+use crate::cores::mesh::{Input, RecordSigner, first};
+use crate::io::net::{Endpoint, EndpointCounters, NetError, NodeIdentity, RenewError};
+pub use actor::EventSink;
+pub use error::MeshStartError;
+pub use lease_server::LeaseServer;
 pub(crate) use questions::Answers;
+pub(crate) use settings::Life;
+pub use settings::MeshSettings;
 pub use stats::{Drops, MeshStats, TrafficKind};
-
-/// Called with every event, in order, on the mesh's thread. It must not block.
-pub type EventSink = Arc<dyn Fn(MeshEvent) + Send + Sync>;
-
-/// The mesh's part of the configuration.
-#[derive(Clone, Debug)]
-pub struct MeshSettings {
-    /// This node's name, as in its certificate.
-    pub node: NodeName,
-    /// The cluster's name.
-    pub cluster: String,
-    /// The listen address; port 0 picks a free port.
-    pub bind: SocketAddr,
-    /// The advertised address, if it differs from `bind`; port 0 means the bound port.
-    pub advertise: Option<SocketAddr>,
-    /// Addresses or host names, with ports, of some other members.
-    pub seeds: Vec<String>,
-    /// The size preset, which sets the protocol's intervals.
-    pub size: MeshSize,
-    /// The directory that stores the generation.
-    pub data_dir: PathBuf,
-    /// Seeds every random choice of the mesh core.
-    pub seed: u64,
-}
-
-/// Serves other agents' lease calls.
-pub trait LeaseServer: Send + Sync + 'static {
-    /// Handles one call. `from` is the name in the caller's certificate, and is the holder that a lease request names.
-    /// Runs on the mesh's thread, or on the runtime that started the mesh.
-    fn call<'a>(&'a self, from: &'a NodeName, call: LeaseCall) -> BoxFuture<'a, LeaseCallReply>;
-
-    /// Handles a JSON request with one response or a stream of them. `answers` closes when the caller is gone. An
-    /// unknown request gets no response, which is the default.
-    fn answer<'a>(
-        &'a self,
-        from: &'a NodeName,
-        question: Vec<u8>,
-        answers: mpsc::Sender<Vec<u8>>,
-    ) -> BoxFuture<'a, ()> {
-        let _ = (from, question, answers);
-        Box::pin(std::future::ready(()))
-    }
-}
-
-/// An error that prevents the mesh from starting. Nothing is left running.
-#[derive(Debug, thiserror::Error)]
-pub enum MeshStartError {
-    /// The listen address is a wildcard, and none is advertised.
-    #[error("mesh.advertise: missing; mesh.bind = {bind} is not an address that peers can reach")]
-    NoAddress {
-        /// The listen address.
-        bind: SocketAddr,
-    },
-    /// The advertised address is a wildcard.
-    #[error("mesh.advertise: found {advertise}, allowed a concrete address that peers can reach")]
-    Unspecified {
-        /// The advertised address.
-        advertise: SocketAddr,
-    },
-    /// A seed is neither an address nor a host name.
-    #[error("mesh.seeds[{index}]: {source}")]
-    Seed {
-        /// The seed's index, from 0.
-        index: usize,
-        /// The cause.
-        source: InvalidHostPort,
-    },
-    /// The certificate does not match the configuration.
-    #[error("{field}: {configured:?} is configured, the certificate says {certificate:?}")]
-    OtherIdentity {
-        /// The config key.
-        field: &'static str,
-        /// The configured value.
-        configured: String,
-        /// The certificate's value.
-        certificate: String,
-    },
-    /// The node's key cannot sign records.
-    #[error(transparent)]
-    Key(#[from] NotEd25519),
-    /// The endpoint could not be created.
-    #[error(transparent)]
-    Net(#[from] NetError),
-    /// The generation could not be stored.
-    #[error("node.data_dir {}: {detail}", dir.display())]
-    DataDir {
-        /// The directory.
-        dir: PathBuf,
-        /// The cause.
-        detail: String,
-    },
-    /// Another process with the same node name is a member of the mesh.
-    #[error("node.name: {node} is already a mesh member, at {addr}")]
-    NameTaken {
-        /// The name.
-        node: NodeName,
-        /// The other process's address.
-        addr: SocketAddr,
-    },
-    /// The journal failed to start.
-    #[error("failed to start the journal's thread: {0}")]
-    Journal(std::io::Error),
-    /// The mesh's thread or runtime could not be created.
-    #[error("failed to start the mesh's thread: {0}")]
-    Thread(String),
-}
-
-/// State that the mesh core shares with the other cores of one incarnation.
-pub(crate) struct Life {
-    pub(crate) clock: Clock,
-    /// Whether the generation is stored in `data_dir`. If not, it is derived from the clock and from peers.
-    pub(crate) is_stored: bool,
-    /// Called once the generation is known, before the core's first step.
-    pub(crate) tape: Box<dyn FnOnce(Generation) -> std::io::Result<TapeOf<MeshCore>> + Send>,
-}
 
 /// A handle to this node's mesh membership. Clones share it; the mesh stops when the last is dropped.
 #[derive(Clone)]
@@ -212,7 +105,7 @@ impl MeshHandle {
         leases: Arc<dyn LeaseServer>,
         life: Life,
     ) -> Result<Self, MeshStartError> {
-        check(&settings, &identity)?;
+        validate(&settings, &identity)?;
         thread::start(settings, identity, events, leases, life).await
     }
 
@@ -337,6 +230,11 @@ impl MeshHandle {
         self.view(View::Ages).await.unwrap_or_default()
     }
 
+    /// Whether another member recently left cleanly, as opposed to dying. Does not wait for the gossip actor.
+    pub(crate) fn has_left(&self, node: &NodeName) -> bool {
+        self.inner.shared.has_left(node)
+    }
+
     /// The mesh's counters.
     #[must_use]
     pub fn stats(&self) -> &MeshStats {
@@ -396,24 +294,6 @@ impl Inner {
         let reply = codec::decode::<first::CallReply>(&answer).map_err(StreamError::broken)?.into();
         check_reply(node, call, &reply).map(|()| reply)
     }
-}
-
-fn check(settings: &MeshSettings, identity: &NodeIdentity) -> Result<(), MeshStartError> {
-    if settings.advertise.is_none() && settings.bind.ip().is_unspecified() {
-        return Err(MeshStartError::NoAddress { bind: settings.bind });
-    }
-    if let Some(advertise) = settings.advertise.filter(|advertise| advertise.ip().is_unspecified()) {
-        return Err(MeshStartError::Unspecified { advertise });
-    }
-    let same = |field, configured: &str, certificate: &str| {
-        if configured == certificate {
-            return Ok(());
-        }
-        let (configured, certificate) = (configured.to_owned(), certificate.to_owned());
-        Err(MeshStartError::OtherIdentity { field, configured, certificate })
-    };
-    same("node.name", settings.node.as_str(), identity.node().as_str())?;
-    same("node.cluster", &settings.cluster, identity.cluster())
 }
 
 #[cfg(test)]

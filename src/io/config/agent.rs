@@ -5,35 +5,16 @@ use std::path::Path;
 
 use serde::Deserialize;
 
+use super::added_keys::ADDED_KEYS;
 use super::engines::derived_name;
-use super::gateway::{GatewayOptions, Span};
+use super::gateway::GatewayOptions;
 use super::secret::{SECRET_VARIABLE, TlsOptions};
 use super::source::Fallbacks;
+use super::units::Span;
 use super::{Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, check, reader};
 use crate::base::model::{RailName, Role};
 use crate::cores::routing::Rules;
-use crate::io::net::Secrets;
-
-/// The keys that [`Config`] does not have.
-pub(super) const ADDED_KEYS: [&str; 17] = [
-    "engines",
-    "gateway.policy",
-    "gateway.prefill_policy",
-    "gateway.decode_policy",
-    "gateway.retries",
-    "gateway.allow_worker_changes",
-    "gateway.models",
-    "gateway.max_body",
-    "gateway.keep_alive",
-    "gateway.poison_ttl",
-    "gateway.connect_timeout",
-    "gateway.read_timeout",
-    "gateway.idle_timeout",
-    "gateway.tls",
-    "gateway.discovery",
-    "tls.secret_file",
-    "tls.renew_every",
-];
+use crate::io::net::{Secrets, TlsError};
 
 /// [`ADDED_KEYS`], and whether `decode.max_sessions` is set. All other keys are skipped.
 #[derive(Default, Deserialize)]
@@ -162,7 +143,7 @@ impl AgentConfig {
             has_implied_engine,
             ..base.into()
         };
-        problems.extend(check::check_added(&config));
+        problems.extend(check::added::check(&config));
         if !problems.is_empty() {
             return Err(document.refuse(problems));
         }
@@ -234,6 +215,26 @@ impl AgentConfig {
             toml::to_string(&table).ok()
         };
         extended().unwrap_or(text)
+    }
+
+    /// Whether the gateway serves HTTPS.
+    #[must_use]
+    pub fn gateway_has_tls(&self) -> bool {
+        self.gateway_options.tls.is_some()
+    }
+
+    /// Whether the agent issues its own certificate from a cluster secret.
+    #[must_use]
+    pub fn uses_secret(&self) -> bool {
+        self.tls_options.secret_file.is_some() || self.env_secrets.is_some()
+    }
+
+    /// Reads the cluster's secrets, if the agent uses any.
+    pub(crate) fn secrets(&self) -> Result<Option<Secrets>, TlsError> {
+        match &self.tls_options.secret_file {
+            Some(path) => Secrets::load(path).map(Some),
+            None => Ok(self.env_secrets.clone()),
+        }
     }
 
     /// A short fingerprint of the effective configuration.
@@ -330,7 +331,7 @@ impl AgentConfig {
     /// Validates a configuration that a reload has merged.
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         let mut problems = check::check(&self.base, self.uses_secret());
-        problems.extend(check::check_added(self));
+        problems.extend(check::added::check(self));
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { origin: "configuration".to_owned(), problems }) }
     }
 }

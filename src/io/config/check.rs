@@ -1,5 +1,6 @@
 //! Validates value ranges and cross-key rules, after parsing.
 
+pub(super) mod added;
 pub(super) mod plan;
 mod serving;
 
@@ -8,12 +9,11 @@ use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
-use super::gateway::Span;
-use super::{AgentConfig, Config, EngineEntry, EngineKind, PolicyConfig, Problem, RailConfig, format_size};
+use super::{Config, EngineEntry, EngineKind, PolicyConfig, Problem, RailConfig, format_size};
 use crate::base::model::{BackendKind, Mover, NodeName, PAGE_BYTES, Profile, Role};
 use crate::cores::health::Thresholds;
 use crate::cores::health::score::ThresholdField;
-use crate::io::net::{HostPort, MAX_RENEWAL_INTERVAL};
+use crate::io::net::HostPort;
 use crate::io::transport::mock::{Faults, InvalidFaults};
 
 const MAX_SEEDS: usize = 64;
@@ -50,14 +50,6 @@ pub(super) fn check(config: &Config, has_secret: bool) -> Vec<Problem> {
     checks.between("metrics.max_paths", config.metrics.max_paths, 0, 100_000);
     journal(&mut checks, config);
     records(&mut checks, config);
-    checks.0
-}
-
-/// Returns all problems of the keys that [`Config`] does not have.
-pub(super) fn check_added(config: &AgentConfig) -> Vec<Problem> {
-    let mut checks = Checks::default();
-    serving::added(&mut checks, config);
-    secret(&mut checks, config);
     checks.0
 }
 
@@ -181,25 +173,6 @@ fn tls(checks: &mut Checks, config: &Config, has_secret: bool) {
     checks.require(tls.dev || tls.dev_dir.is_none(), "tls.dev_dir", || {
         "found without dev = true; it applies only to the development CA".to_owned()
     });
-}
-
-fn secret(checks: &mut Checks, config: &AgentConfig) {
-    if let Some(path) = &config.tls_options.secret_file {
-        let text = path.to_string_lossy();
-        checks.require(!text.is_empty(), "tls.secret_file", || "found \"\", allowed the path of a file".to_owned());
-        // Paths are logged and printed, so a secret must not be accepted as one.
-        let is_secret =
-            text.split("seam1_").skip(1).any(|rest| rest.bytes().take_while(u8::is_ascii_hexdigit).count() >= 16);
-        checks.require(!is_secret, "tls.secret_file", || {
-            "found a secret, allowed the path of a file; SEAM_SECRET takes the secret itself".to_owned()
-        });
-    }
-    if let Some(Span(interval)) = config.tls_options.renew_every {
-        checks.lasts("tls.renew_every", interval, SECOND, MAX_RENEWAL_INTERVAL);
-        checks.require(config.uses_secret(), "tls.renew_every", || {
-            "found without a secret; only certificates from a secret are renewed by the agent".to_owned()
-        });
-    }
 }
 
 fn api(checks: &mut Checks, config: &Config) {

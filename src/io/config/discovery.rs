@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::gateway::Span;
+use super::units::Span;
 use super::{EngineEntry, EngineSpec, EngineUrl};
 use crate::base::model::NodeName;
 use crate::cores::routing::EngineRole;

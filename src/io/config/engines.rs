@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
-use super::engine::{default_bytes_per_token, default_stuck_after};
+use super::engine::{connector, default_bytes_per_token, default_stuck_after};
 use super::units::{duration, size};
 use super::{EngineUrl, LocalEngineConfig};
 use crate::base::model::{NodeName, Role};
@@ -46,11 +46,6 @@ pub(crate) struct EngineEntry {
 
 fn default_role() -> EngineRole {
     EngineRole::Both
-}
-
-pub(super) fn connector<'de, D: Deserializer<'de>, C: From<Connector>>(from: D) -> Result<Option<C>, D::Error> {
-    let connector: Connector = String::deserialize(from)?.parse().map_err(serde::de::Error::custom)?;
-    Ok(Some(connector.into()))
 }
 
 impl EngineEntry {

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::address::bind;
 use super::discovery::DiscoveryConfig;
-use super::units::{duration, size};
-use super::{AgentConfig, ApiTls, EngineUrl};
+use super::units::{Size, Span, duration};
+use super::{ApiTls, EngineUrl};
 use crate::base::model::WorkloadName;
 use crate::cores::routing::Policy;
 
@@ -71,14 +71,6 @@ impl Default for GatewayConfig {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(super) struct Span(#[serde(with = "duration")] pub(super) Duration);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(super) struct Size(#[serde(with = "size")] pub(super) u64);
-
 /// The keys of `[gateway]` that [`GatewayConfig`] does not have. Those that are not set are not written either.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -129,14 +121,6 @@ impl GatewayOptions {
     /// lost if the gateway closes first.
     pub(crate) fn idle_timeout(&self) -> Duration {
         seconds_or(self.idle_timeout, 620)
-    }
-}
-
-impl AgentConfig {
-    /// Whether the gateway serves HTTPS.
-    #[must_use]
-    pub fn gateway_has_tls(&self) -> bool {
-        self.gateway_options.tls.is_some()
     }
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::policy_file::PRS_LIMIT;
-use super::{ConfigError, PolicyConfig, check, read_file, reader, units};
+use super::policy::PRS_LIMIT;
+use super::{ConfigError, PolicyConfig, check, reader, units};
 use crate::base::model::{WorkloadName, coded};
 
 /// The name of the built-in trace, which needs no file.
@@ -182,7 +182,7 @@ impl Plan {
     /// # Errors
     /// The file cannot be read, or as [`Plan::from_toml`].
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let (text, origin) = read_file(path)?;
+        let (text, origin) = reader::read_file(path)?;
         Self::from_toml(&text, &origin)
     }
 

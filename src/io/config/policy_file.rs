@@ -5,9 +5,9 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::{ConfigError, PolicyConfig, ProbeConfig, Problem, WorkloadConfig, check, read_file, reader};
-use crate::base::model::{Profile, Workload, builtin_workloads};
-use crate::cores::health::Thresholds;
+use super::policy::PRS_LIMIT;
+use super::{ConfigError, PolicyConfig, ProbeConfig, Problem, check, reader};
+use crate::base::model::Profile;
 use crate::cores::health::score::ThresholdField;
 
 /// A file that contains only the policy table.
@@ -91,31 +91,7 @@ impl PolicyConfig {
     /// # Errors
     /// The file cannot be read, or as [`PolicyConfig::from_toml`].
     pub fn load(path: &Path) -> Result<PolicyText, ConfigError> {
-        let (text, origin) = read_file(path)?;
+        let (text, origin) = reader::read_file(path)?;
         Self::from_toml(&text, &origin)
     }
-
-    /// All classes: the built-in ones, each replaced by a configured class of the same name, then the other configured
-    /// ones.
-    #[must_use]
-    pub fn classes(&self) -> Vec<Workload> {
-        let mut classes = builtin_workloads();
-        for configured in self.workloads.iter().map(WorkloadConfig::workload) {
-            match classes.iter_mut().find(|class| class.name == configured.name) {
-                Some(class) => *class = configured,
-                None => classes.push(configured),
-            }
-        }
-        classes
-    }
-
-    /// Applies the one profile-dependent default, unless the text sets that threshold (`names_limit`).
-    pub(super) fn settle(&mut self, names_limit: bool) {
-        if !names_limit {
-            self.thresholds.prs_reject_threshold = Thresholds::of(self.profile).prs_reject_threshold;
-        }
-    }
 }
-
-/// The key of the threshold whose default depends on the profile.
-pub(super) const PRS_LIMIT: &str = "policy.thresholds.prs_reject_threshold";

@@ -2,13 +2,17 @@
 //! rest is parsed again.
 
 use std::ops::Range;
+use std::path::Path;
 
 use serde::de::DeserializeOwned;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
+use super::added_keys::ADDED_KEYS;
 use super::{ConfigError, Problem, unknown_key};
 
+/// Maximum size of a configuration file, in bytes.
+const MAX_FILE_BYTES: u64 = 1024 * 1024;
 /// Maximum problems to report.
 const MAX_PROBLEMS: usize = 32;
 
@@ -41,6 +45,18 @@ impl<T> Document<'_, T> {
         }
         ConfigError { origin: self.origin.to_owned(), problems }
     }
+}
+
+/// Returns the file's text and its name for error messages.
+pub(super) fn read_file(path: &Path) -> Result<(String, String), ConfigError> {
+    let origin = path.display().to_string();
+    let unreadable = |detail: String| ConfigError::single(&origin, "", detail);
+    let size = std::fs::metadata(path).map_err(|error| unreadable(format!("cannot be read: {error}")))?.len();
+    if size > MAX_FILE_BYTES {
+        return Err(unreadable(format!("found {size} bytes, allowed at most {MAX_FILE_BYTES}")));
+    }
+    let text = std::fs::read_to_string(path).map_err(|error| unreadable(format!("cannot be read: {error}")))?;
+    Ok((text, origin))
 }
 
 /// The names of the top-level tables and keys; `None` if the text is not TOML.
@@ -198,7 +214,7 @@ fn explain(message: &str, key: &str, found: &str) -> String {
         let mut quoted = rest.split('`').skip(1).step_by(2);
         let unknown = quoted.next().unwrap_or(leaf);
         let section = key.strip_suffix(leaf).unwrap_or_default();
-        let added = super::agent::ADDED_KEYS.into_iter().filter_map(|added| added.strip_prefix(section));
+        let added = ADDED_KEYS.into_iter().filter_map(|added| added.strip_prefix(section));
         let is_agents = matches!(section, "gateway." | "tls.") || message.contains("`gateway`");
         let known: Vec<&str> =
             quoted.chain(added.filter(|name| is_agents && !name.contains('.') && *name != unknown)).collect();

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::gateway::Span;
-use super::{AgentConfig, TlsConfig};
-use crate::io::net::{MAX_RENEWAL_INTERVAL, Secrets, TlsError};
+use super::TlsConfig;
+use super::units::Span;
+use crate::io::net::MAX_RENEWAL_INTERVAL;
 
 /// The environment variable with the secret, for an agent whose `[tls]` names no credentials.
 pub(super) const SECRET_VARIABLE: &str = "SEAM_SECRET";
@@ -30,21 +30,5 @@ impl TlsConfig {
     /// Whether `dev` or any of the three files is set. If not, a valid configuration has a secret.
     pub(crate) fn names_certificates(&self) -> bool {
         self.dev || self.ca.is_some() || self.cert.is_some() || self.key.is_some()
-    }
-}
-
-impl AgentConfig {
-    /// Whether the agent issues its own certificate from a cluster secret.
-    #[must_use]
-    pub fn uses_secret(&self) -> bool {
-        self.tls_options.secret_file.is_some() || self.env_secrets.is_some()
-    }
-
-    /// Reads the cluster's secrets, if the agent uses any.
-    pub(crate) fn secrets(&self) -> Result<Option<Secrets>, TlsError> {
-        match &self.tls_options.secret_file {
-            Some(path) => Secrets::load(path).map(Some),
-            None => Ok(self.env_secrets.clone()),
-        }
     }
 }

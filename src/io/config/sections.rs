@@ -9,12 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::address::{bind, bind_if_any};
 use super::units::{duration, size};
-use crate::base::model::Profile;
-use crate::base::model::{
-    BackendKind, Mode, ModelName, Mover, NodeName, OnNoAdmissible, PoolName, RailName, RiskGroup, Role, Workload,
-    WorkloadName,
-};
-use crate::cores::health::Thresholds;
+use crate::base::model::{BackendKind, ModelName, Mover, NodeName, PoolName, RailName, RiskGroup, Role};
 use crate::cores::mesh::MeshSize;
 use crate::io::net::Advertised;
 use crate::io::transport::mock::Faults;
@@ -133,7 +128,7 @@ pub struct ApiTls {
 #[serde(deny_unknown_fields)]
 pub struct DecodeConfig {
     /// The host's pool; optional with `[engine]`.
-    #[serde(default = "super::engine::default_pool")]
+    #[serde(default = "default_pool")]
     pub pool: PoolName,
     /// Maximum concurrent sessions; optional with `[engine]`.
     #[serde(default)]
@@ -277,79 +272,6 @@ impl Default for ProbeConfig {
     }
 }
 
-/// `[policy]`: the routing policy.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct PolicyConfig {
-    /// The rule set.
-    pub profile: Profile,
-    /// The largest share of a pool that may be excluded; beyond it, candidates are ranked instead of refused. The
-    /// reference profile ignores it.
-    pub max_excluded_fraction: f64,
-    /// Weights and limits of the rules.
-    #[serde(deserialize_with = "super::thresholds::deserialize")]
-    pub thresholds: Thresholds,
-    /// Additional classes. One with the name of a built-in class replaces that class.
-    pub workloads: Vec<WorkloadConfig>,
-}
-
-impl Default for PolicyConfig {
-    fn default() -> Self {
-        Self {
-            profile: Profile::default(),
-            max_excluded_fraction: 0.5,
-            thresholds: Thresholds::of(Profile::default()),
-            workloads: Vec::new(),
-        }
-    }
-}
-
-/// `[[policy.workloads]]`: one class.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct WorkloadConfig {
-    /// The class's name.
-    pub name: WorkloadName,
-    /// The harm that a slow request causes, in [0, 1].
-    pub criticality: f64,
-    /// The largest acceptable p99 path latency.
-    #[serde(with = "duration")]
-    pub latency_sla: Duration,
-    /// The class's tolerance of jitter, in [0, 1].
-    pub jitter_tolerance: f64,
-    /// Whether the requests release results to users.
-    #[serde(default)]
-    pub is_release_path: bool,
-    /// Whether prefill and decode wait for each other.
-    #[serde(default)]
-    pub is_prefill_decode_strict: bool,
-    /// The enforcement mode: observe, advise or enforce.
-    #[serde(default)]
-    pub mode: Mode,
-    /// The behaviour when no path is admissible.
-    #[serde(default)]
-    pub on_no_admissible: OnNoAdmissible,
-}
-
-impl WorkloadConfig {
-    /// Converts this entry to the policy's class type.
-    #[must_use]
-    pub fn workload(&self) -> Workload {
-        Workload {
-            name: self.name.clone(),
-            criticality: self.criticality,
-            latency_sla_ms: self.latency_sla.as_secs_f64() * 1000.0,
-            jitter_tolerance: self.jitter_tolerance,
-            sync_frequency: 0.0,
-            checkpoint_size_mb: 0.0,
-            is_release_path: self.is_release_path,
-            is_prefill_decode_strict: self.is_prefill_decode_strict,
-            mode: self.mode,
-            on_no_admissible: self.on_no_admissible,
-        }
-    }
-}
-
 /// `[transfer]`: the KV mover, and the time limits of transfers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -465,6 +387,12 @@ fn default_cluster() -> String {
 
 fn default_data_dir() -> PathBuf {
     PathBuf::from("/var/lib/seam")
+}
+
+/// The default pool of a host with an engine.
+pub(super) fn default_pool() -> PoolName {
+    // As in `GatewayConfig::default`.
+    PoolName::new("default").unwrap_or_else(|_| unreachable!("a valid literal"))
 }
 
 pub(super) fn default_soft_fraction() -> f64 {

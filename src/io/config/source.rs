@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
+use super::reader::read_file;
 use super::secret::SECRET_VARIABLE;
-use super::{AgentConfig, ConfigError, EngineEntry, EngineUrl, GatewayConfig, Problem, check, read_file};
+use super::{AgentConfig, ConfigError, EngineEntry, EngineUrl, GatewayConfig, Problem, check};
 use crate::cores::routing::EngineRole;
 use crate::io::net::Secrets;
 pub(crate) use defaults::Fallbacks;
@@ -58,7 +59,7 @@ impl ConfigSource {
     pub fn read_env(&mut self) -> Result<(), ConfigError> {
         let text = std::env::var_os(SECRET_VARIABLE).filter(|text| !text.is_empty());
         let secrets = text.map(|text| text.to_string_lossy().parse::<Secrets>()).transpose();
-        self.env_secrets = secrets.map_err(|error| ConfigError::of(SECRET_VARIABLE, "", error.to_string()))?;
+        self.env_secrets = secrets.map_err(|error| ConfigError::single(SECRET_VARIABLE, "", error.to_string()))?;
         Ok(())
     }
 
@@ -101,7 +102,7 @@ impl ConfigSource {
             });
         };
         let origin = if self.file.is_some() { format!("{origin} and the {COMMAND_LINE}") } else { origin };
-        let refuse = |key: &str, detail| ConfigError::of(&origin, key, detail);
+        let refuse = |key: &str, detail| ConfigError::single(&origin, key, detail);
         self.apply(&mut table).map_err(|(key, detail)| refuse(&key, detail))?;
         let fallbacks = match self.file {
             Some(_) => Fallbacks::default(),

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 /// For `#[serde(with = "…")]` on a [`Duration`].
 pub(crate) mod duration {
     use std::time::Duration;
@@ -30,16 +32,19 @@ pub(crate) mod size {
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-        deserializer.deserialize_any(Size)
+        deserializer.deserialize_any(SizeVisitor)
     }
 
-    struct Size;
+    /// The accepted forms, for error messages.
+    pub(super) const EXPECTED: &str = "a size such as \"4KiB\", \"64MiB\" or \"1GB\"";
 
-    impl Visitor<'_> for Size {
+    struct SizeVisitor;
+
+    impl Visitor<'_> for SizeVisitor {
         type Value = u64;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str(super::SIZE)
+            f.write_str(EXPECTED)
         }
 
         fn visit_str<E: Error>(self, text: &str) -> Result<u64, E> {
@@ -52,7 +57,15 @@ pub(crate) mod size {
     }
 }
 
-const SIZE: &str = "a size such as \"4KiB\", \"64MiB\" or \"1GB\"";
+/// A duration key that may be optional, which `#[serde(with = "duration")]` alone does not allow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Span(#[serde(with = "duration")] pub(super) Duration);
+
+/// As [`Span`], for a size in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Size(#[serde(with = "size")] pub(super) u64);
 
 /// Parses a duration such as `250ms` or `1m 30s`, case-insensitively.
 ///
@@ -76,7 +89,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     match text.trim().parse::<bytesize::ByteSize>() {
         // The parser saturates; a size that large is a typo.
         Ok(size) if size.as_u64() < u64::MAX => Ok(size.as_u64()),
-        _ => Err(format!("found {:?}, allowed {SIZE}", cut(text))),
+        _ => Err(format!("found {:?}, allowed {}", cut(text), size::EXPECTED)),
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use metrics::{Counter, Histogram, Label};
 use serde::{Deserialize, Serialize};
 
-use super::Registry;
+use super::registry::Registry;
 use crate::base::model::{BackendKind, LeaseRefusal, Outcome, PathState, Reason, coded};
 use crate::cores::health::Discard;
 

@@ -5,9 +5,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use metrics::Label;
 
-use super::{DEFINITIONS, Kind, Registry, VERSION};
+use super::registry::Registry;
+use super::{DEFINITIONS, Kind};
 use crate::base::model::{PathHealth, PathId, PoolName};
 
+/// The `version` label of `seam_build_info`.
+pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Maximum number of gauge series, excluding those of paths.
 const MAX_SERIES: usize = 8192;
 

@@ -1,3 +1,4 @@
+use super::gauges::VERSION;
 use super::*;
 use crate::base::model::PathHealth;
 

@@ -13,7 +13,7 @@ use crate::io::net::{Connection, Endpoint, NetError};
 const MAX_KEPT: usize = 2_048;
 
 /// The use of a connection. Each purpose has a separate connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Purpose {
     /// Small messages and probes, which bulk must not delay.
     Small,

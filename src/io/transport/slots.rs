@@ -1,64 +1,38 @@
 //! An LRU cache whose values are created by one task at a time per key. Holds connections and links.
 
-use std::collections::HashMap;
-use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::base::lru::Lru;
 
 /// A cache entry. The async lock is held while its value is being created.
 pub(super) type Slot<V> = Arc<tokio::sync::Mutex<Option<V>>>;
 
 /// A bounded map of entries.
 pub(super) struct Slots<K, V> {
-    most: usize,
-    table: Mutex<Table<K, V>>,
+    table: Mutex<Lru<K, Slot<V>>>,
 }
 
-struct Table<K, V> {
-    kept: HashMap<K, Kept<V>>,
-    uses: u64,
-}
-
-struct Kept<V> {
-    slot: Slot<V>,
-    used: u64,
-}
-
-impl<K: Clone + Eq + Hash, V> Slots<K, V> {
-    pub(super) fn new(most: usize) -> Self {
-        Self { most, table: Mutex::new(Table { kept: HashMap::new(), uses: 0 }) }
+impl<K: Clone + Ord, V> Slots<K, V> {
+    pub(super) fn new(capacity: usize) -> Self {
+        Self { table: Mutex::new(Lru::new(capacity)) }
     }
 
     /// Returns the entry for `key`, inserting an empty one if needed.
     pub(super) fn slot(&self, key: K) -> Slot<V> {
-        let mut table = self.table();
-        table.uses += 1;
-        let used = table.uses;
-        if let Some(kept) = table.kept.get_mut(&key) {
-            kept.used = used;
-            return Arc::clone(&kept.slot);
-        }
-        if table.kept.len() >= self.most {
-            let oldest = table.kept.iter().min_by_key(|(_, kept)| kept.used).map(|(key, _)| key.clone());
-            if let Some(oldest) = oldest {
-                table.kept.remove(&oldest);
-            }
-        }
-        let slot = Slot::default();
-        table.kept.insert(key, Kept { slot: Arc::clone(&slot), used });
-        slot
+        Arc::clone(self.table().touch(&key, Slot::default))
     }
 
-    /// Removes the entries whose key matches `gone`.
-    pub(super) fn forget(&self, gone: impl Fn(&K) -> bool) {
-        self.table().kept.retain(|key, _| !gone(key));
+    /// Removes the entries whose key matches `is_gone`.
+    pub(super) fn forget(&self, is_gone: impl Fn(&K) -> bool) {
+        self.table().retain(|key| !is_gone(key));
     }
 
     /// Removes every entry.
     pub(super) fn clear(&self) {
-        self.table().kept.clear();
+        self.table().retain(|_| false);
     }
 
-    fn table(&self) -> MutexGuard<'_, Table<K, V>> {
+    fn table(&self) -> MutexGuard<'_, Lru<K, Slot<V>>> {
         // No update can panic halfway, so a poisoned lock is safe to use.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use super::outage::Outage;
 use super::output::Output;
-use super::{RECORDS, retention};
+use super::queue::RECORDS;
+use super::retention;
 use crate::agent::folder;
 use crate::base::model::{Generation, NodeName};
 use crate::cores::policy::record::DecisionRecord;

@@ -8,13 +8,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender, TryRecvError, TrySendError};
 
 use super::control::Control;
+use super::epoch::{Epoch, first_epoch};
 use super::lost::Lost;
-use super::{Epoch, first_epoch};
 use crate::base::core::Now;
 use crate::cores::host::Heard;
 use crate::cores::policy::Costs;
 use crate::cores::policy::record::DecisionRecord;
 use crate::io::journal::{Entry, Input, Part, Snapshot};
+
+/// The `queue` label of `seam_queue_dropped_total` for dropped steps.
+pub(super) const TURNS: &str = "journal";
+/// The same for decision records.
+pub(super) const RECORDS: &str = "records";
 
 /// Maximum number of queued entries.
 pub(super) const MAX_ENTRIES: usize = 16_384;

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::TURNS;
 use super::lost::Lost;
-use super::queue::{Message, Place, Resumed, Sender, Taken};
+use super::queue::{Message, Place, Resumed, Sender, TURNS, Taken};
 use super::tape::Tape;
 use super::weight::Recorded;
 use crate::base::core::Now;

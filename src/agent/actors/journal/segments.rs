@@ -18,11 +18,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use super::epoch::{Epoch, next_epoch};
 use super::lost::{Losses, Lost};
 use super::outage::Outage;
 use super::output::{self, Output};
-use super::queue::{Resumed, Taken};
-use super::{Epoch, TURNS, next_epoch, retention};
+use super::queue::{Resumed, TURNS, Taken};
+use super::retention;
 use crate::agent::clock::Clock;
 use crate::agent::folder::Folder;
 use crate::base::core::Now;

@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-use super::EventSink;
 use super::exchange;
 use super::mailbox::Latest;
+use super::message::Message;
 use super::peers::Peers;
 use super::stats::MeshStats;
 use super::views::{self, View};
@@ -22,24 +22,8 @@ use crate::base::core::{Core, Mono};
 use crate::base::model::{Generation, NodeName, NodeRecord};
 use crate::cores::mesh::{Input, MemberState, MeshCore, MeshEvent, Output, RecordSigner};
 
-/// A message to the gossip actor.
-#[derive(Debug)]
-pub(super) enum Message {
-    /// An input of the core, and the permit that admitted it.
-    Input(Input, Option<OwnedSemaphorePermit>),
-    /// Another member opened an exchange and waits for the response.
-    SyncAsked { from: NodeName, bytes: Vec<u8>, reply: oneshot::Sender<Vec<u8>>, permit: OwnedSemaphorePermit },
-    /// A peer responded to this node's exchange. The final message goes to `push`.
-    SyncReplied { exchange: u64, from: NodeName, bytes: Vec<u8>, push: oneshot::Sender<Vec<u8>> },
-    /// `Latest` has a record to publish.
-    Publish,
-    /// The node's certificate was renewed: sign with its key from now on.
-    Renewed { signer: Box<RecordSigner>, certificate: Vec<u8> },
-    /// A read-only query, and the permit that admitted it.
-    View(View, Option<OwnedSemaphorePermit>),
-    /// The last message: leave the mesh, then signal completion.
-    Leave(oneshot::Sender<()>),
-}
+/// Called with every event, in order, on the mesh's thread. It must not block.
+pub type EventSink = Arc<dyn Fn(MeshEvent) + Send + Sync>;
 
 /// State shared by the handle and the actor.
 #[derive(Debug, Default)]

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use ractor::ActorRef;
 use tokio::sync::oneshot;
 
-use super::actor::Message;
 use super::frames::{StreamError, kind_of, most, read_bytes, within, write_message, write_question};
+use super::message::Message;
 use super::peers::Peers;
 use super::stats::{MeshStats, TrafficKind};
 use crate::base::model::NodeName;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use ractor::ActorRef;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::actor::Message;
+use super::message::Message;
 use super::stats::{Drops, MeshStats};
 use crate::base::model::{HostRecord, LoadRecord, NodeRecord, Order, PathsRecord};
 use crate::cores::mesh::Input;

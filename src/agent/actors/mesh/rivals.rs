@@ -11,8 +11,9 @@ use ractor::ActorRef;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::actor::{Message, Shared};
+use super::actor::Shared;
 use super::frames::PATIENCE;
+use super::message::Message;
 use super::seeds::{Own, hello};
 use crate::base::model::NodeName;
 use crate::io::net::Endpoint;

@@ -11,9 +11,9 @@ use ractor::ActorRef;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::MeshStartError;
-use super::actor::Message;
 use super::frames::{Hello, HelloReply, Kind, PATIENCE, StreamError, read_message, write_question};
 use super::mailbox::Mailbox;
+use super::message::Message;
 use super::peers::Peers;
 use crate::agent::addresses::{Resolver as _, System};
 use crate::base::codec;

@@ -8,12 +8,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, oneshot};
 
-use super::actor::Message;
 use super::frames::{
     Hello, HelloReply, Kind, PATIENCE, StreamError, most, read_bytes, read_bytes_or_end, read_call, read_kind,
     read_message, within, write_message,
 };
 use super::mailbox::Mailbox;
+use super::message::Message;
 use super::peers::Peers;
 use super::stats::{Drops, MeshStats, TrafficKind};
 use super::views::View;

@@ -10,8 +10,8 @@ use futures_util::FutureExt as _;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::mpsc;
 
-use super::actor::Message;
 use super::frames::{Kind, question, read_kind, write_message};
+use super::message::Message;
 use super::peers::Peers;
 use super::seeds::{Own, Starting};
 use super::{EventSink, LeaseServer, MeshHandle, MeshSettings, MeshStats, TrafficKind, calls, exchange, line};

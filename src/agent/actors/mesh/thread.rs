@@ -10,8 +10,9 @@ use ractor::{Actor, ActorRef};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::actor::{Gossip, Message, Parts, Shared};
+use super::actor::{Gossip, Parts, Shared};
 use super::mailbox::{Latest, Mailbox};
+use super::message::Message;
 use super::peers::Peers;
 use super::rivals::Watch;
 use super::seeds::{self, Own, Starting, World};

@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use super::MeshHandle;
 use crate::base::api::MemberLine;
 use crate::base::codec;
 use crate::base::core::Now;
@@ -26,13 +25,6 @@ pub(super) enum View {
     Counts(oneshot::Sender<[u64; 3]>),
     /// The latest generation of a name, and its address.
     Life(NodeName, oneshot::Sender<Option<(Generation, SocketAddr)>>),
-}
-
-impl MeshHandle {
-    /// Whether another member recently left cleanly, as opposed to dying. Does not wait for the gossip actor.
-    pub(crate) fn has_left(&self, node: &NodeName) -> bool {
-        self.inner.shared.has_left(node)
-    }
 }
 
 pub(super) fn answer(core: &MeshCore, now: Now, view: View) {

@@ -1,23 +1,14 @@
 //! Ranges and rules of `[engine]`, `[[engines]]` and `[gateway]`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Checks, HOUR, SECOND};
 use crate::base::model::{Mover, Role, Workload, WorkloadName};
 use crate::cores::routing::Route;
-use crate::io::config::discovery::{DiscoveryConfig, is_dns_label};
-use crate::io::config::gateway::{Size, Span};
-use crate::io::config::{AgentConfig, Config, EngineEntry, GatewayConfig, MAX_ENGINES};
+use crate::io::config::{Config, EngineEntry, GatewayConfig};
 
 /// Maximum bytes of `engine.facts`, which are sent to every gateway with each engine status.
 const MAX_FACTS: usize = 4_096;
-/// Maximum engines that one agent reports to the mesh; they share one message.
-const MAX_HOSTED: usize = 64;
-/// A request's record keeps eight attempts.
-const MAX_RETRIES: u32 = 7;
-/// Maximum names in `gateway.models`.
-const MAX_MODELS: usize = 10_000;
 /// Maximum rules in `gateway.classes`; every request is matched against them.
 const MAX_RULES: usize = 10_000;
 /// Maximum reserved share, so that some capacity remains for the least critical class.
@@ -57,80 +48,6 @@ pub(super) fn entry(checks: &mut Checks, section: &str, engine: &EngineEntry) {
     });
     checks.lasts(&key("stuck_after"), engine.stuck_after, SECOND, HOUR);
     checks.measures(&key("kv_bytes_per_token"), engine.kv_bytes_per_token, 1, 1 << 30);
-}
-
-pub(super) fn added(checks: &mut Checks, config: &AgentConfig) {
-    checks.at_most("engines", config.engines.len(), MAX_ENGINES);
-    for (index, engine) in config.engines.iter().enumerate() {
-        entry(checks, &format!("engines[{index}]"), engine);
-        checks.require(config.hosts(engine) || config.gateway.is_some(), &format!("engines[{index}].role"), || {
-            format!("found {}, which node.roles does not cover; add that role, or a section [gateway]", engine.role)
-        });
-    }
-    let (hosted, mut urls) = (config.hosted_engines(), BTreeMap::new());
-    checks.require(hosted.len() <= MAX_HOSTED, "engines", || {
-        format!("found {} with a role of node.roles, allowed at most {MAX_HOSTED}", hosted.len())
-    });
-    for spec in hosted.into_iter().chain(config.direct_engines()) {
-        let is_unique = *urls.entry(spec.name.clone()).or_insert_with(|| spec.entry.url.clone()) == spec.entry.url;
-        checks
-            .require(is_unique, "engines", || format!("found {} a second time; give each engine a `name`", spec.name));
-    }
-    if let Some(retries) = config.gateway_options.retries {
-        checks.between("gateway.retries", retries, 0, MAX_RETRIES);
-    }
-    let options = &config.gateway_options;
-    checks.at_most("gateway.models", options.models.len(), MAX_MODELS);
-    if let Some(Size(bytes)) = options.max_body {
-        checks.measures("gateway.max_body", bytes, 1 << 10, 1 << 30);
-    }
-    for (key, set, least, most) in [
-        ("gateway.keep_alive", options.keep_alive, Duration::ZERO, HOUR),
-        ("gateway.poison_ttl", options.poison_ttl, Duration::ZERO, 24 * HOUR),
-        ("gateway.connect_timeout", options.connect_timeout, SECOND / 10, HOUR),
-        ("gateway.read_timeout", options.read_timeout, SECOND, HOUR),
-        ("gateway.idle_timeout", options.idle_timeout, SECOND, 24 * HOUR),
-    ] {
-        if let Some(Span(duration)) = set {
-            checks.lasts(key, duration, least, most);
-        }
-    }
-    if let Some(config) = &options.discovery {
-        discovery(checks, config);
-    }
-    if let Some(sessions) = config.max_sessions.filter(|_| config.decode.is_none()) {
-        checks.between("decode.max_sessions", sessions, 1, 1_000_000);
-    }
-}
-
-fn discovery(checks: &mut Checks, config: &DiscoveryConfig) {
-    let key = |name: &str| format!("gateway.discovery.{name}");
-    checks.require(config.selectors().next().is_some(), "gateway.discovery", || {
-        "found no selector; set selector, or prefill_selector and decode_selector, to labels such as app=vllm"
-            .to_owned()
-    });
-    for (index, (name, _, selector)) in config.selectors().enumerate() {
-        if let Some((first, ..)) = config.selectors().take(index).find(|(_, _, first)| first.covers(selector)) {
-            checks
-                .refuse(key(name), format!("found {selector}, but {first} takes all of those pods; add a label there"));
-        }
-    }
-    if let Some(name) = config.namespace.as_ref().filter(|name| !is_dns_label(name)) {
-        let allowed = "one name of at most 63 lower-case letters, digits and '-'";
-        checks.refuse(key("namespace"), format!("found {:?}, allowed {allowed}", format!("{name:.80}")));
-    }
-    checks.between(&key("port"), config.port.unwrap_or(1), 1, u16::MAX);
-    checks.lasts(&key("watch_timeout"), config.watch_timeout(), SECOND, HOUR);
-    if let Some(url) = config.api_server.as_ref().filter(|url| !url.is_tls()) {
-        checks.require(config.ca.is_none(), &key("ca"), || format!("found beside {url}; allowed with https://"));
-        checks.require(config.token_file.is_none() || url.is_loopback(), &key("token_file"), || {
-            format!("found beside {url}, which would get the token unencrypted; allowed with https://, or on loopback")
-        });
-    }
-    match config.engine_template() {
-        Ok(template) => entry(checks, &key("engine"), &template),
-        Err(problem) => checks.refuse(key("engine"), problem),
-    }
 }
 
 pub(super) fn gateway(checks: &mut Checks, config: &Config) {

@@ -10,12 +10,16 @@ use rdma_sys as sys;
 use rustix::process::{Resource, getrlimit};
 
 use super::api::{Api, AsyncEvent, query_port};
-use super::inside::MIN_REQUESTS;
 use super::sysfs::{self, Address, NoPort, Port};
+use super::window::MAX_WRITES;
 use super::{VerbsConfig, words};
 
 /// The access flags for receiving: remote write, and local write, which remote write requires.
-pub(super) const RECEIVES: c_int = 1 | 2;
+pub(super) const RECEIVE_ACCESS: c_int = 1 | 2;
+/// Receives kept posted for announcements; many times what arrives between two polls.
+pub(super) const RECEIVE_DEPTH: u32 = 256;
+/// The smallest queue depth that a device must support.
+const MIN_REQUESTS: u32 = if RECEIVE_DEPTH > MAX_WRITES { RECEIVE_DEPTH } else { MAX_WRITES };
 /// The valid path MTUs, in the verbs encoding.
 const MTUS: std::ops::RangeInclusive<u32> = 1..=5;
 
@@ -294,7 +298,7 @@ impl Region {
         all: u64,
     ) -> Result<Self, VerbsError> {
         let length = usize::try_from(bytes).map_err(|error| VerbsError::System(error.to_string()))?;
-        let access = if receives { RECEIVES } else { 0 };
+        let access = if receives { RECEIVE_ACCESS } else { 0 };
         // SAFETY: the domain is the device's; the caller promises the memory.
         let region = unsafe { (device.api.reg_mr)(device.domain, address as *mut c_void, length, access) };
         if region.is_null() {

@@ -11,7 +11,7 @@ use memmap2::MmapRaw;
 use tokio::sync::oneshot;
 
 use super::VerbsError;
-use super::device::{Device, Region};
+use super::device::{Device, RECEIVE_DEPTH, Region};
 use super::pair::{Receiving, Sending};
 use super::plan::Limits;
 use super::queue_pair::{Channel, Patience, QueuePair};
@@ -31,12 +31,8 @@ const COMMANDS_AT_ONCE: usize = 64;
 const MAX_WRITE_BYTES: u64 = 256 * 1024;
 /// The most scatter/gather entries per write.
 const MAX_PLACES: usize = 16;
-/// Receives kept posted for announcements; many times what arrives between two polls.
-const RECEIVES: u32 = 256;
 /// The pause after a wake-up from the device that yields no event.
 const EMPTY_PAUSE: Duration = Duration::from_millis(10);
-/// The smallest queue depth that a device must support.
-pub(super) const MIN_REQUESTS: u32 = if RECEIVES > MAX_WRITES { RECEIVES } else { MAX_WRITES };
 /// A dead peer is detected after 5 times 134 ms, two thirds of a second, with Soft-RoCE; the InfiniBand specification
 /// lets a device take up to four times as long, 2.7 s. Retries stay below 7, which some devices treat as infinite. The
 /// timeout is no shorter because a brief host stall would cause retransmission, and Soft-RoCE in Linux 6.1 then
@@ -276,9 +272,9 @@ impl Inside {
     }
 
     fn receiving(&mut self, address: Address, peer: &End, arrivals: Arc<Arrivals>) -> Result<(u64, End), FabricError> {
-        let (number, mut queue_pair, end) = self.queue_pair(address, 1, RECEIVES, 1, self.receives)?;
+        let (number, mut queue_pair, end) = self.queue_pair(address, 1, RECEIVE_DEPTH, 1, self.receives)?;
         // Post receives before the first announcement can arrive.
-        (0..RECEIVES).try_for_each(|_| queue_pair.receive()).map_err(fault)?;
+        (0..RECEIVE_DEPTH).try_for_each(|_| queue_pair.receive()).map_err(fault)?;
         queue_pair.receive_from(peer, PATIENCE).map_err(fault)?;
         self.pairs.insert(number, Pair::Receiving(Receiving::new(queue_pair, arrivals)));
         Ok((number, end))

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rdma_sys as sys;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 
-use super::device::{Device, RECEIVES, VerbsError, answered, failed, routed};
+use super::device::{Device, RECEIVE_ACCESS, VerbsError, answered, failed, routed};
 use super::sysfs::Address;
 use super::{status, words};
 
@@ -154,7 +154,7 @@ impl QueuePair {
         use sys::ibv_qp_attr_mask as Mask;
         let mut to = attributes(sys::ibv_qp_state::IBV_QPS_INIT);
         to.port_num = self.device().port.number;
-        to.qp_access_flags = if receives { RECEIVES.unsigned_abs() } else { 0 };
+        to.qp_access_flags = if receives { RECEIVE_ACCESS.unsigned_abs() } else { 0 };
         let mask = [Mask::IBV_QP_STATE, Mask::IBV_QP_PKEY_INDEX, Mask::IBV_QP_PORT, Mask::IBV_QP_ACCESS_FLAGS];
         self.modify("ibv_modify_qp to INIT", to, &mask)
     }

@@ -1,0 +1,25 @@
+//! The interface through which the rest of the agent handles its peers' RPCs.
+
+use futures_util::future::BoxFuture;
+use tokio::sync::mpsc;
+
+use crate::base::model::{LeaseCall, LeaseCallReply, NodeName};
+
+/// Serves other agents' lease calls.
+pub trait LeaseServer: Send + Sync + 'static {
+    /// Handles one call. `from` is the name in the caller's certificate, and is the holder that a lease request names.
+    /// Runs on the mesh's thread, or on the runtime that started the mesh.
+    fn call<'a>(&'a self, from: &'a NodeName, call: LeaseCall) -> BoxFuture<'a, LeaseCallReply>;
+
+    /// Handles a JSON request with one response or a stream of them. `answers` closes when the caller is gone. An
+    /// unknown request gets no response, which is the default.
+    fn answer<'a>(
+        &'a self,
+        from: &'a NodeName,
+        question: Vec<u8>,
+        answers: mpsc::Sender<Vec<u8>>,
+    ) -> BoxFuture<'a, ()> {
+        let _ = (from, question, answers);
+        Box::pin(std::future::ready(()))
+    }
+}

@@ -1,0 +1,108 @@
+//! `[policy]`: the profile, its thresholds, and the request classes.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::units::duration;
+use crate::base::model::{Mode, OnNoAdmissible, Profile, Workload, WorkloadName, builtin_workloads};
+use crate::cores::health::Thresholds;
+
+/// The key of the threshold whose default depends on the profile.
+pub(super) const PRS_LIMIT: &str = "policy.thresholds.prs_reject_threshold";
+
+/// `[policy]`: the routing policy.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct PolicyConfig {
+    /// The rule set.
+    pub profile: Profile,
+    /// The largest share of a pool that may be excluded; beyond it, candidates are ranked instead of refused. The
+    /// reference profile ignores it.
+    pub max_excluded_fraction: f64,
+    /// Weights and limits of the rules.
+    #[serde(deserialize_with = "super::thresholds::deserialize")]
+    pub thresholds: Thresholds,
+    /// Additional classes. One with the name of a built-in class replaces that class.
+    pub workloads: Vec<WorkloadConfig>,
+}
+
+impl Default for PolicyConfig {
+    fn default() -> Self {
+        Self {
+            profile: Profile::default(),
+            max_excluded_fraction: 0.5,
+            thresholds: Thresholds::of(Profile::default()),
+            workloads: Vec::new(),
+        }
+    }
+}
+
+impl PolicyConfig {
+    /// All classes: the built-in ones, each replaced by a configured class of the same name, then the other configured
+    /// ones.
+    #[must_use]
+    pub fn classes(&self) -> Vec<Workload> {
+        let mut classes = builtin_workloads();
+        for configured in self.workloads.iter().map(WorkloadConfig::workload) {
+            match classes.iter_mut().find(|class| class.name == configured.name) {
+                Some(class) => *class = configured,
+                None => classes.push(configured),
+            }
+        }
+        classes
+    }
+
+    /// Applies the one profile-dependent default, unless the text sets that threshold (`names_limit`).
+    pub(super) fn settle(&mut self, names_limit: bool) {
+        if !names_limit {
+            self.thresholds.prs_reject_threshold = Thresholds::of(self.profile).prs_reject_threshold;
+        }
+    }
+}
+
+/// `[[policy.workloads]]`: one class.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WorkloadConfig {
+    /// The class's name.
+    pub name: WorkloadName,
+    /// The harm that a slow request causes, in [0, 1].
+    pub criticality: f64,
+    /// The largest acceptable p99 path latency.
+    #[serde(with = "duration")]
+    pub latency_sla: Duration,
+    /// The class's tolerance of jitter, in [0, 1].
+    pub jitter_tolerance: f64,
+    /// Whether the requests release results to users.
+    #[serde(default)]
+    pub is_release_path: bool,
+    /// Whether prefill and decode wait for each other.
+    #[serde(default)]
+    pub is_prefill_decode_strict: bool,
+    /// The enforcement mode: observe, advise or enforce.
+    #[serde(default)]
+    pub mode: Mode,
+    /// The behaviour when no path is admissible.
+    #[serde(default)]
+    pub on_no_admissible: OnNoAdmissible,
+}
+
+impl WorkloadConfig {
+    /// Converts this entry to the policy's class type.
+    #[must_use]
+    pub fn workload(&self) -> Workload {
+        Workload {
+            name: self.name.clone(),
+            criticality: self.criticality,
+            latency_sla_ms: self.latency_sla.as_secs_f64() * 1000.0,
+            jitter_tolerance: self.jitter_tolerance,
+            sync_frequency: 0.0,
+            checkpoint_size_mb: 0.0,
+            is_release_path: self.is_release_path,
+            is_prefill_decode_strict: self.is_prefill_decode_strict,
+            mode: self.mode,
+            on_no_admissible: self.on_no_admissible,
+        }
+    }
+}
