@@ -2,8 +2,8 @@
 //! Unix socket, pools connections, limits response sizes, and names the URL in its errors.
 
 mod connections;
+mod delivery;
 mod events;
-mod life;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ use tokio::time::timeout;
 use crate::base::api::Problem;
 use connections::{Connections, unanswered};
 
+pub use delivery::Undelivered;
 pub use events::{Event, Events};
-pub use life::Undelivered;
 
 /// Maximum size of a response, in bytes.
 pub const MAX_ANSWER_BYTES: usize = 64 * 1024 * 1024;
 
 /// The timeout of a call.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A failed API call.
 #[derive(Debug, thiserror::Error)]
@@ -143,8 +143,8 @@ impl Client {
     /// See [`ClientError`].
     pub async fn text(&self, path: &str) -> Result<String, ClientError> {
         let url = self.named(&Method::GET, path);
-        let answer = self.whole(&url, Method::GET, path, None).await?;
-        String::from_utf8(answer.into())
+        let bytes = self.fetch(&url, Method::GET, path, None).await?;
+        String::from_utf8(bytes.into())
             .map_err(|_| ClientError::Unexpected { url, detail: "the body is not UTF-8".to_owned() })
     }
 
@@ -186,7 +186,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn events(&self, path: &str) -> Result<Events, ClientError> {
         let url = self.named(&Method::GET, path);
-        let response = in_time(&url, self.ask(&url, Method::GET, path, None)).await?;
+        let response = with_timeout(&url, self.send_request(&url, Method::GET, path, None)).await?;
         Ok(Events::new(url, response.into_body()))
     }
 
@@ -200,16 +200,16 @@ impl Client {
         let unexpected = |detail: String| ClientError::Unexpected { url: url.clone(), detail };
         let body = body.map(serde_json::to_vec).transpose();
         let body = body.map_err(|error| unexpected(format!("failed to serialise the request: {error}")))?;
-        let answer = self.whole(&url, method, path, body).await?;
-        serde_json::from_slice(&answer).map_err(|error| unexpected(error.to_string()))
+        let bytes = self.fetch(&url, method, path, body).await?;
+        serde_json::from_slice(&bytes).map_err(|error| unexpected(error.to_string()))
     }
 
-    async fn whole(&self, url: &str, method: Method, path: &str, body: Option<Vec<u8>>) -> Result<Bytes, ClientError> {
-        in_time(url, async { collect(url, self.ask(url, method, path, body).await?).await }).await
+    async fn fetch(&self, url: &str, method: Method, path: &str, body: Option<Vec<u8>>) -> Result<Bytes, ClientError> {
+        with_timeout(url, async { collect(url, self.send_request(url, method, path, body).await?).await }).await
     }
 
     /// Sends a request, and returns a successful response as soon as its headers arrive.
-    async fn ask(
+    async fn send_request(
         &self,
         url: &str,
         method: Method,
@@ -248,9 +248,9 @@ impl Client {
     }
 }
 
-async fn in_time<T>(url: &str, answer: impl Future<Output = Result<T, ClientError>>) -> Result<T, ClientError> {
-    timeout(PATIENCE, answer).await.unwrap_or_else(|_| {
-        let detail = format!("timeout: no response within {} s", PATIENCE.as_secs());
+async fn with_timeout<T>(url: &str, call: impl Future<Output = Result<T, ClientError>>) -> Result<T, ClientError> {
+    timeout(REQUEST_TIMEOUT, call).await.unwrap_or_else(|_| {
+        let detail = format!("timeout: no response within {} s", REQUEST_TIMEOUT.as_secs());
         Err(ClientError::Unreachable { url: url.to_owned(), detail })
     })
 }

@@ -12,7 +12,7 @@
 
 mod agents;
 mod audit;
-mod book;
+mod audit_log;
 mod engine;
 mod gateway;
 mod host;

@@ -81,23 +81,23 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
         let files = FileWatcher::new(&config);
         let agent = tokio::select! {
             agent = unstable::start(config) => agent.map_err(with_advice).context("the agent failed to start")?,
-            () = stop.asked() => return Ok(()),
+            () = stop.requested() => return Ok(()),
         };
         tracing::info!(node = %name, api = %agent.api_addr(), "the agent runs");
         let requests = reload::Listener::from_env();
         manager.ready();
         tokio::select! {
-            () = stop.asked() => {}
+            () = stop.requested() => {}
             () = print_banner(banner, &agent) => {}
             () = reload(&mut hangup, requests, files, &agent, &manager) => {}
-            () = beat(&agent, &manager) => {}
+            () = feed_watchdog(&agent, &manager) => {}
             () = log::count_lost(agent.metrics()) => {}
         }
         tracing::info!("shutting down; send a second signal to exit immediately");
         manager.stopping(unstable::shutdown_timeout(&agent));
         tokio::select! {
             () = agent.shutdown() => Ok(()),
-            () = stop.asked() => Err(anyhow::anyhow!("graceful shutdown failed: interrupted by a second signal")),
+            () = stop.requested() => Err(anyhow::anyhow!("graceful shutdown failed: interrupted by a second signal")),
         }
     });
     // Dropping the runtime would block on a read from a hung file system.
@@ -111,8 +111,8 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
 fn runtime(moves_bytes: bool) -> std::io::Result<Runtime> {
     let least = if moves_bytes { NonZero::<usize>::MIN.saturating_add(1) } else { NonZero::<usize>::MIN };
     let threads = match std::env::var("TOKIO_WORKER_THREADS") {
-        Ok(said) => said.trim().parse().map_err(|_| {
-            std::io::Error::other(format!("TOKIO_WORKER_THREADS: found {said:?}, allowed a whole number from 1"))
+        Ok(value) => value.trim().parse().map_err(|_| {
+            std::io::Error::other(format!("TOKIO_WORKER_THREADS: found {value:?}, allowed a whole number from 1"))
         })?,
         Err(_) => {
             available_parallelism().ok().and_then(|all| NonZero::new(all.get() - 1)).map_or(least, |all| all.max(least))
@@ -137,7 +137,7 @@ impl Stop {
         Ok(Self { term, int })
     }
 
-    async fn asked(&mut self) {
+    async fn requested(&mut self) {
         tokio::select! {
             _ = self.term.recv() => {}
             _ = self.int.recv() => {}
@@ -188,9 +188,9 @@ fn with_advice(error: StartError) -> anyhow::Error {
 }
 
 /// Feeds systemd's watchdog as long as every core keeps making progress. Never returns.
-async fn beat(agent: &Agent, manager: &ServiceManager) {
-    let Some(beat) = manager.beat() else { return std::future::pending().await };
-    let mut interval = tokio::time::interval(beat);
+async fn feed_watchdog(agent: &Agent, manager: &ServiceManager) {
+    let Some(period) = manager.watchdog_interval() else { return std::future::pending().await };
+    let mut interval = tokio::time::interval(period);
     loop {
         interval.tick().await;
         if agent.alive().await {

@@ -27,33 +27,33 @@ impl ServiceManager {
 
     /// Reports that the API is serving.
     pub(crate) fn ready(&self) {
-        self.tell("READY=1");
+        self.notify("READY=1");
     }
 
     /// Reports that a config reload has begun; [`ready`](Self::ready) follows.
     pub(crate) fn reloading(&self) {
         let now = clock_gettime(ClockId::Monotonic);
         let now_us = now.tv_sec.saturating_mul(1_000_000).saturating_add(now.tv_nsec / 1_000);
-        self.tell(&format!("RELOADING=1\nMONOTONIC_USEC={now_us}"));
+        self.notify(&format!("RELOADING=1\nMONOTONIC_USEC={now_us}"));
     }
 
     /// Reports that shutdown has begun and may take up to `timeout`, regardless of the unit's `TimeoutStopSec`.
     pub(crate) fn stopping(&self, timeout: Duration) {
         // Sent once, so that a shutdown that hangs is still killed.
-        self.tell(&format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={}", timeout.as_micros()));
+        self.notify(&format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={}", timeout.as_micros()));
     }
 
     /// Sends a watchdog keep-alive.
     pub(crate) fn alive(&self) {
-        self.tell("WATCHDOG=1");
+        self.notify("WATCHDOG=1");
     }
 
     /// The keep-alive interval: half the watchdog timeout, or `None` without a watchdog.
-    pub(crate) fn beat(&self) -> Option<Duration> {
+    pub(crate) fn watchdog_interval(&self) -> Option<Duration> {
         self.socket.as_ref().and(self.watchdog).map(|limit| limit / 2)
     }
 
-    fn tell(&self, state: &str) {
+    fn notify(&self, state: &str) {
         let Some(name) = &self.socket else { return };
         if let Err(error) = send(name.as_bytes(), state) {
             tracing::warn!(%error, "failed to send {state} to NOTIFY_SOCKET");

@@ -10,7 +10,7 @@ use serde::de::{DeserializeOwned, IntoDeserializer, value};
 use serde_json::{Value, json};
 
 use crate::exit::{Failure, print};
-use crate::number::whole;
+use crate::number::integer;
 use crate::output::Output;
 use crate::table::{grid, or_dash, paragraph};
 
@@ -21,7 +21,7 @@ pub(crate) struct Compare {
     #[arg(long, value_name = "FILE")]
     plan: PathBuf,
     /// Runs per cell; overrides the plan.
-    #[arg(long, value_name = "N", value_parser = whole(1..=MAX_SEEDS))]
+    #[arg(long, value_name = "N", value_parser = integer(1..=MAX_SEEDS))]
     seeds: Option<u64>,
     /// A request trace; overrides the plan.
     #[arg(long, value_name = "FILE")]
@@ -171,7 +171,7 @@ fn print_line(fields: impl IntoIterator<Item = (String, Value)>) -> Result<(), F
 
 fn progress(done: usize, all: usize) {
     if std::io::stderr().is_terminal() {
-        let said = if done < all { format!("{done} of {all}") } else { String::new() };
-        eprint!("{said:20}\r");
+        let counter = if done < all { format!("{done} of {all}") } else { String::new() };
+        eprint!("{counter:20}\r");
     }
 }

@@ -10,10 +10,10 @@ use seam::policy::explain::explain;
 use seam::policy::record::DecisionRecord;
 use serde_json::Value;
 
-use crate::ask::Agent;
 use crate::exit::{Failure, print, print_json};
-use crate::number::whole;
+use crate::number::integer;
 use crate::paint::printable;
+use crate::query::Agent;
 use crate::table::{count, or_dash, table};
 
 /// The flags of `seamctl decisions`.
@@ -34,7 +34,7 @@ pub(crate) struct Decisions {
     #[arg(long, value_parser = outcome)]
     outcome: Option<Outcome>,
     /// Maximum number of decisions, 1 to 1000.
-    #[arg(long, default_value_t = 20, allow_negative_numbers = true, value_parser = whole(1..=1000_u16))]
+    #[arg(long, default_value_t = 20, allow_negative_numbers = true, value_parser = integer(1..=1000_u16))]
     limit: u16,
     /// Print the records as a JSON array, or one per line with --follow.
     #[arg(long)]

@@ -11,7 +11,7 @@ use seam::demo::{DECODE, DemoError, Options, PREFILL, Progress, REQUESTS, Run, S
 use seam::trace::KvModel;
 
 use crate::exit::{Failure, print};
-use crate::number::{number, whole};
+use crate::number::{integer, number};
 use crate::paint;
 use crate::shell;
 use crate::signals::stop_on_signals;
@@ -23,10 +23,22 @@ pub(crate) struct Demo {
     #[arg(long, conflicts_with_all = ["prefill", "decode", "trace", "model", "requests", "speedup", "journal_dir"])]
     gateway: bool,
     /// Prefill hosts, 1 to 8.
-    #[arg(long, value_name = "N", default_value_t = Options::default().prefill, allow_negative_numbers = true, value_parser = whole(PREFILL))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = Options::default().prefill,
+        allow_negative_numbers = true,
+        value_parser = integer(PREFILL)
+    )]
     prefill: usize,
     /// Decode hosts, 1 to 16.
-    #[arg(long, value_name = "N", default_value_t = Options::default().decode, allow_negative_numbers = true, value_parser = whole(DECODE))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = Options::default().decode,
+        allow_negative_numbers = true,
+        value_parser = integer(DECODE)
+    )]
     decode: usize,
     /// A request trace (Mooncake, Qwen-Bailian, Azure, BurstGPT or ServeGen) [default: a built-in stream].
     #[arg(long, value_name = "FILE")]
@@ -35,13 +47,25 @@ pub(crate) struct Demo {
     #[arg(long, value_name = "NAME", default_value_t = Options::default().model)]
     model: KvModel,
     /// Requests to send, 1 to 100000; fewer if the trace has fewer.
-    #[arg(long, value_name = "N", default_value_t = Options::default().requests, allow_negative_numbers = true, value_parser = whole(REQUESTS))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = Options::default().requests,
+        allow_negative_numbers = true,
+        value_parser = integer(REQUESTS)
+    )]
     requests: usize,
     /// Playback speed relative to the trace, 0.1 to 10000.
     #[arg(long, value_name = "X", default_value_t = Options::default().speedup, allow_negative_numbers = true, value_parser = number(SPEEDUP))]
     speedup: f64,
     /// The random seed.
-    #[arg(long, value_name = "N", default_value_t = Options::default().seed, allow_negative_numbers = true, value_parser = whole(0..=u64::MAX))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = Options::default().seed,
+        allow_negative_numbers = true,
+        value_parser = integer(0..=u64::MAX)
+    )]
     seed: u64,
     /// Keep each host's journal in a subdirectory of this one, for `seamctl replay` and `seamctl timeline`.
     #[arg(long, value_name = "DIR")]
@@ -74,8 +98,8 @@ impl Demo {
             seed: self.seed,
             journal_dir: self.journal_dir,
         };
-        let journals = options.journal_dir.as_deref().map(shell::word);
-        let run = Run::start(&options, &stop, &say).await.map_err(|error| {
+        let journals = options.journal_dir.as_deref().map(shell::quote);
+        let run = Run::start(&options, &stop, &print_progress).await.map_err(|error| {
             end_passing_line();
             match error {
                 DemoError::BadOption { .. } | DemoError::Trace(_) => Failure::usage(error),
@@ -113,7 +137,7 @@ fn end_passing_line() {
     }
 }
 
-fn say(step: &Progress) {
+fn print_progress(step: &Progress) {
     progress(step, step.is_passing());
 }
 

@@ -15,10 +15,10 @@ use seam::unstable::engines::State;
 use seam::unstable::routing::{EngineRole, EngineView};
 use serde_json::Value;
 
-use crate::ask::Plain;
 use crate::exit::{Failure, print, print_json};
-use crate::number::whole;
+use crate::number::integer;
 use crate::paint::printable;
+use crate::query::QueryFlags;
 pub(crate) use text::{condition, summary};
 
 pub(crate) const PATH: &str = "/v1/engines";
@@ -31,14 +31,14 @@ pub(crate) const EXAMPLES: &str = "Examples:
 const FIRST_POLL_TIMEOUT: Duration = Duration::from_secs(3);
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The flags of `plain` are accepted before and after the subcommand.
+/// The query flags are accepted before and after the subcommand.
 #[derive(Args)]
 #[command(mut_args = |arg| arg.global(true))]
 pub(crate) struct Engines {
     #[command(subcommand)]
     change: Option<Change>,
     #[command(flatten)]
-    plain: Plain,
+    flags: QueryFlags,
 }
 
 #[derive(Subcommand)]
@@ -61,7 +61,7 @@ struct Add {
     #[arg(long, default_value = "both", value_parser = role())]
     role: EngineRole,
     /// The port of a prefill engine's bootstrap server, if it is not the default.
-    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = whole(1..=u16::MAX))]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = integer(1..=u16::MAX))]
     bootstrap_port: Option<u16>,
     /// A file with its API key. It never inherits the key of another engine.
     #[arg(long, value_name = "FILE")]
@@ -70,7 +70,7 @@ struct Add {
 
 impl Engines {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (client, json) = (self.plain.agent.client()?, self.plain.json);
+        let (client, json) = (self.flags.agent.client()?, self.flags.json);
         match self.change {
             None if json => print_json(&client.get::<Value>(PATH).await.map_err(failure)?),
             None => {

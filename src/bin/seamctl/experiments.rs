@@ -92,8 +92,8 @@ impl Evaluate {
         };
         print(&grid(&["file", "bytes", "written"], files.iter().map(row)))?;
         let changed = files.iter().filter(|(_, written)| *written != Written::Same).count();
-        let said =
+        let summary =
             if changed == 0 { "nothing changed".to_owned() } else { format!("{} written", count(changed, "file")) };
-        print(&format!("\n{}, {said}. Read {}/summary.md first.\n", count(files.len(), "file"), self.out.display()))
+        print(&format!("\n{}, {summary}. Read {}/summary.md first.\n", count(files.len(), "file"), self.out.display()))
     }
 }

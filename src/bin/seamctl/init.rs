@@ -1,8 +1,8 @@
 //! `seamctl init`: writes this host's configuration and systemd unit, or certificates for a list of hosts.
 
 mod hosts;
-mod questions;
-mod settle;
+mod prompts;
+mod resolve;
 mod write;
 
 use std::io::IsTerminal;
@@ -15,7 +15,7 @@ use seam::net::{Advertised, DEFAULT_MESH_PORT};
 use seam::setup::{CONFIG_FILE, Setting};
 
 use crate::exit::{Failure, print};
-use crate::number::whole;
+use crate::number::integer;
 
 /// The examples at the end of `--help`.
 pub(crate) const EXAMPLES: &str = "\
@@ -55,7 +55,7 @@ pub(crate) struct Init {
     address: Option<Advertised>,
     /// The mesh's UDP port. The API uses PORT-1, a gateway PORT+4, and probes PORT+1000. Each agent on a host needs its
     /// own.
-    #[arg(long, value_name = "PORT", default_value_t = DEFAULT_MESH_PORT, value_parser = whole(1025..=63_000_u16))]
+    #[arg(long, value_name = "PORT", default_value_t = DEFAULT_MESH_PORT, value_parser = integer(1025..=63_000_u16))]
     port: u16,
     /// Do not measure the networks of this host's RDMA devices.
     #[arg(long)]
@@ -86,10 +86,10 @@ impl Init {
             }
             self.certs = Some(made.dir);
         } else if self.role.is_empty() && std::io::stdin().is_terminal() {
-            self.ask(&mut questions::Terminal::new(std::io::stdin().lock(), std::io::stderr())).await?;
+            self.prompt(&mut prompts::Terminal::new(std::io::stdin().lock(), std::io::stderr())).await?;
         }
-        let settled = self.settle().await?;
-        print(&write::write(&settled, &self.out, self.force)?)
+        let resolved = self.resolve().await?;
+        print(&write::write(&resolved, &self.out, self.force)?)
     }
 }
 

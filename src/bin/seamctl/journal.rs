@@ -1,7 +1,7 @@
 //! `seamctl journal`: reads agents' journals without replaying them.
 
 mod cat;
-mod walk;
+mod verify;
 
 use clap::Subcommand;
 
@@ -13,14 +13,14 @@ pub(crate) enum Journal {
     /// Print every entry as one JSON object per line.
     Cat(cat::Cat),
     /// Verify all checksums, without replaying anything.
-    Verify(walk::Walk),
+    Verify(verify::Verify),
 }
 
 impl Journal {
     pub(crate) fn run(self) -> Result<(), Failure> {
         match self {
             Self::Cat(cat) => cat.run(),
-            Self::Verify(walk) => walk.run(),
+            Self::Verify(verify) => verify.run(),
         }
     }
 }

@@ -11,9 +11,9 @@ use clap::Args;
 use seam::config::parse_duration;
 use seam::trace::{KV_SCALE, KvModel, Mix, SPEEDUP, Traffic};
 
-use crate::ask::Access;
 use crate::exit::{Failure, print, print_json};
-use crate::number::{number, whole};
+use crate::number::{integer, number};
+use crate::query::Access;
 use crate::signals::stop_on_signals;
 use run::{Hosts, Pace};
 
@@ -49,13 +49,25 @@ pub(crate) struct Load {
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     hold: Duration,
     /// Maximum requests in flight, 1 to 10000; excess requests are counted and not sent.
-    #[arg(long, value_name = "N", default_value_t = 64, allow_negative_numbers = true, value_parser = whole(1..=10_000_usize))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 64,
+        allow_negative_numbers = true,
+        value_parser = integer(1..=10_000_usize)
+    )]
     concurrency: usize,
     /// How long to send [default: until interrupted].
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     duration: Option<Duration>,
     /// The random seed.
-    #[arg(long, value_name = "N", default_value_t = 1, allow_negative_numbers = true, value_parser = whole(0..=u64::MAX))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 1,
+        allow_negative_numbers = true,
+        value_parser = integer(0..=u64::MAX)
+    )]
     seed: u64,
     /// Print the summary as one JSON object.
     #[arg(long)]
@@ -66,7 +78,7 @@ impl Load {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let stop = stop_on_signals()?;
         let clients = self.agents.iter().map(|url| self.access.client(url));
-        let hosts = Hosts::ask(clients.collect::<Result<_, _>>()?).await?;
+        let hosts = Hosts::discover(clients.collect::<Result<_, _>>()?).await?;
         let (model, kv_scale, mix, seed) = (self.model, self.kv_scale, self.mix, self.seed);
         let traffic = Traffic { model, speedup: self.speedup, kv_scale, mix, seed };
         let arrivals = arrivals::read(self.trace, traffic).await?;
@@ -78,7 +90,7 @@ impl Load {
             print(&tally.to_text())?;
         }
         ended?;
-        match tally.answered_any() {
+        match tally.any_got_decision() {
             true => Ok(()),
             false => Err(Failure::failed(anyhow::anyhow!("no request got a response; see the errors in the summary"))),
         }

@@ -1,6 +1,5 @@
 //! The operator's CLI: commands that query or control a running agent, and offline tools.
 
-mod ask;
 mod certs;
 mod compare;
 mod decide;
@@ -21,6 +20,7 @@ mod number;
 mod orders;
 mod output;
 mod paint;
+mod query;
 mod replay;
 mod shell;
 mod signals;
@@ -77,12 +77,12 @@ enum Command {
     /// Show an agent's status; with --all, the mesh's problems, their causes and the next steps.
     Status(mesh::Scope),
     /// Show `status --all`, updated live until interrupted.
-    Top(ask::Agent),
+    Top(query::Agent),
     /// List the engines that a gateway routes to, or add or remove one.
     #[command(after_help = engines::EXAMPLES)]
     Engines(engines::Engines),
     /// List the members of the mesh.
-    Members(ask::Plain),
+    Members(query::QueryFlags),
     /// List the network paths and their health.
     Paths(mesh::Scope),
     /// List recent routing decisions, newest first.
@@ -95,7 +95,7 @@ enum Command {
     Route(decisions::Route),
     /// List or release the leases that an agent granted or holds.
     #[command(subcommand)]
-    Lease(ask::Lease),
+    Lease(query::Lease),
     /// Send requests to running agents, as gateways and engines would, and summarise the results.
     Load(load::Load),
     /// Stop sending new work to a host.
@@ -146,13 +146,13 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Journal(journal) => journal.run(),
         Command::Simulate(simulate) => simulate.run(),
         Command::Timeline(timeline) => timeline.run(),
-        Command::Status(mesh::Scope { plain, all: false }) => on_runtime(ask::status(plain)),
-        Command::Status(mesh::Scope { plain, all: true }) => on_runtime(mesh::status(plain)),
+        Command::Status(mesh::Scope { flags, all: false }) => on_runtime(query::status(flags)),
+        Command::Status(mesh::Scope { flags, all: true }) => on_runtime(mesh::status(flags)),
         Command::Top(agent) => on_runtime(mesh::top(agent)),
         Command::Engines(engines) => on_runtime(engines.run()),
-        Command::Members(plain) => on_runtime(ask::members(plain)),
-        Command::Paths(mesh::Scope { plain, all: false }) => on_runtime(ask::paths(plain)),
-        Command::Paths(mesh::Scope { plain, all: true }) => on_runtime(mesh::paths(plain)),
+        Command::Members(flags) => on_runtime(query::members(flags)),
+        Command::Paths(mesh::Scope { flags, all: false }) => on_runtime(query::paths(flags)),
+        Command::Paths(mesh::Scope { flags, all: true }) => on_runtime(mesh::paths(flags)),
         Command::Why(which) => on_runtime(which.in_a_line()),
         Command::Decisions(decisions) => on_runtime(decisions.run()),
         Command::Explain(explain) => on_runtime(explain.run()),

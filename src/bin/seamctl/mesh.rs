@@ -10,13 +10,13 @@ use seam::model::{Blame, NodeName};
 use seam::unstable::AssumedGbps;
 use serde_json::Value;
 
-use crate::ask::{Agent, Plain};
 use crate::exit::{Failure, print, print_json};
 use crate::paint::printable;
+use crate::query::{Agent, QueryFlags};
 use crate::table::{count, or_dash, paragraph, span, table};
 use crate::{paint, signals};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum hosts to list, those that are not ready first. `--json` has all of them.
 const MAX_HOSTS: usize = 40;
 
@@ -24,32 +24,32 @@ const MAX_HOSTS: usize = 40;
 #[derive(Args)]
 pub(crate) struct Scope {
     #[command(flatten)]
-    pub(crate) plain: Plain,
+    pub(crate) flags: QueryFlags,
     /// Show the whole mesh; the agent queries the other members.
     #[arg(long)]
     pub(crate) all: bool,
 }
 
 /// Awaits the agent's response, with a timeout in case it is hung. The agent itself waits a second for other members.
-pub(crate) async fn answered<T>(answer: impl Future<Output = Result<T, ClientError>>) -> Result<T, Failure> {
+pub(crate) async fn with_timeout<T>(response: impl Future<Output = Result<T, ClientError>>) -> Result<T, Failure> {
     let another = |why: &str| Failure::failed(anyhow::anyhow!("{why}: try another member with --agent"));
-    match tokio::time::timeout(PATIENCE, answer).await {
+    match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
         Ok(Err(error)) if is_unknown_route(&error) => Err(another("this agent's version has no console")),
-        Ok(answer) => Ok(answer?),
-        Err(_) => Err(another(&format!("the agent did not respond within {} s", PATIENCE.as_secs()))),
+        Ok(response) => Ok(response?),
+        Err(_) => Err(another(&format!("the agent did not respond within {} s", REQUEST_TIMEOUT.as_secs()))),
     }
 }
 
 /// Fetches `path`. With `json`, prints the response and returns `None`.
 async fn get<T: serde::de::DeserializeOwned>(client: &Client, path: &str, json: bool) -> Result<Option<T>, Failure> {
     if json {
-        return print_json(&answered(client.get::<Value>(path)).await?).map(|()| None);
+        return print_json(&with_timeout(client.get::<Value>(path)).await?).map(|()| None);
     }
-    answered(client.get(path)).await.map(Some)
+    with_timeout(client.get(path)).await.map(Some)
 }
 
-pub(crate) async fn status(plain: Plain) -> Result<(), Failure> {
-    let Some(mesh) = get(&plain.agent.client()?, "/v1/mesh", plain.json).await? else { return Ok(()) };
+pub(crate) async fn status(flags: QueryFlags) -> Result<(), Failure> {
+    let Some(mesh) = get(&flags.agent.client()?, "/v1/mesh", flags.json).await? else { return Ok(()) };
     print(&printable(&overview(&mesh)))
 }
 
@@ -82,7 +82,7 @@ fn overview(mesh: &Overview) -> String {
             host.node.to_string(),
             host.words.clone(),
             roles.join(", "),
-            or_dash(host.sessions.map(|(used, most)| format!("{used}/{most}"))),
+            or_dash(host.sessions.map(|(used, max)| format!("{used}/{max}"))),
             or_dash(host.waiting),
             or_dash(host.kv_used.map(|share| format!("{:.0} %", share * 100.0))),
             or_dash(host.token_time_ms.map(|ms| format!("{ms:.1} ms"))),
@@ -97,10 +97,10 @@ fn overview(mesh: &Overview) -> String {
 /// Redraws the overview at each update from the agent.
 pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
     let (client, stop) = (agent.client()?, signals::stop_on_signals()?);
-    let mut events = answered(client.events("/v1/mesh/stream")).await?;
-    let mut patience = PATIENCE;
+    let mut events = with_timeout(client.events("/v1/mesh/stream")).await?;
+    let mut event_timeout = REQUEST_TIMEOUT;
     loop {
-        let Some(event) = stop.run_until_cancelled(tokio::time::timeout(patience, events.next())).await else {
+        let Some(event) = stop.run_until_cancelled(tokio::time::timeout(event_timeout, events.next())).await else {
             return Ok(());
         };
         let Ok(Some(event)) = event.unwrap_or(Ok(None)) else {
@@ -109,7 +109,7 @@ pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
             )));
         };
         let mesh: Overview = event.json().map_err(Failure::failed)?;
-        patience = PATIENCE.saturating_add(Duration::from_millis(mesh.next_in_ms));
+        event_timeout = REQUEST_TIMEOUT.saturating_add(Duration::from_millis(mesh.next_in_ms));
         let head = format!("{} UTC, cut to fit the window; Ctrl-C to quit", clock(mesh.now_ms));
         print(&screen(&format!("{head}\n{}", printable(&overview(&mesh)))))?;
     }
@@ -121,59 +121,63 @@ fn screen(text: &str) -> String {
     let out = std::io::stdout();
     let window = rustix::termios::tcgetwinsize(&out).ok().filter(|size| size.ws_row > 1 && size.ws_col > 0);
     let Some(window) = window.filter(|_| out.is_terminal() && paint::obeys_here()) else { return format!("{text}\n") };
-    let mut room = usize::from(window.ws_row) - 1;
+    let mut rows_left = usize::from(window.ws_row) - 1;
     let fitting = text.lines().map_while(|line| {
-        room = room.checked_sub(line.chars().count().div_ceil(usize::from(window.ws_col)).max(1))?;
+        rows_left = rows_left.checked_sub(line.chars().count().div_ceil(usize::from(window.ws_col)).max(1))?;
         Some(format!("{line}\n"))
     });
     format!("\u{1b}[H\u{1b}[J{}", fitting.collect::<String>())
 }
 
-pub(crate) async fn paths(plain: Plain) -> Result<(), Failure> {
+pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
     #[derive(Default, serde::Deserialize)]
     #[serde(default)]
     struct Assumed {
         assumed_gbps: AssumedGbps,
     }
-    let client = plain.agent.client()?;
-    let assumed = async { if plain.json { None } else { answered(client.get::<Assumed>("/v1/mesh")).await.ok() } };
-    let (paths, assumed) = tokio::join!(get(&client, "/v1/mesh/paths", plain.json), assumed);
+    let client = flags.agent.client()?;
+    let assumed = async { if flags.json { None } else { with_timeout(client.get::<Assumed>("/v1/mesh")).await.ok() } };
+    let (paths, assumed) = tokio::join!(get(&client, "/v1/mesh/paths", flags.json), assumed);
     let Some(Paths { mut paths, not_asked }) = paths? else { return Ok(()) };
     let assumed = assumed.unwrap_or_default().assumed_gbps;
     paths.sort_by_key(|path| std::cmp::Reverse((path.health.state, path.overridden.is_some())));
-    let rows =
-        paths.iter().map(|detail| {
-            let (path, state) = (&detail.path, detail.health.state);
-            let doubt = detail.doubt.map(|doubt| format!(", {doubt}")).unwrap_or_default();
-            let is_assumed = assumed.get(&path.source).and_then(|rails| rails.get(&path.rail)) == Some(&detail.gbps);
-            let bandwidth = match (detail.health.bandwidth_ratio.map(|ratio| ratio * 100.0), is_assumed) {
-                (None, true) => "unknown".to_owned(),
-                (None, false) => format!("{} Gb/s", detail.gbps),
-                (Some(percent), true) => format!("{percent:.0} % of expected"),
-                (Some(percent), false) => format!("{percent:.0} % of {} Gb/s", detail.gbps),
-            };
-            let fault = detail.blame.map(|blame| match blame {
-                Blame::Source => path.source.as_str(),
-                Blame::Destination => path.destination.as_str(),
-                Blame::Between => "the network",
-            });
-            let word = detail.overridden.as_ref();
-            [
-                path.to_string(),
-                format!("{state}{doubt}"),
-                or_dash(detail.since_ms.map(clock)),
-                or_dash(fault),
-                bandwidth,
-                or_dash(word.map(|word| {
-                    format!("{} for {}: {}", word.state, span(word.expires_in_ms), printable(&word.reason))
-                })),
-            ]
+    let rows = paths.iter().map(|detail| {
+        let (path, state) = (&detail.path, detail.health.state);
+        let doubt = detail.doubt.map(|doubt| format!(", {doubt}")).unwrap_or_default();
+        let is_assumed = assumed.get(&path.source).and_then(|rails| rails.get(&path.rail)) == Some(&detail.gbps);
+        let bandwidth = match (detail.health.bandwidth_ratio.map(|ratio| ratio * 100.0), is_assumed) {
+            (None, true) => "unknown".to_owned(),
+            (None, false) => format!("{} Gb/s", detail.gbps),
+            (Some(percent), true) => format!("{percent:.0} % of expected"),
+            (Some(percent), false) => format!("{percent:.0} % of {} Gb/s", detail.gbps),
+        };
+        let fault = detail.blame.map(|blame| match blame {
+            Blame::Source => path.source.as_str(),
+            Blame::Destination => path.destination.as_str(),
+            Blame::Between => "the network",
         });
+        let overridden = detail.overridden.as_ref();
+        [
+            path.to_string(),
+            format!("{state}{doubt}"),
+            or_dash(detail.since_ms.map(clock)),
+            or_dash(fault),
+            bandwidth,
+            or_dash(overridden.map(|overridden| {
+                format!(
+                    "{} for {}: {}",
+                    overridden.state,
+                    span(overridden.expires_in_ms),
+                    printable(&overridden.reason)
+                )
+            })),
+        ]
+    });
     let text = table(["path", "state", "since", "fault of", "bandwidth", "counts as"], rows);
     let found = count(paths.len(), "path");
     print(&format!(
         "{text}\n{}{found}, the worst first; times in UTC. Next: seamctl status --all\n",
-        silent(&not_asked)
+        unresponsive_note(&not_asked)
     ))
 }
 
@@ -191,7 +195,7 @@ pub(crate) async fn decisions(client: &Client, query: &str, json: bool) -> Resul
     let example = decisions.first().map_or_else(|| "ID".to_owned(), |one| one.id.to_string());
     print(&format!(
         "{text}\n{}{}. Next: seamctl why {example}\n",
-        silent(&not_asked),
+        unresponsive_note(&not_asked),
         count(decisions.len(), "decision")
     ))
 }
@@ -207,6 +211,6 @@ pub(crate) fn is_unknown_route(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { problem, .. } if problem.detail.ends_with("openapi.json lists the paths"))
 }
 
-fn silent(hosts: &[NodeName]) -> String {
+fn unresponsive_note(hosts: &[NodeName]) -> String {
     if hosts.is_empty() { String::new() } else { paragraph(&format!("No response from {}.", names(hosts)), 0) }
 }

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 /// A parser for an integer in `range`.
-pub(crate) fn whole<T>(range: RangeInclusive<T>) -> impl Fn(&str) -> Result<T, String> + Clone
+pub(crate) fn integer<T>(range: RangeInclusive<T>) -> impl Fn(&str) -> Result<T, String> + Clone
 where
     T: FromStr + PartialOrd + Display + Clone,
 {
@@ -34,12 +34,12 @@ mod tests {
 
     #[test]
     fn errors_state_the_allowed_range() {
-        let count = whole(1..=8_usize);
+        let count = integer(1..=8_usize);
         assert_eq!((count("1"), count("8")), (Ok(1), Ok(8)));
         for text in ["0", "9", "-1", "1.5", "", "many", "99999999999999999999999"] {
             assert_eq!(count(text).unwrap_err(), "allowed a whole number, 1 to 8", "{text}");
         }
-        assert_eq!(whole(0..=u64::MAX)("-1").unwrap_err(), "allowed a whole number, 0 to 18446744073709551615");
+        assert_eq!(integer(0..=u64::MAX)("-1").unwrap_err(), "allowed a whole number, 0 to 18446744073709551615");
         let speed = number(0.1..=10_000.0);
         assert_eq!(speed("0.1"), Ok(0.1));
         for text in ["0", "-1", "NaN", "inf", "fast"] {

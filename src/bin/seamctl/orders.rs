@@ -11,19 +11,19 @@ use seam::console::{Condition, OrderRequest, Ordered, Overview, names};
 use seam::model::{Action, NodeName, WorkloadName};
 use seam::policy::overrides::MAX_OVERRIDE_TTL_MS;
 
-use crate::ask::Plain;
 use crate::exit::{Failure, print, print_json};
-use crate::mesh::answered;
+use crate::mesh::with_timeout;
+use crate::query::QueryFlags;
 
 /// The polling interval while waiting for a drain.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before the first poll. An agent polls its engine twice a second, so by then its status includes all work that
 /// began before the drain.
-const FIRST_LOOK: Duration = Duration::from_millis(1_500);
+const FIRST_POLL_DELAY: Duration = Duration::from_millis(1_500);
 
 /// The duration and reason of an order.
 #[derive(Args)]
-struct Terms {
+struct OrderFlags {
     /// The duration, from 1s to 7days [default: 30m for a mode, else 1h].
     #[arg(long = "for", value_name = "TIME", value_parser = time)]
     ttl: Option<String>,
@@ -38,8 +38,8 @@ fn time(text: &str) -> Result<String, String> {
     found.ok_or_else(|| "allowed 1s to 7days, with its unit, such as 30m".to_owned())
 }
 
-impl Terms {
-    fn of(self, action: Action) -> OrderRequest {
+impl OrderFlags {
+    fn request(self, action: Action) -> OrderRequest {
         let usual = if action.mode().is_some() { "30m" } else { "1h" };
         let by = || format!("asked for by {}", std::env::var("USER").unwrap_or_else(|_| "an operator".to_owned()));
         let ttl = self.ttl.or_else(|| (!action.is_end()).then(|| usual.to_owned()));
@@ -48,10 +48,10 @@ impl Terms {
 }
 
 /// Sends the order and prints its effect. Fails if an affected host did not confirm it.
-async fn give(plain: &Plain, request: &OrderRequest) -> Result<(), Failure> {
-    let ordered: Ordered = answered(plain.agent.client()?.post("/v1/orders", request)).await?;
+async fn send_order(flags: &QueryFlags, request: &OrderRequest) -> Result<(), Failure> {
+    let ordered: Ordered = with_timeout(flags.agent.client()?.post("/v1/orders", request)).await?;
     let Ordered { order, unconfirmed } = &ordered;
-    match (plain.json, &order.end) {
+    match (flags.json, &order.end) {
         (true, _) => print_json(&ordered)?,
         (false, Some(end)) => print(&format!("{}\nTimes are UTC. To end it sooner: {}\n", order.text, end.command()))?,
         (false, None) => print(&format!("{}\n", order.text))?,
@@ -72,7 +72,7 @@ async fn give(plain: &Plain, request: &OrderRequest) -> Result<(), Failure> {
 pub(crate) struct Mode {
     /// The mode to switch to.
     #[arg(ignore_case = true)]
-    mode: Word,
+    mode: ModeName,
     /// Apply to every host, not only the agent's.
     #[arg(long)]
     all: bool,
@@ -83,13 +83,13 @@ pub(crate) struct Mode {
     #[arg(long)]
     class: Option<WorkloadName>,
     #[command(flatten)]
-    terms: Terms,
+    common: OrderFlags,
     #[command(flatten)]
-    plain: Plain,
+    flags: QueryFlags,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum Word {
+enum ModeName {
     /// Record decisions, but acquire no leases.
     Observe,
     /// If no path is admissible, use the least bad one.
@@ -103,16 +103,16 @@ enum Word {
 impl Mode {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let action = match self.mode {
-            Word::Observe => Action::Observe,
-            Word::Advise => Action::Advise,
-            Word::Enforce => Action::Enforce,
-            Word::Normal => Action::Normal,
+            ModeName::Observe => Action::Observe,
+            ModeName::Advise => Action::Advise,
+            ModeName::Enforce => Action::Enforce,
+            ModeName::Normal => Action::Normal,
         };
         let host = match (self.all, self.host) {
-            (false, None) => Some(answered(self.plain.agent.client()?.get::<Status>("/v1/status")).await?.node),
+            (false, None) => Some(with_timeout(self.flags.agent.client()?.get::<Status>("/v1/status")).await?.node),
             (_, host) => host,
         };
-        give(&self.plain, &OrderRequest { host, class: self.class, ..self.terms.of(action) }).await
+        send_order(&self.flags, &OrderRequest { host, class: self.class, ..self.common.request(action) }).await
     }
 }
 
@@ -122,12 +122,16 @@ pub(crate) struct TakeOut {
     #[command(flatten)]
     which: PutBack,
     #[command(flatten)]
-    terms: Terms,
+    common: OrderFlags,
 }
 
 impl TakeOut {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        give(&self.which.plain, &OrderRequest { path: Some(self.which.path), ..self.terms.of(Action::TakeOut) }).await
+        send_order(
+            &self.which.flags,
+            &OrderRequest { path: Some(self.which.path), ..self.common.request(Action::TakeOut) },
+        )
+        .await
     }
 }
 
@@ -137,12 +141,12 @@ pub(crate) struct PutBack {
     /// 'SOURCE>DESTINATION' for all rails, or 'SOURCE>DESTINATION/RAIL'; quote it for the shell.
     path: String,
     #[command(flatten)]
-    plain: Plain,
+    flags: QueryFlags,
 }
 
 impl PutBack {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        give(&self.plain, &OrderRequest { path: Some(self.path), ..OrderRequest::of(Action::PutBack) }).await
+        send_order(&self.flags, &OrderRequest { path: Some(self.path), ..OrderRequest::of(Action::PutBack) }).await
     }
 }
 
@@ -154,9 +158,9 @@ pub(crate) struct Drain {
     /// restart].
     host: Option<NodeName>,
     #[command(flatten)]
-    terms: Terms,
+    common: OrderFlags,
     #[command(flatten)]
-    plain: Plain,
+    flags: QueryFlags,
     /// Wait until the host is idle: no leases, no requests, and no KV that another engine may fetch.
     #[arg(long)]
     wait: bool,
@@ -167,20 +171,21 @@ pub(crate) struct Drain {
 
 impl Drain {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let client = self.plain.agent.client()?;
+        let client = self.flags.agent.client()?;
         let Some(host) = self.host else {
             let done: Done = client.post_empty("/v1/drain").await?;
             if self.wait {
-                emptied(self.within, async || Ok(busy(&client.get("/v1/status").await?))).await?;
+                wait_until_drained(self.within, async || Ok(busy(&client.get("/v1/status").await?))).await?;
             }
             let next = if self.wait { "the host is idle and can be stopped" } else { "Next: seamctl status" };
-            return if self.plain.json { print_json(&done) } else { print(&format!("{}\n{next}\n", done.detail)) };
+            return if self.flags.json { print_json(&done) } else { print(&format!("{}\n{next}\n", done.detail)) };
         };
-        give(&self.plain, &OrderRequest { host: Some(host.clone()), ..self.terms.of(Action::Drain) }).await?;
+        send_order(&self.flags, &OrderRequest { host: Some(host.clone()), ..self.common.request(Action::Drain) })
+            .await?;
         if self.wait {
-            emptied(self.within, async || left_on(&client, &host).await).await?;
+            wait_until_drained(self.within, async || remaining_work(&client, &host).await).await?;
         }
-        match (self.plain.json, self.wait) {
+        match (self.flags.json, self.wait) {
             (true, _) => Ok(()),
             (false, true) => print(&format!("{host} is empty now, you can stop it\n")),
             (false, false) => print("Next: seamctl status --all shows when it is empty\n"),
@@ -189,9 +194,12 @@ impl Drain {
 }
 
 /// Polls `left` until it reports no remaining work, or fails after `within`.
-async fn emptied(within: Duration, left: impl AsyncFn() -> Result<Option<String>, Failure>) -> Result<(), Failure> {
+async fn wait_until_drained(
+    within: Duration,
+    left: impl AsyncFn() -> Result<Option<String>, Failure>,
+) -> Result<(), Failure> {
     let ends = Instant::now() + within;
-    tokio::time::sleep(FIRST_LOOK).await;
+    tokio::time::sleep(FIRST_POLL_DELAY).await;
     while let Some(left) = left().await? {
         if Instant::now() >= ends {
             let within = humantime::format_duration(within);
@@ -199,7 +207,7 @@ async fn emptied(within: Duration, left: impl AsyncFn() -> Result<Option<String>
                 "not idle within {within}: {left}; it stays drained until `seamctl undrain`"
             )));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -213,8 +221,8 @@ fn busy(status: &Status) -> Option<String> {
     }
 }
 
-async fn left_on(client: &Client, node: &NodeName) -> Result<Option<String>, Failure> {
-    let mesh: Overview = answered(client.get("/v1/mesh")).await?;
+async fn remaining_work(client: &Client, node: &NodeName) -> Result<Option<String>, Failure> {
+    let mesh: Overview = with_timeout(client.get("/v1/mesh")).await?;
     match mesh
         .host(node)
         .map(|host| (host.condition, &*host.words))
@@ -232,15 +240,16 @@ pub(crate) struct Undrain {
     /// The member to undrain [default: the agent's own host].
     host: Option<NodeName>,
     #[command(flatten)]
-    plain: Plain,
+    flags: QueryFlags,
 }
 
 impl Undrain {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         if self.host.is_some() {
-            return give(&self.plain, &OrderRequest { host: self.host, ..OrderRequest::of(Action::Undrain) }).await;
+            return send_order(&self.flags, &OrderRequest { host: self.host, ..OrderRequest::of(Action::Undrain) })
+                .await;
         }
-        let done: Done = self.plain.agent.client()?.delete("/v1/drain").await?;
-        if self.plain.json { print_json(&done) } else { print(&format!("{}\nNext: seamctl status\n", done.detail)) }
+        let done: Done = self.flags.agent.client()?.delete("/v1/drain").await?;
+        if self.flags.json { print_json(&done) } else { print(&format!("{}\nNext: seamctl status\n", done.detail)) }
     }
 }

@@ -19,7 +19,7 @@ use seam::replay::{Placed, ReplayError, Settings, Sink, Summary};
 use seam::rivals::{Choosable, Policy};
 
 use crate::exit::{Failure, print, print_json};
-use crate::number::whole;
+use crate::number::integer;
 use crate::paint::colour;
 use crate::table::{count, numbers};
 use config::With;
@@ -55,7 +55,7 @@ pub(crate) struct Replay {
     #[arg(long, value_name = "WHICH", value_enum)]
     rivals_see: Option<RivalsSee>,
     /// The random seed [default: 1].
-    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = whole(0..=u64::MAX))]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = integer(0..=u64::MAX))]
     seed: Option<u64>,
     /// Write replay.json, replay.csv and choices.csv to this directory.
     #[arg(long, value_name = "DIR")]
@@ -105,7 +105,7 @@ impl Replay {
             ("--at", self.at.is_some()),
             ("--trace", self.requests.trace().is_some()),
         ];
-        if let Some((option, _)) = journals_only.into_iter().find(|(_, said)| *said) {
+        if let Some((option, _)) = journals_only.into_iter().find(|(_, is_given)| *is_given) {
             return Err(Failure::usage(anyhow::anyhow!("{option} is for journals, and no journal is given")));
         }
         let rules = config::load(&self)?;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 const NAMED: usize = 3;
 
 /// Quotes a path as one shell word.
-pub(crate) fn word(path: &Path) -> String {
+pub(crate) fn quote(path: &Path) -> String {
     let text = path.display().to_string();
     // Keep it from being read as an option or as standard input.
     let text = if text.starts_with('-') { format!("./{text}") } else { text };
@@ -21,8 +21,8 @@ pub(crate) fn word(path: &Path) -> String {
 pub(crate) fn journals(given: &[PathBuf], segments: &[PathBuf]) -> String {
     let shared = if given.len() > NAMED { shared(segments) } else { None };
     match shared {
-        Some(folder) => word(folder),
-        None => given.iter().map(|path| word(path)).collect::<Vec<_>>().join(" "),
+        Some(folder) => quote(folder),
+        None => given.iter().map(|path| quote(path)).collect::<Vec<_>>().join(" "),
     }
 }
 
@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn a_path_is_quoted_and_never_looks_like_an_option() {
         let words =
-            ["journals/p0", "last night", "it's", "-", "$HOME;", "", "größe.svg"].map(|path| word(Path::new(path)));
+            ["journals/p0", "last night", "it's", "-", "$HOME;", "", "größe.svg"].map(|path| quote(Path::new(path)));
         assert_eq!(words, ["journals/p0", "'last night'", r"'it'\''s'", "./-", "'$HOME;'", "''", "größe.svg"]);
     }
 

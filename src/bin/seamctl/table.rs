@@ -52,7 +52,7 @@ fn arranged(heads: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Tabl
     let mut codes: Vec<usize> = heads.iter().map(|head| longest_code(head)).collect();
     let mut cells: Vec<String> = heads.iter().map(|head| (*head).to_owned()).collect();
     for row in rows {
-        codes.iter_mut().zip(&row).for_each(|(most, cell)| *most = longest_code(cell).max(*most));
+        codes.iter_mut().zip(&row).for_each(|(widest, cell)| *widest = longest_code(cell).max(*widest));
         cells.extend(row.iter().filter(|cell| longest_code(cell) > 0).cloned());
         table.add_row(row);
     }

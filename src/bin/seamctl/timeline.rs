@@ -9,7 +9,7 @@ use clap::Args;
 use seam::timeline::{Example, Options, Picture, WIDTH, WIDTHS, parse_time};
 
 use crate::exit::{Failure, print};
-use crate::number::whole;
+use crate::number::integer;
 use crate::output::{self, Output};
 use crate::shell;
 use crate::table::count;
@@ -33,7 +33,13 @@ pub(crate) struct Timeline {
     #[arg(long, value_name = "PART")]
     paths: Option<String>,
     /// Image width in pixels.
-    #[arg(long, value_name = "PIXELS", default_value_t = WIDTH, allow_negative_numbers = true, value_parser = whole(WIDTHS))]
+    #[arg(
+        long,
+        value_name = "PIXELS",
+        default_value_t = WIDTH,
+        allow_negative_numbers = true,
+        value_parser = integer(WIDTHS)
+    )]
     width: u32,
 }
 

@@ -24,7 +24,7 @@ const READY_WITHIN: Duration = Duration::from_secs(30);
 /// Time to wait for all paths to become healthy; on a busy machine some never do.
 const CALM_WITHIN: Duration = Duration::from_secs(5);
 /// The polling interval during those waits.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Samples that a path needs before traffic starts: a full window.
 const SAMPLES: u32 = 10;
 
@@ -106,7 +106,7 @@ impl Mesh {
                     );
                     return Err(DemoError::start(&host.spec.name, detail));
                 }
-                sleep(ASK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())

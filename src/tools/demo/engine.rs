@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::book::Book;
+use super::audit_log::AuditLog;
 use super::plan::Plan;
 use super::source::read_back;
 use crate::base::api::{Arrival, CapacityReport, Done};
@@ -27,16 +27,16 @@ pub(crate) struct Engine {
     client: Client,
     arena: Arc<Arena>,
     plan: Arc<Plan>,
-    book: Arc<Book>,
+    audit_log: Arc<AuditLog>,
     sessions: Sessions,
     readings: Readings,
     /// Background tasks for hashing, releases and reports: at most one per session, plus two.
-    work: JoinSet<Worked>,
+    work: JoinSet<Completed>,
     reporting: bool,
 }
 
 /// The result of a background task.
-enum Worked {
+enum Completed {
     /// The bytes of a session were read back.
     Adopted(LeaseId, Duration),
     Reported,
@@ -44,12 +44,12 @@ enum Worked {
 }
 
 impl Engine {
-    pub(crate) fn new(client: Client, arena: Arena, plan: Arc<Plan>, book: Arc<Book>) -> Self {
+    pub(crate) fn new(client: Client, arena: Arena, plan: Arc<Plan>, audit_log: Arc<AuditLog>) -> Self {
         Self {
             client,
             arena: Arc::new(arena),
             plan,
-            book,
+            audit_log,
             sessions: Sessions::default(),
             readings: Readings::default(),
             work: JoinSet::new(),
@@ -61,7 +61,7 @@ impl Engine {
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut arrivals = match self.client.events("/v1/arrivals").await {
             Ok(arrivals) => arrivals,
-            Err(error) => return self.book.error(error),
+            Err(error) => return self.audit_log.error(error),
         };
         let mut readings = interval(READING_EVERY);
         readings.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -72,18 +72,18 @@ impl Engine {
                 arrival = arrivals.next() => match arrival {
                     Ok(Some(event)) => match event.json() {
                         Ok(arrival) => self.adopt(arrival),
-                        Err(error) => self.book.error(format!("failed to parse an arrival event: {error}")),
+                        Err(error) => self.audit_log.error(format!("failed to parse an arrival event: {error}")),
                     },
-                    Ok(None) => return self.book.error("a stream of arrivals ended"),
-                    Err(error) => return self.book.error(error),
+                    Ok(None) => return self.audit_log.error("a stream of arrivals ended"),
+                    Err(error) => return self.audit_log.error(error),
                 },
                 () = sleep_until(next_end.unwrap_or_else(Instant::now)), if next_end.is_some() => self.end_sessions(),
                 _ = readings.tick() => self.read(),
                 Some(done) = self.work.join_next() => match done {
-                    Ok(Worked::Adopted(lease, length)) => self.sessions.begin(lease, Instant::now() + length),
-                    Ok(Worked::Reported) => self.reporting = false,
-                    Ok(Worked::Released) => {}
-                    Err(error) => self.book.error(error),
+                    Ok(Completed::Adopted(lease, length)) => self.sessions.begin(lease, Instant::now() + length),
+                    Ok(Completed::Reported) => self.reporting = false,
+                    Ok(Completed::Released) => {}
+                    Err(error) => self.audit_log.error(error),
                 },
             }
         }
@@ -92,42 +92,42 @@ impl Engine {
     /// Handles an arrival. The session counts from now on, and starts decoding once its bytes are read back.
     fn adopt(&mut self, arrival: Arrival) {
         let Some((index, planned)) =
-            self.book.index(&arrival.request_id).and_then(|index| Some((index, self.plan.requests.get(index)?)))
+            self.audit_log.index(&arrival.request_id).and_then(|index| Some((index, self.plan.requests.get(index)?)))
         else {
             // A request from outside the demo, under `--keep`. Nothing will decode it, so release it.
             return self.release(arrival.lease);
         };
-        self.book.granted(&Lease {
+        self.audit_log.granted(&Lease {
             id: arrival.lease.clone(),
             kv_bytes: arrival.bytes,
             extents: arrival.extents.clone(),
             ttl_ms: 0,
         });
         self.sessions.admit(arrival.lease.clone());
-        let (arena, book, length) = (self.arena.clone(), self.book.clone(), planned.session);
+        let (arena, audit_log, length) = (self.arena.clone(), self.audit_log.clone(), planned.session);
         self.work.spawn_blocking(move || {
             match read_back(&arena, &arrival.extents, arrival.bytes) {
-                Some(hash) => book.arrived(index, hash, &arrival.hash),
-                None => book.error(format!("{}: its extents do not hold its bytes", arrival.lease)),
+                Some(hash) => audit_log.arrived(index, hash, &arrival.hash),
+                None => audit_log.error(format!("{}: its extents do not hold its bytes", arrival.lease)),
             }
-            Worked::Adopted(arrival.lease, length)
+            Completed::Adopted(arrival.lease, length)
         });
     }
 
     fn end_sessions(&mut self) {
         for lease in self.sessions.end(Instant::now()) {
-            self.book.ending(&lease);
+            self.audit_log.ending(&lease);
             self.release(lease);
         }
     }
 
     fn release(&mut self, lease: LeaseId) {
-        let (client, book) = (self.client.clone(), self.book.clone());
+        let (client, audit_log) = (self.client.clone(), self.audit_log.clone());
         self.work.spawn(async move {
             if let Err(error) = client.release(&lease).await {
-                book.error(error);
+                audit_log.error(error);
             }
-            Worked::Released
+            Completed::Released
         });
     }
 
@@ -148,12 +148,12 @@ impl Engine {
             started: None,
         };
         self.reporting = true;
-        let (client, book) = (self.client.clone(), self.book.clone());
+        let (client, audit_log) = (self.client.clone(), self.audit_log.clone());
         self.work.spawn(async move {
             if let Err(error) = client.put::<Done>("/v1/capacity", &report).await {
-                book.error(error);
+                audit_log.error(error);
             }
-            Worked::Reported
+            Completed::Reported
         });
     }
 }

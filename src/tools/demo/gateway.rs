@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::time::Instant;
 
-use super::book::Book;
+use super::audit_log::AuditLog;
 use super::plan::Plan;
 use super::source::{Slot, Source, key};
-use super::summary::{Moved, Observation, Routed, is_degraded};
+use super::summary::{Observation, Routed, TransferOutcome, is_degraded};
 use crate::base::api::RouteRequest;
 use crate::base::model::{Extent, ModelName, Outcome, PathId, WorkloadName};
 use crate::cores::policy::record::DecisionRecord;
@@ -21,7 +21,7 @@ pub(crate) struct Gateway {
     /// The API and the engine of each prefill host.
     pub(crate) prefill: Vec<(Client, Arc<Source>)>,
     pub(crate) plan: Arc<Plan>,
-    pub(crate) book: Arc<Book>,
+    pub(crate) audit_log: Arc<AuditLog>,
     pub(crate) model: Option<ModelName>,
     pub(crate) seed: u64,
     pub(crate) counts: Counts,
@@ -55,11 +55,11 @@ impl Gateway {
         let unplanned = || format!("request {index} is not in the plan");
         let planned = self.plan.requests.get(index).ok_or_else(unplanned)?;
         let (client, source) = self.prefill.get(planned.prefill).ok_or_else(unplanned)?;
-        let request_id = self.book.request_id(index).ok_or_else(unplanned)?;
+        let request_id = self.audit_log.request_id(index).ok_or_else(unplanned)?;
         let slot = source.slot().await.ok_or("the prefill engine is gone")?;
         let (_slot, blocks) = self.prefill(slot, index, planned.kv_bytes).await?;
 
-        let asked = Instant::now();
+        let started = Instant::now();
         let workload = WorkloadName::new(planned.class.as_str()).map_err(|error| error.to_string())?;
         let question = RouteRequest {
             request_id: Some(request_id.clone()),
@@ -68,9 +68,9 @@ impl Gateway {
         };
         let record: DecisionRecord = client.post("/v1/route", &question).await.map_err(|error| error.to_string())?;
         if let Some(lease) = &record.lease {
-            self.book.granted(lease);
+            self.audit_log.granted(lease);
         }
-        let routed = routed(&record, self.book.now_ms());
+        let routed = routed(&record, self.audit_log.now_ms());
         if let Some((path, _)) = &routed.chosen {
             *self.used.lock().unwrap_or_else(PoisonError::into_inner).entry(path.clone()).or_default() += 1;
         }
@@ -78,21 +78,21 @@ impl Gateway {
         let Some(lease) = record.lease else { return Ok(()) };
 
         let begun = Instant::now();
-        let answer = client.deliver(Some(&request_id), &lease.id, blocks).await;
-        let elapsed_ms = asked.elapsed().as_secs_f64() * 1_000.0;
-        let last = answer.as_ref().ok().and_then(|report| report.lease.as_ref());
+        let result = client.deliver(Some(&request_id), &lease.id, blocks).await;
+        let elapsed_ms = started.elapsed().as_secs_f64() * 1_000.0;
+        let last = result.as_ref().ok().and_then(|report| report.lease.as_ref());
         if last.is_none_or(|last| last.id != lease.id) {
-            self.book.ended_since(&lease.id, begun);
+            self.audit_log.ended_since(&lease.id, begun);
         }
         if let Some(last) = last {
-            self.book.granted(last);
+            self.audit_log.granted(last);
         }
-        let bytes = answer.as_ref().map_or(0, |report| report.bytes);
-        seen.moved = Some(Moved { delivered: answer.is_ok(), verified: false, bytes, elapsed_ms });
-        if answer.is_ok() {
+        let bytes = result.as_ref().map_or(0, |report| report.bytes);
+        seen.moved = Some(TransferOutcome { delivered: result.is_ok(), verified: false, bytes, elapsed_ms });
+        if result.is_ok() {
             self.counts.delivered.fetch_add(1, Ordering::Relaxed);
         }
-        answer.map(drop).map_err(|Undelivered { attempts, why }| match attempts.len() {
+        result.map(drop).map_err(|Undelivered { attempts, why }| match attempts.len() {
             0 => why,
             tries => format!("{request_id}: {tries} attempts, the last on {why}"),
         })
@@ -104,7 +104,7 @@ impl Gateway {
         let filled = tokio::task::spawn_blocking(move || (slot.fill(&key, bytes), slot)).await;
         let (filled, slot) = filled.map_err(|error| error.to_string())?;
         let (blocks, hash) = filled.map_err(|error| error.to_string())?;
-        self.book.wrote(index, hash);
+        self.audit_log.wrote(index, hash);
         Ok((slot, blocks))
     }
 }

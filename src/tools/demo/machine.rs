@@ -29,11 +29,11 @@ impl Lateness {
         loop {
             let due = Instant::now() + BEAT;
             sleep_until(due).await;
-            self.note(due.elapsed());
+            self.record(due.elapsed());
         }
     }
 
-    fn note(&self, late: Duration) {
+    fn record(&self, late: Duration) {
         let late_us = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
         self.longest_us.fetch_max(late_us, Ordering::Relaxed);
         if late >= HELD_UP {
@@ -74,10 +74,10 @@ mod tests {
             run(GrayReport { healthy_after_ms: None, ..seen.clone() }),
         ];
         let lateness = Lateness::default();
-        lateness.note(Duration::from_millis(4));
+        lateness.record(Duration::from_millis(4));
         assert!(muddled.iter().all(|report| !lateness.judge(report).too_slow));
-        lateness.note(Duration::from_millis(30));
-        lateness.note(Duration::from_millis(10));
+        lateness.record(Duration::from_millis(30));
+        lateness.record(Duration::from_millis(10));
         assert!(muddled.iter().all(|report| lateness.judge(report).too_slow));
         let seldom = muddled.map(|report| lateness.judge(&Report { stream_ms: 8_000.0, ..report }).too_slow);
         assert_eq!(seldom, [true, true, false]);

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::agents::{Host, Mesh};
 use super::audit::over_commits;
-use super::book::Book;
+use super::audit_log::AuditLog;
 use super::engine::Engine;
 use super::gateway::{Counts, Gateway};
 use super::host::RAIL;
@@ -54,7 +54,7 @@ struct Tasks {
 }
 
 impl Run {
-    /// Runs the demo. `say` receives progress events; `stop` interrupts the run.
+    /// Runs the demo. `on_progress` receives progress events; `stop` interrupts the run.
     ///
     /// # Errors
     /// An option or the trace is invalid, an agent fails to start, or `stop` is cancelled. Everything is cleaned up in
@@ -62,16 +62,16 @@ impl Run {
     pub async fn start(
         options: &Options,
         stop: &CancellationToken,
-        say: &(dyn Fn(&Progress) + Sync),
+        on_progress: &(dyn Fn(&Progress) + Sync),
     ) -> Result<Self, DemoError> {
         options.check()?;
         let (source, trace) = input::read(options)?;
         let plan = Arc::new(Plan::new(options, options.model, &trace));
         drop(trace);
         let scale = scale(options, &plan, source);
-        say(&Progress::Planned { prefill: options.prefill, decode: options.decode, scale: scale.clone() });
+        on_progress(&Progress::Planned { prefill: options.prefill, decode: options.decode, scale: scale.clone() });
         let mesh = Mesh::start(options, &plan, stop).await?;
-        say(&Progress::Up { agents: agents(&mesh) });
+        on_progress(&Progress::Up { agents: agents(&mesh) });
         let mut tasks = Tasks { stop: CancellationToken::new(), set: JoinSet::new() };
         let lateness = Arc::new(Lateness::default());
         tasks.set.spawn({
@@ -81,7 +81,7 @@ impl Run {
             }
         });
         let outcome = tokio::select! {
-            outcome = drive(options, plan, &mesh, &mut tasks, say) => outcome,
+            outcome = drive(options, plan, &mesh, &mut tasks, on_progress) => outcome,
             () = stop.cancelled() => Err(DemoError::Interrupted),
         };
         match outcome {
@@ -116,7 +116,7 @@ async fn drive(
     plan: Arc<Plan>,
     mesh: &Mesh,
     tasks: &mut Tasks,
-    say: &(dyn Fn(&Progress) + Sync),
+    on_progress: &(dyn Fn(&Progress) + Sync),
 ) -> Result<Report, DemoError> {
     let mut prefill = Vec::new();
     for host in mesh.prefill() {
@@ -126,27 +126,27 @@ async fn drive(
     for host in mesh.decode() {
         arenas.push((host.client.clone(), host.arena(&plan)?));
     }
-    let book = Arc::new(Book::new(options.seed));
+    let audit_log = Arc::new(AuditLog::new(options.seed));
     for (client, arena) in arenas {
-        let engine = Engine::new(client, arena, plan.clone(), book.clone());
+        let engine = Engine::new(client, arena, plan.clone(), audit_log.clone());
         tasks.set.spawn(engine.run(tasks.stop.clone()));
     }
     let watch = Arc::new(Watch::default());
     for host in mesh.prefill() {
         let name =
             NodeName::new(&host.spec.name).map_err(|error| DemoError::start(&host.spec.name, error.to_string()))?;
-        tasks.set.spawn(watch.clone().follow(name, host.client.clone(), book.clone(), tasks.stop.clone()));
+        tasks.set.spawn(watch.clone().follow(name, host.client.clone(), audit_log.clone(), tasks.stop.clone()));
     }
     let gateway = Arc::new(Gateway {
         prefill,
         plan,
-        book,
+        audit_log,
         model: ModelName::new(options.model.name).ok(),
         seed: options.seed,
         counts: Counts::default(),
         used: std::sync::Mutex::default(),
     });
-    let stage = Stage { options, mesh, gateway: &gateway, watch: &watch, say };
+    let stage = Stage { options, mesh, gateway: &gateway, watch: &watch, on_progress };
     stage.play().await
 }
 
@@ -156,7 +156,7 @@ struct Stage<'a> {
     mesh: &'a Mesh,
     gateway: &'a Arc<Gateway>,
     watch: &'a Watch,
-    say: &'a (dyn Fn(&Progress) + Sync),
+    on_progress: &'a (dyn Fn(&Progress) + Sync),
 }
 
 impl Stage<'_> {
@@ -165,8 +165,8 @@ impl Stage<'_> {
             streamed = self.stream() => streamed?,
             never = self.tick() => match never {},
         };
-        let book = &self.gateway.book;
-        let stream_ms = book.now_ms();
+        let audit_log = &self.gateway.audit_log;
+        let stream_ms = audit_log.now_ms();
         let delivered: Vec<_> = observations
             .iter()
             .enumerate()
@@ -174,19 +174,19 @@ impl Stage<'_> {
             .map(|(index, _)| index)
             .collect();
         // Bytes that have not been read by then count as not verified.
-        let _ = timeout(READ_BACK_WITHIN, book.all_read(&delivered)).await;
+        let _ = timeout(READ_BACK_WITHIN, audit_log.all_read(&delivered)).await;
         for (index, seen) in observations.iter_mut().enumerate() {
             if let Some(moved) = &mut seen.moved {
-                moved.verified = moved.delivered && book.verified(index) == Some(true);
+                moved.verified = moved.delivered && audit_log.verified(index) == Some(true);
             }
         }
         if let Some(fault) = &mut fault {
             self.clear(fault).await?;
         }
         let mut report = summarise(&observations, &self.watch.changes(), fault.as_ref());
-        report.over_commits = over_commits(&book.held(), self.gateway.plan.max_sessions);
+        report.over_commits = over_commits(&audit_log.held(), self.gateway.plan.max_sessions);
         report.stream_ms = stream_ms;
-        report.errors.extend(book.errors());
+        report.errors.extend(audit_log.errors());
         report.errors.truncate(MAX_ERRORS);
         report.interesting = interesting(&observations, fault.as_ref()).and_then(|(routed, why)| {
             let host = self.mesh.hosts.iter().find(|host| host.spec.name == routed.source)?;
@@ -223,7 +223,7 @@ impl Stage<'_> {
                         *place = seen;
                     }
                 }
-                Err(error) => self.gateway.book.error(error),
+                Err(error) => self.gateway.audit_log.error(error),
             }
         }
         Ok((observations.into_iter().flatten().collect(), fault))
@@ -240,8 +240,8 @@ impl Stage<'_> {
             "seed": self.options.seed,
         });
         host.client.put::<Done>("/v1/faults", &body).await?;
-        let on_ms = self.gateway.book.now_ms();
-        (self.say)(&Progress::Gray { path: path.to_string(), at_ms: on_ms });
+        let on_ms = self.gateway.audit_log.now_ms();
+        (self.on_progress)(&Progress::Gray { path: path.to_string(), at_ms: on_ms });
         Ok(Fault { path, on_ms, off_ms: None })
     }
 
@@ -250,8 +250,8 @@ impl Stage<'_> {
         let used = self.gateway.used.lock().unwrap_or_else(PoisonError::into_inner);
         let of_host = used.iter().filter(|(path, _)| path.source.as_str() == host.spec.name);
         // Ties go to the last path. The choice does not matter as long as it is deterministic.
-        let most = of_host.max_by_key(|(_, times)| **times).map(|(path, _)| path.clone());
-        let path = most.or_else(|| first_path(host, self.mesh.decode().next()?));
+        let most_used = of_host.max_by_key(|(_, times)| **times).map(|(path, _)| path.clone());
+        let path = most_used.or_else(|| first_path(host, self.mesh.decode().next()?));
         path.map(|path| (host, path)).ok_or_else(|| DemoError::start(&host.spec.name, "it has no path"))
     }
 
@@ -260,9 +260,9 @@ impl Stage<'_> {
         // A rail without a mode has no faults.
         let body = serde_json::json!({"rail": RAIL});
         host.client.put::<Done>("/v1/faults", &body).await?;
-        let off_ms = self.gateway.book.now_ms();
+        let off_ms = self.gateway.audit_log.now_ms();
         fault.off_ms = Some(off_ms);
-        (self.say)(&Progress::Cleared { path: fault.path.to_string(), at_ms: off_ms });
+        (self.on_progress)(&Progress::Cleared { path: fault.path.to_string(), at_ms: off_ms });
         // If the path does not recover in time, the report shows that.
         let _ = timeout(RETURN_WITHIN, self.watch.reaches(&fault.path, PathState::Healthy)).await;
         Ok(())
@@ -273,13 +273,13 @@ impl Stage<'_> {
         loop {
             ticks.tick().await;
             let counts = &self.gateway.counts;
-            (self.say)(&Progress::Stream {
-                elapsed_ms: self.gateway.book.now_ms(),
+            (self.on_progress)(&Progress::Stream {
+                elapsed_ms: self.gateway.audit_log.now_ms(),
                 requests: self.gateway.plan.requests.len(),
                 finished: counts.finished.load(Ordering::Relaxed),
                 in_flight: counts.in_flight.load(Ordering::Relaxed),
                 delivered: counts.delivered.load(Ordering::Relaxed),
-                verified: self.gateway.book.verified_count(),
+                verified: self.gateway.audit_log.verified_count(),
             });
         }
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::book::Hash;
+use super::audit_log::Hash;
 use super::plan::{BLOCK_BYTES, SLOTS};
 use crate::base::model::Extent;
 use crate::io::arena::{Arena, OutOfArena};

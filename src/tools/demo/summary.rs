@@ -7,7 +7,7 @@ use super::report::{ClassReport, GrayReport, OtherPath, Report, Share, StateAt, 
 use crate::base::model::{Outcome, PathId, PathState, Reason};
 
 /// The key of requests that got no decision.
-const NO_ANSWER: &str = "no_answer";
+const NO_RESPONSE: &str = "no_answer";
 /// Maximum error messages in the report.
 const MAX_ERRORS: usize = 5;
 
@@ -16,7 +16,7 @@ const MAX_ERRORS: usize = 5;
 pub(crate) struct Observation {
     pub(crate) class: Class,
     pub(crate) routed: Option<Routed>,
-    pub(crate) moved: Option<Moved>,
+    pub(crate) moved: Option<TransferOutcome>,
     pub(crate) error: Option<String>,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Routed {
 
 /// The outcome of a transfer.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Moved {
+pub(crate) struct TransferOutcome {
     pub(crate) delivered: bool,
     pub(crate) verified: bool,
     pub(crate) bytes: u64,
@@ -49,7 +49,7 @@ pub(crate) struct Moved {
 
 /// A change of a path's state as its source saw it.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Seen {
+pub(crate) struct StateChange {
     pub(crate) path: PathId,
     /// In milliseconds from the stream's start.
     pub(crate) at_ms: f64,
@@ -65,7 +65,7 @@ pub(crate) struct Fault {
 }
 
 /// Builds the report from the observations. The caller adds agents, scale and over-commits.
-pub(crate) fn summarise(observations: &[Observation], seen: &[Seen], fault: Option<&Fault>) -> Report {
+pub(crate) fn summarise(observations: &[Observation], seen: &[StateChange], fault: Option<&Fault>) -> Report {
     let mut report = Report { requests: observations.len() as u64, ..Report::default() };
     for class in Class::ALL {
         let of_class: Vec<_> = observations.iter().filter(|seen| seen.class == class).collect();
@@ -110,7 +110,7 @@ fn summarise_class(class: Class, observations: &[&Observation]) -> ClassReport {
     let mut report = ClassReport { requests: observations.len() as u64, ..ClassReport::default() };
     let mut elapsed = Vec::new();
     for seen in observations {
-        let outcome = seen.routed.as_ref().map_or(NO_ANSWER, |routed| routed.outcome.as_str());
+        let outcome = seen.routed.as_ref().map_or(NO_RESPONSE, |routed| routed.outcome.as_str());
         *report.decisions.entry(outcome.to_owned()).or_default() += 1;
         match &seen.routed {
             Some(routed) if routed.chosen.is_none() => {}
@@ -150,7 +150,7 @@ fn transfers(observations: &[Observation]) -> Transfers {
     transfers
 }
 
-fn gray(observations: &[Observation], seen: &[Seen], fault: &Fault) -> GrayReport {
+fn gray(observations: &[Observation], seen: &[StateChange], fault: &Fault) -> GrayReport {
     let of_path: Vec<_> = seen.iter().filter(|change| change.path == fault.path).collect();
     let detected = of_path.iter().find(|change| change.at_ms >= fault.on_ms && change.state != PathState::Healthy);
     let split_ms = detected.map_or(fault.on_ms, |change| change.at_ms);
@@ -178,8 +178,8 @@ fn gray(observations: &[Observation], seen: &[Seen], fault: &Fault) -> GrayRepor
     report
 }
 
-fn other_paths(seen: &[Seen], fault: Option<&Fault>) -> Vec<OtherPath> {
-    let mut paths: BTreeMap<&PathId, Vec<&Seen>> = BTreeMap::new();
+fn other_paths(seen: &[StateChange], fault: Option<&Fault>) -> Vec<OtherPath> {
+    let mut paths: BTreeMap<&PathId, Vec<&StateChange>> = BTreeMap::new();
     for change in seen.iter().filter(|change| fault.is_none_or(|fault| fault.path != change.path)) {
         paths.entry(&change.path).or_default().push(change);
     }
@@ -193,7 +193,7 @@ fn other_paths(seen: &[Seen], fault: Option<&Fault>) -> Vec<OtherPath> {
         .collect()
 }
 
-fn state_at(change: &Seen) -> StateAt {
+fn state_at(change: &StateChange) -> StateAt {
     StateAt { at_ms: change.at_ms, state: change.state.as_str().to_owned() }
 }
 

@@ -7,8 +7,8 @@ use serde::Deserialize;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::book::Book;
-use super::summary::Seen;
+use super::audit_log::AuditLog;
+use super::summary::StateChange;
 use crate::base::api::PathLine;
 use crate::base::model::{NodeName, PathId, PathState};
 use crate::tools::client::{Client, ClientError};
@@ -19,7 +19,7 @@ const MAX_CHANGES: usize = 10_000;
 /// The agent events that matter here; all others are ignored.
 #[derive(Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-enum Heard {
+enum StreamEvent {
     Transition {
         path: String,
         to: PathState,
@@ -38,7 +38,7 @@ pub(crate) struct Watch {
 #[derive(Default)]
 struct States {
     now: BTreeMap<PathId, PathState>,
-    changes: Vec<Seen>,
+    changes: Vec<StateChange>,
 }
 
 impl Watch {
@@ -47,47 +47,47 @@ impl Watch {
         self: Arc<Self>,
         source: NodeName,
         client: Client,
-        book: Arc<Book>,
+        audit_log: Arc<AuditLog>,
         stop: CancellationToken,
     ) {
         tokio::select! {
             () = stop.cancelled() => {}
-            Err(error) = self.listen(&source, &client, &book) => {
+            Err(error) = self.listen(&source, &client, &audit_log) => {
                 if !stop.is_cancelled() {
-                    book.error(error);
+                    audit_log.error(error);
                 }
             }
         }
     }
 
     /// Reads the initial states, then follows every change. Returns only with an error.
-    async fn listen(&self, source: &NodeName, client: &Client, book: &Book) -> Result<(), ClientError> {
+    async fn listen(&self, source: &NodeName, client: &Client, audit_log: &AuditLog) -> Result<(), ClientError> {
         loop {
             let mut events = client.events("/v1/events").await?;
             let lines: Vec<PathLine> = client.get("/v1/paths").await?;
             for line in lines.into_iter().filter(|line| line.path.source == *source) {
-                self.note(book.now_ms(), line.path, line.health.state);
+                self.record(audit_log.now_ms(), line.path, line.health.state);
             }
             while let Some(event) = events.next().await? {
                 if event.kind == "lagged" {
                     break;
                 }
-                if let Ok(Heard::Transition { path, to }) = event.json()
+                if let Ok(StreamEvent::Transition { path, to }) = event.json()
                     && let Ok(path) = path.parse()
                 {
-                    self.note(book.now_ms(), path, to);
+                    self.record(audit_log.now_ms(), path, to);
                 }
             }
         }
     }
 
-    fn note(&self, at_ms: f64, path: PathId, state: PathState) {
+    fn record(&self, at_ms: f64, path: PathId, state: PathState) {
         let mut seen = self.seen();
         let before = seen.now.insert(path.clone(), state);
         if before != Some(state) && seen.changes.len() < MAX_CHANGES {
             // The first state observed is taken as the state at the start.
             let at_ms = if before.is_none() { 0.0 } else { at_ms };
-            seen.changes.push(Seen { path, at_ms, state });
+            seen.changes.push(StateChange { path, at_ms, state });
             self.changed.notify_waiters();
         }
     }
@@ -98,7 +98,7 @@ impl Watch {
     }
 
     /// Every change so far, in the order in which it was seen.
-    pub(crate) fn changes(&self) -> Vec<Seen> {
+    pub(crate) fn changes(&self) -> Vec<StateChange> {
         self.seen().changes.clone()
     }
 
@@ -132,7 +132,7 @@ mod tests {
             async move { watch.reaches(&path, PathState::DegradedUsable).await }
         });
         for (at_ms, state) in [(0.5, PathState::Healthy), (1.0, PathState::Healthy), (2.0, PathState::DegradedUsable)] {
-            watch.note(at_ms, path.clone(), state);
+            watch.record(at_ms, path.clone(), state);
             tokio::task::yield_now().await;
         }
         waiting.await.unwrap();

@@ -215,8 +215,8 @@ fn port(what: &str, key: &str, address: SocketAddr, bind: fn(SocketAddr) -> std:
 }
 
 /// Checks that an advertised host name resolves. `None` unless a name is configured.
-fn name(what: &str, key: &str, told: Option<&Advertised>, bind: SocketAddr) -> Option<Finding> {
-    let host = told.filter(|told| told.ip().is_none())?.host.as_str();
+fn name(what: &str, key: &str, advertised: Option<&Advertised>, bind: SocketAddr) -> Option<Finding> {
+    let host = advertised.filter(|advertised| advertised.ip().is_none())?.host.as_str();
     let found = (host, 0).to_socket_addrs();
     let found = found.map(|found| found.map(|found| found.ip().to_canonical()).collect::<Vec<_>>());
     Some(match found.map(|found| choose(&found, bind.ip(), None)) {
@@ -314,9 +314,10 @@ mod tests {
 
     #[test]
     fn an_advertised_name_that_resolves_to_loopback_gets_a_warning() {
-        let verdict = |told: &str, bind: &str| {
-            let told = Advertised::try_from(told.to_owned()).unwrap();
-            name("mesh address", "mesh.advertise", Some(&told), bind.parse().unwrap()).map(|finding| finding.verdict)
+        let verdict = |advertised: &str, bind: &str| {
+            let advertised = Advertised::try_from(advertised.to_owned()).unwrap();
+            name("mesh address", "mesh.advertise", Some(&advertised), bind.parse().unwrap())
+                .map(|finding| finding.verdict)
         };
         assert_eq!(verdict("192.0.2.1", "0.0.0.0:7981"), None);
         assert_eq!(verdict("localhost", "0.0.0.0:7981"), Some(Verdict::Warn));

@@ -21,11 +21,11 @@ use crate::io::config::{AgentConfig, Config, EngineSpec, EngineUrl};
 use crate::io::net::http_origin;
 
 /// The timeout of a status request.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for generating one token.
-const FIRST_TOKEN: Duration = Duration::from_secs(30);
+const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of a response, in bytes.
-const MAX_ANSWER: usize = 16 << 20;
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 const CERTIFICATE: &str = "set engine.ca to the CA that issued the engine's certificate, and engine.url and \
     engine.advertise to hosts that it names; it must not be a CA certificate (CA:FALSE)";
@@ -47,13 +47,13 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
         Ok(credentials) => credentials,
         Err(error) => return vec![Finding::warn("engine", error.to_string(), "fix that file, or configure another")],
     };
-    let look = Look { engines: Engines::default(), credentials };
-    let mut findings = vec![look.health(url).await];
+    let checker = Checker { engines: Engines::default(), credentials };
+    let mut findings = vec![checker.health(url).await];
     if findings.iter().any(|finding| finding.remedy.is_some()) {
         return findings;
     }
-    findings.push(look.models(url).await);
-    let detected = detect(&look.client(url)).await.ok().map(|(kind, _)| kind);
+    findings.push(checker.models(url).await);
+    let detected = detect(&checker.client(url)).await.ok().map(|(kind, _)| kind);
     if let Some((found, configured)) = detected.zip(spec.entry.kind).filter(|(found, configured)| found != configured) {
         let (found, configured) = (found.as_str(), configured.as_str());
         let (problem, remedy) = (
@@ -63,7 +63,7 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
         findings.push(Finding::warn("engine kind", problem, remedy));
         return findings;
     }
-    let polled = Poller::new(spec).poll(spec, &look.credentials, Now::default).await;
+    let polled = Poller::new(spec).poll(spec, &checker.credentials, Now::default).await;
     let expects_nixl = polled.status.pairing.connector.returns_parameters() && spec.entry.role != EngineRole::Both;
     let is_prefill = spec.roles.contains(&Role::Prefill) && !polled.status.aggregated_only;
     let bootstrap = match polled.status.pairing.bootstrap.as_ref().filter(|_| is_prefill) {
@@ -85,10 +85,10 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
     }
     findings.extend(bootstrap);
     if address != url {
-        findings.push(look.outside(address).await);
+        findings.push(checker.outside(address).await);
     }
     if expects_nixl && spec.roles.contains(&Role::Prefill) {
-        findings.push(look.hands_over(url, address).await);
+        findings.push(checker.hands_over(url, address).await);
     }
     findings
 }
@@ -107,10 +107,10 @@ fn problem(status: &EngineStatus) -> Option<Finding> {
 async fn bootstrap(host: &str, port: u16) -> Finding {
     const WHAT: &str = "engine bootstrap";
     let origin = http_origin(host, port);
-    let error = match tokio::time::timeout(PATIENCE, TcpStream::connect((host, port))).await {
+    let error = match tokio::time::timeout(STATUS_TIMEOUT, TcpStream::connect((host, port))).await {
         Ok(Ok(_)) => return Finding::ok(WHAT, format!("{origin} accepts connections from this host")),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("timeout after {} s", PATIENCE.as_secs()),
+        Err(_) => format!("timeout after {} s", STATUS_TIMEOUT.as_secs()),
     };
     let remedy = "split requests fail until decode engines reach this port. Set engine.bootstrap (or the port after \
         --prefill URL) to where the engine listens: SGLang's --disaggregation-bootstrap-port, or vLLM's \
@@ -147,16 +147,16 @@ fn pairing(status: &EngineStatus) -> Finding {
     Finding::ok(WHAT, format!("by connector {}{facts}", connector.as_str().unwrap_or_default()))
 }
 
-struct Look {
+struct Checker {
     engines: Engines,
     credentials: Credentials,
 }
 
-impl Look {
+impl Checker {
     /// Runs a one-token prefill, and checks the address from which a decode engine would fetch the KV.
     async fn hands_over(&self, url: &EngineUrl, address: &EngineUrl) -> Finding {
         const WHAT: &str = "engine KV";
-        let answer = async {
+        let response = async {
             let prompt = br#"{"prompt":"Seam looks whether this engine hands over its KV.","temperature":0}"#;
             let prompt =
                 Request::parse(Route::Completions, prompt.as_slice().into()).map_err(|error| error.to_string())?;
@@ -164,13 +164,13 @@ impl Look {
             let request = request
                 .header(CONTENT_TYPE, "application/json")
                 .body(Full::new(prompt.body(Leg::Prefill, Additions::default())));
-            match http::ask(self.to_engine(), request, MAX_ANSWER, FIRST_TOKEN).await {
+            match http::ask(self.to_engine(), request, MAX_RESPONSE_BYTES, FIRST_TOKEN_TIMEOUT).await {
                 Ok((status, body)) if status.is_success() => Ok(KvOffer::parse(&body)),
                 Ok((status, _)) => Err(format!("POST {url}/v1/completions: {status}")),
                 Err(error) => Err(format!("POST {url}/v1/completions: {error}")),
             }
         };
-        match answer.await {
+        match response.await {
             // The placeholder stands for any other host.
             Ok(Ok(offer)) => match offer.unreachable_address(&address.to_string(), "http://another-host") {
                 Some(at) if !address.is_loopback() => Finding::warn(
@@ -197,16 +197,16 @@ impl Look {
             pool: &self.engines,
             credentials: &self.credentials,
             base_url: url.to_string(),
-            timeout: PATIENCE,
+            timeout: STATUS_TIMEOUT,
         }
     }
 
-    async fn ask(&self, url: &EngineUrl, path: &str) -> Result<Bytes, String> {
+    async fn fetch(&self, url: &EngineUrl, path: &str) -> Result<Bytes, String> {
         self.client(url).get(path).await.map_err(|error| error.to_string())
     }
 
     async fn health(&self, url: &EngineUrl) -> Finding {
-        match self.ask(url, "/health").await {
+        match self.fetch(url, "/health").await {
             Ok(_) => Finding::ok("engine", format!("{url} is healthy")),
             Err(found) if found.contains("certificate") => Finding::warn("engine", found, CERTIFICATE),
             Err(found) => Finding::warn(
@@ -235,7 +235,7 @@ impl Look {
 
     async fn outside(&self, address: &EngineUrl) -> Finding {
         const WHAT: &str = "engine address";
-        match self.ask(address, "/health").await {
+        match self.fetch(address, "/health").await {
             Ok(_) => Finding::ok(WHAT, format!("gateways reach it at {address}")),
             Err(found) if found.contains("certificate") => Finding::warn(WHAT, found, CERTIFICATE),
             Err(found) => Finding::warn(

@@ -30,9 +30,9 @@ pub(super) fn examine(kernel: &Kernel, config: Option<&Config>) -> Vec<Finding> 
 fn clock() -> Finding {
     const WHAT: &str = "clock";
     // SAFETY: all zeroes is a valid value of this plain structure, and with `modes` zero the call only reads.
-    let mut asked: libc::timex = unsafe { std::mem::zeroed() };
+    let mut timex: libc::timex = unsafe { std::mem::zeroed() };
     // SAFETY: a plain system call that fills the structure.
-    match unsafe { libc::adjtimex(&raw mut asked) } {
+    match unsafe { libc::adjtimex(&raw mut timex) } {
         -1 => Finding::warn(
             WHAT,
             "the kernel does not report whether it is synchronised",
@@ -155,7 +155,7 @@ fn nixl_libraries(config: Option<&Config>) -> Vec<Finding> {
         #[cfg(feature = "nixl")]
         let found = found.and_then(|found| nixl::try_load(&found).map(|()| found));
         match found {
-            Ok(found) => Finding::ok(&what, said(&found)),
+            Ok(found) => Finding::ok(&what, describe(&found)),
             Err(error) => Finding::fail(&what, error.to_string(), "without it the rail is disabled"),
         }
     });
@@ -164,13 +164,13 @@ fn nixl_libraries(config: Option<&Config>) -> Vec<Finding> {
         return needed;
     }
     vec![match nixl::find(None) {
-        Ok(found) => Finding::ok("NIXL", said(&found)),
+        Ok(found) => Finding::ok("NIXL", describe(&found)),
         Err(nixl::LibraryError::Missing { .. }) => Finding::ok("NIXL", "not installed; nixl rails need it"),
         Err(error) => Finding::ok("NIXL", format!("{error}; nixl rails need it")),
     }]
 }
 
-fn said(found: &nixl::Found) -> String {
+fn describe(found: &nixl::Found) -> String {
     format!("{}, {}", found.version.as_deref().unwrap_or("of unknown version"), found.path.display())
 }
 
@@ -180,13 +180,13 @@ fn said(found: &nixl::Found) -> String {
 fn ucx_libraries(config: Option<&Config>) -> Vec<Finding> {
     use crate::io::transport::ucx;
 
-    let said = |found: &ucx::Found| format!("{}, {}", found.version, found.path.display());
+    let describe = |found: &ucx::Found| format!("{}, {}", found.version, found.path.display());
     let rails = config.into_iter().flat_map(|config| &config.rails);
     let needed = rails.filter(|rail| rail.backend == BackendKind::Ucx).map(|rail| {
         let configured = rail.ucx.as_ref().and_then(|ucx| ucx.library.as_deref());
         let what = format!("UCX for rail {}", rail.name);
         match ucx::find(configured) {
-            Ok(found) => Finding::ok(&what, said(&found)),
+            Ok(found) => Finding::ok(&what, describe(&found)),
             Err(error) => {
                 Finding::fail(&what, error.to_string(), "apt-get install libucx0; without it the rail is disabled")
             }
@@ -197,7 +197,7 @@ fn ucx_libraries(config: Option<&Config>) -> Vec<Finding> {
         return needed;
     }
     vec![match ucx::find(None) {
-        Ok(found) => Finding::ok("UCX", said(&found)),
+        Ok(found) => Finding::ok("UCX", describe(&found)),
         Err(ucx::LibraryError::Missing { .. }) => Finding::ok("UCX", "not installed; ucx rails need it"),
         Err(error) => Finding::ok("UCX", format!("{error}; ucx rails need it")),
     }]

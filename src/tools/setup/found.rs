@@ -16,7 +16,7 @@ pub use crate::io::net::local::{address, host_name};
 use crate::io::transport::verbs::sysfs::{self, Port};
 
 /// The timeout for detecting an engine.
-const PATIENCE: Duration = Duration::from_secs(2);
+const DETECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An RDMA port whose network can be probed.
 #[derive(Clone, Debug, PartialEq)]
@@ -96,7 +96,7 @@ pub async fn engine_for(roles: &[Role], urls: &[EngineUrl]) -> Option<Engine> {
 
 async fn engine_at(pool: &Engines, url: &EngineUrl) -> Option<Engine> {
     let client =
-        StatusClient { pool, credentials: &Credentials::default(), base_url: url.to_string(), timeout: PATIENCE };
+        StatusClient { pool, credentials: &Credentials::default(), base_url: url.to_string(), timeout: DETECT_TIMEOUT };
     let (kind, mode) = detect(&client).await.ok()?;
     Some(Engine { url: url.clone(), kind: LocalEngineKind::of(kind)?, role: mode.role() })
 }

@@ -14,7 +14,7 @@ impl Setup {
     /// The unit that runs `program` on this configuration, whose `node.data_dir` is `data_dir`.
     #[must_use]
     pub fn unit(&self, program: &Path, data_dir: &Path) -> String {
-        let (program, config) = (word(program), word(&self.dir.join(CONFIG_FILE)).replace('$', "$$"));
+        let (program, config) = (quote(program), quote(&self.dir.join(CONFIG_FILE)).replace('$', "$$"));
         let place = match is_hidden(&self.dir) {
             true => "This unit hides this directory from the agent; for a service, rerun with --out /etc/seam.",
             false => "This unit uses the configuration in the same directory.",
@@ -25,7 +25,7 @@ impl Setup {
                 format!("ExecStart={program} --config {config}{options}\n")
             }
             Some(("ExecReload", command)) => format!("ExecReload={}\n", command.replacen(PROGRAM, &program, 1)),
-            Some(("ReadWritePaths", _)) if !data_dir.starts_with(STATE) => format!("{line} {}\n", word(data_dir)),
+            Some(("ReadWritePaths", _)) if !data_dir.starts_with(STATE) => format!("{line} {}\n", quote(data_dir)),
             _ if line.contains(PROGRAM) => format!("# Written by `seamctl init`. {place}\n"),
             _ => format!("{line}\n"),
         };
@@ -40,7 +40,7 @@ pub fn is_hidden(path: &Path) -> bool {
 }
 
 /// Quotes and escapes a path for a unit file.
-fn word(path: &Path) -> String {
+fn quote(path: &Path) -> String {
     let text = path.display().to_string().replace('%', "%%");
     if text.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter)) {
         return text;

@@ -9,14 +9,14 @@ use seam::net::NodeIdentity;
 use seam::net::certs::{CA_CERT, cluster_of, file_names, init_ca, issue};
 
 use crate::exit::Failure;
-use crate::shell::word;
+use crate::shell::quote;
 
-pub(super) const USUAL_CLUSTER: &str = "seam";
+pub(super) const DEFAULT_CLUSTER: &str = "seam";
 /// Maximum number of names in one message.
 const NAMED: usize = 8;
 
 /// The certificate directory after `issue_all`, with a report of the changes.
-pub(super) struct Made {
+pub(super) struct Issued {
     pub(super) dir: PathBuf,
     pub(super) text: String,
     /// A host that still needs its files copied to it.
@@ -26,7 +26,7 @@ pub(super) struct Made {
 }
 
 /// Issues a certificate for each of `hosts` that has none under `out`, so that the list can be extended later.
-pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> Result<Made, Failure> {
+pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> Result<Issued, Failure> {
     let name = |typed: &str| match typed.parse::<NodeName>() {
         Ok(name) if file_names(&name)[0] == CA_CERT => {
             Err(anyhow!("--hosts: found {typed:?}, which is reserved for the CA"))
@@ -58,7 +58,7 @@ pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> 
             out.join(CA_CERT).display()
         )));
     } else {
-        let made = init_ca(&authority, cluster.unwrap_or(USUAL_CLUSTER)).map_err(Failure::usage)?;
+        let made = init_ca(&authority, cluster.unwrap_or(DEFAULT_CLUSTER)).map_err(Failure::usage)?;
         let _ = writeln!(
             text,
             "wrote {}, for a new cluster (keep it here and secret: it can admit any host)",
@@ -74,10 +74,10 @@ pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> 
         };
         let _ = writeln!(text, "{verb} {} and {key}", dir.join(cert).display());
     }
-    Ok(Made { dir, text, new, seed })
+    Ok(Issued { dir, text, new, seed })
 }
 
-impl Made {
+impl Issued {
     pub(super) fn next(&self, is_in_pod: bool) -> String {
         let Self { new, seed, .. } = self;
         let [cert, key] = file_names(new);
@@ -87,7 +87,7 @@ impl Made {
                  configure it there:\n  seamctl init --role ROLE --seed {seed} --certs DIR --out /etc/seam\n"
             );
         }
-        let files = [CA_CERT, &cert, &key].map(|file| word(&self.dir.join(file))).join(" ");
+        let files = [CA_CERT, &cert, &key].map(|file| quote(&self.dir.join(file))).join(" ");
         format!(
             "Next: copy each host its three files, and configure it there:\n  scp {files} {new}:\n  \
              sudo seamctl init --role ROLE --seed {seed} --certs . --out /etc/seam\n"
@@ -109,14 +109,14 @@ pub(super) fn identity(
     Ok((name, cluster))
 }
 
-/// Returns the cluster of the CA in `dir`. Fails if it differs from `said`, the value of `--cluster`.
-fn cluster_in(dir: &Path, said: Option<&str>) -> Result<String, Failure> {
+/// Returns the cluster of the CA in `dir`. Fails if it differs from `requested`, the value of `--cluster`.
+fn cluster_in(dir: &Path, requested: Option<&str>) -> Result<String, Failure> {
     let cluster = cluster_of(dir).map_err(Failure::usage)?;
-    match said.filter(|said| *said != cluster) {
-        Some(said) => {
+    match requested.filter(|requested| *requested != cluster) {
+        Some(requested) => {
             let ca = dir.join(CA_CERT);
             Err(Failure::usage(anyhow!(
-                "--cluster: found {said:?}, but {} belongs to the cluster {cluster:?}",
+                "--cluster: found {requested:?}, but {} belongs to the cluster {cluster:?}",
                 ca.display()
             )))
         }
@@ -124,18 +124,18 @@ fn cluster_in(dir: &Path, said: Option<&str>) -> Result<String, Failure> {
     }
 }
 
-/// Chooses this agent's certificate in `dir`: the one for `said` (`--name`) if given; otherwise the one for a `usual`
-/// (default) name, or the only one.
-fn own_name(dir: &Path, said: Option<&NodeName>, usual: &[String; 2]) -> Result<NodeName, Failure> {
+/// Chooses this agent's certificate in `dir`: the one for `requested` (`--name`) if given; otherwise the one for a
+/// `usual` (default) name, or the only one.
+fn own_name(dir: &Path, requested: Option<&NodeName>, usual: &[String; 2]) -> Result<NodeName, Failure> {
     let there = names_in(dir);
     let own = usual.iter().filter_map(|name| name.parse().ok()).find(|name| there.contains(name));
-    let found = match (said, there.as_slice()) {
-        (Some(said), _) => there.contains(said).then(|| said.clone()),
+    let found = match (requested, there.as_slice()) {
+        (Some(requested), _) => there.contains(requested).then(|| requested.clone()),
         (None, [only]) => Some(only.clone()),
         (None, _) => own,
     };
     found.ok_or_else(|| {
-        let wanted = said.map_or(usual[0].as_str(), NodeName::as_str);
+        let wanted = requested.map_or(usual[0].as_str(), NodeName::as_str);
         let mut names: Vec<&str> = there.iter().map(NodeName::as_str).take(NAMED).collect();
         names.extend((there.len() > NAMED).then_some("…"));
         let has = if there.is_empty() {

@@ -14,12 +14,12 @@ use seam::net::DEFAULT_MESH_PORT;
 use seam::net::certs::{CA_CERT, file_names};
 use seam::setup::{CONFIG_FILE, UNIT_FILE, is_hidden};
 
-use super::hosts::USUAL_CLUSTER;
+use super::hosts::DEFAULT_CLUSTER;
 use super::is_in_pod;
-use super::settle::{Settled, is_of_system};
+use super::resolve::{Resolved, is_system_wide};
 use crate::exit::Failure;
 use crate::output::Output;
-use crate::shell::word;
+use crate::shell::quote;
 
 /// The directories in which packages install the unit.
 const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
@@ -27,15 +27,15 @@ const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/syst
 const LOCAL_BIN: &str = "/usr/local/bin";
 
 /// Writes the files to `out`. Returns a report of what was detected, what was written, and the next steps.
-pub(super) fn write(settled: &Settled, out: &Path, force: bool) -> Result<String, Failure> {
-    let setup = &settled.setup;
+pub(super) fn write(resolved: &Resolved, out: &Path, force: bool) -> Result<String, Failure> {
+    let setup = &resolved.setup;
     let (text, config) = setup.config().map_err(Failure::usage)?;
     let agent = std::env::current_exe().map_err(Failure::failed)?.with_file_name("seam-agent");
     let is_hidden = is_hidden(&agent);
     let program = if is_hidden { Path::new(LOCAL_BIN).join("seam-agent") } else { agent.clone() };
     let mut contents = vec![(CONFIG_FILE, text), (UNIT_FILE, setup.unit(&program, &config.node.data_dir))];
     let [cert, key] = file_names(&setup.name);
-    if let Some(certs) = &settled.certs {
+    if let Some(certs) = &resolved.certs {
         for name in [CA_CERT, &cert, &key] {
             let path = certs.join(name);
             let unread = |error| Failure::usage(anyhow!("--certs: {}: {error}", path.display()));
@@ -48,7 +48,7 @@ pub(super) fn write(settled: &Settled, out: &Path, force: bool) -> Result<String
     if let Some((name, _)) = contents.iter().find(differs).filter(|_| !force) {
         return Err(exists(&out.join(name)));
     }
-    let is_for_service = is_of_system(&setup.dir) && rustix::process::geteuid().is_root();
+    let is_for_service = is_system_wide(&setup.dir) && rustix::process::geteuid().is_root();
     if is_for_service {
         // The service's user must be able to enter the directories created here.
         rustix::process::umask(Mode::WGRP | Mode::WOTH);
@@ -65,7 +65,7 @@ pub(super) fn write(settled: &Settled, out: &Path, force: bool) -> Result<String
     }
     output.finish(files)?;
     let wrote = format!("wrote    {}: {}\n", out.display(), names.join(", "));
-    Ok(found(settled, &config) + &wrote + &next(settled, &config, out, is_hidden.then_some(agent), is_replaced))
+    Ok(found(resolved, &config) + &wrote + &next(resolved, &config, out, is_hidden.then_some(agent), is_replaced))
 }
 
 pub(super) fn exists(path: &Path) -> Failure {
@@ -78,7 +78,7 @@ fn share(file: &std::fs::File, folder: &Path, is_key: bool) -> std::io::Result<(
     file.set_permissions(Permissions::from_mode(if is_key { 0o640 } else { 0o644 }))
 }
 
-fn found(Settled { setup, is_address_found, has_engine, other_ports, .. }: &Settled, config: &Config) -> String {
+fn found(Resolved { setup, is_address_found, has_engine, other_ports, .. }: &Resolved, config: &Config) -> String {
     let role = |role: &Role| if *role == Role::Router { "gateway" } else { role.as_str() };
     let roles: Vec<&str> = config.node.roles.iter().map(role).collect();
     let alone = match setup.address.is_loopback() {
@@ -120,42 +120,42 @@ fn found(Settled { setup, is_address_found, has_engine, other_ports, .. }: &Sett
 /// Lists the commands to run next. `hidden` is the agent's binary, if it is in a place where a service cannot run it.
 /// If `is_replaced`, an agent may still be running with the previous configuration.
 fn next(
-    Settled { setup, certs, .. }: &Settled,
+    Resolved { setup, certs, .. }: &Resolved,
     config: &Config,
     out: &Path,
     hidden: Option<PathBuf>,
     is_replaced: bool,
 ) -> String {
-    let file = word(&out.join(CONFIG_FILE));
+    let file = quote(&out.join(CONFIG_FILE));
     let mut steps = Vec::new();
     let can_start = certs.is_some() || setup.throw_away.is_some();
     if !can_start {
         let ([cert, key], name) = (file_names(&setup.name), &setup.name);
         steps.push("# This agent has no certificate yet. On the host that has, or will have, the CA:".to_owned());
         let cluster =
-            if setup.cluster == USUAL_CLUSTER { String::new() } else { format!(" --cluster {}", setup.cluster) };
+            if setup.cluster == DEFAULT_CLUSTER { String::new() } else { format!(" --cluster {}", setup.cluster) };
         steps.push(format!("seamctl init --hosts {name}{cluster}"));
         steps.push(format!(
             "# Copy {CA_CERT}, {cert} and {key} here, and repeat this command with --force --certs DIR."
         ));
     } else if is_in_pod() {
         steps.push(format!("seam-agent --config {file}"));
-    } else if is_of_system(&setup.dir) {
+    } else if is_system_wide(&setup.dir) {
         let is_packaged = PACKAGED_UNITS.iter().any(|units| Path::new(units).join(UNIT_FILE).exists());
-        steps.extend(hidden.map(|agent| format!("sudo install {} {LOCAL_BIN}", word(&agent))));
+        steps.extend(hidden.map(|agent| format!("sudo install {} {LOCAL_BIN}", quote(&agent))));
         if !is_packaged {
             steps.push("sudo useradd --system --user-group --no-create-home --shell /usr/sbin/nologin seam".to_owned());
         }
         let [_, key] = file_names(&setup.name).map(|file| out.join(file));
         if key.metadata().is_ok_and(|key| key.gid() == 0) {
-            steps.push(format!("sudo chgrp seam {}", word(&key)));
+            steps.push(format!("sudo chgrp seam {}", quote(&key)));
         }
         let mut unit = "seam-agent".to_owned();
-        let mut enabled = if is_packaged { unit.clone() } else { word(&setup.dir.join(UNIT_FILE)) };
+        let mut enabled = if is_packaged { unit.clone() } else { quote(&setup.dir.join(UNIT_FILE)) };
         if setup.dir != Path::new("/etc/seam") {
             // A second agent on a host needs its own unit name.
             unit = format!("seam-agent-{}", setup.name);
-            steps.push(format!("sudo cp {} /etc/systemd/system/{unit}.service", word(&out.join(UNIT_FILE))));
+            steps.push(format!("sudo cp {} /etc/systemd/system/{unit}.service", quote(&out.join(UNIT_FILE))));
             enabled.clone_from(&unit);
         }
         steps.push(format!("sudo systemctl enable --now {enabled}"));

@@ -81,9 +81,9 @@ mod tests {
         std::fs::write(&path, "arrival_s,input_tokens,output_tokens\n5,10,1\n6.5,20,1\n").unwrap();
         let reader = TraceReader::open(&path).unwrap();
         let mut endless = Endless { reader, path: path.clone(), begun_ms: 0.0, last_ms: 0.0 };
-        let seen: Vec<_> =
+        let result: Vec<_> =
             endless.by_ref().take(5).map(|r| r.unwrap()).map(|r| (r.arrival_ms, r.input_tokens)).collect();
-        assert_eq!(seen, [(0.0, 10), (1500.0, 20), (1500.0, 10), (3000.0, 20), (3000.0, 10)]);
+        assert_eq!(result, [(0.0, 10), (1500.0, 20), (1500.0, 10), (3000.0, 20), (3000.0, 10)]);
         std::fs::remove_file(&path).unwrap();
         assert!(endless.next().unwrap().is_ok());
         assert!(endless.next().unwrap().is_err());

@@ -16,13 +16,13 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::arrivals::Arrivals;
-use super::tally::{Delivery, Seen, Tally};
+use super::tally::{Delivery, RequestResult, Tally};
 use crate::exit::Failure;
 
 /// How long to wait for requests in flight at the end. The leases of any that remain expire on their hosts.
-const FINISH: Duration = Duration::from_secs(8);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 /// The upper bound on any wait.
-const LONGEST: Duration = Duration::from_secs(10 * 365 * 86_400);
+const MAX_WAIT: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// The agents, grouped by role.
 pub(super) struct Hosts {
@@ -31,7 +31,7 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
-    pub(super) async fn ask(clients: Vec<Client>) -> Result<Self, Failure> {
+    pub(super) async fn discover(clients: Vec<Client>) -> Result<Self, Failure> {
         let mut hosts = Self { prefill: Vec::new(), decode: BTreeMap::new() };
         for client in clients {
             let status: Status = client.get("/v1/status").await?;
@@ -70,9 +70,9 @@ pub(super) async fn run(
     let permits = Arc::new(Semaphore::new(pace.concurrency));
     // Cancelling this stops sending and ends sessions early.
     let over = stop.child_token();
-    let mut tasks: JoinSet<(Arrival, Seen)> = JoinSet::new();
+    let mut tasks: JoinSet<(Arrival, RequestResult)> = JoinSet::new();
     let mut prefill = hosts.prefill.iter().cycle();
-    let length = pace.duration.unwrap_or(LONGEST).min(LONGEST);
+    let length = pace.duration.unwrap_or(MAX_WAIT).min(MAX_WAIT);
     let mut ended = Ok(());
     for number in 0_u64.. {
         let arrival = tokio::select! {
@@ -88,7 +88,7 @@ pub(super) async fn run(
             None => break,
         };
         let at = pace.rate.map_or(arrival.at_ms / 1_000.0, |rate| number as f64 / rate);
-        let at = Duration::try_from_secs_f64(at).unwrap_or(LONGEST).min(length);
+        let at = Duration::try_from_secs_f64(at).unwrap_or(MAX_WAIT).min(length);
         tokio::select! {
             () = over.cancelled() => break,
             () = sleep_until(begun + at) => {}
@@ -97,79 +97,85 @@ pub(super) async fn run(
             break;
         }
         while let Some(done) = tasks.try_join_next() {
-            note(&mut tally, done);
+            count_finished(&mut tally, done);
         }
         let (Some(client), Ok(permit)) = (prefill.next().cloned(), permits.clone().try_acquire_owned()) else {
-            tally.count(arrival.workload.as_str(), Seen::Shed);
+            tally.count(arrival.workload.as_str(), RequestResult::Shed);
             continue;
         };
         let (hosts, over, hold) = (hosts.clone(), over.clone(), pace.hold);
         tasks.spawn(async move {
-            let seen = serve(&hosts, &client, &arrival, hold, &over).await;
+            let result = serve(&hosts, &client, &arrival, hold, &over).await;
             drop(permit);
-            (arrival, seen)
+            (arrival, result)
         });
     }
     over.cancel();
     let finishing = async {
         while let Some(done) = tasks.join_next().await {
-            note(&mut tally, done);
+            count_finished(&mut tally, done);
         }
     };
-    if timeout(FINISH, finishing).await.is_err() {
+    if timeout(DRAIN_TIMEOUT, finishing).await.is_err() {
         eprintln!(
             "seamctl: {} requests were still in flight after {} s and were abandoned",
             tasks.len(),
-            FINISH.as_secs()
+            DRAIN_TIMEOUT.as_secs()
         );
-        tally.left(tasks.len());
+        tally.count_abandoned(tasks.len());
     }
-    tally.lasted(begun.elapsed());
+    tally.set_elapsed(begun.elapsed());
     (tally, ended)
 }
 
-fn note(tally: &mut Tally, done: Result<(Arrival, Seen), tokio::task::JoinError>) {
+fn count_finished(tally: &mut Tally, done: Result<(Arrival, RequestResult), tokio::task::JoinError>) {
     match done {
-        Ok((arrival, seen)) => tally.count(arrival.workload.as_str(), seen),
+        Ok((arrival, result)) => tally.count(arrival.workload.as_str(), result),
         Err(error) => {
             eprintln!("seamctl: a request's task failed: {error}");
-            tally.left(1);
+            tally.count_abandoned(1);
         }
     }
 }
 
 /// Runs one request, from routing to the end of its session.
-async fn serve(hosts: &Hosts, client: &Client, arrival: &Arrival, hold: Duration, over: &CancellationToken) -> Seen {
-    let asked = Instant::now();
-    let question = RouteRequest::new(arrival.workload.clone(), arrival.kv_bytes);
-    let record: DecisionRecord = match client.post("/v1/route", &question).await {
+async fn serve(
+    hosts: &Hosts,
+    client: &Client,
+    arrival: &Arrival,
+    hold: Duration,
+    over: &CancellationToken,
+) -> RequestResult {
+    let started = Instant::now();
+    let request = RouteRequest::new(arrival.workload.clone(), arrival.kv_bytes);
+    let record: DecisionRecord = match client.post("/v1/route", &request).await {
         Ok(record) => record,
-        Err(error) => return Seen::Unanswered(error.to_string()),
+        Err(error) => return RequestResult::Unanswered(error.to_string()),
     };
     let outcome = record.outcome;
-    let Some(lease) = record.lease else { return Seen::Refused(outcome) };
+    let Some(lease) = record.lease else { return RequestResult::Refused(outcome) };
     let blocks = vec![Extent { offset: 0, bytes: arrival.kv_bytes }];
     match client.deliver(record.request_id.as_ref(), &lease.id, blocks).await {
         Ok(report) => {
-            let elapsed_ms = asked.elapsed().as_secs_f64() * 1_000.0;
+            let elapsed_ms = started.elapsed().as_secs_f64() * 1_000.0;
             let held = async {
                 tokio::select! { () = over.cancelled() => {}, () = sleep(hold) => {} }
             };
-            tokio::join!(held, end_failed(hosts, &report.attempts));
+            tokio::join!(held, release_failed(hosts, &report.attempts));
             let released = release(hosts, &report.lease.map_or(lease.id, |last| last.id)).await;
             let delivery = Delivery { bytes: report.bytes, elapsed_ms, attempts: report.attempts.len(), released };
-            Seen::Delivered(outcome, delivery)
+            RequestResult::Delivered(outcome, delivery)
         }
         Err(undelivered) => {
-            end_failed(hosts, &undelivered.attempts).await;
-            Seen::Failed(outcome, undelivered.why)
+            release_failed(hosts, &undelivered.attempts).await;
+            RequestResult::Failed(outcome, undelivered.why)
         }
     }
 }
 
 /// Releases the leases of failed attempts: if only the response was lost, the bytes have arrived and nothing will
 /// consume them. Errors are ignored, because most attempts fail when their host is gone.
-async fn end_failed(hosts: &Hosts, attempts: &[TransferAttempt]) {
+async fn release_failed(hosts: &Hosts, attempts: &[TransferAttempt]) {
     let failed = attempts.iter().filter(|attempt| attempt.result != TransferResult::Delivered);
     let _ = join_all(failed.map(|attempt| release(hosts, &attempt.lease))).await;
 }

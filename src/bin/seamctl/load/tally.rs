@@ -15,7 +15,7 @@ const MAX_ERRORS: usize = 16;
 
 /// The outcome of one request.
 #[derive(Debug)]
-pub(super) enum Seen {
+pub(super) enum RequestResult {
     /// Not sent, because the limit on requests in flight was reached.
     Shed,
     /// The agent did not respond, or returned an error.
@@ -70,25 +70,25 @@ struct Class {
 }
 
 impl Tally {
-    pub(super) fn count(&mut self, class: &str, seen: Seen) {
+    pub(super) fn count(&mut self, class: &str, result: RequestResult) {
         self.requests += 1;
         let of_class = self.classes.entry(class.to_owned()).or_default();
         of_class.requests += 1;
-        let (outcome, error) = match seen {
-            Seen::Shed => return self.shed += 1,
-            Seen::Unanswered(error) => {
+        let (outcome, error) = match result {
+            RequestResult::Shed => return self.shed += 1,
+            RequestResult::Unanswered(error) => {
                 self.unanswered += 1;
                 (None, Some(error))
             }
-            Seen::Refused(outcome) => {
+            RequestResult::Refused(outcome) => {
                 self.refused += 1;
                 (Some(outcome), None)
             }
-            Seen::Failed(outcome, error) => {
+            RequestResult::Failed(outcome, error) => {
                 self.failed += 1;
                 (Some(outcome), Some(error))
             }
-            Seen::Delivered(outcome, delivery) => {
+            RequestResult::Delivered(outcome, delivery) => {
                 self.delivered += 1;
                 self.retried += u64::from(delivery.attempts > 1);
                 self.bytes += delivery.bytes;
@@ -108,18 +108,18 @@ impl Tally {
     }
 
     /// Counts requests whose outcome is unknown.
-    pub(super) fn left(&mut self, requests: usize) {
+    pub(super) fn count_abandoned(&mut self, requests: usize) {
         let requests = u64::try_from(requests).unwrap_or(u64::MAX);
         self.requests += requests;
         self.left += requests;
     }
 
-    pub(super) fn lasted(&mut self, elapsed: std::time::Duration) {
+    pub(super) fn set_elapsed(&mut self, elapsed: std::time::Duration) {
         self.elapsed_s = elapsed.as_secs_f64();
     }
 
     /// Whether any request got a decision. Also true if none was sent.
-    pub(super) fn answered_any(&self) -> bool {
+    pub(super) fn any_got_decision(&self) -> bool {
         self.requests == self.shed || self.requests > self.shed + self.unanswered + self.left
     }
 
@@ -168,19 +168,19 @@ mod tests {
     #[test]
     fn every_request_is_counted_once_and_the_newest_latencies_are_kept() {
         let mut tally = Tally::default();
-        assert!(tally.answered_any());
-        tally.count("batch", Seen::Unanswered("gone".to_owned()));
-        assert!(!tally.answered_any());
-        tally.left(2);
-        assert!(!tally.answered_any());
-        tally.count("batch", Seen::Shed);
-        tally.count("batch", Seen::Refused(Outcome::NoAdmissiblePool));
-        tally.count("release", Seen::Failed(Outcome::Admitted, "lost".to_owned()));
+        assert!(tally.any_got_decision());
+        tally.count("batch", RequestResult::Unanswered("gone".to_owned()));
+        assert!(!tally.any_got_decision());
+        tally.count_abandoned(2);
+        assert!(!tally.any_got_decision());
+        tally.count("batch", RequestResult::Shed);
+        tally.count("batch", RequestResult::Refused(Outcome::NoAdmissiblePool));
+        tally.count("release", RequestResult::Failed(Outcome::Admitted, "lost".to_owned()));
         for time in 0..MAX_TIMES + 100 {
             let delivery = Delivery { bytes: 2, elapsed_ms: time as f64, attempts: 2, released: Ok(()) };
-            tally.count("release", Seen::Delivered(Outcome::Admitted, delivery));
+            tally.count("release", RequestResult::Delivered(Outcome::Admitted, delivery));
         }
-        assert!(tally.answered_any());
+        assert!(tally.any_got_decision());
         let sum = tally.shed + tally.unanswered + tally.refused + tally.failed + tally.delivered + tally.left;
         assert_eq!((tally.requests, tally.retried), (sum, tally.delivered));
         let times = &tally.classes["release"].times_ms;

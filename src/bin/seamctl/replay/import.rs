@@ -68,9 +68,9 @@ pub(super) fn text(imported: &Imported) -> String {
     }
     if let Some(first) = &imported.first_refusal {
         let which = count(imported.refused as usize, "request");
-        let said =
+        let summary =
             format!("Rejected as invalid: {which}. The first: {first}; --kv-scale and --mix change the requests.");
-        text.push_str(&paragraph(&said, 0));
+        text.push_str(&paragraph(&summary, 0));
     }
     text
 }

@@ -70,10 +70,10 @@ pub(super) fn run(replay: &Replay) -> Result<(), Failure> {
         return Err(Failure::usage(anyhow::anyhow!("--out is for CSV traces, and journals are given")));
     }
     let history = open(&replay.files)?;
-    let asked = replay.explain.is_some() || replay.at.is_some();
+    let explains = replay.explain.is_some() || replay.at.is_some();
     let other_rules = replay.config.is_some() || replay.profile.is_some() || !replay.policies.is_empty();
     let other_traffic = replay.requests.trace().is_some();
-    match (replay.verify, asked || other_rules || other_traffic) {
+    match (replay.verify, explains || other_rules || other_traffic) {
         (true, _) => verify(replay, &history),
         (false, true) => whatif::run(replay, &history),
         (false, false) => overview(replay, &history),
@@ -125,7 +125,7 @@ pub(crate) const OTHER_FORMATS: &str =
 
 fn overview(replay: &Replay, history: &History) -> Result<(), Failure> {
     let of_choosers = [("--rivals-see", replay.rivals_see.is_some()), ("--seed", replay.seed.is_some())];
-    if let Some((option, _)) = of_choosers.into_iter().find(|(_, said)| *said) {
+    if let Some((option, _)) = of_choosers.into_iter().find(|(_, is_given)| *is_given) {
         return Err(Failure::usage(anyhow::anyhow!(
             "{option} applies only to baseline policies and traces; give --policy or --trace as well"
         )));

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use crate::paint::rewrites;
 
 /// Minimum interval between updates.
-const EVERY: Duration = Duration::from_millis(250);
+const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 /// Rows or entries between two reads of the clock.
-const LOOK_ROWS: u64 = 1_024;
+const CLOCK_CHECK_ROWS: u64 = 1_024;
 
 /// The progress of a replay.
 pub(super) struct Progress {
@@ -60,12 +60,12 @@ impl Progress {
 
     pub(super) fn advance(&mut self, rows: usize) {
         self.rows += rows as u64;
-        if !self.shown || self.rows - self.looked_at_rows < LOOK_ROWS {
+        if !self.shown || self.rows - self.looked_at_rows < CLOCK_CHECK_ROWS {
             return;
         }
         self.looked_at_rows = self.rows;
         let now = Instant::now();
-        if now - self.written >= EVERY {
+        if now - self.written >= UPDATE_INTERVAL {
             self.written = now;
             let line = line(self.unit, self.rows, self.read.load(Ordering::Relaxed), self.size, now - self.started);
             let mut out = std::io::stderr().lock();

@@ -34,7 +34,7 @@ pub(super) fn run(replay: &Replay, history: &History) -> Result<(), Failure> {
         import: replay.requests.import(replay.seed()),
     };
     let (report, explained, seen) = tried(history, settings)?;
-    let asked = Asked::of(replay, &report);
+    let asked = Parameters::of(replay, &report);
     if let Some((request, at)) = wanted {
         return explained_request(replay, &request, at, explained, &asked, &seen);
     }
@@ -46,7 +46,7 @@ pub(super) fn run(replay: &Replay, history: &History) -> Result<(), Failure> {
 
 /// The parameters of the what-if run.
 #[derive(Serialize)]
-struct Asked {
+struct Parameters {
     config: Option<String>,
     /// The profile under test; `None` for the recorded one.
     profile: Option<Profile>,
@@ -55,7 +55,7 @@ struct Asked {
     thresholds_changed: Vec<ThresholdChange>,
 }
 
-impl Asked {
+impl Parameters {
     fn of(replay: &Replay, report: &Report) -> Self {
         Self {
             config: replay.config.as_ref().map(|file| file.display().to_string()),
@@ -73,11 +73,11 @@ impl Asked {
     fn rules(&self) -> String {
         let file = self.config.as_ref().map(|file| format!("--config {file}"));
         let profile = self.profile.map(|profile| format!("--profile {profile}"));
-        let said: Vec<String> = file.into_iter().chain(profile).collect();
-        if said.is_empty() {
+        let sources: Vec<String> = file.into_iter().chain(profile).collect();
+        if sources.is_empty() {
             return String::new();
         }
-        let mut text = format!("Changed rules: {}; ", said.join(", "));
+        let mut text = format!("Changed rules: {}; ", sources.join(", "));
         text.push_str(match self.thresholds_changed.len() {
             0 => "every threshold is as it was recorded.\n",
             _ => "thresholds that differ from the recorded ones:\n",
@@ -109,7 +109,7 @@ struct Seen {
 #[derive(Serialize)]
 struct With<'a, T> {
     #[serde(flatten)]
-    asked: &'a Asked,
+    asked: &'a Parameters,
     #[serde(flatten)]
     report: &'a T,
     #[serde(flatten)]
@@ -196,7 +196,7 @@ fn explained_request(
     request: &RequestId,
     at: Option<u64>,
     explained: Vec<Explained>,
-    asked: &Asked,
+    asked: &Parameters,
     seen: &Seen,
 ) -> Result<(), Failure> {
     let distance = |found: &Explained| at.map_or(0, |at| found.at.abs_diff(at));
@@ -252,7 +252,7 @@ fn explained_request(
     print(&text)
 }
 
-fn text(report: &Report, asked: &Asked, seen: &Seen) -> String {
+fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
     let mut text = String::from("\n");
     text.push_str(&choosers(&report.choosers));
     text.push('\n');

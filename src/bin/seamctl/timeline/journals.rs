@@ -7,11 +7,11 @@ use seam::timeline::{Lack, Timeline};
 pub(super) fn feed(history: &History, timeline: &mut Timeline) -> Vec<String> {
     let strays = history.strays().iter().map(|stray| format!("{}: {}", stray.path.display(), stray.error));
     let mut lacks: Vec<String> = strays.collect();
-    history.lives().iter().for_each(|life| feed_life(life, timeline, &mut lacks));
+    history.lives().iter().for_each(|life| feed_incarnation(life, timeline, &mut lacks));
     lacks
 }
 
-fn feed_life(life: &Life, timeline: &mut Timeline, lacks: &mut Vec<String>) {
+fn feed_incarnation(life: &Life, timeline: &mut Timeline, lacks: &mut Vec<String>) {
     // Damage before the first readable header causes no gap in the drawing.
     let mut begun = false;
     for Item { place, what, .. } in life.items() {

@@ -102,9 +102,10 @@ fn an_undetected_fault_has_no_recovery_message() {
 fn a_slow_machine_is_blamed_instead_of_paths() {
     let machine = MachineReport { longest_wait_ms: 48.0, held_up_ms: 1_200.0, too_slow: true };
     let text = Report { machine, ..report() }.to_text(false, false, None).replace('\n', " ");
-    for said in ["This machine was too slow to judge paths.", "up to 48 ms at a time and 1.20 s in all", "--speedup 25"]
+    for expected in
+        ["This machine was too slow to judge paths.", "up to 48 ms at a time and 1.20 s in all", "--speedup 25"]
     {
-        assert!(text.contains(said), "{text}");
+        assert!(text.contains(expected), "{text}");
     }
     assert!(text.contains("One path without a fault") && !text.contains("p1>d2"), "{text}");
 }

@@ -24,7 +24,7 @@ fn observation(class: Class, at_ms: f64, chosen: Option<(&str, PathState)>, degr
                 Some(_) => Vec::new(),
             },
         }),
-        moved: chosen.map(|_| Moved { delivered: true, verified: true, bytes: 100, elapsed_ms: at_ms }),
+        moved: chosen.map(|_| TransferOutcome { delivered: true, verified: true, bytes: 100, elapsed_ms: at_ms }),
         error: None,
     }
 }
@@ -33,8 +33,8 @@ fn fault() -> Fault {
     Fault { path: path("p0>d0/r0/mock"), on_ms: 100.0, off_ms: Some(500.0) }
 }
 
-fn seen(text: &str, at_ms: f64, state: PathState) -> Seen {
-    Seen { path: path(text), at_ms, state }
+fn seen(text: &str, at_ms: f64, state: PathState) -> StateChange {
+    StateChange { path: path(text), at_ms, state }
 }
 
 const GRAY: &str = "p0>d0/r0/mock";
@@ -73,9 +73,9 @@ fn tolerant_placement_is_counted_only_where_there_was_a_degraded_candidate() {
 #[test]
 fn transfers_and_failures_add_up() {
     let mut failed = observation(Class::Batch, 5.0, Some((CLEAN, PathState::Healthy)), false);
-    failed.moved = Some(Moved { delivered: false, verified: false, bytes: 0, elapsed_ms: 1.0 });
+    failed.moved = Some(TransferOutcome { delivered: false, verified: false, bytes: 0, elapsed_ms: 1.0 });
     let mut unverified = observation(Class::Batch, 5.0, Some((CLEAN, PathState::Healthy)), false);
-    unverified.moved = Some(Moved { delivered: true, verified: false, bytes: 7, elapsed_ms: 1.0 });
+    unverified.moved = Some(TransferOutcome { delivered: true, verified: false, bytes: 7, elapsed_ms: 1.0 });
     let silent = Observation { class: Class::Batch, routed: None, moved: None, error: Some("503 from p0".into()) };
     let good = observation(Class::Batch, 3.0, Some((CLEAN, PathState::Healthy)), false);
     let report = summarise(&[failed, unverified, silent, good.clone()], &[], None);

@@ -13,7 +13,7 @@ use seam::unstable::routing::EngineView;
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};
-use crate::mesh::answered;
+use crate::mesh::with_timeout;
 use crate::paint::{one_line, printable};
 use crate::table::{bytes, count, or_dash, pairs, paragraph, span, table};
 
@@ -57,7 +57,7 @@ impl Access {
 
 /// The flags of a query that has no arguments of its own.
 #[derive(Args)]
-pub(crate) struct Plain {
+pub(crate) struct QueryFlags {
     #[command(flatten)]
     pub(crate) agent: Agent,
     /// Print the agent's response as JSON.
@@ -65,9 +65,9 @@ pub(crate) struct Plain {
     pub(crate) json: bool,
 }
 
-pub(crate) async fn status(plain: Plain) -> Result<(), Failure> {
-    let client = plain.agent.client()?;
-    if plain.json {
+pub(crate) async fn status(flags: QueryFlags) -> Result<(), Failure> {
+    let client = flags.agent.client()?;
+    if flags.json {
         return print_json(&client.get::<Value>("/v1/status").await?);
     }
     let status: Status = client.get("/v1/status").await?;
@@ -107,15 +107,15 @@ pub(crate) async fn status(plain: Plain) -> Result<(), Failure> {
     print(&format!("{text}\n{notes}Next: {next}\n"))
 }
 
-pub(crate) async fn members(plain: Plain) -> Result<(), Failure> {
-    let client = plain.agent.client()?;
-    if plain.json {
+pub(crate) async fn members(flags: QueryFlags) -> Result<(), Failure> {
+    let client = flags.agent.client()?;
+    if flags.json {
         return print_json(&client.get::<Value>("/v1/members").await?);
     }
     let members: Vec<MemberLine> = client.get("/v1/members").await?;
     // Gossip shows only that a host accepts no work; the reason has to come from the host.
     let has_closed_host = members.iter().any(|member| member.draining && member.state != "down");
-    let mesh = if has_closed_host { answered(client.get::<Overview>("/v1/mesh")).await.ok() } else { None };
+    let mesh = if has_closed_host { with_timeout(client.get::<Overview>("/v1/mesh")).await.ok() } else { None };
     let rows = members.iter().map(|member| {
         let host = mesh.as_ref().and_then(|mesh| mesh.host(&member.node));
         let roles: Vec<_> = member.roles.iter().map(|role| format!("{role:?}").to_lowercase()).collect();
@@ -128,7 +128,7 @@ pub(crate) async fn members(plain: Plain) -> Result<(), Failure> {
             state(member, host),
             roles.join(", "),
             or_dash(member.pool.as_ref()),
-            or_dash(member.sessions.filter(|_| is_known).map(|(active, most)| format!("{active}/{most}"))),
+            or_dash(member.sessions.filter(|_| is_known).map(|(active, max)| format!("{active}/{max}"))),
             or_dash(kv_free.filter(|_| is_known)),
             member.mesh_addr.clone(),
         ]
@@ -196,9 +196,9 @@ fn engines(members: &[MemberLine]) -> String {
     format!("{}\n", table(["engine of", "requests", "url", "models", "state"], rows))
 }
 
-pub(crate) async fn paths(plain: Plain) -> Result<(), Failure> {
-    let client = plain.agent.client()?;
-    if plain.json {
+pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
+    let client = flags.agent.client()?;
+    if flags.json {
         return print_json(&client.get::<Value>("/v1/paths").await?);
     }
     let paths: Vec<PathLine> = client.get("/v1/paths").await?;
@@ -224,24 +224,24 @@ pub(crate) async fn paths(plain: Plain) -> Result<(), Failure> {
 #[derive(Subcommand)]
 pub(crate) enum Lease {
     /// List the leases.
-    List(Plain),
+    List(QueryFlags),
     /// Release a lease.
     Release {
         /// The lease ID: NODE.GENERATION.NUMBER.
         id: LeaseId,
         #[command(flatten)]
-        plain: Plain,
+        flags: QueryFlags,
     },
 }
 
 impl Lease {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
-            Self::List(plain) => list(plain).await,
-            Self::Release { id, plain } => {
-                let client = plain.agent.client()?;
+            Self::List(flags) => list(flags).await,
+            Self::Release { id, flags } => {
+                let client = flags.agent.client()?;
                 let done: Done = client.delete(&format!("/v1/leases/{}", segment(&id.to_string()))).await?;
-                if plain.json {
+                if flags.json {
                     return print_json(&done);
                 }
                 print(&format!("{}\nNext: seamctl lease list\n", done.detail))
@@ -250,9 +250,9 @@ impl Lease {
     }
 }
 
-async fn list(plain: Plain) -> Result<(), Failure> {
-    let client = plain.agent.client()?;
-    if plain.json {
+async fn list(flags: QueryFlags) -> Result<(), Failure> {
+    let client = flags.agent.client()?;
+    if flags.json {
         return print_json(&client.get::<Value>("/v1/leases").await?);
     }
     let leases: Vec<LeaseLine> = client.get("/v1/leases").await?;

@@ -14,7 +14,7 @@ use seam::setup::found::{self, Engine};
 use super::{Init, hosts};
 use crate::exit::Failure;
 
-pub(super) const USUAL_ENGINE: &str = "http://127.0.0.1:8000";
+pub(super) const DEFAULT_ENGINE: &str = "http://127.0.0.1:8000";
 /// The state directory of system-wide agents.
 const STATE: &str = "/var/lib/seam";
 /// Keys that other keys are derived from, and the flags that must be used to set them.
@@ -22,7 +22,7 @@ const BY_FLAG: [(&str, &str); 4] =
     [("node.name", "--name"), ("node.cluster", "--cluster"), ("node.roles", "--role"), ("mesh.seeds", "--seed")];
 
 /// A resolved setup, with the detection results for the report.
-pub(super) struct Settled {
+pub(super) struct Resolved {
     pub(super) setup: Setup,
     /// The directory to copy the certificates from.
     pub(super) certs: Option<PathBuf>,
@@ -35,7 +35,7 @@ pub(super) struct Settled {
 }
 
 impl Init {
-    pub(super) async fn settle(&self) -> Result<Settled, Failure> {
+    pub(super) async fn resolve(&self) -> Result<Resolved, Failure> {
         let dir = std::path::absolute(&self.out).map_err(|error| Failure::usage(anyhow!("--out: {error}")))?;
         if let Some((key, flag)) = BY_FLAG.iter().find(|(key, _)| self.set.iter().any(|set| set.key() == *key)) {
             return Err(Failure::usage(anyhow!(
@@ -43,11 +43,11 @@ impl Init {
             )));
         }
         let host = found::host_name();
-        let is_gateway_alone = !self.role.is_empty() && self.role.iter().all(|role| *role == Role::Router);
-        if is_gateway_alone && self.engine.is_some() {
+        let is_gateway_only = !self.role.is_empty() && self.role.iter().all(|role| *role == Role::Router);
+        if is_gateway_only && self.engine.is_some() {
             return Err(Failure::usage(anyhow!("--engine: found with --role gateway, allowed with prefill or decode")));
         }
-        let engine = if is_gateway_alone { None } else { self.look_for_engine().await };
+        let engine = if is_gateway_only { None } else { self.detect_engine().await };
         if let Some(Engine { url, role: Some(role), .. }) = engine.as_ref().filter(|it| !it.suits(&self.role)) {
             let role = role.as_str();
             return Err(Failure::usage(anyhow!("--role: the engine at {url} was started for {role}; allowed {role}")));
@@ -60,20 +60,20 @@ impl Init {
         let engine = match engine {
             Some(Engine { url, kind, .. }) => Some((url, kind)),
             None if roles == [Role::Router] => None,
-            None => self.engine.clone().or(USUAL_ENGINE.parse().ok()).map(|url| (url, LocalEngineKind::Vllm)),
+            None => self.engine.clone().or(DEFAULT_ENGINE.parse().ok()).map(|url| (url, LocalEngineKind::Vllm)),
         };
         let address = self.own_address(&host);
         let measures_rdma = engine.is_some() && !self.no_rdma && !address.is_loopback();
         let (rdma, other_ports) = if measures_rdma { found::rdma_ports(Path::new("/")) } else { Default::default() };
         // Certificates from an earlier run, or copied there by hand.
         let certs = self.certs.clone().or_else(|| dir.join(CA_CERT).exists().then(|| self.out.clone()));
-        let usual = usual_names(&host, self.port);
+        let usual = default_names(&host, self.port);
         let (name, cluster) = match &certs {
             Some(certs) => hosts::identity(certs, self.name.as_ref(), &usual, self.cluster.as_deref())?,
-            None => (self.own_name(&usual[0])?, self.cluster.as_deref().unwrap_or(hosts::USUAL_CLUSTER).to_owned()),
+            None => (self.own_name(&usual[0])?, self.cluster.as_deref().unwrap_or(hosts::DEFAULT_CLUSTER).to_owned()),
         };
         let throw_away = (certs.is_none() && address.is_loopback()).then(|| shared_state(&dir).join("dev-ca"));
-        let data_dir = match (is_of_system(&dir), self.port) {
+        let data_dir = match (is_system_wide(&dir), self.port) {
             (true, DEFAULT_MESH_PORT) => STATE.into(),
             (true, _) => Path::new(STATE).join(name.as_str()),
             (false, _) => dir.join("data"),
@@ -82,10 +82,10 @@ impl Init {
         let (port, settings) = (self.port, self.set.clone());
         let setup =
             Setup { dir, data_dir, name, roles, address, port, seeds, cluster, throw_away, engine, rdma, settings };
-        Ok(Settled { setup, certs, is_address_found: self.address.is_none(), has_engine, other_ports })
+        Ok(Resolved { setup, certs, is_address_found: self.address.is_none(), has_engine, other_ports })
     }
 
-    pub(super) async fn look_for_engine(&self) -> Option<Engine> {
+    pub(super) async fn detect_engine(&self) -> Option<Engine> {
         match &self.engine {
             Some(url) => found::engine(std::slice::from_ref(url)).await,
             None => found::engine_for(&self.role, &found::usual_urls(&self.role)).await,
@@ -95,8 +95,9 @@ impl Init {
     /// The address to advertise: loopback if no other host is specified, and the host name if there is no route.
     pub(super) fn own_address(&self, host: &str) -> Advertised {
         let has_certs = self.certs.is_some() || self.out.join(CA_CERT).exists();
-        let is_alone = if self.seed.is_empty() { !has_certs } else { self.seed.iter().all(Advertised::is_loopback) };
-        let found = || if is_alone { Some(IpAddr::V4(Ipv4Addr::LOCALHOST)) } else { found::address(&self.seed) };
+        let is_single_host =
+            if self.seed.is_empty() { !has_certs } else { self.seed.iter().all(Advertised::is_loopback) };
+        let found = || if is_single_host { Some(IpAddr::V4(Ipv4Addr::LOCALHOST)) } else { found::address(&self.seed) };
         let by_name = || Advertised { host: host.to_owned(), port: None };
         self.address.clone().unwrap_or_else(|| found().map_or_else(by_name, Advertised::from))
     }
@@ -110,7 +111,7 @@ impl Init {
 
 /// An agent's default names: the host name with and without its domain. A non-default port is appended, to distinguish
 /// the agents of one host.
-pub(super) fn usual_names(host: &str, port: u16) -> [String; 2] {
+pub(super) fn default_names(host: &str, port: u16) -> [String; 2] {
     let short = host.split('.').next().unwrap_or(host);
     [host, short].map(|host| if port == DEFAULT_MESH_PORT { host.to_owned() } else { format!("{host}-{port}") })
 }
@@ -124,14 +125,14 @@ pub(super) fn role_of(named: Option<&EngineUrl>, found: Option<&Engine>) -> Role
 }
 
 /// Whether a configuration in `dir` is for a system service rather than for the current user.
-pub(super) fn is_of_system(dir: &Path) -> bool {
+pub(super) fn is_system_wide(dir: &Path) -> bool {
     dir.starts_with("/etc")
 }
 
 /// A state directory that is writable by all local agents that run as the same user as the one configured in `dir`.
 fn shared_state(dir: &Path) -> PathBuf {
     match std::env::home_dir() {
-        _ if is_of_system(dir) => STATE.into(),
+        _ if is_system_wide(dir) => STATE.into(),
         Some(home) => home.join(".local/state/seam"),
         None => dir.to_owned(),
     }
@@ -143,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_second_agent_on_a_host_gets_different_default_names() {
-        assert_eq!(usual_names("gpu-1.example", 7981), ["gpu-1.example", "gpu-1"]);
-        assert_eq!(usual_names("gpu-1.example", 7991), ["gpu-1.example-7991", "gpu-1-7991"]);
+        assert_eq!(default_names("gpu-1.example", 7981), ["gpu-1.example", "gpu-1"]);
+        assert_eq!(default_names("gpu-1.example", 7991), ["gpu-1.example-7991", "gpu-1-7991"]);
     }
 }

@@ -15,7 +15,7 @@ use crate::table::{bytes, count};
 
 /// The flags of `seamctl journal verify`.
 #[derive(Args)]
-pub(crate) struct Walk {
+pub(crate) struct Verify {
     /// Journal segments, or directories of them.
     #[arg(value_name = "FILE|DIR", required = true)]
     files: Vec<PathBuf>,
@@ -26,14 +26,14 @@ pub(crate) struct Walk {
 
 /// The results for all files.
 #[derive(Serialize)]
-struct Found {
-    files: Vec<Walked>,
+struct Report {
+    files: Vec<FileReport>,
     missing: Vec<Missing>,
 }
 
 /// The result for one file.
 #[derive(Serialize)]
-struct Walked {
+struct FileReport {
     file: PathBuf,
     /// Valid entries before the first damage.
     entries: u64,
@@ -65,71 +65,76 @@ struct Missing {
     last: u64,
 }
 
-impl Walk {
+impl Verify {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let history = History::open(&self.files).map_err(Failure::usage)?;
-        let found = Found::of(&history);
+        let report = Report::new(&history);
         match self.json {
-            true => print_json(&found)?,
-            false => print(&found.text())?,
+            true => print_json(&report)?,
+            false => print(&report.text())?,
         }
-        let files = |state| match found.files.iter().filter(|file| file.state == state).count() {
+        let files = |state| match report.files.iter().filter(|file| file.state == state).count() {
             0 => None,
             files => Some(count(files, "file")),
         };
         let damaged = files(State::Damaged).map(|files| format!("{files} damaged"));
-        let missing = (!found.missing.is_empty()).then(|| "segments are missing".to_owned());
+        let missing = (!report.missing.is_empty()).then(|| "segments are missing".to_owned());
         let other = files(State::OtherFormat).map(|files| format!("{files} of another format"));
         let wrong = damaged.is_some() || missing.is_some();
-        let words: Vec<String> = [damaged, missing, other].into_iter().flatten().collect();
-        match words.is_empty() {
+        let problems: Vec<String> = [damaged, missing, other].into_iter().flatten().collect();
+        match problems.is_empty() {
             true => Ok(()),
-            false if wrong => Err(Failure::failed(anyhow::anyhow!(words.join(", ")))),
+            false if wrong => Err(Failure::failed(anyhow::anyhow!(problems.join(", ")))),
             // They may be intact, but this version cannot check them.
-            false => Err(Failure::usage(anyhow::anyhow!(words.join(", ")))),
+            false => Err(Failure::usage(anyhow::anyhow!(problems.join(", ")))),
         }
     }
 }
 
-impl Found {
-    fn of(history: &History) -> Self {
-        let mut found = Self { files: Vec::new(), missing: Vec::new() };
-        for life in history.lives() {
-            found.life(life);
+impl Report {
+    fn new(history: &History) -> Self {
+        let mut report = Self { files: Vec::new(), missing: Vec::new() };
+        for incarnation in history.lives() {
+            report.add_incarnation(incarnation);
         }
         for stray in history.strays() {
             let (state, detail) = match &stray.error {
                 JournalError::Format { .. } => (State::OtherFormat, stray.error.to_string()),
                 JournalError::Header(Damage::Torn { .. }) => {
-                    (State::Damaged, format!("{NOTHING}, and its name identifies no incarnation"))
+                    (State::Damaged, format!("{EMPTY_HEADER}, and its name identifies no incarnation"))
                 }
                 error => (State::Damaged, error.to_string()),
             };
             let (file, bytes, detail) = (stray.path.clone(), stray.bytes, Some(detail));
-            found.files.push(Walked { file, entries: 0, bytes, state, detail });
+            report.files.push(FileReport { file, entries: 0, bytes, state, detail });
         }
-        found
+        report
     }
 
-    fn life(&mut self, life: &Life) {
+    fn add_incarnation(&mut self, incarnation: &Life) {
         let mut expected = None;
         let mut before = None;
-        let newest = life.segments.last().map(|segment| segment.number);
-        for segment in &life.segments {
+        let newest = incarnation.segments.last().map(|segment| segment.number);
+        for segment in &incarnation.segments {
             if let Some(first) = expected.filter(|expected| *expected < segment.number) {
                 let last = segment.number.saturating_sub(1);
-                self.missing.push(Missing { node: life.node.clone(), generation: life.generation, first, last });
+                self.missing.push(Missing {
+                    node: incarnation.node.clone(),
+                    generation: incarnation.generation,
+                    first,
+                    last,
+                });
             }
             expected = Some(segment.number.saturating_add(1));
-            self.files.push(Walked::of(segment, newest == Some(segment.number), before));
+            self.files.push(FileReport::new(segment, newest == Some(segment.number), before));
             before = Some(segment);
         }
     }
 
     fn text(&self) -> String {
         let mut text = String::new();
-        for Walked { file, entries, bytes: size, state, detail } in &self.files {
-            let words = match (state, detail) {
+        for FileReport { file, entries, bytes: size, state, detail } in &self.files {
+            let verdict = match (state, detail) {
                 (State::Sound, _) => "sound".to_owned(),
                 (State::Torn, detail) => format!("sound up to its end, {}", detail.as_deref().unwrap_or_default()),
                 (State::Empty | State::OtherFormat | State::Damaged, detail) => detail.clone().unwrap_or_default(),
@@ -139,7 +144,7 @@ impl Found {
                 (_, 1) => "1 entry, ".to_owned(),
                 (_, entries) => format!("{entries} entries, "),
             };
-            text.push_str(&format!("{}: {entries}{}: {words}\n", file.display(), bytes(*size)));
+            text.push_str(&format!("{}: {entries}{}: {verdict}\n", file.display(), bytes(*size)));
         }
         for Missing { node, generation, first, last } in &self.missing {
             text.push_str(&format!("{node}, incarnation {generation}: {}\n", missing(&(*first..=*last))));
@@ -148,14 +153,14 @@ impl Found {
     }
 }
 
-impl Walked {
-    fn of(segment: &SegmentFile, newest: bool, before: Option<&SegmentFile>) -> Self {
+impl FileReport {
+    fn new(segment: &SegmentFile, newest: bool, before: Option<&SegmentFile>) -> Self {
         let mut entries = 0;
-        let fault = walk(&segment.path, &mut entries).err();
+        let fault = count_entries(&segment.path, &mut entries).err();
         let (state, detail) = match fault.map(|fault| Broken { fault, newest }) {
             None => (State::Sound, None),
             Some(broken) => {
-                let (state, detail) = judged(&broken, before);
+                let (state, detail) = classify(&broken, before);
                 (state, Some(detail))
             }
         };
@@ -164,18 +169,18 @@ impl Walked {
 }
 
 /// The message for a segment whose header is missing or incomplete.
-const NOTHING: &str = "is empty: its header was never written completely";
+const EMPTY_HEADER: &str = "is empty: its header was never written completely";
 
 /// Classifies a segment that cannot be read to its end. `before` is the previous segment of the same incarnation.
-fn judged(broken: &Broken, before: Option<&SegmentFile>) -> (State, String) {
+fn classify(broken: &Broken, before: Option<&SegmentFile>) -> (State, String) {
     match &broken.fault {
         Fault::Opening(JournalError::Format { .. }) => (State::OtherFormat, broken.fault.to_string()),
         Fault::Opening(JournalError::Header(Damage::Torn { .. })) if !broken.newest => {
-            (State::Damaged, format!("{NOTHING}, and others follow it"))
+            (State::Damaged, format!("{EMPTY_HEADER}, and others follow it"))
         }
         Fault::Opening(JournalError::Header(Damage::Torn { .. })) => match before.is_some_and(is_closed) {
-            true => (State::Damaged, format!("{NOTHING}, and its incarnation had already shut down")),
-            false => (State::Empty, NOTHING.to_owned()),
+            true => (State::Damaged, format!("{EMPTY_HEADER}, and its incarnation had already shut down")),
+            false => (State::Empty, EMPTY_HEADER.to_owned()),
         },
         fault if broken.is_torn_end() => (State::Torn, fault.to_string()),
         fault => (State::Damaged, fault.to_string()),
@@ -189,7 +194,7 @@ fn is_closed(segment: &SegmentFile) -> bool {
     reader.is_ok_and(|reader| reader.map_while(Result::ok).any(|entry| matches!(entry, Entry::Closed(_))))
 }
 
-fn walk(path: &Path, entries: &mut u64) -> Result<(), Fault> {
+fn count_entries(path: &Path, entries: &mut u64) -> Result<(), Fault> {
     let file = File::open(path).map_err(JournalError::Io)?;
     let mut reader = Reader::open(BufReader::with_capacity(256 * 1024, file))?;
     while reader.pass_entry()?.is_some() {

@@ -17,25 +17,25 @@ pub(crate) type Hash = [u8; 32];
 const MAX_ERRORS: usize = 32;
 
 /// The audit log of one run.
-pub(crate) struct Book {
+pub(crate) struct AuditLog {
     start: Instant,
     seed: u64,
-    pages: Mutex<Pages>,
+    entries: Mutex<Entries>,
     changed: Notify,
 }
 
 #[derive(Default)]
-struct Pages {
+struct Entries {
     written: BTreeMap<usize, Hash>,
     verified: BTreeMap<usize, bool>,
     held: BTreeMap<LeaseId, Held>,
     errors: Vec<String>,
 }
 
-impl Book {
+impl AuditLog {
     /// Creates the log and starts its clock.
     pub(crate) fn new(seed: u64) -> Self {
-        Self { start: Instant::now(), seed, pages: Mutex::default(), changed: Notify::new() }
+        Self { start: Instant::now(), seed, entries: Mutex::default(), changed: Notify::new() }
     }
 
     /// Milliseconds since the start.
@@ -59,14 +59,14 @@ impl Book {
 
     /// Records the hash of the bytes that the prefill engine wrote for a request.
     pub(crate) fn wrote(&self, index: usize, hash: Hash) {
-        self.pages().written.insert(index, hash);
+        self.entries().written.insert(index, hash);
     }
 
     /// Records that a lease is held from now on.
     pub(crate) fn granted(&self, lease: &Lease) {
         let from_ns = self.now_ns();
         let held = Held { lease: lease.id.clone(), extents: lease.extents.clone(), from_ns, until_ns: u64::MAX };
-        self.pages().held.entry(lease.id.clone()).or_insert(held);
+        self.entries().held.entry(lease.id.clone()).or_insert(held);
     }
 
     /// Records that the lease may end from now on. Call it before the action that ends the lease.
@@ -82,7 +82,7 @@ impl Book {
     }
 
     fn end_at(&self, lease: &LeaseId, at_ns: u64) {
-        if let Some(held) = self.pages().held.get_mut(lease) {
+        if let Some(held) = self.entries().held.get_mut(lease) {
             held.until_ns = held.until_ns.min(at_ns);
         }
     }
@@ -90,23 +90,23 @@ impl Book {
     /// Records the `hash` that a decode engine read from its arena for a request, and checks it and the hash that Seam
     /// `claimed` against what was written.
     pub(crate) fn arrived(&self, index: usize, hash: Hash, claimed: &str) {
-        let mut pages = self.pages();
-        let same = pages.written.get(&index) == Some(&hash) && claimed == hex(&hash);
+        let mut entries = self.entries();
+        let same = entries.written.get(&index) == Some(&hash) && claimed == hex(&hash);
         // Bytes that arrive twice must be correct both times.
-        let verified = pages.verified.entry(index).or_insert(true);
+        let verified = entries.verified.entry(index).or_insert(true);
         *verified &= same;
-        drop(pages);
+        drop(entries);
         self.changed.notify_waiters();
     }
 
     /// Whether the request's bytes were read back correctly; `None` if they have not been read.
     pub(crate) fn verified(&self, index: usize) -> Option<bool> {
-        self.pages().verified.get(&index).copied()
+        self.entries().verified.get(&index).copied()
     }
 
     /// The number of requests whose bytes were read back correctly.
     pub(crate) fn verified_count(&self) -> usize {
-        self.pages().verified.values().filter(|verified| **verified).count()
+        self.entries().verified.values().filter(|verified| **verified).count()
     }
 
     /// Waits, without a timeout, until the bytes of all these requests have been read back.
@@ -122,25 +122,25 @@ impl Book {
 
     /// Records an error.
     pub(crate) fn error(&self, error: impl std::fmt::Display) {
-        let mut pages = self.pages();
-        if pages.errors.len() < MAX_ERRORS {
-            pages.errors.push(error.to_string());
+        let mut entries = self.entries();
+        if entries.errors.len() < MAX_ERRORS {
+            entries.errors.push(error.to_string());
         }
     }
 
     /// The recorded errors.
     pub(crate) fn errors(&self) -> Vec<String> {
-        self.pages().errors.clone()
+        self.entries().errors.clone()
     }
 
     /// Every lease that was seen.
     pub(crate) fn held(&self) -> Vec<Held> {
-        self.pages().held.values().cloned().collect()
+        self.entries().held.values().cloned().collect()
     }
 
-    fn pages(&self) -> MutexGuard<'_, Pages> {
+    fn entries(&self) -> MutexGuard<'_, Entries> {
         // Each update is a single insert, so a poisoned lock still guards consistent data.
-        self.pages.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -161,54 +161,54 @@ mod tests {
 
     #[tokio::test]
     async fn bytes_are_verified_only_if_both_hashes_are_what_was_written() {
-        let book = Book::new(7);
+        let audit_log = AuditLog::new(7);
         let (good, bad) = ([1; 32], [2; 32]);
         for index in 0..3 {
-            book.wrote(index, good);
+            audit_log.wrote(index, good);
         }
-        book.arrived(0, good, &hex(&good));
-        book.arrived(1, bad, &hex(&bad));
-        book.arrived(2, good, &hex(&bad));
-        assert_eq!([0, 1, 2, 3].map(|index| book.verified(index)), [Some(true), Some(false), Some(false), None]);
-        book.arrived(0, bad, &hex(&bad));
-        assert_eq!(book.verified(0), Some(false));
+        audit_log.arrived(0, good, &hex(&good));
+        audit_log.arrived(1, bad, &hex(&bad));
+        audit_log.arrived(2, good, &hex(&bad));
+        assert_eq!([0, 1, 2, 3].map(|index| audit_log.verified(index)), [Some(true), Some(false), Some(false), None]);
+        audit_log.arrived(0, bad, &hex(&bad));
+        assert_eq!(audit_log.verified(0), Some(false));
     }
 
     #[tokio::test]
     async fn a_request_id_maps_back_to_its_index_only_in_this_run() {
-        let book = Book::new(7);
-        let id = book.request_id(12).unwrap();
-        assert_eq!(book.index(&id), Some(12));
-        assert_eq!(Book::new(8).index(&id), None);
-        assert_eq!(book.index(&RequestId::new("demo-7-x").unwrap()), None);
+        let audit_log = AuditLog::new(7);
+        let id = audit_log.request_id(12).unwrap();
+        assert_eq!(audit_log.index(&id), Some(12));
+        assert_eq!(AuditLog::new(8).index(&id), None);
+        assert_eq!(audit_log.index(&RequestId::new("demo-7-x").unwrap()), None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_lease_is_held_from_its_grant_to_its_earliest_possible_end() {
-        let book = Book::new(7);
+        let audit_log = AuditLog::new(7);
         tokio::time::advance(std::time::Duration::from_nanos(5)).await;
-        book.granted(&lease("d0.1.1"));
+        audit_log.granted(&lease("d0.1.1"));
         let since = Instant::now();
         tokio::time::advance(std::time::Duration::from_nanos(5)).await;
-        book.granted(&lease("d0.1.1"));
-        book.ending(&lease("d0.1.1").id);
-        book.ended_since(&lease("d0.1.1").id, since);
-        book.ending(&lease("d0.1.9").id);
-        let held = book.held();
+        audit_log.granted(&lease("d0.1.1"));
+        audit_log.ending(&lease("d0.1.1").id);
+        audit_log.ended_since(&lease("d0.1.1").id, since);
+        audit_log.ending(&lease("d0.1.9").id);
+        let held = audit_log.held();
         assert_eq!((held.len(), held[0].from_ns, held[0].until_ns), (1, 5, 5));
     }
 
     #[tokio::test]
     async fn all_read_returns_after_the_last_arrival() {
-        let book = std::sync::Arc::new(Book::new(7));
+        let audit_log = std::sync::Arc::new(AuditLog::new(7));
         let waiting = tokio::spawn({
-            let book = book.clone();
-            async move { book.all_read(&[0, 1]).await }
+            let audit_log = audit_log.clone();
+            async move { audit_log.all_read(&[0, 1]).await }
         });
-        book.arrived(0, [0; 32], "");
+        audit_log.arrived(0, [0; 32], "");
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
-        book.arrived(1, [0; 32], "");
+        audit_log.arrived(1, [0; 32], "");
         waiting.await.unwrap();
     }
 }
