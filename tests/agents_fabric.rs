@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use rustix::process::Signal;
 use seam::api::{PathLine, TransferResult};
 use seam::model::Extent;
-use support::fabric::{Kit, ONE_AT_A_TIME, moved, why};
+use support::fabric::{Library, ONE_AT_A_TIME, first_error, send_blocks};
 use support::process::{Pace, Setup, Site, request, until};
 
 /// A library that moves bytes.
@@ -120,11 +120,11 @@ of! {
 }
 
 /// Runs a scenario that is the same for every library.
-async fn with(mover: Mover, act: impl AsyncFnOnce(Kit<'_>)) {
+async fn with(mover: Mover, act: impl AsyncFnOnce(Library<'_>)) {
     let _alone = ONE_AT_A_TIME.lock().await;
     let Some(rail) = mover.rail() else { return };
     let more = "[transfer]\nbudget = \"40s\"\n";
-    act(Kit { large: 24 << 20, blocks: 1 << 14, rail: &|_| rail.clone(), more, pace: Pace::USUAL }).await;
+    act(Library { large: 24 << 20, blocks: 1 << 14, rail: &|_| rail.clone(), more, pace: Pace::DEFAULT }).await;
 }
 
 async fn scattered_blocks_of_every_size_arrive_as_they_were(mover: Mover) {
@@ -153,7 +153,7 @@ async fn a_host_reloads_its_config_and_shuts_down_cleanly(mover: Mover) {
     d0.signal(Signal::HUP);
     until("its configuration is read anew", async || d0.status().await.config_reloads == 1).await;
     d0.signal(Signal::TERM);
-    let status = d0.ended().await;
+    let status = d0.wait_for_exit().await;
     assert!(status.success(), "{status}: {}", d0.log());
 }
 
@@ -169,13 +169,13 @@ async fn a_host_without_the_library_logs_it_and_uses_its_other_rails(mover: Move
         assert!(agent.log().contains(&format!("no {} in /nowhere;", mover.file)), "{}", agent.log());
     }
     let lease = p0.leased(&request("batch", 70_000)).await;
-    let report = moved(&p0, &lease, vec![Extent { offset: 0, bytes: 70_000 }]).await;
+    let report = send_blocks(&p0, &lease, vec![Extent { offset: 0, bytes: 70_000 }]).await;
     assert_eq!(report.result, TransferResult::Delivered, "{report:?}");
     assert_eq!(report.attempts[0].path.rail.as_str(), "r1");
 
     // Without another rail, the agent exits.
     let mut alone = site.spawn("p1", Setup { rail: &nowhere, ..Setup::PREFILL }, &[]);
-    assert!(!alone.ended().await.success());
+    assert!(!alone.wait_for_exit().await.success());
     assert!(alone.log().contains("rails.r0.backend"), "{}", alone.log());
 }
 
@@ -203,8 +203,11 @@ async fn libraries_that_may_not_understand_each_other_come_to_an_end_within_the_
     println!("{} to {}: {:?}", new, old, line.health);
     match p0.route(&request("batch", 70_000)).await.unwrap().lease {
         Some(lease) => {
-            let report = moved(&p0, &lease.id, vec![Extent { offset: 0, bytes: 70_000 }]).await;
-            assert!(report.result == TransferResult::Delivered || why(&report).contains("the peer's"), "{report:?}");
+            let report = send_blocks(&p0, &lease.id, vec![Extent { offset: 0, bytes: 70_000 }]).await;
+            assert!(
+                report.result == TransferResult::Delivered || first_error(&report).contains("the peer's"),
+                "{report:?}"
+            );
         }
         None => assert!(!line.health.state.carries(), "{line:?}"),
     }

@@ -14,7 +14,7 @@ use std::process::Command;
 
 use seam::api::{PathLine, TransferReport, TransferResult};
 use seam::model::{Extent, PathState};
-use support::fabric::{Kit, ONE_AT_A_TIME, moved};
+use support::fabric::{Library, ONE_AT_A_TIME, send_blocks};
 use support::process::{Pace, Process, Setup, Site, request, until};
 
 /// Relaxed limits, because emulated machines are slow and these tests are not about speed.
@@ -50,8 +50,13 @@ fn rails(devices: &[(String, String)], rails: usize, node: &str) -> String {
 async fn scattered_blocks_of_every_size_arrive_as_they_were() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let Some(devices) = devices() else { return };
-    let kit =
-        Kit { large: 64 << 20, blocks: 1, rail: &|node| rails(&devices, 1, node), more: MORE, pace: Pace::EMULATED };
+    let kit = Library {
+        large: 64 << 20,
+        blocks: 1,
+        rail: &|node| rails(&devices, 1, node),
+        more: MORE,
+        pace: Pace::EMULATED,
+    };
     let cases = [(1, 1), (3, 4_097), (1_000, 1_001), (16, 512 * 1024), (1, 32 << 20)];
     kit.scattered_blocks_arrive_as_they_were(&cases).await;
 }
@@ -60,7 +65,7 @@ async fn scattered_blocks_of_every_size_arrive_as_they_were() {
 async fn a_transfer_whose_host_is_killed_fails_over() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let Some(devices) = devices() else { return };
-    let kit = Kit {
+    let kit = Library {
         large: 64 << 20,
         blocks: 1,
         rail: &|node| rails(&devices, 1, node),
@@ -90,7 +95,8 @@ async fn served(p0: &Process, workload: &str, requests: usize) -> Vec<String> {
     let mut rails = Vec::new();
     for at in 0..requests {
         let lease = p0.leased(&request(workload, 65_536)).await;
-        let report = moved(p0, &lease, vec![Extent { offset: at as u64 * 65_536 % (1 << 20), bytes: 65_536 }]).await;
+        let report =
+            send_blocks(p0, &lease, vec![Extent { offset: at as u64 * 65_536 % (1 << 20), bytes: 65_536 }]).await;
         if report.result != TransferResult::Delivered {
             panic!("{report:?}\nas decided: {}", decided(p0, &report).await);
         }
@@ -124,7 +130,7 @@ async fn strict_classes_avoid_a_path_with_jitter_and_loss_until_it_recovers() {
     let (Some(devices), Some(wire)) = (devices(), Wire::here()) else { return };
     let site = Site::new();
     let kit =
-        Kit { large: 4 << 20, blocks: 1, rail: &|node| rails(&devices, 2, node), more: MORE, pace: Pace::EMULATED };
+        Library { large: 4 << 20, blocks: 1, rail: &|node| rails(&devices, 2, node), more: MORE, pace: Pace::EMULATED };
     let (_hosts, p0) = kit.start(&site, &["d0"], 2).await;
     let over = served(&p0, "batch", 300).await;
     let first = over.iter().filter(|rail| *rail == "r0").count();
@@ -148,7 +154,7 @@ async fn paths_fail_while_their_port_is_down_and_recover_with_it() {
     let site = Site::new();
     // Use only small probes: after a failed large one, recovery would need a large success, which is not under test.
     let pace = Pace::EMULATED_SMALL;
-    let kit = Kit { large: 4 << 20, blocks: 1, rail: &|node| rails(&devices, 2, node), more: MORE, pace };
+    let kit = Library { large: 4 << 20, blocks: 1, rail: &|node| rails(&devices, 2, node), more: MORE, pace };
     let (_hosts, p0) = kit.start(&site, &["d0"], 2).await;
     wire.is("down");
     // Until then r0 is only degraded, and strict classes would take it whenever r1 is briefly slow.
@@ -180,12 +186,12 @@ async fn a_host_without_library_or_device_logs_it_and_uses_its_other_rails() {
     let words = ["install it with its drivers", "this host has no RDMA device", "there is no RDMA device nosuch0"];
     assert!(words.iter().any(|words| p0.log().contains(words)), "{}", p0.log());
     let lease = p0.leased(&request("batch", 70_000)).await;
-    let report = moved(&p0, &lease, vec![Extent { offset: 0, bytes: 70_000 }]).await;
+    let report = send_blocks(&p0, &lease, vec![Extent { offset: 0, bytes: 70_000 }]).await;
     assert_eq!(report.result, TransferResult::Delivered, "{report:?}");
     assert_eq!(report.attempts[0].path.rail.as_str(), "r1");
 
     // Without another rail, the agent exits.
     let mut alone = site.spawn("p1", Setup { rail: nowhere, ..Setup::PREFILL }, &[]);
-    assert!(!alone.ended().await.success());
+    assert!(!alone.wait_for_exit().await.success());
     assert!(alone.log().contains("rails.r0.backend"), "{}", alone.log());
 }

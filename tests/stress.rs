@@ -19,7 +19,7 @@ use std::time::Duration;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use seam::agent::service::ServiceError;
 use seam::client::Client;
-use support::in_process::{Terms, World};
+use support::in_process::{HostOptions, World};
 use support::process::{Process, Setup, Site, request, until};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
@@ -182,7 +182,7 @@ async fn fails_to_start(site: &Site, name: &str, from: &str, to: &Path, words: &
     agent.kill();
     agent.rewrite(from, &to.display().to_string());
     agent.relaunch();
-    assert_eq!(agent.ended().await.code(), Some(1));
+    assert_eq!(agent.wait_for_exit().await.code(), Some(1));
     for word in words {
         assert!(agent.log().contains(word), "{word} is not in\n{}", agent.log());
     }
@@ -209,7 +209,7 @@ async fn a_full_disk_fails_startup_but_never_stops_a_running_agent() {
     p0.leased(&request("batch", 1)).await;
     assert!(d0.log().contains("failed to write the lease marker"), "{}", d0.log());
     d0.signal(Signal::TERM);
-    assert_eq!(d0.ended().await.code(), Some(0));
+    assert_eq!(d0.wait_for_exit().await.code(), Some(0));
 
     let data_dir = disk.0.join("d2");
     fails_to_start(&site, "d2", &own("d2"), &data_dir, &[data_dir.to_str().unwrap(), "No space left"]).await;
@@ -219,8 +219,8 @@ async fn a_full_disk_fails_startup_but_never_stops_a_running_agent() {
 async fn a_full_mailbox_returns_503_is_counted_and_recovers() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let mut world = World::new().await;
-    let d0 = world.decode("d0", Terms { sessions: 4, ..Terms::default() }).await;
-    let p0 = world.prefill("p0", Terms::default()).await;
+    let d0 = world.decode("d0", HostOptions { sessions: 4, ..HostOptions::default() }).await;
+    let p0 = world.prefill("p0", HostOptions::default()).await;
     p0.settled(1).await;
     let flood = Arc::new(AtomicBool::new(true));
     let refused = Arc::new(AtomicUsize::new(0));

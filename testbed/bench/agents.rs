@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// How long an agent may take to start, join or stop.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Clock ticks of `/proc/PID/stat` in a second; fixed on Linux.
 const TICKS_PER_S: f64 = 100.0;
 /// The arena of every agent, in MiB.
@@ -119,9 +119,9 @@ impl Agent {
     fn call(&self, request: &str) -> String {
         let mut stream = TcpStream::connect(self.api).unwrap();
         stream.write_all(request.as_bytes()).unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default()
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        response.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default()
     }
 
     /// The process ID.
@@ -164,11 +164,11 @@ pub fn load() -> String {
     text.split(' ').next().unwrap_or_default().to_owned()
 }
 
-/// Polls until `ask` returns true; panics on timeout.
-pub fn until(what: &str, mut ask: impl FnMut() -> bool) {
+/// Polls until `condition` returns true; panics on timeout.
+pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !ask() {
-        assert!(start.elapsed() < PATIENCE, "still not true: {what}");
+    while !condition() {
+        assert!(start.elapsed() < WAIT_TIMEOUT, "still not true: {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }

@@ -43,9 +43,9 @@ pub async fn run(server: SocketAddr, script: &Script, connections: usize, time: 
         (0..connections).map(|_| tokio::spawn(worker(server, script.clone(), start + time))).collect();
     let (mut latencies_us, mut unleased) = (Vec::new(), 0);
     for worker in workers {
-        let (latencies, in_vain) = worker.await.unwrap();
+        let (latencies, without_lease) = worker.await.unwrap();
         latencies_us.extend(latencies);
-        unleased += in_vain;
+        unleased += without_lease;
     }
     latencies_us.sort_unstable();
     Load { latencies_us, elapsed: start.elapsed(), unleased }
@@ -59,10 +59,10 @@ async fn worker(server: SocketAddr, script: Script, end: Instant) -> (Vec<u32>, 
         if start >= end {
             return (latencies_us, unleased);
         }
-        let answer = connection.call(&script.request).await;
+        let response = connection.call(&script.request).await;
         latencies_us.push(u32::try_from(start.elapsed().as_micros()).unwrap_or(u32::MAX));
         if script.releases {
-            let Some(lease) = lease_of(answer) else {
+            let Some(lease) = lease_of(response) else {
                 unleased += 1;
                 continue;
             };
@@ -73,7 +73,7 @@ async fn worker(server: SocketAddr, script: Script, end: Instant) -> (Vec<u32>, 
 }
 
 /// The lease ID in a decision record, if there is one.
-fn lease_of(answer: &[u8]) -> Option<&str> {
+fn lease_of(response: &[u8]) -> Option<&str> {
     const BEFORE: &[u8] = br#""lease":{"id":""#;
     let rest = &answer[find(answer, BEFORE)? + BEFORE.len()..];
     std::str::from_utf8(&rest[..find(rest, b"\"")?]).ok()
@@ -109,10 +109,10 @@ impl Connection {
 }
 
 /// The byte range of the response body, once the headers are complete.
-fn body_range(answer: &[u8]) -> Option<(usize, usize)> {
-    let head = find(answer, b"\r\n\r\n")?;
-    let text = std::str::from_utf8(&answer[..head]).unwrap();
-    assert!(text.starts_with("HTTP/1.1 200"), "{}", String::from_utf8_lossy(answer));
+fn body_range(response: &[u8]) -> Option<(usize, usize)> {
+    let head = find(response, b"\r\n\r\n")?;
+    let text = std::str::from_utf8(&response[..head]).unwrap();
+    assert!(text.starts_with("HTTP/1.1 200"), "{}", String::from_utf8_lossy(response));
     let length = text.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
     let length: usize = length.parse().unwrap();
     assert!(length <= MAX_ANSWER);

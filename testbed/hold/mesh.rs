@@ -56,7 +56,7 @@ pub(crate) async fn run(requests: u64) {
     assert!(load.delivered.get() * 4 > requests, "a busy machine makes paths look worse, and yet much arrives");
     for host in [&mut p0, &mut p1, &mut d0, &mut d2] {
         host.signal(Signal::TERM);
-        assert_eq!(host.ended().await.code(), Some(0), "{}", host.log());
+        assert_eq!(host.wait_for_exit().await.code(), Some(0), "{}", host.log());
     }
     for host in [&p0, &p1, &d0, &d1, &d2] {
         verify(&site, &host.name, host.name != "d1");

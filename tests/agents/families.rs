@@ -4,11 +4,11 @@ use seam::agent::Agent;
 use seam::client::Client;
 use seam::config::Config;
 
-use crate::support::in_process::{Host, Terms, World, decode_section, request};
+use crate::support::in_process::{Host, HostOptions, World, decode_section, request};
 
 /// Starts a host that listens on the unspecified or loopback address `bind` and advertises `advertise`.
 async fn start(world: &World, role: &str, (bind, advertise): (&str, &str), seed: Option<&Host>) -> Host {
-    let terms = Terms::default();
+    let terms = HostOptions::default();
     let decode = if role == "decode" { decode_section(role, terms) } else { String::new() };
     let seeds = seed.map(|seed| format!("\"{}\"", seed.agent.mesh_addr().unwrap())).unwrap_or_default();
     let (text, arena) = world.config(role, role, &decode, terms);

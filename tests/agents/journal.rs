@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::support::in_process::{Host, Terms, World, decode_section, request, until};
-use crate::support::journals::{Start, life, play};
+use crate::support::in_process::{Host, HostOptions, World, decode_section, request, until};
+use crate::support::journals::{Start, read_segments, replay};
 use crate::support::process::{Setup, Site};
 use rustix::process::Signal;
 use seam::agent::Agent;
@@ -46,8 +46,8 @@ async fn decisions(host: &Host) -> Vec<Value> {
 async fn both_ends_journals_replay_and_match_the_decision_records() {
     let mut world = World::new().await;
     let (keep_d0, keep_p0) = (keeping(&world, "d0"), keeping(&world, "p0"));
-    let d0 = world.decode("d0", Terms { sessions: 64, more: &keep_d0, ..Terms::default() }).await;
-    let p0 = world.prefill("p0", Terms { more: &keep_p0, ..Terms::default() }).await;
+    let d0 = world.decode("d0", HostOptions { sessions: 64, more: &keep_d0, ..HostOptions::default() }).await;
+    let p0 = world.prefill("p0", HostOptions { more: &keep_p0, ..HostOptions::default() }).await;
     p0.settled(1).await;
     move_some(&p0, &d0).await;
     until("both write their second segment", async || {
@@ -71,7 +71,7 @@ async fn both_ends_journals_replay_and_match_the_decision_records() {
     assert!(lines(&folder(&world, "p0", "records")) == p0_decided);
     for (node, config_hash, generation) in lives {
         let name = node.as_str();
-        let segments = life(&folder(&world, name, "journal"));
+        let segments = read_segments(&folder(&world, name, "journal"));
         for (number, (header, _)) in segments.iter().enumerate() {
             assert_eq!((&header.node, header.generation, header.segment), (&node, generation, number as u64));
             assert_eq!(header.build, seam::BUILD);
@@ -82,15 +82,15 @@ async fn both_ends_journals_replay_and_match_the_decision_records() {
         assert!(matches!(entries.last(), Some(Entry::Closed(_))), "{:?}", entries.last());
         assert_eq!(entries.iter().filter(|entry| matches!(entry, Entry::Closed(_) | Entry::Gap(_))).count(), 1);
 
-        let mut from_start = play(entries.iter().copied(), Start::FirstSnapshot);
-        let from_last = play(entries.iter().copied(), Start::EverySnapshot);
+        let mut from_start = replay(entries.iter().copied(), Start::FirstSnapshot);
+        let from_last = replay(entries.iter().copied(), Start::EverySnapshot);
         // A host with no outgoing paths has no health core, and one that grants no leases has no ledger.
         let own = if name == "p0" { Part::Health } else { Part::Ledger };
         let parts: Vec<Part> = from_start.turns.keys().copied().collect();
         assert_eq!(parts, if name == "p0" { [own, Part::Policy, Part::Mesh] } else { [Part::Policy, own, Part::Mesh] });
         assert!(from_start.turns.values().all(|turns| *turns > 10), "{name}: {:?}", from_start.turns);
         assert_eq!(from_start.turns, from_last.turns);
-        let decided: Vec<Value> = from_start.said.drain(..).filter_map(decision).collect();
+        let decided: Vec<Value> = from_start.outputs.drain(..).filter_map(decision).collect();
         assert!(decided == if name == "p0" { p0_decided.clone() } else { Vec::new() });
     }
 }
@@ -117,10 +117,10 @@ fn decision(said: Said) -> Option<Value> {
 async fn a_second_agent_on_one_directory_fails_to_start_and_names_the_owner() {
     let mut world = World::new().await;
     let keep = keeping(&world, "d0");
-    let terms = Terms { more: &keep, ..Terms::default() };
+    let terms = HostOptions { more: &keep, ..HostOptions::default() };
     let d0 = world.decode("d0", terms).await;
     let start = async |name: &str, keep: &str| {
-        let terms = Terms { more: keep, ..Terms::default() };
+        let terms = HostOptions { more: keep, ..HostOptions::default() };
         let (text, _) = world.config(name, "decode", &decode_section(name, terms), terms);
         Agent::start(Config::from_toml(&text, name).unwrap()).await
     };
@@ -136,7 +136,8 @@ async fn a_second_agent_on_one_directory_fails_to_start_and_names_the_owner() {
     );
     assert_eq!(refused(start("d0", "").await), held("node.data_dir", &world.path().join("d0")));
     // An arena is exclusive to one agent, like its directories.
-    let (text, arena) = world.config("d2", "decode", &decode_section("d2", Terms::default()), Terms::default());
+    let (text, arena) =
+        world.config("d2", "decode", &decode_section("d2", HostOptions::default()), HostOptions::default());
     let same = text.replace(&arena.display().to_string(), &d0.arena.display().to_string());
     let refused_arena = refused(Agent::start(Config::from_toml(&same, "d2").unwrap()).await);
     let found = format!("arena.path: {} is in use by d0, process {own}", d0.arena.display());
@@ -149,7 +150,7 @@ async fn a_second_agent_on_one_directory_fails_to_start_and_names_the_owner() {
     // Both directories are free again, and the next incarnation writes beside the first.
     let again = start("d0", &keep).await.unwrap();
     again.shutdown().await;
-    let segments = life(&folder(&world, "d0", "journal"));
+    let segments = read_segments(&folder(&world, "d0", "journal"));
     let generations: std::collections::BTreeSet<_> = segments.iter().map(|(header, _)| header.generation).collect();
     assert_eq!(generations.len(), 2);
 }
@@ -161,9 +162,9 @@ async fn a_killed_agents_journal_replays_and_a_restart_adds_a_segment() {
     let more = format!("[journal]\ndir = \"{}\"\nfsync = \"10ms\"\n", dir.display());
     let mut d0 = site.start("d0", Setup { more: &more, ..Setup::DECODE }).await;
     until("the first segment has turns of every core", async || {
-        let segments = crate::support::journals::life_so_far(&dir);
+        let segments = crate::support::journals::read_segments_so_far(&dir);
         let entries = segments.iter().flat_map(|(_, entries)| entries);
-        play(entries, Start::FirstSnapshot).turns.len() >= 3
+        replay(entries, Start::FirstSnapshot).turns.len() >= 3
     })
     .await;
     d0.kill();
@@ -174,11 +175,11 @@ async fn a_killed_agents_journal_replays_and_a_restart_adds_a_segment() {
     d0.restart().await;
     assert!(d0.log().contains("newest journal segment ends in a partial entry"), "{}", d0.log());
     d0.signal(Signal::TERM);
-    assert_eq!(d0.ended().await.code(), Some(0));
-    let segments = life(&dir);
+    assert_eq!(d0.wait_for_exit().await.code(), Some(0));
+    let segments = read_segments(&dir);
     assert_eq!(segments.len(), 2);
     for (number, (_, entries)) in segments.iter().enumerate() {
-        play(entries, Start::FirstSnapshot);
+        replay(entries, Start::FirstSnapshot);
         assert_eq!(matches!(entries.last(), Some(Entry::Closed(_))), number == 1);
     }
 }

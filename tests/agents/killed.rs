@@ -161,13 +161,13 @@ async fn a_killed_agent_and_its_leases_leave_every_view_and_it_can_rejoin() {
 
     // A shutdown is clean only if it leaves no session behind.
     d0.signal(Signal::TERM);
-    assert_eq!(d0.ended().await.code(), Some(0));
+    assert_eq!(d0.wait_for_exit().await.code(), Some(0));
     d0.restart().await;
     assert!(d0.status().await.recovering, "its engine has a session that nobody knows of");
     report(&d0, 0).await;
     p0.leased(&without("d1", 1)).await;
     d0.signal(Signal::TERM);
-    assert_eq!(d0.ended().await.code(), Some(0));
+    assert_eq!(d0.wait_for_exit().await.code(), Some(0));
     d0.restart().await;
     assert!(!d0.status().await.recovering);
 }
@@ -208,7 +208,7 @@ async fn a_terminating_decode_host_waits_for_its_granted_transfers() {
         })
         .await;
         d0.signal(Signal::TERM);
-        d0.ended().await
+        d0.wait_for_exit().await
     };
     let (moved, status) = tokio::join!(p0.transfer(&lease, 1 << 20), stop);
     let moved = moved.unwrap();

@@ -9,7 +9,7 @@ use seam::model::LeaseId;
 use seam::policy::record::DecisionRecord;
 use serde_json::json;
 
-use crate::support::in_process::{Terms, World, request, until};
+use crate::support::in_process::{HostOptions, World, request, until};
 use crate::support::process::{Setup, Site};
 
 /// Leases that outlast all of these tests.
@@ -18,8 +18,8 @@ const LASTING: &str = "[transfer]\nlease_ttl = \"10m\"\n";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_arrivals_subscriber_gets_delivered_leases_not_yet_adopted() {
     let mut world = World::new().await;
-    let d0 = world.decode("d0", Terms::default()).await;
-    let p0 = world.prefill("p0", Terms::default()).await;
+    let d0 = world.decode("d0", HostOptions::default()).await;
+    let p0 = world.prefill("p0", HostOptions::default()).await;
     p0.settled(1).await;
     let mut landed: Vec<LeaseId> = Vec::new();
     for _ in 0..2 {
@@ -52,8 +52,8 @@ async fn a_new_arrivals_subscriber_gets_delivered_leases_not_yet_adopted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_can_be_renewed_at_its_grantor_or_its_holder() {
     let mut world = World::new().await;
-    let d0 = world.decode("d0", Terms::default()).await;
-    let p0 = world.prefill("p0", Terms::default()).await;
+    let d0 = world.decode("d0", HostOptions::default()).await;
+    let p0 = world.prefill("p0", HostOptions::default()).await;
     p0.settled(1).await;
     let lease = p0.route(&request("batch", 1000)).await.unwrap().lease.unwrap().id;
     let renew = format!("/v1/leases/{lease}/renew");
@@ -78,8 +78,8 @@ async fn a_lease_can_be_renewed_at_its_grantor_or_its_holder() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn candidates_omitted_from_the_response_are_still_recorded() {
     let mut world = World::new().await;
-    let d0 = world.decode("d0", Terms::default()).await;
-    let p0 = world.prefill("p0", Terms::default()).await;
+    let d0 = world.decode("d0", HostOptions::default()).await;
+    let p0 = world.prefill("p0", HostOptions::default()).await;
     p0.settled(1).await;
     let brief: DecisionRecord = p0.client.post("/v1/route?candidates=False", &request("batch", 1000)).await.unwrap();
     let kept: DecisionRecord = p0.client.get(&format!("/v1/decisions/{}", brief.id)).await.unwrap();

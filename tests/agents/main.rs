@@ -33,7 +33,7 @@ use seam::client::ClientError;
 use seam::model::{LeaseId, Outcome, PathState, Reason};
 use seam::policy::record::DecisionRecord;
 use serde_json::{Value, json};
-use support::in_process::{Host, Terms, World, request, until};
+use support::in_process::{Host, HostOptions, World, request, until};
 
 const MIB: u64 = 1 << 20;
 
@@ -42,11 +42,11 @@ async fn the_last_session_goes_to_exactly_one_of_eight_concurrent_requests() {
     const ASKERS: usize = 8;
     const ROUNDS: usize = 200;
     let mut world = World::new().await;
-    let decode = world.decode("d0", Terms { sessions: 1, ..Terms::default() }).await;
+    let decode = world.decode("d0", HostOptions { sessions: 1, ..HostOptions::default() }).await;
     let mut askers = Vec::new();
     // Without samples no path leaves HEALTHY: sessions alone decide, however busy the machine is.
     let more = "[policy.thresholds]\nstale_after_ms = 10800000\nfresh_ms = 10800000\n";
-    let terms = Terms { arena_bytes: MIB, probe: "1h", more, ..Terms::default() };
+    let terms = HostOptions { arena_bytes: MIB, probe: "1h", more, ..HostOptions::default() };
     for number in 0..ASKERS {
         askers.push(world.prefill(&format!("p{number}"), terms).await);
     }
@@ -85,10 +85,10 @@ async fn the_last_session_goes_to_exactly_one_of_eight_concurrent_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gray_path_keeps_batch_loses_strict_classes_and_recovers_via_restored() {
     let mut world = World::new().await;
-    let d0 = world.decode("d0", Terms { sessions: 64, ..Terms::default() }).await;
-    let d1 = world.decode("d1", Terms { sessions: 64, ..Terms::default() }).await;
-    let p0 = world.prefill("p0", Terms::default()).await;
-    let p1 = world.prefill("p1", Terms::default()).await;
+    let d0 = world.decode("d0", HostOptions { sessions: 64, ..HostOptions::default() }).await;
+    let d1 = world.decode("d1", HostOptions { sessions: 64, ..HostOptions::default() }).await;
+    let p0 = world.prefill("p0", HostOptions::default()).await;
+    let p1 = world.prefill("p1", HostOptions::default()).await;
     p0.settled(2).await;
     p1.settled(2).await;
     let mut events = p0.client.events("/v1/events").await.unwrap();
@@ -132,9 +132,9 @@ async fn a_gray_path_keeps_batch_loses_strict_classes_and_recovers_via_restored(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bytes_land_where_the_lease_says_and_a_lease_is_used_once_by_its_holder() {
     let mut world = World::new().await;
-    let d0 = world.decode("d0", Terms { sessions: 64, ..Terms::default() }).await;
-    let p0 = world.prefill("p0", Terms::default()).await;
-    let p1 = world.prefill("p1", Terms::default()).await;
+    let d0 = world.decode("d0", HostOptions { sessions: 64, ..HostOptions::default() }).await;
+    let p0 = world.prefill("p0", HostOptions::default()).await;
+    let p1 = world.prefill("p1", HostOptions::default()).await;
     p0.settled(1).await;
     p1.settled(1).await;
     let data: Vec<u8> = (0..MIB).map(|i| (i * 31 % 251) as u8).collect();
@@ -178,9 +178,10 @@ async fn bytes_land_where_the_lease_says_and_a_lease_is_used_once_by_its_holder(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_for_chunks_uses_neither_the_budget_nor_the_lease_ttl() {
     let mut world = World::new().await;
-    let d0 = world.decode("d0", Terms::default()).await;
+    let d0 = world.decode("d0", HostOptions::default()).await;
     // Shorter than the source takes below, like the budget, so both would expire if waiting counted.
-    let p0 = world.prefill("p0", Terms { more: "[transfer]\nlease_ttl = \"2s\"\n", ..Terms::default() }).await;
+    let p0 =
+        world.prefill("p0", HostOptions { more: "[transfer]\nlease_ttl = \"2s\"\n", ..HostOptions::default() }).await;
     p0.settled(1).await;
     let data: Vec<u8> = (0..MIB).map(|i| (i * 31 % 251) as u8).collect();
     let (third, half) = (MIB / 3, MIB / 2);
@@ -237,8 +238,8 @@ async fn waiting_for_chunks_uses_neither_the_budget_nor_the_lease_ttl() {
 async fn a_refused_transfer_never_blocks_a_valid_one() {
     const REFUSED: usize = 6;
     let mut world = World::new().await;
-    let d0 = world.decode("d0", Terms { sessions: 64, ..Terms::default() }).await;
-    let p0 = world.prefill("p0", Terms::default()).await;
+    let d0 = world.decode("d0", HostOptions { sessions: 64, ..HostOptions::default() }).await;
+    let p0 = world.prefill("p0", HostOptions::default()).await;
     p0.settled(1).await;
     for round in 0..50 {
         let lease = p0.route(&request("batch", 1000)).await.unwrap().lease.unwrap().id;
@@ -262,9 +263,9 @@ async fn a_refused_transfer_never_blocks_a_valid_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unused_lease_expires_on_both_sides() {
     let mut world = World::new().await;
-    let d0 = world.decode("d0", Terms::default()).await;
+    let d0 = world.decode("d0", HostOptions::default()).await;
     let more = "[transfer]\nlease_ttl = \"200ms\"\n";
-    let p0 = world.prefill("p0", Terms { more, ..Terms::default() }).await;
+    let p0 = world.prefill("p0", HostOptions { more, ..HostOptions::default() }).await;
     p0.settled(1).await;
     let lease = p0.route(&request("batch", 100)).await.unwrap().lease.unwrap();
     until("the session is free again", async || d0.leases().await.is_empty()).await;
@@ -280,8 +281,8 @@ async fn an_unused_lease_expires_on_both_sides() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_input_is_named_and_has_no_effect() {
     let mut world = World::new().await;
-    let d0 = world.decode("d0", Terms::default()).await;
-    let p0 = world.prefill("p0", Terms::default()).await;
+    let d0 = world.decode("d0", HostOptions::default()).await;
+    let p0 = world.prefill("p0", HostOptions::default()).await;
     p0.settled(1).await;
     let before = d0.leases().await.len();
     let refused = async |host: &Host, method: &str, path: &str, body: Value, status: u16, says: &[&str]| {
@@ -357,9 +358,9 @@ async fn bad_input_is_named_and_has_no_effect() {
 async fn an_engine_that_moves_its_own_bytes_routes_reports_and_releases() {
     let mut world = World::new().await;
     let more = "[transfer]\nmover = \"engine\"\n";
-    let d0 = world.decode("d0", Terms { more, ..Terms::default() }).await;
-    let d1 = world.decode("d1", Terms { more, ..Terms::default() }).await;
-    let p0 = world.prefill("p0", Terms { more, ..Terms::default() }).await;
+    let d0 = world.decode("d0", HostOptions { more, ..HostOptions::default() }).await;
+    let d1 = world.decode("d1", HostOptions { more, ..HostOptions::default() }).await;
+    let p0 = world.prefill("p0", HostOptions { more, ..HostOptions::default() }).await;
     p0.settled(2).await;
     let record =
         p0.route(&RouteRequest { exclude: vec!["d1".parse().unwrap()], ..request("release", MIB) }).await.unwrap();
@@ -393,8 +394,8 @@ async fn an_engine_that_moves_its_own_bytes_routes_reports_and_releases() {
 async fn a_late_report_of_a_failed_transfer_counts_and_each_sample_gets_a_verdict() {
     let mut world = World::new().await;
     let more = "[transfer]\nmover = \"engine\"\n";
-    let d0 = world.decode("d0", Terms { more, ..Terms::default() }).await;
-    let p0 = world.prefill("p0", Terms { more, ..Terms::default() }).await;
+    let d0 = world.decode("d0", HostOptions { more, ..HostOptions::default() }).await;
+    let p0 = world.prefill("p0", HostOptions { more, ..HostOptions::default() }).await;
     p0.settled(1).await;
     let item = |bytes: u64, outcome: &str, age_ms: u64| json!({"destination": "d0", "duration_ms": 80.0, "bytes": bytes, "outcome": outcome, "age_ms": age_ms});
     until("the path was there two seconds ago", async || {
@@ -416,8 +417,8 @@ async fn a_late_report_of_a_failed_transfer_counts_and_each_sample_gets_a_verdic
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_api_shows_decisions_members_paths_and_metrics() {
     let mut world = World::new().await;
-    let d0 = world.decode("d0", Terms::default()).await;
-    let p0 = world.prefill("p0", Terms::default()).await;
+    let d0 = world.decode("d0", HostOptions::default()).await;
+    let p0 = world.prefill("p0", HostOptions::default()).await;
     p0.settled(1).await;
     let first = p0.route(&request("batch", 1000)).await.unwrap();
     let _: DecisionRecord = p0.client.get(&format!("/v1/decisions/{}", first.id)).await.unwrap();
@@ -461,9 +462,9 @@ async fn the_api_shows_decisions_members_paths_and_metrics() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_path_override_emits_an_event_and_applies_until_withdrawn() {
     let mut world = World::new().await;
-    let d0 = world.decode("d0", Terms::default()).await;
-    let d1 = world.decode("d1", Terms::default()).await;
-    let p0 = world.prefill("p0", Terms::default()).await;
+    let d0 = world.decode("d0", HostOptions::default()).await;
+    let d1 = world.decode("d1", HostOptions::default()).await;
+    let p0 = world.prefill("p0", HostOptions::default()).await;
     p0.settled(2).await;
     let mut events = p0.client.events("/v1/events").await.unwrap();
     let target = "p0>d0/r0/mock";

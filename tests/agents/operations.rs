@@ -110,7 +110,7 @@ async fn systemd_is_notified_of_start_reload_watchdog_and_stop() {
     manager.hears("READY=1").await;
     d0.signal(Signal::TERM);
     manager.hears("STOPPING=1").await;
-    assert_eq!(d0.ended().await.code(), Some(0));
+    assert_eq!(d0.wait_for_exit().await.code(), Some(0));
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn systemd_is_notified_over_an_abstract_socket_too() {
     let mut next = [0; 200];
     until("anything more is told", async || manager.0.recv(&mut next).is_ok()).await;
     assert!(next.starts_with(b"STOPPING=1"), "{}", String::from_utf8_lossy(&next));
-    assert_eq!(d0.ended().await.code(), Some(0));
+    assert_eq!(d0.wait_for_exit().await.code(), Some(0));
 }
 
 #[tokio::test]
@@ -142,7 +142,7 @@ async fn sigterm_returns_leases_leaves_the_mesh_and_exits_with_zero() {
     p0.leased(&request("batch", 1)).await;
     assert_eq!(d0.leases().await.len(), 1);
     p0.signal(Signal::TERM);
-    assert_eq!(p0.ended().await.code(), Some(0), "{}", p0.log());
+    assert_eq!(p0.wait_for_exit().await.code(), Some(0), "{}", p0.log());
     assert!(d0.leases().await.is_empty(), "handed back before the process ended");
     until("p0 has left", async || d0.alive("p0").await.is_none()).await;
     for agent in [&d0, &p0] {
@@ -174,7 +174,7 @@ async fn a_second_signal_does_not_wait_for_the_shutdown() {
     p0.signal(Signal::TERM);
     until("it shuts down", async || p0.log().contains("shutting down")).await;
     p0.signal(Signal::TERM);
-    assert_eq!(p0.ended().await.code(), Some(1), "{}", p0.log());
+    assert_eq!(p0.wait_for_exit().await.code(), Some(1), "{}", p0.log());
     assert!(p0.log().contains("interrupted by a second signal"));
     transfer.abort();
 }
@@ -190,7 +190,7 @@ async fn the_api_socket_of_a_killed_agent_is_replaced_and_that_of_a_live_one_is_
     assert_eq!(std::fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o660);
 
     let mut other = site.spawn("d1", Setup { api: &part, first: false, ..Setup::DECODE }, &[]);
-    assert_eq!(other.ended().await.code(), Some(1));
+    assert_eq!(other.wait_for_exit().await.code(), Some(1));
     assert!(other.log().contains("api.socket") && other.log().contains("another process is listening on it"));
     assert_eq!(client.text("/healthz").await.unwrap(), "ok\n", "the live one is not disturbed");
 
@@ -199,7 +199,7 @@ async fn the_api_socket_of_a_killed_agent_is_replaced_and_that_of_a_live_one_is_
     d0.restart().await;
     until("it answers there again", async || client.text("/healthz").await.is_ok()).await;
     d0.signal(Signal::TERM);
-    assert_eq!(d0.ended().await.code(), Some(0));
+    assert_eq!(d0.wait_for_exit().await.code(), Some(0));
     assert!(!socket.exists());
 }
 
@@ -344,10 +344,10 @@ async fn a_log_that_cannot_be_written_is_counted_and_stops_nothing() {
     }
     let site = Site::new();
     let mut d0 = site.spawn_into("d0", Setup::DECODE, &[], Path::new("/dev/full"));
-    d0.answers().await;
+    d0.wait_for_api().await;
     let lost = "seam_queue_dropped_total{queue=\"log\"}";
     until("lost lines are counted", async || d0.metric(lost).await.is_some_and(|lines| lines >= 1.0)).await;
-    assert!(d0.runs());
+    assert!(d0.is_running());
     d0.signal(Signal::TERM);
-    assert_eq!(d0.ended().await.code(), Some(0));
+    assert_eq!(d0.wait_for_exit().await.code(), Some(0));
 }

@@ -12,9 +12,9 @@ use seam::journal::Entry;
 use seam::model::{Extent, LeaseId, PathState};
 use serde_json::json;
 
-use crate::support::journals::{life, life_so_far};
+use crate::support::journals::{read_segments, read_segments_so_far};
 use crate::support::process::{Pace, Process, Setup, Site, request, until};
-use crate::support::wiring::{Sender, follow};
+use crate::support::wiring::{Sender, check_wiring};
 
 const MIB: u64 = 1 << 20;
 
@@ -99,8 +99,10 @@ async fn the_recorded_core_inputs_of_six_hosts_match_the_wiring() {
     }
     let [d0, d1, d2, p0, p1, p2] = &mut hosts[..] else { unreachable!() };
     let inputs_of = |names: &[&str]| -> BTreeSet<String> {
-        let incarnations = names.iter().flat_map(|name| lives(life_so_far(&journal(name))));
-        incarnations.flat_map(|(header, entries)| follow(&header.node, header.generation, &entries).inputs).collect()
+        let incarnations = names.iter().flat_map(|name| lives(read_segments_so_far(&journal(name))));
+        incarnations
+            .flat_map(|(header, entries)| check_wiring(&header.node, header.generation, &entries).inputs)
+            .collect()
     };
 
     // A caller disconnects while the only host that it would take is stopped.
@@ -158,14 +160,14 @@ async fn the_recorded_core_inputs_of_six_hosts_match_the_wiring() {
     }
     for host in &mut hosts {
         if host.name != "p1" {
-            assert_eq!(host.ended().await.code(), Some(0), "{}", host.name);
+            assert_eq!(host.wait_for_exit().await.code(), Some(0), "{}", host.name);
         }
     }
 
     let (mut senders, mut seen) = (BTreeSet::new(), BTreeSet::new());
     for name in names {
-        for (header, entries) in lives(life(&journal(name))) {
-            let found = follow(&header.node, header.generation, &entries);
+        for (header, entries) in lives(read_segments(&journal(name))) {
+            let found = check_wiring(&header.node, header.generation, &entries);
             println!("{name} {}: {:?}", header.generation, found.told);
             senders.extend(found.told.into_keys());
             seen.extend(found.inputs);

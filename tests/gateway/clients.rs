@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::engines::{Options, expected_text, options};
 use crate::mesh::{Host, Mesh, PLAIN, plain};
 use crate::support::common::until;
-use crate::support::http::{asks, open};
+use crate::support::http::{json_request, open};
 
 /// Sends raw bytes to the gateway and returns its response, read until the connection closes.
 async fn says(gateway: &Host, head: &str, body: &[u8]) -> String {
@@ -68,7 +68,7 @@ async fn a_stalled_reader_blocks_only_its_own_response() {
     gateway.knows(1).await;
     // Far more bytes than the socket buffers can hold.
     let long = json!({"model": "tiny", "prompt": "Once", "max_tokens": 200_000, "stream": true});
-    let mut slow = open(&gateway.url(), asks(PLAIN, &long)).await.unwrap();
+    let mut slow = open(&gateway.url(), json_request(PLAIN, &long)).await.unwrap();
     let first = slow.part().await.unwrap().unwrap();
     let said = async || {
         let text = d0.engine().counters()[0].output_tokens;
@@ -84,7 +84,7 @@ async fn a_stalled_reader_blocks_only_its_own_response() {
     for number in 0..8 {
         assert_eq!(gateway.ask(PLAIN, &plain(number)).await.choice(0), expected_text(&plain(number)));
     }
-    let rest = slow.whole().await.unwrap();
+    let rest = slow.read_to_end().await.unwrap();
     assert!(rest.text().ends_with("data: [DONE]\n\n"));
     assert!(first.len() + rest.body.len() > 20_000_000);
     for host in [gateway, d0] {

@@ -21,7 +21,7 @@ use crate::direct::aggregated;
 use crate::engines::{Connector, Engines, Kind, Options, Role, options};
 use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, end, listen, plain, with};
 use crate::support::common::until;
-use crate::support::http::{asks, open};
+use crate::support::http::{json_request, open};
 
 /// The output of a successful `seamctl`, with runs of white space as one space.
 async fn seamctl(host: &Host, args: &[&str]) -> String {
@@ -113,10 +113,10 @@ async fn a_stream_that_breaks_after_status_200_is_a_failure() {
     let engine = engines.start(Options { token_time: Duration::from_millis(50), ..aggregated() });
     let gateway = Host::direct(&[(&engine, Both)], &[]).await;
     let body = with(plain(1), &json!({"stream": true, "max_tokens": 10_000}));
-    let mut stream = open(&gateway.url(), asks(PLAIN, &body)).await.unwrap();
+    let mut stream = open(&gateway.url(), json_request(PLAIN, &body)).await.unwrap();
     stream.part().await.unwrap();
     engine.kill().await;
-    assert!(stream.whole().await.is_err());
+    assert!(stream.read_to_end().await.is_err());
     until("it is a finding", async || {
         let findings = overview(&gateway).await.findings;
         findings.iter().any(|it| it.text.starts_with("1 of 1 request failed") && it.text.contains("after status 200"))
@@ -281,7 +281,8 @@ async fn failing_metrics_hold_neither_leases_nor_the_last_session_count() {
     *engine.metrics.lock().unwrap() = None;
     until("the stale count is dropped", async || sessions().await == Some(0)).await;
     let url = gateway.url();
-    let request = AbortOnDropHandle::new(tokio::spawn(async move { open(&url, asks(PLAIN, &plain(1))).await.is_ok() }));
+    let request =
+        AbortOnDropHandle::new(tokio::spawn(async move { open(&url, json_request(PLAIN, &plain(1))).await.is_ok() }));
     until("it has its lease and is sent", async || engine.has_request.load(Ordering::Relaxed)).await;
     until("the lease ends while its request goes on", async || d0.leases().await.is_empty()).await;
     assert!(!request.is_finished());
@@ -305,7 +306,7 @@ fn systemd_is_asked_to_wait_for_the_gateways_drain() {
     );
     std::fs::write(&config, text).unwrap();
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(crate::support::common::patience())).unwrap();
+    socket.set_read_timeout(Some(crate::support::common::wait_timeout())).unwrap();
     let receive = || {
         let mut buffer = [0; 200];
         let count = socket.recv(&mut buffer).unwrap();

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::engines::{Engines, Kind, Leg, Options, Role, expected_text, options};
 use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, chat, end, listen, long, plain, route, text, with};
 use crate::support::common::until;
-use crate::support::http::{asks, get, open};
+use crate::support::http::{get, json_request, open};
 
 pub(crate) fn aggregated() -> Options {
     Options { role: Role::Both, ..options() }
@@ -256,7 +256,7 @@ async fn a_disconnect_after_the_last_event_counts_as_a_completed_request() {
     let mut mesh = Mesh::new();
     let gateway = mesh.gateway_with("g0", &format!("[[engines]]\nurl = 'http://{address}'\nkind = 'vllm'")).await;
     gateway.knows(1).await;
-    let mut request = asks(PLAIN, &with(plain(0), &json!({"stream": true})));
+    let mut request = json_request(PLAIN, &with(plain(0), &json!({"stream": true})));
     request.headers_mut().insert("x-request-id", "mine".parse().unwrap());
     let mut opened = open(&gateway.url(), request).await.unwrap();
     assert_eq!(opened.part().await.unwrap().unwrap(), events);

@@ -15,7 +15,7 @@ use crate::direct::{aggregated, serves};
 use crate::engines::{Engines, Kind, Leg, Options, Role, expected_text, options};
 use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, end, plain, text, with};
 use crate::support::common::until;
-use crate::support::http::{asks, open};
+use crate::support::http::{json_request, open};
 use api_server::ApiServer;
 
 /// A ready pod with the labels `app=llm` and `role`, and an engine at `address`.
@@ -118,7 +118,7 @@ async fn only_ready_pods_get_requests_and_a_terminating_one_finishes_its_stream(
 
     a.set_faults(|faults| faults.slow = 500.0);
     let long = with(plain(1), &json!({"stream": true, "max_tokens": 500}));
-    let stream = open(&gateway.url(), asks(PLAIN, &long)).await.unwrap();
+    let stream = open(&gateway.url(), json_request(PLAIN, &long)).await.unwrap();
     api.put(&terminating(pod_a));
     api.put(&pod_b);
     gateway.lists(&["b"]).await;
@@ -128,7 +128,7 @@ async fn only_ready_pods_get_requests_and_a_terminating_one_finishes_its_stream(
     }
     assert_eq!((a.in_flight(), b.legs(Leg::Aggregated)), (1, 4));
     a.clear_faults();
-    assert_eq!(text(&stream.whole().await.unwrap(), true), expected_text(&long));
+    assert_eq!(text(&stream.read_to_end().await.unwrap(), true), expected_text(&long));
 
     api.put(&unready(pod_b.clone()));
     gateway.lists(&[]).await;

@@ -26,7 +26,7 @@ const AT_ONCE: usize = 6;
 async fn ask(url: &str, case: &Case, body: &str) -> Reply {
     let request = Request::builder().method(case.method).uri(case.route).header(CONTENT_TYPE, case.form);
     let request = request.body(Full::from(body.to_owned())).unwrap();
-    let answer = async { open(url, request).await?.whole().await };
+    let answer = async { open(url, request).await?.read_to_end().await };
     timeout(PATIENCE, answer).await.unwrap_or_else(|_| panic!("{}: no answer", case.name)).unwrap()
 }
 

@@ -11,7 +11,7 @@ use crate::engines::{Connector, Engines, Options, Role, options};
 use crate::mesh::{Host, PLAIN, chat, plain, with};
 use crate::scripted::{self, Scripted, events};
 use crate::support::common::until;
-use crate::support::http::{asks, open};
+use crate::support::http::{json_request, open};
 
 /// Three engines that fail a request as its `"fail"` field specifies.
 async fn failing_pool() -> (Vec<Scripted>, Host) {
@@ -92,12 +92,12 @@ async fn a_waiting_stream_gets_keep_alive_comments_and_then_any_error_as_an_even
     ] {
         gate.send_replace(false);
         let body = with(with(chat(0), &json!({"stream": true})), &more);
-        let mut stream = open(&gateway.url(), asks(route, &body)).await.unwrap();
+        let mut stream = open(&gateway.url(), json_request(route, &body)).await.unwrap();
         for _ in 0..2 {
             assert!(stream.part().await.unwrap().unwrap().starts_with(b": keep-alive\n\n"));
         }
         gate.send_replace(true);
-        let reply = stream.whole().await.unwrap();
+        let reply = stream.read_to_end().await.unwrap();
         assert!(reply.status == 200 && reply.text().ends_with(end), "{}", reply.text());
         if body.get("fail").is_some() {
             let ended = gateway.record(&reply).await.ended.unwrap();
@@ -105,7 +105,7 @@ async fn a_waiting_stream_gets_keep_alive_comments_and_then_any_error_as_an_even
         }
     }
     gate.send_replace(false);
-    let mut request = asks(PLAIN, &with(plain(0), &json!({"stream": true})));
+    let mut request = json_request(PLAIN, &with(plain(0), &json!({"stream": true})));
     request.headers_mut().insert("user-agent", "Python/3.11 aiohttp/3.9".parse().unwrap());
     assert!(open(&gateway.url(), request).await.unwrap().part().await.unwrap().unwrap().starts_with(b"\n"));
     gateway.ends().await;

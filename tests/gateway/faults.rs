@@ -9,7 +9,7 @@ use rand_chacha::ChaCha8Rng;
 use crate::engines::{Engine, Leg, Options, expected_text, options};
 use crate::mesh::{Host, Mesh, chat, plain, route, text};
 use crate::support::common::until;
-use crate::support::http::{Reply, asks, open};
+use crate::support::http::{Reply, json_request, open};
 
 /// Number of seeds. `SEAM_GATEWAY_RUNS` overrides it.
 const RUNS: u64 = 20;
@@ -43,7 +43,7 @@ async fn client(gateway: &Host, number: usize, leaves_after: Option<Duration>) {
     if stream {
         body["stream"] = true.into();
     }
-    let answer = async { open(&gateway.url(), asks(route(&body), &body)).await?.whole().await };
+    let answer = async { open(&gateway.url(), json_request(route(&body), &body)).await?.read_to_end().await };
     let answer = match leaves_after {
         Some(time) => match tokio::time::timeout(time, answer).await {
             Ok(answer) => answer,
@@ -74,10 +74,10 @@ async fn a_response_stalled_in_a_frozen_engine_is_aborted() {
     gateway.knows(2).await;
     let mut body = plain(1);
     (body["stream"], body["max_tokens"]) = (true.into(), 100.into());
-    let mut answer = open(&gateway.url(), asks(route(&body), &body)).await.unwrap();
+    let mut answer = open(&gateway.url(), json_request(route(&body), &body)).await.unwrap();
     assert!(answer.part().await.unwrap().is_some());
     d0.engine().set_faults(|faults| faults.hang = true);
-    assert!(answer.whole().await.is_err(), "no client takes it for the end");
+    assert!(answer.read_to_end().await.is_err(), "no client takes it for the end");
     d0.engine().set_faults(|faults| faults.hang = false);
     for host in [gateway, p0, d0] {
         host.ends().await;

@@ -14,7 +14,7 @@ use crate::direct::aggregated;
 use crate::engines::{Engines, Kind, Options, expected_text};
 use crate::mesh::{Host, PLAIN, chat, plain, with};
 use crate::scripted::{self, Scripted};
-use crate::support::http::{asks, open};
+use crate::support::http::{json_request, open};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bodies_are_decompressed_within_the_limit_and_rejections_are_explained() {
@@ -24,9 +24,9 @@ async fn bodies_are_decompressed_within_the_limit_and_rejections_are_explained()
     for (encoding, body, status) in [("GZIP", plain(0), 200), ("gzip", large, 413), ("zstd", plain(0), 415)] {
         let mut packed = Vec::new();
         GzEncoder::new(body.to_string().as_bytes(), Compression::fast()).read_to_end(&mut packed).unwrap();
-        let mut request = asks(PLAIN, &body).map(|_| Full::new(Bytes::from(packed)));
+        let mut request = json_request(PLAIN, &body).map(|_| Full::new(Bytes::from(packed)));
         request.headers_mut().insert("content-encoding", encoding.parse().unwrap());
-        let reply = open(&gateway.url(), request).await.unwrap().whole().await.unwrap();
+        let reply = open(&gateway.url(), request).await.unwrap().read_to_end().await.unwrap();
         assert_eq!((reply.status, gateway.record(&reply).await.status), (status, status), "{}", reply.text());
         assert!(status != 200 || reply.choice(0) == expected_text(&body));
     }
@@ -55,7 +55,7 @@ async fn every_route_carries_the_priority_and_the_clients_id() {
         let engine = Scripted::start(Options { kind, ..aggregated() }, script).await;
         let gateway = Host::pool_with(&[&engine.url], &["engine.priority=true"]).await;
         for route in ["/v1/chat/completions", "/v1/messages", "/v1/embeddings"] {
-            let mut request = asks(route, &chat(0));
+            let mut request = json_request(route, &chat(0));
             request.headers_mut().insert("x-request-id", "order 66".parse().unwrap());
             request.headers_mut().insert("x-vllm-priority", "-9".parse().unwrap());
             assert_eq!(open(&gateway.url(), request).await.unwrap().status(), 200);

@@ -23,7 +23,7 @@ use crate::direct::aggregated;
 use crate::engines::{Engines, expected_text};
 use crate::mesh::{Host, PLAIN, plain, with};
 use crate::support::common::until;
-use crate::support::http::{Reply, asks, get};
+use crate::support::http::{Reply, get, json_request};
 
 /// Writes `tls.crt` and `tls.key` into `dir`, from a new CA in `dir/ca`.
 fn issue(dir: &Path, ca: &str) {
@@ -81,7 +81,7 @@ impl Connection {
     }
 
     async fn completes(&mut self, body: &Value) -> Reply {
-        let reply = self.send(asks(PLAIN, body)).await;
+        let reply = self.send(json_request(PLAIN, body)).await;
         assert_eq!((reply.status, reply.choice(0)), (200, expected_text(body)), "{}", reply.text());
         reply
     }

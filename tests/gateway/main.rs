@@ -11,6 +11,7 @@
 mod affinity;
 mod classes;
 mod clients;
+mod concurrent_legs;
 mod console;
 mod diagnosis;
 mod direct;
@@ -27,15 +28,14 @@ mod mesh;
 mod mock_control;
 mod mock_ranks;
 mod mock_vllm;
-mod others;
+mod multiple_choices;
 mod pairs;
+mod peer_gateways;
 mod production;
 mod ranks;
 mod scripted;
-mod several;
 mod slow_status;
 mod tls;
-mod together;
 mod traces;
 mod wired;
 mod workers;
@@ -60,7 +60,7 @@ use seam::gateway::{Way, Why};
 use seam::policy::record::DecisionRecord;
 use serde_json::{Value, json};
 use support::common::until;
-use support::http::{asks, get, open, post};
+use support::http::{get, json_request, open, post};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_prompts_are_split_and_match_the_aggregated_response() {
@@ -127,10 +127,10 @@ async fn a_decode_engine_that_dies_loses_only_the_streams_that_had_begun_on_it()
             let mut body = plain(number);
             body["max_tokens"] = 12.into();
             body["stream"] = (number % 2 == 0).into();
-            let mut opened = open(&url, asks(PLAIN, &body)).await.unwrap();
+            let mut opened = open(&url, json_request(PLAIN, &body)).await.unwrap();
             assert_eq!(opened.status(), 200);
             let first = opened.part().await;
-            let broken = first.is_err() || opened.whole().await.is_err();
+            let broken = first.is_err() || opened.read_to_end().await.is_err();
             (number % 2 == 0, broken)
         }
     };
@@ -217,10 +217,10 @@ async fn any_agent_explains_a_request_by_its_client_request_id() {
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
     let gateway = mesh.gateway().await;
     gateway.knows(2).await;
-    let mut request = asks(PLAIN, &plain(1));
+    let mut request = json_request(PLAIN, &plain(1));
     request.headers_mut().insert("x-request-id", "order 66/7".parse().unwrap());
     request.headers_mut().insert("x-seam-workload", "Batch".parse().unwrap());
-    let reply = open(&gateway.url(), request).await.unwrap().whole().await.unwrap();
+    let reply = open(&gateway.url(), request).await.unwrap().read_to_end().await.unwrap();
     assert_eq!((reply.status, reply.headers["x-request-id"].to_str().unwrap()), (200, "order 66/7"));
     for host in [&gateway, &p0, &d0] {
         let found = host.found("order%2066%2F7").await;
@@ -310,9 +310,9 @@ async fn errors_use_the_openai_format_and_give_the_next_step() {
         assert!(error["message"].as_str().unwrap().contains(words), "{}", reply.text());
         assert!(reply.headers.contains_key("x-request-id"));
     }
-    let mut request = asks(PLAIN, &plain(1));
+    let mut request = json_request(PLAIN, &plain(1));
     request.headers_mut().insert("x-seam-workload", "quick".parse().unwrap());
-    let reply = open(&gateway.url(), request).await.unwrap().whole().await.unwrap();
+    let reply = open(&gateway.url(), request).await.unwrap().read_to_end().await.unwrap();
     assert!(reply.status == 400 && reply.text().contains("known are batch, interactive"), "{}", reply.text());
     // The client gets an engine's validation error with the engine's own body.
     let wrong = json!({"model": "tiny", "prompt": long(1), "max_tokens": 2, "min_tokens": 5});

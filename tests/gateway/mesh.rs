@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::engines::{Engine, Engines, Options, options};
 use crate::support::common::until;
-use crate::support::http::{Reply, asks, open, post};
+use crate::support::http::{Reply, json_request, open, post};
 
 pub(crate) const CHAT: &str = "/v1/chat/completions";
 /// A gateway section with no shutdown notice period.
@@ -148,11 +148,11 @@ impl Host {
     }
 
     pub(crate) async fn ask_with(&self, headers: &[(&'static str, &str)], body: &Value) -> Reply {
-        let mut request = asks(route(body), body);
+        let mut request = json_request(route(body), body);
         for (name, value) in headers {
             request.headers_mut().insert(*name, value.parse().unwrap());
         }
-        open(&self.url(), request).await.unwrap().whole().await.unwrap()
+        open(&self.url(), request).await.unwrap().read_to_end().await.unwrap()
     }
 
     /// The only record of the request that got this response.

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::engines::expected_text;
 use crate::mesh::{PLAIN, plain, with};
 use crate::support::common::until;
-use crate::support::http::{Reply, asks, get, open, post};
+use crate::support::http::{Reply, get, json_request, open, post};
 
 /// A mock engine process, killed on drop.
 struct Process {
@@ -38,9 +38,9 @@ impl Process {
     }
 
     async fn put_faults(&self, faults: Value) -> Reply {
-        let mut request = asks("/mock/faults", &faults);
+        let mut request = json_request("/mock/faults", &faults);
         *request.method_mut() = Method::PUT;
-        open(&self.url, request).await.unwrap().whole().await.unwrap()
+        open(&self.url, request).await.unwrap().read_to_end().await.unwrap()
     }
 }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::engines::{Connector, Engine, Kind, Options, Role, expected_text, expected_texts, options};
 use crate::mesh::{CHAT, PLAIN, chat, plain, with};
 use crate::support::common::until;
-use crate::support::http::{Reply, asks, get, open, post};
+use crate::support::http::{Reply, get, json_request, open, post};
 
 const RESPONSES: &str = "/v1/responses";
 const TOKENS: &str = "/inference/v1/generate";
@@ -21,9 +21,9 @@ async fn send(engine: &Engine, path: &str, body: &Value) -> Reply {
 }
 
 async fn send_to_rank(engine: &Engine, rank: &str, path: &str, body: &Value) -> Reply {
-    let mut request = asks(path, body);
+    let mut request = json_request(path, body);
     request.headers_mut().insert("x-data-parallel-rank", rank.parse().unwrap());
-    open(&engine.url(), request).await.unwrap().whole().await.unwrap()
+    open(&engine.url(), request).await.unwrap().read_to_end().await.unwrap()
 }
 
 async fn read(engine: &Engine, path: &str) -> Reply {

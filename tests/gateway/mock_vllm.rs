@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::engines::{Engine, Engines, Leg, Options, expected_text, expected_texts, options};
 use crate::support::common::until;
-use crate::support::http::{Reply, asks, get, open, post};
+use crate::support::http::{Reply, get, json_request, open, post};
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -300,7 +300,7 @@ async fn an_engine_can_be_killed_and_made_to_hang_refuse_stall_and_sleep() {
 
     let object = prefilled(&prefill, &body).await;
     let long = with(&body, json!({"stream": true, "max_tokens": 10_000}));
-    let mut stream = open(&prefill.url(), asks(PLAIN, &long)).await.unwrap();
+    let mut stream = open(&prefill.url(), json_request(PLAIN, &long)).await.unwrap();
     assert!(stream.part().await.unwrap().is_some());
     assert_eq!(prefill.connections(), 1);
     prefill.kill().await;
@@ -321,7 +321,8 @@ async fn a_client_disconnect_aborts_its_request() {
     for stream in [true, false] {
         let long = with(&prompt("x"), json!({"stream": stream, "max_tokens": 60_000}));
         let url = engine.url();
-        let request = tokio::spawn(async move { open(&url, asks(PLAIN, &long)).await.unwrap().whole().await });
+        let request =
+            tokio::spawn(async move { open(&url, json_request(PLAIN, &long)).await.unwrap().read_to_end().await });
         until("it runs", async || metric(&engine, "vllm:num_requests_running").await > 0.0).await;
         request.abort();
         until("it has ended", async || metric(&engine, "vllm:num_requests_running").await == 0.0).await;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::engines::{Leg, Options, Role, expected_text, options};
 use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, plain};
 use crate::support::common::until;
-use crate::support::http::{asks, get, open};
+use crate::support::http::{get, json_request, open};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_keys_stop_at_the_gateway_and_engines_get_their_own() {
@@ -28,9 +28,9 @@ async fn client_keys_stop_at_the_gateway_and_engines_get_their_own() {
     let gateway = Host { agent, engine: None, client };
     gateway.knows(2).await;
     let shows = async |key: &str| {
-        let mut request = asks(PLAIN, &plain(1));
+        let mut request = json_request(PLAIN, &plain(1));
         request.headers_mut().insert("authorization", format!("Bearer {key}").parse().unwrap());
-        open(&gateway.url(), request).await.unwrap().whole().await.unwrap()
+        open(&gateway.url(), request).await.unwrap().read_to_end().await.unwrap()
     };
     let reply = shows("the-first-key-of-ann").await;
     assert_eq!((reply.status, reply.choice(0)), (200, expected_text(&plain(1))), "{}", reply.text());
@@ -88,7 +88,7 @@ async fn cors_preflight_is_forwarded_to_an_engine() {
     gateway.knows(1).await;
     let preflight = async |url: &str| {
         let request = Request::builder().method(Method::OPTIONS).uri(PLAIN).header("origin", "http://page");
-        open(url, request.body(Full::default()).unwrap()).await.unwrap().whole().await.unwrap()
+        open(url, request.body(Full::default()).unwrap()).await.unwrap().read_to_end().await.unwrap()
     };
     let (direct, passed) = (preflight(&d0.engine().url()).await, preflight(&gateway.url()).await);
     assert_eq!((passed.status, passed.body), (direct.status, direct.body));
@@ -112,7 +112,7 @@ async fn a_stopping_gateway_reports_it_while_still_serving() {
     let served = async {
         until("it says that it ends", async || get(&url, "/health").await.is_ok_and(|reply| reply.status == 503)).await;
         let body = plain(1);
-        let reply = open(&url, asks(PLAIN, &body)).await.unwrap().whole().await.unwrap();
+        let reply = open(&url, json_request(PLAIN, &body)).await.unwrap().read_to_end().await.unwrap();
         assert_eq!((reply.status, reply.choice(0)), (200, expected_text(&body)), "{}", reply.text());
     };
     tokio::join!(gateway.agent.shutdown(), served);
@@ -222,14 +222,14 @@ async fn a_stopping_gateway_refuses_new_connections_while_streams_finish() {
     gateway.knows(1).await;
     let url = gateway.url();
     let long = json!({"model": "tiny", "prompt": "Once", "max_tokens": 2_000, "stream": true});
-    let mut stream = open(&url, asks(PLAIN, &long)).await.unwrap();
+    let mut stream = open(&url, json_request(PLAIN, &long)).await.unwrap();
     assert!(stream.part().await.unwrap().is_some());
     let ends = async {
         until("new connections are refused", async || {
             tokio::net::TcpStream::connect(url.strip_prefix("http://").unwrap()).await.is_err()
         })
         .await;
-        stream.whole().await.unwrap()
+        stream.read_to_end().await.unwrap()
     };
     let ((), rest) = tokio::join!(gateway.agent.shutdown(), ends);
     assert!(rest.text().ends_with("data: [DONE]\n\n"), "the stream went on to its end");

@@ -59,7 +59,7 @@ impl Scripted {
 }
 
 async fn forward(url: &str, head: Parts, body: Bytes) -> Response {
-    let mut reply = open(url, Request::from_parts(head, Full::new(body))).await.unwrap().whole().await.unwrap();
+    let mut reply = open(url, Request::from_parts(head, Full::new(body))).await.unwrap().read_to_end().await.unwrap();
     reply.headers.remove(TRANSFER_ENCODING);
     (StatusCode::from_u16(reply.status).unwrap(), reply.headers, Body::from(reply.body)).into_response()
 }

@@ -6,13 +6,13 @@ use seam::net::certs;
 use crate::engines::{expected_text, options};
 use crate::mesh::{Host, Mesh, PLAIN, plain};
 use crate::support::common::until;
-use crate::support::tls_proxy::{Front, front};
+use crate::support::tls_proxy::{TlsProxy, start_tls_proxy};
 
 impl Mesh {
-    async fn behind_tls(&mut self, name: &str, role: &str, has_ca: bool) -> (Host, Front) {
+    async fn behind_tls(&mut self, name: &str, role: &str, has_ca: bool) -> (Host, TlsProxy) {
         let engine = self.engines.start(options());
         let dir = self.dir.path().join(format!("{name}-engine"));
-        let front = front(&dir, engine.address()).await;
+        let front = start_tls_proxy(&dir, engine.address()).await;
         let ca = if has_ca { format!("ca = \"{}\"", dir.join(certs::CA_CERT).display()) } else { String::new() };
         let section = format!("[engine]\nurl = \"https://{}\"\n{ca}\n", front.address);
         let (agent, client) = self.agent(name, role, &section).await;

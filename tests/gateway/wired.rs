@@ -1,8 +1,8 @@
 //! Checks the wiring between cores against the journals of hosts whose engines transfer the KV.
 
 use crate::mesh::{Mesh, PLAIN, plain};
-use crate::support::journals::life;
-use crate::support::wiring::follow;
+use crate::support::journals::read_segments;
+use crate::support::wiring::check_wiring;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn journaled_core_inputs_match_the_wiring_of_core_outputs() {
@@ -24,10 +24,10 @@ async fn journaled_core_inputs_match_the_wiring_of_core_outputs() {
         host.ends().await;
     }
     for (folder, inputs) in folders.iter().zip([&["policy Serve"][..], &["ledger Begun", "ledger Read"]]) {
-        let mut segments = life(folder);
+        let mut segments = read_segments(folder);
         let (header, entries) = segments.remove(0);
         assert!(segments.is_empty());
-        let found = follow(&header.node, header.generation, &entries);
+        let found = check_wiring(&header.node, header.generation, &entries);
         assert!(inputs.iter().all(|input| found.inputs.contains(*input)), "{found:?}");
     }
 }

@@ -17,7 +17,12 @@ const OPT_IN: &str = "gateway.allow_worker_changes=true";
 async fn send(gateway: &Host, method: &str, path: &str, headers: &[(&str, &str)], body: &Value) -> Reply {
     let request = Request::builder().method(method).uri(path).header("content-type", "application/json");
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-    open(&gateway.url(), request.body(Full::from(body.to_string())).unwrap()).await.unwrap().whole().await.unwrap()
+    open(&gateway.url(), request.body(Full::from(body.to_string())).unwrap())
+        .await
+        .unwrap()
+        .read_to_end()
+        .await
+        .unwrap()
 }
 
 async fn has_healthy_workers(gateway: &Host, count: u64) {

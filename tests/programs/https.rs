@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 
 use seam::net::certs::{self, CA_CERT};
 
-use crate::cli_asks::agent;
-use crate::support::tls_proxy::front;
+use crate::cli_queries::agent;
+use crate::support::tls_proxy::start_tls_proxy;
 
 /// Runs `seamctl status` and returns its exit status and standard error. `system` is the system trust store.
 async fn status(url: &str, ca: Option<&Path>, system: &Path) -> (i32, String) {
@@ -25,7 +25,7 @@ async fn a_tls_agent_needs_a_trusted_ca_and_failures_give_the_cause() {
     let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let plain = agent().await;
     let address = plain.strip_prefix("http://").unwrap();
-    let front = front(dir.path(), address.parse().unwrap()).await;
+    let front = start_tls_proxy(dir.path(), address.parse().unwrap()).await;
     certs::init_ca(other.path(), "others").unwrap();
     let (ca, other) = (dir.path().join(CA_CERT), other.path().join(CA_CERT));
     let (https, http) = (format!("https://{}", front.address), format!("http://{}", front.address));

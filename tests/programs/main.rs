@@ -11,7 +11,7 @@
 
 mod certificates;
 mod cli;
-mod cli_asks;
+mod cli_queries;
 mod compare;
 mod config;
 mod https;

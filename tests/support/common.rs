@@ -6,16 +6,16 @@ use seam::api::RouteRequest;
 use tokio::time::{Instant, sleep};
 
 /// The timeout for `until`. Ample on any real machine; emulated ones raise it with `SEAM_TEST_PATIENCE_S`.
-pub(crate) fn patience() -> Duration {
+pub(crate) fn wait_timeout() -> Duration {
     let seconds = std::env::var("SEAM_TEST_PATIENCE_S").ok().map(|seconds| seconds.parse().unwrap());
     Duration::from_secs(seconds.unwrap_or(60))
 }
 
 /// Polls until a condition holds, or panics on timeout.
-pub(crate) async fn until<F: AsyncFnMut() -> bool>(what: &str, mut ask: F) {
-    let (start, patience) = (Instant::now(), patience());
-    while !ask().await {
-        assert!(start.elapsed() < patience, "still not true: {what}");
+pub(crate) async fn until<F: AsyncFnMut() -> bool>(what: &str, mut condition: F) {
+    let (start, wait_timeout) = (Instant::now(), wait_timeout());
+    while !condition().await {
+        assert!(start.elapsed() < wait_timeout, "still not true: {what}");
         sleep(Duration::from_millis(5)).await;
     }
 }

@@ -15,7 +15,7 @@ use super::process::{Pace, Process, Setup, Site, request, until};
 pub(crate) static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 /// The settings that differ between libraries.
-pub(crate) struct Kit<'a> {
+pub(crate) struct Library<'a> {
     /// The largest transfer, which is a prefill host's whole arena. A decode host has capacity for two, because after a
     /// failed lease request it counts as used until its next report.
     pub(crate) large: u64,
@@ -33,15 +33,15 @@ fn pattern(bytes: u64) -> Vec<u8> {
 }
 
 /// The error of the first attempt.
-pub(crate) fn why(report: &TransferReport) -> String {
+pub(crate) fn first_error(report: &TransferReport) -> String {
     report.attempts[0].error.clone().unwrap_or_default()
 }
 
-pub(crate) async fn moved(p0: &Process, lease: &LeaseId, blocks: Vec<Extent>) -> TransferReport {
+pub(crate) async fn send_blocks(p0: &Process, lease: &LeaseId, blocks: Vec<Extent>) -> TransferReport {
     p0.client.post("/v1/transfers", &TransferRequest { lease: lease.clone(), blocks, chunk: None }).await.unwrap()
 }
 
-impl Kit<'_> {
+impl Library<'_> {
     /// All of a prefill host's arena.
     fn all(&self) -> Vec<Extent> {
         let bytes = self.large / self.blocks;
@@ -85,7 +85,7 @@ impl Kit<'_> {
             let blocks: Vec<Extent> = (0..count).map(|at| Extent { offset: at * (bytes + 13) + 5, bytes }).collect();
             let granted = p0.route(&request("batch", count * bytes)).await.unwrap();
             let lease = granted.lease.clone().unwrap_or_else(|| panic!("{granted:?}"));
-            let report = moved(&p0, &lease.id, blocks.clone()).await;
+            let report = send_blocks(&p0, &lease.id, blocks.clone()).await;
             assert_eq!(report.result, TransferResult::Delivered, "{count} of {bytes}: {report:?}");
             let source = pattern(self.large);
             let sent: Vec<u8> = blocks
@@ -112,11 +112,11 @@ impl Kit<'_> {
             p0.signal(Signal::CONT);
         };
         let blocks = self.all();
-        let (report, ()) = tokio::join!(moved(&p0, &lease, blocks), stop);
+        let (report, ()) = tokio::join!(send_blocks(&p0, &lease, blocks), stop);
         assert_eq!(report.attempts[0].result, TransferResult::Failed, "{report:?}");
         let log = p0.log();
         assert!(log.contains("this host stood still"), "{log}");
-        println!("stood still under way: {}", why(&report));
+        println!("stood still under way: {}", first_error(&report));
     }
 
     async fn bytes_land(&self, site: &Site, lease: &LeaseId, landing: u64) {
@@ -144,7 +144,7 @@ impl Kit<'_> {
             killed
         };
         let blocks = self.all();
-        let transfer = async { (moved(&p0, &lease, blocks).await, began.elapsed()) };
+        let transfer = async { (send_blocks(&p0, &lease, blocks).await, began.elapsed()) };
         let ((report, reported), killed) = tokio::join!(transfer, kill);
         assert_eq!((report.result, report.attempts.len()), (TransferResult::Delivered, 2), "{report:?}");
         assert_eq!(report.attempts[0].result, TransferResult::Failed);
@@ -153,7 +153,7 @@ impl Kit<'_> {
         let failed = reported.saturating_sub(second);
         assert!(failed > killed, "failed after {failed:?}, killed after {killed:?}: {report:?}");
         let known = (failed - killed).as_millis();
-        println!("killed under way: the attempt failed {known} ms later: {}", why(&report));
+        println!("killed under way: the attempt failed {known} ms later: {}", first_error(&report));
         assert_eq!(report.hash.as_deref(), Some(blake3::hash(&pattern(self.large)).to_hex().as_str()));
     }
 }

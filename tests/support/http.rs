@@ -51,19 +51,19 @@ impl Reply {
 
 /// A response in flight. Dropping it closes the connection.
 #[derive(Debug)]
-pub(crate) struct Opened {
-    answer: Response<Incoming>,
+pub(crate) struct StreamingResponse {
+    response: Response<Incoming>,
     _connection: JoinSet<()>,
 }
 
-impl Opened {
+impl StreamingResponse {
     pub(crate) fn status(&self) -> StatusCode {
-        self.answer.status()
+        self.response.status()
     }
 
     /// The next chunk of the body, or `None` at its end.
     pub(crate) async fn part(&mut self) -> io::Result<Option<Bytes>> {
-        while let Some(frame) = self.answer.body_mut().frame().await {
+        while let Some(frame) = self.response.body_mut().frame().await {
             if let Ok(data) = frame.map_err(io::Error::other)?.into_data() {
                 return Ok(Some(data));
             }
@@ -71,18 +71,18 @@ impl Opened {
         Ok(None)
     }
 
-    pub(crate) async fn whole(mut self) -> io::Result<Reply> {
+    pub(crate) async fn read_to_end(mut self) -> io::Result<Reply> {
         let mut body = Vec::new();
         while let Some(part) = self.part().await? {
             body.extend_from_slice(&part);
         }
-        let (status, headers) = (self.answer.status().as_u16(), self.answer.headers().clone());
+        let (status, headers) = (self.response.status().as_u16(), self.response.headers().clone());
         Ok(Reply { status, headers, body: body.into() })
     }
 }
 
 /// Sends a request and returns when the response head arrives.
-pub(crate) async fn open(url: &str, request: Request<Full<Bytes>>) -> io::Result<Opened> {
+pub(crate) async fn open(url: &str, request: Request<Full<Bytes>>) -> io::Result<StreamingResponse> {
     let authority = url.strip_prefix("http://").unwrap();
     let stream = TcpStream::connect(authority).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
@@ -91,20 +91,20 @@ pub(crate) async fn open(url: &str, request: Request<Full<Bytes>>) -> io::Result
     task.spawn(async { _ = connection.await });
     let (mut head, body) = request.into_parts();
     head.headers.insert(HOST, authority.parse().unwrap());
-    let answer = sender.send_request(Request::from_parts(head, body)).await.map_err(io::Error::other)?;
-    Ok(Opened { answer, _connection: task })
+    let response = sender.send_request(Request::from_parts(head, body)).await.map_err(io::Error::other)?;
+    Ok(StreamingResponse { response, _connection: task })
 }
 
 /// A POST request with a JSON body.
-pub(crate) fn asks(route: &str, body: &Value) -> Request<Full<Bytes>> {
+pub(crate) fn json_request(route: &str, body: &Value) -> Request<Full<Bytes>> {
     let request = Request::builder().method(Method::POST).uri(route).header(CONTENT_TYPE, "application/json");
     request.body(Full::from(body.to_string())).unwrap()
 }
 
 pub(crate) async fn post(url: &str, route: &str, body: &Value) -> io::Result<Reply> {
-    open(url, asks(route, body)).await?.whole().await
+    open(url, json_request(route, body)).await?.read_to_end().await
 }
 
 pub(crate) async fn get(url: &str, route: &str) -> io::Result<Reply> {
-    open(url, Request::get(route).body(Full::default()).unwrap()).await?.whole().await
+    open(url, Request::get(route).body(Full::default()).unwrap()).await?.read_to_end().await
 }

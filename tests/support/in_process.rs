@@ -1,4 +1,4 @@
-//! Real agents of one process on loopback, each with its own endpoints, arena and API.
+//! Real agents inside the test's own process, on loopback, each with its own endpoints, arena and API.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ pub(crate) use super::common::{request, until};
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 pub(crate) struct World {
-    _alone: MutexGuard<'static, ()>,
+    _exclusive: MutexGuard<'static, ()>,
     dir: TempDir,
     seed: Option<SocketAddr>,
 }
@@ -34,9 +34,9 @@ pub(crate) struct Host {
     pub(crate) arena: PathBuf,
 }
 
-/// What differs between hosts.
+/// The settings that differ between hosts.
 #[derive(Clone, Copy)]
-pub(crate) struct Terms<'a> {
+pub(crate) struct HostOptions<'a> {
     pub(crate) sessions: u32,
     pub(crate) arena_bytes: u64,
     /// How often paths are probed.
@@ -44,33 +44,33 @@ pub(crate) struct Terms<'a> {
     pub(crate) more: &'a str,
 }
 
-impl Default for Terms<'_> {
+impl Default for HostOptions<'_> {
     fn default() -> Self {
         Self { sessions: 4, arena_bytes: 4 << 20, probe: "50ms", more: "" }
     }
 }
 
 impl World {
-    /// A world of its own, alone on this machine as far as this process can see to it.
+    /// Creates an empty world, once no other exists in this process.
     pub(crate) async fn new() -> Self {
-        Self { _alone: ONE_AT_A_TIME.lock().await, dir: TempDir::new().unwrap(), seed: None }
+        Self { _exclusive: ONE_AT_A_TIME.lock().await, dir: TempDir::new().unwrap(), seed: None }
     }
 
-    pub(crate) async fn prefill(&mut self, name: &str, terms: Terms<'_>) -> Host {
-        self.start(name, "prefill", "", terms).await
+    pub(crate) async fn prefill(&mut self, name: &str, options: HostOptions<'_>) -> Host {
+        self.start(name, "prefill", "", options).await
     }
 
-    pub(crate) async fn decode(&mut self, name: &str, terms: Terms<'_>) -> Host {
-        self.start(name, "decode", &decode_section(name, terms), terms).await
+    pub(crate) async fn decode(&mut self, name: &str, options: HostOptions<'_>) -> Host {
+        self.start(name, "decode", &decode_section(name, options), options).await
     }
 
-    /// Where everything of this world lies.
+    /// The directory that holds all files of this world.
     pub(crate) fn path(&self) -> &std::path::Path {
         self.dir.path()
     }
 
-    /// The configuration of a host, and where its arena lies.
-    pub(crate) fn config(&self, name: &str, role: &str, decode: &str, terms: Terms<'_>) -> (String, PathBuf) {
+    /// A host's configuration, and the path of its arena.
+    pub(crate) fn config(&self, name: &str, role: &str, decode: &str, options: HostOptions<'_>) -> (String, PathBuf) {
         let dir = self.dir.path();
         let arena = dir.join(format!("{name}.arena"));
         let seeds = self.seed.map(|seed| format!("\"{seed}\"")).unwrap_or_default();
@@ -105,15 +105,15 @@ impl World {
             data = dir.join(name).display(),
             ca = dir.join("ca").display(),
             arena = arena.display(),
-            size = terms.arena_bytes,
-            probe = terms.probe,
-            more = terms.more,
+            size = options.arena_bytes,
+            probe = options.probe,
+            more = options.more,
         );
         (text, arena)
     }
 
-    async fn start(&mut self, name: &str, role: &str, decode: &str, terms: Terms<'_>) -> Host {
-        let (text, arena) = self.config(name, role, decode, terms);
+    async fn start(&mut self, name: &str, role: &str, decode: &str, options: HostOptions<'_>) -> Host {
+        let (text, arena) = self.config(name, role, decode, options);
         let config = Config::from_toml(&text, name).unwrap();
         let agent = Agent::start(config).await.unwrap();
         self.seed = self.seed.or(agent.mesh_addr());
@@ -123,10 +123,10 @@ impl World {
 }
 
 /// The part of a configuration that a decode host needs.
-pub(crate) fn decode_section(name: &str, terms: Terms<'_>) -> String {
+pub(crate) fn decode_section(name: &str, options: HostOptions<'_>) -> String {
     format!(
         "[decode]\npool = \"pool-{name}\"\nmax_sessions = {}\nkv_bytes = \"{}B\"\n",
-        terms.sessions, terms.arena_bytes
+        options.sessions, options.arena_bytes
     )
 }
 
@@ -169,7 +169,7 @@ impl Host {
         self.client.get("/v1/paths").await.unwrap()
     }
 
-    /// Reports samples, again as long as this busy machine is too late itself for them to count.
+    /// Reports samples, and retries while the agent rejects them because its own host was stalled.
     pub(crate) async fn samples(&self, items: &serde_json::Value) -> Vec<SampleVerdict> {
         let mut verdicts: Vec<SampleVerdict> = Vec::new();
         until("this host is on time", async || {
@@ -195,7 +195,7 @@ impl Host {
         .await;
     }
 
-    /// Waits until this host believes that `decode` has so many sessions in use.
+    /// Waits until this host sees `decode` at `sessions`: active, then maximum.
     pub(crate) async fn believes(&self, decode: &str, sessions: (u32, u32)) {
         until(&format!("{} believes {decode} at {sessions:?}", self.name), async || {
             let dry = self.route(&RouteRequest { dry_run: true, ..request("batch", 1) }).await.unwrap();

@@ -13,12 +13,12 @@ use seam::mesh::MeshCore;
 use seam::policy::Policy;
 
 /// Reads every segment in a directory, and panics on a damaged entry.
-pub(crate) fn life(dir: &Path) -> Vec<(Header, Vec<Entry>)> {
+pub(crate) fn read_segments(dir: &Path) -> Vec<(Header, Vec<Entry>)> {
     read(dir, |entry| Some(entry.unwrap()))
 }
 
-/// As [`life`], for an agent that is still writing.
-pub(crate) fn life_so_far(dir: &Path) -> Vec<(Header, Vec<Entry>)> {
+/// As [`read_segments`], for an agent that is still writing.
+pub(crate) fn read_segments_so_far(dir: &Path) -> Vec<(Header, Vec<Entry>)> {
     read(dir, Result::ok)
 }
 
@@ -45,53 +45,53 @@ pub(crate) enum Start {
 
 /// The result of replaying a journal.
 #[derive(Default)]
-pub(crate) struct Played {
+pub(crate) struct Replayed {
     /// The number of steps of each core.
     pub(crate) turns: BTreeMap<Part, u64>,
     /// The outputs, in order.
-    pub(crate) said: Vec<Said>,
+    pub(crate) outputs: Vec<Said>,
 }
 
 /// Replays one incarnation, and asserts that every step's outputs match the journal.
-pub(crate) fn play<'e>(entries: impl IntoIterator<Item = &'e Entry>, start: Start) -> Played {
+pub(crate) fn replay<'e>(entries: impl IntoIterator<Item = &'e Entry>, start: Start) -> Replayed {
     let (mut health, mut policy, mut ledger, mut mesh) =
         (None::<HealthCore>, None::<Policy>, None::<Ledger>, None::<MeshCore>);
-    let mut played = Played::default();
+    let mut replayed = Replayed::default();
     for entry in entries {
         match entry {
             Entry::Snapshot(snapshot) => match snapshot.clone() {
-                Snapshot::Health(snapshot) => begin(&mut health, *snapshot, start),
-                Snapshot::Policy(snapshot) => begin(&mut policy, *snapshot, start),
-                Snapshot::Ledger(snapshot) => begin(&mut ledger, *snapshot, start),
-                Snapshot::Mesh(snapshot) => begin(&mut mesh, *snapshot, start),
+                Snapshot::Health(snapshot) => restore(&mut health, *snapshot, start),
+                Snapshot::Policy(snapshot) => restore(&mut policy, *snapshot, start),
+                Snapshot::Ledger(snapshot) => restore(&mut ledger, *snapshot, start),
+                Snapshot::Mesh(snapshot) => restore(&mut mesh, *snapshot, start),
                 Snapshot::MeshRunning => assert!(mesh.is_some(), "it ran before its first snapshot"),
             },
             Entry::Turn(turn) => match turn.input.clone() {
-                Input::Health(input) => take(&mut health, input, turn, &mut played),
-                Input::Policy(input) => take(&mut policy, input, turn, &mut played),
-                Input::Ledger(input) => take(&mut ledger, input, turn, &mut played),
-                Input::Mesh(input) => take(&mut mesh, input, turn, &mut played),
+                Input::Health(input) => replay_step(&mut health, input, turn, &mut replayed),
+                Input::Policy(input) => replay_step(&mut policy, input, turn, &mut replayed),
+                Input::Ledger(input) => replay_step(&mut ledger, input, turn, &mut replayed),
+                Input::Mesh(input) => replay_step(&mut mesh, input, turn, &mut replayed),
             },
             Entry::Heard(..) | Entry::Closed(_) => {}
             Entry::Gap(_) | Entry::Panicked(..) | Entry::Unknown(_) => panic!("{entry:?}"),
         }
     }
-    played
+    replayed
 }
 
-fn begin<C: Core>(core: &mut Option<C>, snapshot: C::Snapshot, start: Start) {
+fn restore<C: Core>(core: &mut Option<C>, snapshot: C::Snapshot, start: Start) {
     if core.is_none() || start == Start::EverySnapshot {
         *core = Some(C::restore(snapshot));
     }
 }
 
-fn take<C: Taped>(core: &mut Option<C>, input: C::Input, turn: &Turn, played: &mut Played) {
+fn replay_step<C: Taped>(core: &mut Option<C>, input: C::Input, turn: &Turn, replayed: &mut Replayed) {
     let core = core.as_mut().unwrap_or_else(|| panic!("a turn before any snapshot of its core: {turn:?}"));
     let mut out = Vec::new();
     core.step(turn.now, input, &mut out);
-    let said: Vec<Said> = out.iter().filter_map(C::said).collect();
-    assert_eq!(said, turn.said, "{turn:?}");
+    let outputs: Vec<Said> = out.iter().filter_map(C::said).collect();
+    assert_eq!(outputs, turn.said, "{turn:?}");
     assert_eq!(digest(&out, &mut Vec::new()), turn.digest, "{turn:?}: {out:?}");
-    played.said.extend(said);
-    *played.turns.entry(turn.input.part()).or_default() += 1;
+    replayed.outputs.extend(outputs);
+    *replayed.turns.entry(turn.input.part()).or_default() += 1;
 }

@@ -14,7 +14,7 @@ use seam::policy::record::DecisionRecord;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use super::common::patience;
+use super::common::wait_timeout;
 pub(crate) use super::common::{request, until};
 use super::ports;
 
@@ -54,7 +54,7 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    pub(crate) const USUAL: Self = Self { size: "local", probe: "interval = \"50ms\"" };
+    pub(crate) const DEFAULT: Self = Self { size: "local", probe: "interval = \"50ms\"" };
     /// A few small probes, for tests that need samples and no verdict.
     pub(crate) const SPARSE: Self = Self { size: "local", probe: "interval = \"250ms\"\nbulk = \"0B\"" };
     /// Too few probes for a host to find itself frozen. `stale_after_ms` and `fresh_ms` must be three hours.
@@ -76,7 +76,7 @@ impl Setup<'_> {
         api: "",
         tls: None,
         more: "",
-        pace: Pace::USUAL,
+        pace: Pace::DEFAULT,
         rail: MOCK,
         arena_bytes: 4 << 20,
     };
@@ -110,7 +110,7 @@ impl Site {
     /// Starts an agent with extra environment variables, and waits until its API is reachable.
     pub(crate) async fn start_with(&self, name: &str, setup: Setup<'_>, env: &[(&str, &str)]) -> Process {
         let mut process = self.spawn(name, setup, env);
-        process.answers().await;
+        process.wait_for_api().await;
         process
     }
 
@@ -199,35 +199,35 @@ impl Process {
     /// Restarts an exited agent with the same name, files and addresses.
     pub(crate) async fn restart(&mut self) {
         self.relaunch();
-        self.answers().await;
+        self.wait_for_api().await;
     }
 
     /// As [`restart`](Self::restart), without waiting, for one that may fail to start.
     pub(crate) fn relaunch(&mut self) {
-        assert!(!self.runs(), "{} still runs", self.name);
+        assert!(!self.is_running(), "{} still runs", self.name);
         self.child = launch(&self.config, &self.log, &self.env);
         self.client = Client::new(&format!("http://{}", self.api), None).unwrap();
     }
 
     /// Waits until the process has exited.
-    pub(crate) async fn ended(&mut self) -> ExitStatus {
+    pub(crate) async fn wait_for_exit(&mut self) -> ExitStatus {
         let start = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status;
             }
-            assert!(start.elapsed() < patience(), "{} does not end:\n{}", self.name, self.log());
+            assert!(start.elapsed() < wait_timeout(), "{} does not end:\n{}", self.name, self.log());
             sleep(Duration::from_millis(10)).await;
         }
     }
 
     /// Whether the process is still running.
-    pub(crate) fn runs(&mut self) -> bool {
+    pub(crate) fn is_running(&mut self) -> bool {
         self.child.try_wait().unwrap().is_none()
     }
 
     /// Waits until its API is reachable. Panics if the process exits first.
-    pub(crate) async fn answers(&mut self) {
+    pub(crate) async fn wait_for_api(&mut self) {
         until(&format!("{} answers", self.name), async || {
             let ended = self.child.try_wait().unwrap();
             assert!(ended.is_none(), "{} has ended before it answered: {ended:?}", self.name);

@@ -15,13 +15,13 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 /// A TLS-terminating proxy. It stops when dropped.
-pub(crate) struct Front {
+pub(crate) struct TlsProxy {
     pub(crate) address: SocketAddr,
     _tasks: JoinSet<()>,
 }
 
 /// Starts the proxy with a certificate for 127.0.0.1 from a new CA, which is written to `dir`.
-pub(crate) async fn front(dir: &Path, server: SocketAddr) -> Front {
+pub(crate) async fn start_tls_proxy(dir: &Path, server: SocketAddr) -> TlsProxy {
     certs::init_ca(dir, "servers").unwrap();
     let issued = certs::issue(dir, dir, &NodeName::new("server").unwrap(), &["127.0.0.1".to_owned()]).unwrap();
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
@@ -48,5 +48,5 @@ pub(crate) async fn front(dir: &Path, server: SocketAddr) -> Front {
             });
         }
     });
-    Front { address, _tasks: tasks }
+    TlsProxy { address, _tasks: tasks }
 }

@@ -34,7 +34,7 @@ pub(crate) enum Sender {
 }
 
 /// The replay state of one incarnation.
-struct Life {
+struct Incarnation {
     node: NodeName,
     health: Option<HealthCore>,
     policy: Option<Policy>,
@@ -44,7 +44,7 @@ struct Life {
     headroom: Headroom,
     directory: Directory,
     /// Inputs that were sent to a core and have not reached it yet.
-    under_way: Vec<(Mono, Sender, Told)>,
+    in_flight: Vec<(Mono, Sender, Told)>,
 }
 
 /// The findings for one incarnation.
@@ -57,38 +57,38 @@ pub(crate) struct Found {
 }
 
 /// Replays one incarnation from its start.
-pub(crate) fn follow(node: &NodeName, generation: u64, entries: &[Entry]) -> Found {
+pub(crate) fn check_wiring(node: &NodeName, generation: u64, entries: &[Entry]) -> Found {
     let own = own_record(node, entries);
     let sends = own.roles.iter().any(|role| matches!(role, Role::Prefill | Role::Router));
     let rails = if sends { own.rails.clone() } else { Vec::new() };
     let grants = entries.iter().any(|entry| matches!(entry, Entry::Snapshot(Snapshot::Ledger(_))));
-    let mut life = Life {
+    let mut incarnation = Incarnation {
         node: node.clone(),
         health: None,
         policy: None,
         ledger: None,
         mesh: None,
         reports: Reports::default(),
-        headroom: Headroom::new(node.clone(), generation, introduced(entries)),
+        headroom: Headroom::new(node.clone(), generation, initial_host_record(entries)),
         directory: Directory::new(node.clone(), rails, grants),
-        under_way: Vec::new(),
+        in_flight: Vec::new(),
     };
     let (mut found, mut end) = (Found::default(), Mono::default());
     for entry in entries {
         end = entry.now().map_or(end, |now| now.mono);
         match entry {
-            Entry::Snapshot(snapshot) => life.begin(snapshot.clone()),
+            Entry::Snapshot(snapshot) => incarnation.restore(snapshot.clone()),
             Entry::Turn(turn) => {
                 found.inputs.insert(kind(&turn.input));
-                life.turn(turn.now, &turn.input, &mut found);
+                incarnation.replay_step(turn.now, &turn.input, &mut found);
             }
-            Entry::Heard(heard, now) => life.heard(*now, heard.clone()),
+            Entry::Heard(heard, now) => incarnation.replay_event(*now, heard.clone()),
             Entry::Closed(_) => {}
             Entry::Gap(_) | Entry::Panicked(..) | Entry::Unknown(_) => panic!("{entry:?}"),
         }
     }
     let lost = |(at, _, told): &&(Mono, Sender, Told)| end.ms_since(*at) > LATE_MS && !is_published(told);
-    assert_eq!(life.under_way.iter().find(lost), None, "{node} never heard it");
+    assert_eq!(incarnation.in_flight.iter().find(lost), None, "{node} never heard it");
     found
 }
 
@@ -119,19 +119,19 @@ fn own_record<'e>(node: &NodeName, entries: &'e [Entry]) -> &'e NodeRecord {
 }
 
 /// The host record that the host published at start.
-fn introduced(entries: &[Entry]) -> HostRecord {
-    let word = entries.iter().find_map(|entry| match entry {
+fn initial_host_record(entries: &[Entry]) -> HostRecord {
+    let published = entries.iter().find_map(|entry| match entry {
         Entry::Turn(turn) => match &turn.input {
             Input::Mesh(mesh::Input::PublishHost(record)) => Some(record.clone()),
             _ => None,
         },
         _ => None,
     });
-    HostRecord { recovering: false, ..word.unwrap_or_default() }
+    HostRecord { recovering: false, ..published.unwrap_or_default() }
 }
 
-impl Life {
-    fn begin(&mut self, snapshot: Snapshot) {
+impl Incarnation {
+    fn restore(&mut self, snapshot: Snapshot) {
         match snapshot {
             Snapshot::Health(snapshot) => _ = self.health.get_or_insert_with(|| Core::restore(*snapshot)),
             Snapshot::Policy(snapshot) => _ = self.policy.get_or_insert_with(|| Core::restore(*snapshot)),
@@ -142,30 +142,30 @@ impl Life {
     }
 
     /// Replays one step of a core, and queues the inputs that its outputs cause.
-    fn turn(&mut self, now: Now, input: &Input, found: &mut Found) {
+    fn replay_step(&mut self, now: Now, input: &Input, found: &mut Found) {
         let mut steps = Vec::new();
         match input.clone() {
             Input::Health(input) => {
-                self.arrives(Told::Health(input.clone()), found);
+                self.match_input(Told::Health(input.clone()), found);
                 let core = self.health.as_mut().unwrap();
                 for output in step(core, now, input) {
                     self.reports.health_said(core, now, output, &mut steps);
                 }
             }
             Input::Policy(input) => {
-                self.arrives(Told::Policy(input.clone()), found);
+                self.match_input(Told::Policy(input.clone()), found);
                 let core = self.policy.as_mut().unwrap();
                 step(core, now, input).into_iter().for_each(|output| policy_said(output, &mut steps));
             }
             Input::Ledger(input) => {
-                self.arrives(Told::Ledger(input.clone()), found);
+                self.match_input(Told::Ledger(input.clone()), found);
                 let core = self.ledger.as_mut().unwrap();
                 for output in step(core, now, input) {
                     self.headroom.ledger_said(core, output, &mut steps);
                 }
             }
             Input::Mesh(input) => {
-                self.arrives(Told::Mesh(input.clone()), found);
+                self.match_input(Told::Mesh(input.clone()), found);
                 for output in step(self.mesh.as_mut().unwrap(), now, input) {
                     if let Output::Event(event) = output {
                         self.directory.mesh_said(event, &mut steps);
@@ -181,30 +181,30 @@ impl Life {
             };
             if let Some(told) = told {
                 let sender = self.sender(&told).unwrap_or_else(|| panic!("nobody says {told:?}"));
-                self.under_way.push((now.mono, sender, told));
+                self.in_flight.push((now.mono, sender, told));
             }
         }
     }
 
-    fn heard(&mut self, now: Now, heard: Heard) {
-        let mut say = |sender, told| self.under_way.push((now.mono, sender, told));
+    fn replay_event(&mut self, now: Now, heard: Heard) {
+        let mut enqueue = |sender, told| self.in_flight.push((now.mono, sender, told));
         let sample = |sample| Told::Health(health::Input::Sample(sample));
         match heard {
             Heard::Called { node, call: LeaseCall::Ask(ask), reply } => {
                 let told = Call::ask(node, ask, 0).answered(reply).told();
-                say(Sender::Calls, Told::Policy(told.unwrap()));
+                enqueue(Sender::Calls, Told::Policy(told.unwrap()));
             }
             Heard::Called { .. } => {}
             Heard::Tried(tried) => {
-                tried.sample().into_iter().for_each(|said| say(Sender::Attempts, sample(said)));
+                tried.sample().into_iter().for_each(|said| enqueue(Sender::Attempts, sample(said)));
                 let told = match tried.next() {
                     Next::Over(told) => told,
                     Next::Again { lease, detail } => policy::Input::TransferFailed { key: 0, lease, detail },
                 };
-                say(Sender::Attempts, Told::Policy(told));
+                enqueue(Sender::Attempts, Told::Policy(told));
             }
             Heard::Probed(probed) => {
-                probed.sample().into_iter().for_each(|said| say(Sender::Probes, sample(said)));
+                probed.sample().into_iter().for_each(|said| enqueue(Sender::Probes, sample(said)));
             }
             Heard::Missed(count) => panic!("{count} are not on the tape"),
         }
@@ -236,27 +236,32 @@ impl Life {
     }
 
     /// Matches a recorded input with the pending ones from its sender, and checks their order.
-    fn arrives(&mut self, mut told: Told, found: &mut Found) {
+    fn match_input(&mut self, mut told: Told, found: &mut Found) {
         let Some(sender) = self.sender(&told) else { return };
         if let Told::Policy(policy::Input::TransferFailed { key, .. }) = &mut told {
             *key = 0;
         }
-        let same_way = |(_, from, other): &(Mono, Sender, Told)| {
+        let same_channel = |(_, from, other): &(Mono, Sender, Told)| {
             *from == sender
                 && std::mem::discriminant(other) == std::mem::discriminant(&told)
                 && (!is_published(other) || as_published(other) == as_published(&told))
         };
-        let waiting: Vec<usize> = (0..self.under_way.len()).filter(|&index| same_way(&self.under_way[index])).collect();
-        let place = waiting.iter().position(|&index| self.under_way[index].2 == told);
+        let waiting: Vec<usize> =
+            (0..self.in_flight.len()).filter(|&index| same_channel(&self.in_flight[index])).collect();
+        let place = waiting.iter().position(|&index| self.in_flight[index].2 == told);
         let Some(place) = place else {
-            let next: Vec<_> = waiting.iter().take(2).map(|&index| &self.under_way[index].2).collect();
+            let next: Vec<_> = waiting.iter().take(2).map(|&index| &self.in_flight[index].2).collect();
             panic!("{} heard what nobody said: {told:?}; {sender:?} has said {next:?}", self.node);
         };
-        let alone = matches!(sender, Sender::Calls | Sender::Attempts | Sender::Probes);
-        assert!(place == 0 || alone || is_published(&told), "{} heard {told:?} before what was said first", self.node);
+        let is_unordered = matches!(sender, Sender::Calls | Sender::Attempts | Sender::Probes);
+        assert!(
+            place == 0 || is_unordered || is_published(&told),
+            "{} heard {told:?} before what was said first",
+            self.node
+        );
         // Superseded publications are never delivered.
         let first = if is_published(&told) { 0 } else { place };
-        waiting[first..=place].iter().rev().for_each(|&index| _ = self.under_way.remove(index));
+        waiting[first..=place].iter().rev().for_each(|&index| _ = self.in_flight.remove(index));
         *found.told.entry(sender).or_default() += 1;
     }
 }

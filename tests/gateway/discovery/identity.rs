@@ -15,8 +15,8 @@ use crate::direct::{aggregated, serves};
 use crate::engines::{Engines, Options};
 use crate::mesh::{Host, PLAIN, plain, with};
 use crate::support::common::until;
-use crate::support::http::{asks, open};
-use crate::support::tls_proxy::front;
+use crate::support::http::{json_request, open};
+use crate::support::tls_proxy::start_tls_proxy;
 
 /// An unrelated vLLM server that reports no start time.
 struct Stranger {
@@ -61,7 +61,7 @@ fn key_setting(dir: &tempfile::TempDir) -> String {
 async fn discovered_engines_get_the_operators_key_and_ca() {
     let (api, engine, dir) =
         (ApiServer::start().await, Engines::default().start(keyed()), tempfile::tempdir().unwrap());
-    let tls = front(dir.path(), engine.address()).await;
+    let tls = start_tls_proxy(dir.path(), engine.address()).await;
     api.put(&pod("a", "any", tls.address));
     let ca = format!("engine.ca={}", dir.path().join(seam::net::certs::CA_CERT).display());
     let gateway = api.gateway(&[&key_setting(&dir), &ca]).await;
@@ -141,7 +141,7 @@ async fn a_new_pod_inherits_nothing_from_the_last_one_with_its_name_and_address(
     // A request in flight keeps the old engine in the routing state, and the new one never answers a poll.
     engine.set_faults(|faults| faults.slow = 500.0);
     let long = with(plain(1), &json!({"stream": true, "max_tokens": 500}));
-    let stream = open(&gateway.url(), asks(PLAIN, &long)).await.unwrap();
+    let stream = open(&gateway.url(), json_request(PLAIN, &long)).await.unwrap();
     engine.set_faults(|faults| faults.loading = true);
     pod["metadata"]["uid"] = "second".into();
     api.put(&pod);

@@ -12,7 +12,7 @@ use crate::direct::{aggregated, serves};
 use crate::engines::Engines;
 use crate::mesh::plain;
 use crate::support::common::until;
-use crate::support::tls_proxy::front;
+use crate::support::tls_proxy::start_tls_proxy;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_resumes_from_a_bookmark_and_replaces_a_silent_connection() {
@@ -65,7 +65,7 @@ async fn missed_changes_are_found_by_a_new_list() {
 async fn known_engines_serve_while_the_api_server_refuses_or_is_down() {
     let (api, engine) = (ApiServer::start().await, Engines::default().start(aggregated()));
     let dir = tempfile::tempdir().unwrap();
-    let (tls, token) = (front(dir.path(), api.address).await, dir.path().join("token"));
+    let (tls, token) = (start_tls_proxy(dir.path(), api.address).await, dir.path().join("token"));
     std::fs::write(&token, "first\n").unwrap();
     api.change(|cluster| cluster.token = Some("first".to_owned()));
     api.put(&pod("a", "any", engine.address()));
@@ -137,7 +137,7 @@ impl Drop for KillOnDrop {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_a_pod_the_banner_and_seamctl_name_a_selector_that_matches_nothing() {
     let (api, dir) = (ApiServer::start().await, tempfile::tempdir().unwrap());
-    let (tls, token) = (front(dir.path(), api.address).await, dir.path().join("token"));
+    let (tls, token) = (start_tls_proxy(dir.path(), api.address).await, dir.path().join("token"));
     std::fs::write(&token, "abc").unwrap();
     api.change(|cluster| cluster.token = Some("abc".to_owned()));
     let mut command = agent("--service-discovery --selector app=typo --service-discovery-namespace llm");

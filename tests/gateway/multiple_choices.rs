@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::engines::{Leg, Options, expected_texts, options};
 use crate::mesh::{Mesh, PLAIN, chat, end, long, plain, route, with};
 use crate::support::common::until;
-use crate::support::http::{asks, open, post};
+use crate::support::http::{json_request, open, post};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_choice_gets_its_own_legs_and_the_response_matches_one_engine() {
@@ -56,7 +56,7 @@ async fn an_invalid_part_or_a_client_disconnect_cancels_all_parts() {
     let streamed = gateway.ask(PLAIN, &with(too_long, &json!({"stream": true}))).await;
     assert!(streamed.text().contains("maximum context length") && !streamed.text().contains("[DONE]"));
     let endless = with(plain(1), &json!({"n": 3, "stream": true, "max_tokens": 9_000}));
-    let opened = open(&gateway.url(), asks(PLAIN, &endless)).await.unwrap();
+    let opened = open(&gateway.url(), json_request(PLAIN, &endless)).await.unwrap();
     gateway.shows("seam_gateway_requests{state=\"answering\"} 3").await;
     drop(opened);
     until("nothing is under way", async || gateway.busy().await.is_empty()).await;
