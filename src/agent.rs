@@ -11,8 +11,21 @@
 //!   └────── directory ◀── mesh events
 //! ```
 //!
-//! [`host`](crate::cores::host) decides what passes between these parts, and this module performs it. `actors` owns the
-//! cores, `traffic` runs probes and transfers, `api` is the control API, and `gateway` serves clients.
+//! [`host`](crate::cores::host) decides what passes between these parts, and this module performs it. A module imports
+//! only from the rows below its own:
+//!
+//! | modules | job |
+//! | --- | --- |
+//! | this file, `start`, `reload`, `launch` | wiring, startup, reload and shutdown |
+//! | `api` | the routes of the control API |
+//! | `service`, `gauges` | the API's operations, the RPC handler, and gauges |
+//! | `parts` | the list of all parts |
+//! | `gateway`, `effects` | the data plane; the outputs of the cores |
+//! | `engine`, `traffic` | engine polling and discovery; probes and transfers |
+//! | `console` | the event history, and operators' orders |
+//! | `rpc`, `supervisor`, `errors` | RPCs between agents; restarts; error types |
+//! | `actors` | the owners of the cores, the mesh and the journal |
+//! | `server`, `http` and the small modules | the HTTP server and client, the clock, the decision store |
 
 mod actors;
 pub(crate) mod addresses;
@@ -20,16 +33,19 @@ pub mod api;
 mod arrivals;
 mod clock;
 mod console;
+mod effects;
 pub(crate) mod engine;
+mod errors;
 mod exit;
 pub(crate) mod folder;
 pub(crate) mod gateway;
 mod gauges;
 pub(crate) mod http;
 pub(crate) mod launch;
-mod links;
-mod questions;
+mod parts;
 pub mod reload;
+mod rpc;
+mod server;
 pub mod service;
 mod settings;
 mod start;
@@ -53,34 +69,33 @@ use crate::base::model::{NodeName, PAGE_BYTES, Role};
 use crate::cores::console::Kind;
 use crate::cores::host::directory::Directory;
 use crate::cores::ledger::Stage;
-use crate::io::arena::{Arena, ArenaError};
+use crate::io::arena::Arena;
 use crate::io::config::{AgentConfig, ArenaConfig, Config};
 use crate::io::metrics::Metrics;
-use crate::io::net::{NetError, TlsError};
-use crate::io::transport::mock::InvalidFaults;
+use actors::handles::{Answering, Links};
 use actors::ledger::Past;
-use actors::mesh::{MeshHandle, MeshStartError};
+use actors::mesh::MeshHandle;
 use actors::owner::Owner;
-use actors::steps::MAX_EVENTS;
 pub use actors::{journal, mesh};
-use actors::{lease_calls, steps};
-use addresses::{Addresses, NoAddress};
-use api::{ApiError, ApiServer};
+use addresses::Addresses;
+use console::OrderApplier;
+use effects::lease_calls;
+use effects::steps::{self, Executor, MAX_EVENTS};
+use engine::admin::EngineAdmin;
+pub use errors::StartError;
 pub use exit::exit;
-use folder::{Folder, FolderError, HeldFile};
-use links::{Answering, Links};
+use folder::{Folder, HeldFile};
+pub use gateway::REQUEST_LOG;
+use parts::Parts;
+use server::ApiServer;
 use service::{Agency, Holders, Service};
 use start::{
-    host_record, identity, keep, moved, node_record, prepare_journal, random, serve_api, start_cores, start_mesh,
+    host_record, identity, keep, moved, node_record, prepare_journal, random, serve_api, start_cores, start_gateway,
+    start_mesh,
 };
 use traffic::transfer::Transfers;
 use traffic::{probe, rails, transfer};
 
-/// The tracing target of the gateway's per-request log line.
-pub const REQUEST_LOG: &str = "seam::agent::serve::gateway::account";
-
-/// Mailbox capacity of one core, including requests that await a response.
-const MAX_WAITING: usize = 16_384;
 /// Timeout for releasing leases during shutdown.
 const HAND_BACK_LIMIT: Duration = Duration::from_secs(2);
 /// Shutdown's timeout for outgoing transfers, and for incoming ones that have a lease.
@@ -89,63 +104,10 @@ const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 /// Timeout for flushing the journal during shutdown.
 const JOURNAL_LIMIT: Duration = Duration::from_secs(5);
 
-/// An error that prevents an agent from starting.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The certificate is unusable.
-    #[error("tls: {0}")]
-    Tls(#[from] TlsError),
-    /// A directory is locked by another agent, or is not writable.
-    #[error(transparent)]
-    Folder(#[from] FolderError),
-    /// The arena could not be opened.
-    #[error("arena: {0}")]
-    Arena(#[from] ArenaError),
-    /// An advertised name does not resolve.
-    #[error(transparent)]
-    Address(#[from] NoAddress),
-    /// The mesh failed to start.
-    #[error("mesh: {0}")]
-    Mesh(#[from] MeshStartError),
-    /// A rail's endpoint could not be opened.
-    #[error("rails.{rail}: {source}")]
-    Rail {
-        /// The rail's name.
-        rail: String,
-        /// The cause.
-        source: NetError,
-    },
-    /// A rail's fault injection settings are invalid.
-    #[error("rails.{rail}: {source}")]
-    Faults {
-        /// The rail's name.
-        rail: String,
-        /// The cause.
-        source: InvalidFaults,
-    },
-    /// Every rail's backend failed to start.
-    #[error("rails.{rail}.backend: {detail}; no other rail started")]
-    Backend {
-        /// The last rail that failed.
-        rail: String,
-        /// The cause.
-        detail: String,
-    },
-    /// The HTTP API failed to start.
-    #[error("{0}")]
-    Api(#[from] ApiError),
-    /// An actor did not start.
-    #[error("actor: {0}")]
-    Actor(#[from] ractor::SpawnErr),
-    /// The system's random number source failed.
-    #[error("random numbers: {0}")]
-    Random(getrandom::Error),
-}
-
 /// A running agent.
 pub struct Agent {
     node: NodeName,
-    links: Arc<Links>,
+    parts: Arc<Parts>,
     service: Service,
     api: ApiServer,
     gateway: Option<ApiServer>,
@@ -167,7 +129,7 @@ impl Agent {
     /// [`StartError`] names the part of the configuration that is at fault.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         let agent = Self::start_boxed(config.into()).await?;
-        agent.links.direct.logs_first_status.store(true, Ordering::Relaxed);
+        agent.parts.direct.logs_first_status.store(true, Ordering::Relaxed);
         Ok(agent)
     }
 
@@ -177,11 +139,11 @@ impl Agent {
     fn start_boxed(config: AgentConfig) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             let metrics = Arc::new(Metrics::new(config.policy.profile.as_str(), config.metrics.max_paths));
-            let links = Arc::new(Links::new(metrics));
+            let parts = Arc::new(Parts::new(metrics));
             let (supervisor, ended) = supervisor::start().await?;
-            let agent = Self::assemble(Arc::new(config), links.clone(), supervisor.clone(), ended).await;
+            let agent = Self::assemble(Arc::new(config), parts.clone(), supervisor.clone(), ended).await;
             if agent.is_err() {
-                take_down(&links, &supervisor).await;
+                take_down(&parts, &supervisor).await;
             }
             agent
         })
@@ -189,11 +151,11 @@ impl Agent {
 
     async fn assemble(
         config: Arc<AgentConfig>,
-        links: Arc<Links>,
+        parts: Arc<Parts>,
         supervisor: ActorRef<supervisor::Message>,
         supervisor_ended: JoinHandle<()>,
     ) -> Result<Self, StartError> {
-        let node = config.node.name.clone();
+        let (node, links) = (config.node.name.clone(), parts.links.clone());
         config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let hold = || Folder::hold("node.data_dir", &config.node.data_dir, &node);
         let data_dir = (!config.fallbacks.no_data_dir).then(hold).transpose()?;
@@ -209,7 +171,7 @@ impl Agent {
         let (running, current) = watch::channel(config.clone());
         links.metrics.configured(config.policy.profile.as_str(), &config.hash());
         let mut tasks = JoinSet::new();
-        tasks.spawn(supervisor::vital("lateness", links.lateness.clone().watch(!config.rails.is_empty())));
+        tasks.spawn(supervisor::vital("lateness", parts.traffic.lateness.clone().watch(!config.rails.is_empty())));
 
         let (events, heard) = mpsc::channel(MAX_EVENTS);
         let kept = prepare_journal(&config, current.clone(), &links, data_dir.as_ref())?;
@@ -217,39 +179,62 @@ impl Agent {
         let mesh = start_mesh(&config, told.mesh, &identity, &links, events, kept).await?;
         let generation = mesh.generation();
         let _ = links.mesh.set(mesh);
-        let rails = rails::start(&config, &identity, &arena, &links)?;
-        let _ = links.rails.set(rails.clone());
+        let rails = rails::start(&config, &identity, &arena, &links, &parts.inbound, &parts.traffic.lateness)?;
+        let _ = parts.traffic.rails.set(rails.clone());
         if let Some(hosted) = engine::HostedEngines::new(&config)? {
-            let _ = links.hosted.set(hosted);
+            let _ = parts.hosted.set(hosted);
         }
         let records = rails::records(&config, &rails, &told);
         let own_record = node_record(&config, &identity, records.clone());
-        start_cores(&config, &links, generation, &own_record, &supervisor).await?;
+        let executor = Arc::new(Executor::new(
+            links.clone(),
+            parts.store.clone(),
+            parts.console.clone(),
+            parts.inbound.clone(),
+            parts.traffic.clone(),
+        ));
+        start_cores(&config, &parts, &executor, generation, &own_record, &supervisor).await?;
 
         let rails = settings::own(&config, &records).rails;
         let directory = Directory::new(node.clone(), rails, links.ledger.get().is_some());
-        tasks.spawn(supervisor::vital("directory", steps::follow(links.clone(), directory, heard)));
+        tasks.spawn(supervisor::vital("directory", steps::follow(executor, directory, heard)));
         let transfers = Transfers::default();
-        keep(&supervisor, "transfer", transfer::starter(transfers.clone(), links.clone()))?;
-        let _ = links.transfers.set(transfers);
-        let prober = probe::Settings { config: current.clone(), seed: random()? };
-        keep(&supervisor, "probe", probe::starter(links.clone(), prober))?;
-        tasks.spawn(supervisor::vital("gauges", gauges::keep(links.clone(), node.clone())));
+        keep(
+            &supervisor,
+            "transfer",
+            transfer::starter(transfers.clone(), parts.traffic.clone(), parts.store.clone()),
+        )?;
+        let _ = parts.traffic.transfers.set(transfers);
+        let hosted = parts.hosted.get().cloned();
+        let prober = probe::Settings { config: current.clone(), seed: random()?, has_hosted_engines: hosted.is_some() };
+        keep(&supervisor, "probe", probe::starter(parts.traffic.clone(), prober))?;
+        tasks.spawn(supervisor::vital("gauges", gauges::keep(parts.clone(), node.clone())));
         let _ = links.own_record.set(own_record.clone().into());
-        let moved = moved(links.clone(), config.clone());
+        let moved = moved(parts.clone(), config.clone());
         let follow = addresses::follow(Arc::new(config.base.clone()), told, addresses::System, moved);
         tasks.spawn(supervisor::vital("addresses", follow));
         if let Some(mesh) = links.mesh.get() {
             mesh.publish_node(own_record.clone());
             if links.ledger.get().is_none() {
                 // With a ledger, its first output publishes the host record, including the recovery state.
-                mesh.publish_host(host_record(&links));
+                mesh.publish_host(host_record(&parts));
             }
         }
 
         let reloads = Arc::new(AtomicU64::new(0));
-        let agency = Arc::new(Agency {
+        let engine_admin = EngineAdmin { direct: parts.direct.clone(), config: current.clone() };
+        let order_applier = Arc::new(OrderApplier {
             links: links.clone(),
+            console: parts.console.clone(),
+            config: current.clone(),
+            node: node.clone(),
+            generation,
+        });
+        let agency = Arc::new(Agency {
+            parts: parts.clone(),
+            links: links.clone(),
+            engine_admin: engine_admin.clone(),
+            order_applier: order_applier.clone(),
             arena_bytes: config.arena.as_ref().map(|_| arena.size()),
             node: node.clone(),
             record: own_record,
@@ -264,28 +249,30 @@ impl Agent {
         // Weak, to avoid a cycle: `Agency` holds the links.
         let answering: Weak<dyn Answering> = Arc::downgrade(&agency) as Weak<dyn Answering>;
         let _ = links.answering.set(answering);
-        links.console.memory.note(&node, Kind::Start, format!("{node} started"));
-        tasks.spawn(supervisor::vital("console", console::keep(agency.clone())));
+        parts.console.memory.note(&node, Kind::Start, format!("{node} started"));
+        tasks.spawn(supervisor::vital("console", order_applier.run()));
         let service = Service::of(agency);
         links.router.configure(&config);
-        if links.hosted.get().is_some() {
-            tasks.spawn(supervisor::vital("engine", engine::hosted::watch(links.clone(), generation, current.clone())));
+        if let Some(hosted) = hosted.clone() {
+            let memory = parts.console.memory.clone();
+            let watch = engine::hosted::watch(links.clone(), hosted, memory, generation, current.clone());
+            tasks.spawn(supervisor::vital("engine", watch));
         }
-        if config.gateway.is_some() {
-            links.direct.configure(&links, engine::direct::load(&config)?);
-            tasks.spawn(supervisor::vital("direct engines", engine::direct::watch(links.clone())));
-            tasks.spawn(supervisor::vital("discovery", engine::discovery::run(links.clone())));
+        let has_gateway = config.gateway.is_some();
+        if has_gateway {
+            parts.direct.configure(engine::direct::load(&config)?);
+            tasks.spawn(supervisor::vital("direct engines", engine::direct::watch(parts.direct.clone())));
+            tasks.spawn(supervisor::vital("discovery", engine::discovery::run(parts.direct.clone())));
         }
-        if links.hosted.get().is_some() || config.gateway.is_some() {
-            tasks.spawn(supervisor::vital("trials", engine::trial::run(links.clone(), current.clone())));
+        if hosted.is_some() || has_gateway {
+            let trials = engine::trial::schedule::run(links.clone(), hosted.clone(), current.clone());
+            tasks.spawn(supervisor::vital("trials", trials));
         }
-        if config.gateway.is_some() || config.has_role(Role::Router) {
-            tasks.spawn(supervisor::vital("hosts", gateway::follow(links.clone(), node.clone())));
+        if has_gateway || config.has_role(Role::Router) {
+            tasks.spawn(supervisor::vital("hosts", gateway::follow(links.clone(), hosted, node.clone(), has_gateway)));
         }
         let gateway = match &config.gateway {
-            Some(gateway) => {
-                Some(gateway::start(gateway, current, (&links, service.clone()), (node.clone(), generation)).await?)
-            }
+            Some(gateway) => Some(start_gateway(gateway, current, &parts, engine_admin, generation).await?),
             None => None,
         };
         let metrics = match config.metrics.bind {
@@ -297,7 +284,7 @@ impl Agent {
         tracing::info!(%node, generation, api = %api.address(), config = %config.hash(), "started");
         Ok(Self {
             node,
-            links,
+            parts,
             service,
             api,
             gateway,
@@ -339,13 +326,13 @@ impl Agent {
     /// The address at which peers reach the mesh endpoint.
     #[must_use]
     pub fn mesh_addr(&self) -> Option<SocketAddr> {
-        self.links.mesh.get().map(MeshHandle::addr)
+        self.parts.links.mesh.get().map(MeshHandle::addr)
     }
 
     /// The agent's metrics.
     #[must_use]
     pub fn metrics(&self) -> &Metrics {
-        &self.links.metrics
+        &self.parts.links.metrics
     }
 
     /// The API's operations, callable without HTTP.
@@ -357,7 +344,7 @@ impl Agent {
     /// Shuts down gracefully: refuses new work, waits for transfers, releases leases and leaves the mesh.
     pub async fn shutdown(mut self) {
         if let Some(gateway) = self.gateway.take() {
-            if let Some(link) = self.links.gateway.get() {
+            if let Some(link) = self.parts.gateway.get() {
                 link.mark_stopping();
             }
             // Keep serving for the notice period, so that load balancers see the shutdown first.
@@ -366,9 +353,9 @@ impl Agent {
             gateway.shutdown().await;
         }
         self.service.close();
-        self.links.doors.leave(|word| self.links.tell_own_ledger(word));
+        self.parts.links.doors.leave(|word| self.parts.links.tell_own_ledger(word));
         let ended = Instant::now() + DRAIN_LIMIT;
-        while awaits_bytes(&self.links).await && Instant::now() < ended {
+        while awaits_bytes(&self.parts).await && Instant::now() < ended {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         self.api.shutdown().await;
@@ -376,20 +363,20 @@ impl Agent {
             metrics.shutdown().await;
         }
         // Leases that are not released in time expire by their TTL.
-        let _ = tokio::time::timeout(HAND_BACK_LIMIT, hand_back(&self.links, &self.service, &self.node)).await;
+        let _ = tokio::time::timeout(HAND_BACK_LIMIT, hand_back(&self.parts.links, &self.service, &self.node)).await;
         self.watch.abort();
-        if let Some(rails) = self.links.rails.get() {
+        if let Some(rails) = self.parts.traffic.rails.get() {
             rails.close().await;
         }
         let past = start::past(&self.config.borrow());
-        end_life(&self.links, &past).await;
+        end_life(&self.parts.links, &past).await;
         self.tasks.shutdown().await;
-        take_down(&self.links, &self.supervisor).await;
+        take_down(&self.parts, &self.supervisor).await;
     }
 
     /// Liveness check: whether every core still takes steps. The caller must apply a timeout.
     pub async fn alive(&self) -> bool {
-        let Links { health, policy, ledger, .. } = &*self.links;
+        let Links { health, policy, ledger, .. } = &*self.parts.links;
         let health = async { OptionFuture::from(health.get().map(Owner::turn)).await != Some(false) };
         let policy = async { OptionFuture::from(policy.get().map(Owner::turn)).await != Some(false) };
         let ledger = async { OptionFuture::from(ledger.get().map(Owner::turn)).await != Some(false) };
@@ -399,11 +386,11 @@ impl Agent {
 }
 
 /// Whether an outgoing transfer is in flight, or an incoming one is in flight or may start.
-async fn awaits_bytes(links: &Links) -> bool {
-    if links.transfers.get().is_some_and(|transfers| transfers.running() > 0) {
+async fn awaits_bytes(parts: &Parts) -> bool {
+    if parts.traffic.transfers.get().is_some_and(|transfers| transfers.running() > 0) {
         return true;
     }
-    let Some(ledger) = links.ledger.get() else { return false };
+    let Some(ledger) = parts.links.ledger.get() else { return false };
     let granted = ledger.read(|ledger, _| ledger.held().any(|held| held.stage == Stage::Granted)).await;
     matches!(granted, Ok(Some(true)))
 }
@@ -417,8 +404,9 @@ async fn end_life(links: &Links, past: &Past) {
 }
 
 /// Stops whatever has been started.
-async fn take_down(links: &Links, supervisor: &ActorRef<supervisor::Message>) {
-    if let Some(rails) = links.rails.get() {
+async fn take_down(parts: &Parts, supervisor: &ActorRef<supervisor::Message>) {
+    let links = &parts.links;
+    if let Some(rails) = parts.traffic.rails.get() {
         rails.close().await;
     }
     if let Some(mesh) = links.mesh.get() {

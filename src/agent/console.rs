@@ -1,8 +1,6 @@
-//! The agent's side of the [console](crate::cores::console): it keeps the last hour's events, applies orders, and queries all
-//! members for an overview. None of this is on the request path.
+//! The agent's side of the [console](crate::cores::console): it keeps the last hour's events, stores and applies
+//! orders, and caches the overview. None of this is on the request path.
 
-pub(crate) mod drain;
-mod gather;
 mod memory;
 mod obey;
 mod orders;
@@ -13,21 +11,27 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-pub(crate) use gather::{Said, ask_all};
+use crate::agent::actors::handles::Links;
 pub(crate) use memory::Memory;
-pub(crate) use obey::keep;
-pub(crate) use orders::Orders;
+pub(crate) use obey::OrderApplier;
+use orders::Orders;
 
 /// An agent's console state.
-#[derive(Default)]
 pub(crate) struct Console {
-    pub(crate) memory: Memory,
+    pub(crate) memory: Arc<Memory>,
     pub(crate) orders: Orders,
-    pub(crate) drain_timers: drain::DrainTimers,
     /// The newest overview, shared by all viewers.
     pub(crate) seen: Mutex<Option<Seen>>,
     /// The time of the last order given here. A change makes streams refresh at once.
     pub(crate) given: watch::Sender<Option<Instant>>,
+}
+
+impl Console {
+    pub(crate) fn new(links: Arc<Links>) -> Self {
+        let memory = Arc::new(Memory::default());
+        let orders = Orders::new(links, memory.clone());
+        Self { memory, orders, seen: Mutex::default(), given: watch::Sender::default() }
+    }
 }
 
 /// A cached [`Overview`](crate::cores::console::Overview).

@@ -7,11 +7,13 @@
 //!            discovery.rs: Kubernetes pods
 //! ```
 
+pub(crate) mod admin;
 mod client;
 pub(crate) mod credentials;
 mod detect;
 pub(crate) mod direct;
 pub(crate) mod discovery;
+pub(crate) mod drain;
 mod fetcher;
 pub(crate) mod hosted;
 mod poller;

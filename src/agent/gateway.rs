@@ -11,6 +11,7 @@
 mod accounting;
 mod body;
 mod call;
+mod caller;
 mod choices;
 mod dispatch;
 mod dropped_secrets;
@@ -29,77 +30,65 @@ mod orphans;
 mod peers;
 mod proxy;
 mod relay;
+mod state;
 mod stream_start;
 mod traces;
 mod transfers;
 mod workers;
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 
 use axum::extract::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-use crate::agent::api::{ApiError, ApiServer, Limits, serve_apart};
+use crate::agent::actors::handles::Links;
+use crate::agent::engine::admin::EngineAdmin;
 use crate::agent::http::Engines;
-use crate::agent::links::Links;
-use crate::agent::service::Service;
-use crate::base::model::{Generation, NodeName, Workload, WorkloadName};
-use crate::cores::routing::{RequestRecord, Span, TransferTimer};
-use crate::io::config::{AgentConfig, GatewayConfig, GatewayOptions};
-pub(crate) use handles::{ClientAccess, GatewayHandle, RouterHandle};
+use crate::agent::server::{Access, ApiError, ApiServer, Limits, ServerState, Sockets};
+use crate::base::model::{Generation, NodeName};
+use crate::io::config::{AgentConfig, GatewayConfig};
+pub use accounting::REQUEST_LOG;
+pub(crate) use handles::{ClientAccess, GatewayHandle};
 pub(crate) use keys::Keys;
 pub(crate) use kv::{KvOffer, SIDE_CHANNEL};
-pub(in crate::agent) use leases::ask;
 pub(crate) use log::Log;
 pub(crate) use members::follow;
 pub(crate) use peers::stream_updates;
+use state::Gateway;
 
 /// The limit on all bodies together, in KiB: ten thousand conversations of 400 KB.
 const MAX_BODIES_KIB: usize = 4 << 20;
 
-/// What all requests share.
-pub(crate) struct Gateway {
-    links: Arc<Links>,
-    service: Service,
-    node: NodeName,
-    /// The start of every request name that this gateway generates.
-    name_prefix: String,
-    config: watch::Receiver<Arc<AgentConfig>>,
-    /// The workload classes, cached for the configuration that they came from.
-    classes: Mutex<(Weak<AgentConfig>, Arc<[Workload]>)>,
-    pool: Engines,
-    leases: leases::Leases,
-    transfers: Mutex<TransferTimer>,
-    handle: Arc<GatewayHandle>,
-    /// One permit for each KiB of request bodies.
-    body_permits: Arc<Semaphore>,
-    requests: AtomicU64,
-    spans: mpsc::Sender<(Span, RequestRecord)>,
+/// What a gateway shares with the rest of its agent.
+pub(crate) struct Dependencies {
+    pub(crate) links: Arc<Links>,
+    pub(crate) handle: Arc<GatewayHandle>,
+    pub(crate) log: Arc<Log>,
+    pub(crate) engines: EngineAdmin,
 }
 
 /// Starts to listen.
 ///
 /// # Errors
-/// The address cannot be bound, or a file with keys is invalid.
+/// The address cannot be bound.
 pub(crate) async fn start(
     gateway: &GatewayConfig,
     config: watch::Receiver<Arc<AgentConfig>>,
-    (links, service): (&Arc<Links>, Service),
+    Dependencies { links, handle, log, engines }: Dependencies,
     (node, generation): (NodeName, Generation),
 ) -> Result<ApiServer, ApiError> {
     let current = config.borrow().clone();
-    let handle = Arc::new(GatewayHandle::new(ClientAccess::load(&current)?));
-    let _ = links.gateway.set(handle.clone());
     let protocols = handle.protocols();
     let (spans, unsent) = mpsc::channel(traces::MAX_UNSENT);
     let shared = Arc::new(Gateway {
-        leases: leases::Leases::start(links.clone(), node.clone(), generation),
+        leases: Arc::new(leases::Leases::start(links.clone(), node.clone(), generation)),
         transfers: Mutex::default(),
         links: links.clone(),
-        service,
+        engines,
+        log,
         name_prefix: format!("{node}.{generation}.g"),
         node,
         classes: Mutex::default(),
@@ -118,46 +107,9 @@ pub(crate) async fn start(
     });
     let head_timeout = current.gateway_options.idle_timeout();
     let limits = Limits { connections: 16_384, head_timeout, grace: gateway.drain, ..Limits::default() };
-    let names = ("gateway.bind", "gateway_connections");
-    let server = serve_apart(names, (gateway.bind, protocols), service, links.metrics.clone(), limits).await?;
+    let sockets = Sockets::bind("gateway.bind", gateway.bind).await?;
+    let state = ServerState::new(links.metrics.clone(), limits, Access::default());
+    let server = sockets.serve(service, state, protocols, "gateway_connections");
     tracing::info!(address = %server.address(), "gateway is listening");
     Ok(server)
-}
-
-/// Marks a response that came from an engine, and so has that engine's CORS headers.
-#[derive(Clone, Copy)]
-struct FromEngine;
-
-impl Gateway {
-    /// A number and a name that no other request has; the name not even on other gateways.
-    fn next_request(&self) -> (u64, String) {
-        let number = self.requests.fetch_add(1, Ordering::Relaxed);
-        (number, [self.name_prefix.as_str(), &number.to_string()].concat())
-    }
-
-    /// Reads the current `[gateway]`.
-    fn configured<T>(&self, read: impl FnOnce(&GatewayConfig) -> T) -> T {
-        match &self.config.borrow().gateway {
-            Some(config) => read(config),
-            None => read(&GatewayConfig::default()),
-        }
-    }
-
-    /// Reads the keys that were added to it since 0.2.
-    fn option<T>(&self, read: impl FnOnce(&GatewayOptions) -> T) -> T {
-        read(&self.config.borrow().gateway_options)
-    }
-
-    fn classes(&self) -> Arc<[Workload]> {
-        let (config, mut cached) = (self.config.borrow(), self.classes.lock().unwrap_or_else(PoisonError::into_inner));
-        if !std::ptr::eq(cached.0.as_ptr(), Arc::as_ptr(&config)) {
-            *cached = (Arc::downgrade(&config), config.workloads().into());
-        }
-        cached.1.clone()
-    }
-
-    /// The class that a request is counted in if it is rejected before it has one.
-    fn default_workload(&self) -> WorkloadName {
-        self.configured(|config| config.workload.clone())
-    }
 }

@@ -1,5 +1,6 @@
 //! Samples the agent's state once a second and publishes it as gauges, off the request path.
 
+mod counters;
 mod engines;
 mod mesh;
 mod rails;
@@ -8,10 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::agent::links::Links;
+use crate::agent::actors::handles::Links;
+use crate::agent::parts::Parts;
 use crate::base::model::{NodeName, PathId, PathState};
 use crate::cores::console::unknown::known_kv_bytes;
 use crate::cores::ledger::Stage;
+use counters::Counted;
 
 /// The sampling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -19,7 +22,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const UPKEEP_INTERVALS: u32 = 5;
 
 /// Sets the gauges until it is dropped.
-pub(crate) async fn keep(links: Arc<Links>, node: NodeName) {
+pub(crate) async fn keep(parts: Arc<Parts>, node: NodeName) {
+    let links = &parts.links;
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut counted, mut told) = (Counted::default(), rails::Told::default());
@@ -28,38 +32,22 @@ pub(crate) async fn keep(links: Arc<Links>, node: NodeName) {
     let mut beyond = BTreeSet::new();
     for round in 0u32.. {
         interval.tick().await;
-        paths_and_pools(&links, &node, &mut refused_paths, &mut beyond).await;
-        leases(&links).await;
-        mesh::keep(&links, &mut counted).await;
-        engines::update(&links, &mut previous);
-        if let Some(gateway) = links.gateway.get() {
+        paths_and_pools(links, &node, &mut refused_paths, &mut beyond).await;
+        leases(links).await;
+        mesh::keep(links, &mut counted).await;
+        engines::update(&parts, INTERVAL, &mut previous);
+        if let Some(gateway) = parts.gateway.get() {
             for (phase, requests) in gateway.requests_by_phase() {
                 links.metrics.set("seam_gateway_requests", &[phase.as_str()], requests as f64);
             }
         }
-        rails::keep(&links, &mut told);
-        links.metrics.set("seam_node_late_ratio", &[], links.lateness.take_ratio());
+        if let Some(rails) = parts.traffic.rails.get() {
+            rails::keep(&links.metrics, rails, &mut told);
+        }
+        links.metrics.set("seam_node_late_ratio", &[], parts.traffic.lateness.take_ratio());
         if round % UPKEEP_INTERVALS == 0 {
             links.metrics.run_upkeep();
         }
-    }
-}
-
-/// The last exported totals of counters that other components own.
-struct Counted<K>(BTreeMap<K, u64>);
-
-impl<K> Default for Counted<K> {
-    fn default() -> Self {
-        Self(BTreeMap::new())
-    }
-}
-
-impl<K: Ord> Counted<K> {
-    /// The increase since the last call, if any.
-    fn news(&mut self, key: K, total: u64) -> Option<u64> {
-        let told = self.0.entry(key).or_default();
-        let news = total.saturating_sub(std::mem::replace(told, total));
-        (news > 0).then_some(news)
     }
 }
 

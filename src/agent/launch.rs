@@ -36,15 +36,15 @@ pub fn shutdown_timeout(agent: &Agent) -> Duration {
 /// The gateway's engines, once each that it watches itself has been polled, or after `timeout`. Their first statuses are
 /// not logged until this returns, so that the caller can print them.
 pub async fn first_statuses(agent: &Agent, timeout: Duration) -> Vec<EngineView> {
-    let links = &agent.links;
+    let (parts, links) = (&agent.parts, &agent.parts.links);
     let views = || links.router.read(|fleet, now| fleet.views(now));
     let mut changes = links.router.subscribe();
     let is_pending = |engine: &EngineView| engine.agent.is_none() && engine.state == State::Unknown;
     let all_polled = async {
-        links.direct.discovery.first_result().await;
+        parts.direct.discovery.first_result().await;
         while views().iter().any(is_pending) && changes.changed().await.is_ok() {}
     };
     let _ = tokio::time::timeout(timeout, all_polled).await;
-    links.direct.logs_first_status.store(true, Ordering::Relaxed);
+    parts.direct.logs_first_status.store(true, Ordering::Relaxed);
     views()
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use super::mesh::MeshHandle;
 use super::start::load_identity;
 use super::{Agent, engine, gateway, settings};
-use crate::agent::api::{Access, ApiError};
+use crate::agent::server::{Access, ApiError};
 use crate::cores::console::{Kind, names};
 use crate::cores::{health, ledger, policy};
 use crate::io::config::{AgentConfig, ConfigError, ConfigSource, GatewayConfig, TransferConfig};
@@ -61,9 +61,9 @@ impl Agent {
                 }
                 let config = self.config.borrow().hash();
                 tracing::info!(changed = ?reloaded.changed, %config, "reloaded the configuration and the files that it names");
-                self.links.metrics.reloaded("ok");
+                self.parts.links.metrics.reloaded("ok");
                 let changed = if reloaded.changed.is_empty() { "no key".to_owned() } else { names(&reloaded.changed) };
-                self.links.console.memory.note(
+                self.parts.console.memory.note(
                     &self.node,
                     Kind::Reload,
                     format!("{} reloaded: {changed} changed", self.node),
@@ -71,8 +71,8 @@ impl Agent {
             }
             Err(error) => {
                 tracing::error!(%error, "reload failed; keeping the old configuration");
-                self.links.metrics.reloaded("refused");
-                self.links.console.memory.note(&self.node, Kind::Reload, format!("{} refused a reload", self.node));
+                self.parts.links.metrics.reloaded("refused");
+                self.parts.console.memory.note(&self.node, Kind::Reload, format!("{} refused a reload", self.node));
             }
         }
         result
@@ -94,16 +94,16 @@ impl Agent {
         });
         let (new, config, access, clients, (hosted_credentials, direct), identity) = read.await?;
         // An order applied concurrently would send the policy the old configuration.
-        let _paused = self.links.console.orders.paused().await;
+        let _paused = self.parts.console.orders.paused().await;
         if let Some(identity) = identity {
             self.set_identity(&identity)?;
         }
         self.api.set_access(access);
-        if let Some(gateway) = self.links.gateway.get() {
+        if let Some(gateway) = self.parts.gateway.get() {
             gateway.set_access(clients);
-            self.links.direct.configure(&self.links, direct);
+            self.parts.direct.configure(direct);
         }
-        let hosted = self.links.hosted.get();
+        let hosted = self.parts.hosted.get();
         if let Some(hosted) = hosted {
             hosted.set_credentials(hosted_credentials);
         }
@@ -111,28 +111,30 @@ impl Agent {
         let reloaded = Reloaded { changed: differences(&old, &config), at_next_start: differences(&config, &new) };
         // Before the cores get it, so that no decision carries a hash that the status does not show yet.
         let config = Arc::new(config);
-        self.links.metrics.configured(config.policy.profile.as_str(), &config.hash());
+        self.parts.links.metrics.configured(config.policy.profile.as_str(), &config.hash());
         self.config.send_replace(config.clone());
-        self.links.router.configure(&config);
-        self.links.tell_health(health::Input::Configure(settings::health(&config)));
-        self.links.tell_policy(policy::Input::Configure(Box::new(self.links.policy_settings(&config))));
+        self.parts.links.router.configure(&config);
+        self.parts.links.tell_health(health::Input::Configure(settings::health(&config)));
+        self.parts
+            .links
+            .tell_policy(policy::Input::Configure(Box::new(self.parts.console.orders.policy_settings(&config))));
         if let Some(terms) = hosted.map_or_else(|| settings::ledger(&config, None), |it| it.ledger_settings(&config)) {
-            self.links.tell_ledger(ledger::Input::Configure(Box::new(terms)));
+            self.parts.links.tell_ledger(ledger::Input::Configure(Box::new(terms)));
         }
         self.reloads.fetch_add(1, Ordering::Relaxed);
         Ok(reloaded)
     }
 
     fn identity(&self) -> Option<NodeIdentity> {
-        self.links.mesh.get().map(MeshHandle::identity)
+        self.parts.links.mesh.get().map(MeshHandle::identity)
     }
 
     fn set_identity(&self, identity: &NodeIdentity) -> Result<(), RenewError> {
         let before = self.identity();
-        if let Some(mesh) = self.links.mesh.get() {
+        if let Some(mesh) = self.parts.links.mesh.get() {
             mesh.set_identity(identity)?;
         }
-        if let Some(rails) = self.links.rails.get() {
+        if let Some(rails) = self.parts.traffic.rails.get() {
             rails.set_identity(identity)?;
         }
         match before.as_ref().and_then(NodeIdentity::secrets).zip(identity.secrets()) {

@@ -1,16 +1,19 @@
 //! The service layer behind the HTTP API, with one method per operation. The gateway's route and lease calls also end
 //! here, on their way to the policy and ledger cores.
 
+mod capacity;
 mod elsewhere;
 pub(crate) mod engines;
-mod error;
+mod holders;
 mod knowledge;
 mod mesh;
 mod orders;
 mod overrides;
 mod report;
 mod requests;
+mod rpc_handler;
 mod samples;
+mod transfers;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,30 +22,28 @@ use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
-use crate::agent::actors::ledger::Answer as LedgerAnswer;
+use crate::agent::actors::handles::Links;
 use crate::agent::actors::owner::Full;
-use crate::agent::actors::policy::Answer as PolicyAnswer;
-use crate::agent::links::Links;
-use crate::agent::questions::Question;
-use crate::agent::traffic::transfer::check_blocks;
-use crate::base::api::{
-    Arrival, CapacityReport, Chunk, Done, RouteRequest, TransferAnswer, TransferReport, TransferRequest,
-};
+use crate::agent::actors::responses::{LedgerResponse, PolicyResponse};
+use crate::agent::console::OrderApplier;
+use crate::agent::engine::admin::EngineAdmin;
+use crate::agent::parts::Parts;
+use crate::agent::rpc::Question;
+use crate::base::api::{Done, RouteRequest};
 use crate::base::codec::whole_numbers;
 use crate::base::model::{
     Action, Generation, LeaseCall, LeaseCallReply, LeaseId, NodeName, NodeRecord, RailName, RequestId,
 };
 use crate::cores::console::{Kind, OrderRequest};
-use crate::cores::ledger::{self, EngineWord};
+use crate::cores::ledger;
 use crate::cores::policy::record::DecisionRecord;
 use crate::cores::policy::{self, CostedInput, Costs, RouteProblem};
-use crate::io::config::{AgentConfig, EngineKind};
+use crate::io::config::AgentConfig;
 use crate::io::transport::mock::Faults;
-pub(crate) use elsewhere::Holders;
-pub(crate) use engines::NewEngine;
-pub use error::ServiceError;
+pub(crate) use holders::Holders;
 
 pub use crate::agent::console::Seen;
+pub use crate::agent::errors::ServiceError;
 pub use crate::agent::store::{DecisionFilter, EventJson};
 
 /// The timeout of a lease renewal RPC.
@@ -54,7 +55,11 @@ pub struct Service(Option<Arc<Agency>>);
 
 /// The state shared by the service's operations.
 pub(crate) struct Agency {
+    pub(crate) parts: Arc<Parts>,
+    /// The same as in `parts`. Nearly every operation uses it.
     pub(crate) links: Arc<Links>,
+    pub(crate) engine_admin: EngineAdmin,
+    pub(crate) order_applier: Arc<OrderApplier>,
     /// The current configuration.
     pub(crate) config: watch::Receiver<Arc<AgentConfig>>,
     /// The number of config reloads in this incarnation.
@@ -143,8 +148,8 @@ impl Service {
         let answer = agency.answer_of_policy(policy.ask_for(question).await)?;
         agency.links.metrics.route_took(begun.elapsed());
         match answer {
-            PolicyAnswer::Route(result) => result.map_err(ServiceError::from),
-            PolicyAnswer::Plan(_) | PolicyAnswer::Done(_) => Err(ServiceError::ShuttingDown),
+            PolicyResponse::Route(result) => result.map_err(ServiceError::from),
+            PolicyResponse::Plan(_) | PolicyResponse::Done(_) => Err(ServiceError::ShuttingDown),
         }
     }
 
@@ -232,120 +237,13 @@ impl Service {
         Ok(cancelled(changed, &request_id))
     }
 
-    /// Transfers blocks from this host's arena into a lease. Returns when the transfer ends or, for a chunk that is not
-    /// the final one, once the chunk is in flight.
-    ///
-    /// # Errors
-    /// Bad input, an unusable lease, or too many transfers in flight. A transfer that starts and then fails is
-    /// described in the report; it is not an error.
-    pub async fn transfer(&self, request: TransferRequest) -> Result<TransferAnswer, ServiceError> {
-        let agency = self.agency()?;
-        let Some(arena_bytes) = agency.arena_bytes else {
-            return Err(ServiceError::Conflict("this node has no arena: its engine moves the bytes".to_owned()));
-        };
-        let bytes = check_blocks(&request.blocks, request.chunk, arena_bytes)?;
-        if let Some(Chunk { index: 0, is_final: true }) = request.chunk {
-            agency.holds_all(&request.lease, bytes).await?;
-        }
-        let silence_max = agency.config.borrow().transfer.lease_ttl;
-        agency.links.transfers.get().ok_or(ServiceError::ShuttingDown)?.start(request, silence_max).await
-    }
-
-    /// The report of a finished transfer.
-    ///
-    /// # Errors
-    /// No such transfer is known.
-    pub async fn transfer_report(&self, id: LeaseId) -> Result<TransferReport, ServiceError> {
-        let transfers = self.agency()?.links.transfers.get().ok_or(ServiceError::ShuttingDown)?;
-        let found = transfers.find(id.clone()).await;
-        found.ok_or_else(|| ServiceError::NotFound(format!("no finished transfer {id} is known here")))
-    }
-
-    /// Subscribes to transfers that arrive on this decode host.
-    #[must_use]
-    pub fn arrivals(&self) -> broadcast::Receiver<Arc<Arrival>> {
-        self.agency().map_or_else(|_| broadcast::channel(1).1, |agency| agency.links.arrivals.listen())
-    }
-
-    /// Returns the transfers that have arrived and await adoption by the engine, oldest first, and a subscription to
-    /// later ones. The subscription may repeat some of the former. An engine that does not report its incarnation gets
-    /// each arrival only once.
-    ///
-    /// # Errors
-    /// The agent is overloaded or shutting down.
-    pub async fn landed_and_arrivals(
-        &self,
-    ) -> Result<(Vec<Arc<Arrival>>, broadcast::Receiver<Arc<Arrival>>), ServiceError> {
-        let links = &self.agency()?.links;
-        let landing = links.arrivals.listen();
-        let Some(ledger) = links.ledger.get() else { return Ok((Vec::new(), landing)) };
-        let read = ledger.read(|ledger, _| {
-            let landed: Vec<_> = ledger.landed().map(Arrival::from).map(Arc::new).collect();
-            (landed, ledger.engine_tells_its_lives())
-        });
-        let read = read.await.map_err(|full| overloaded("ledger", full))?;
-        let (mut landed, again) = read.ok_or(ServiceError::ShuttingDown)?;
-        // Taken last, so that a call that fails earlier consumes no arrivals.
-        let unheard = links.arrivals.take_unheard();
-        landed.retain(|arrival| again || unheard.contains(&arrival.lease));
-        Ok((landed, landing))
-    }
-
     /// Subscribes to this node's events.
     #[must_use]
     pub fn events(&self) -> broadcast::Receiver<EventJson> {
         match self.agency() {
-            Ok(agency) => agency.links.store.subscribe(),
+            Ok(agency) => agency.parts.store.subscribe(),
             Err(_) => broadcast::channel(1).1,
         }
-    }
-
-    /// Accepts a decode engine's capacity report.
-    ///
-    /// # Errors
-    /// Bad input, or this node is not a decode host.
-    pub async fn capacity(&self, report: CapacityReport) -> Result<Done, ServiceError> {
-        let agency = self.agency()?;
-        if agency.links.hosted.get().is_some() {
-            let why = "[engine] is configured: this agent polls the engine itself and accepts no capacity reports";
-            return Err(ServiceError::Conflict(why.to_owned()));
-        }
-        if let Some(found) = report.token_time_ms.filter(|ms| !(ms.is_finite() && *ms >= 0.0)) {
-            let detail = format!("found {found}, allowed a finite number of at least 0");
-            return Err(ServiceError::BadInput { field: "token_time_ms", detail });
-        }
-        if let Some(max) = report.max_sessions
-            && !(1..=crate::agent::settings::MAX_SESSIONS).contains(&max)
-        {
-            let detail = format!("found {max}, allowed 1 to {}", crate::agent::settings::MAX_SESSIONS);
-            return Err(ServiceError::BadInput { field: "max_sessions", detail });
-        }
-        if report.active_sessions > crate::agent::settings::MAX_SESSIONS {
-            let detail =
-                format!("found {}, allowed 0 to {}", report.active_sessions, crate::agent::settings::MAX_SESSIONS);
-            return Err(ServiceError::BadInput { field: "active_sessions", detail });
-        }
-        if let Some(as_of) = report.as_of
-            && as_of > crate::agent::clock::wall_ms().saturating_add(crate::agent::settings::MAX_AHEAD_MS)
-        {
-            let detail = format!("found {as_of}, allowed milliseconds since the Unix epoch, not in the future");
-            return Err(ServiceError::BadInput { field: "as_of", detail });
-        }
-        if agency.config.borrow().decode.as_ref().is_some_and(|decode| decode.engine.kind == EngineKind::Static) {
-            let why = "decode.engine.kind is \"static\": leases count as sessions, and no reports are accepted";
-            return Err(ServiceError::Conflict(why.to_owned()));
-        }
-        let word = EngineWord {
-            active_sessions: report.active_sessions,
-            max_sessions: report.max_sessions,
-            kv_bytes_free: report.kv_bytes_free,
-            token_time_ms: report.token_time_ms,
-            adopted: report.adopted,
-            as_of_ms: report.as_of,
-            started_ms: report.started,
-        };
-        let changed = agency.ask_ledger(move |key| ledger::Input::Engine { key, word }).await?;
-        Ok(done(changed, "accepted".to_owned(), "ignored: a later report was already accepted".to_owned()))
     }
 
     /// Starts or ends a drain of a decode host, a host with an engine, or a gateway.
@@ -353,17 +251,18 @@ impl Service {
     /// # Errors
     /// This node is none of these.
     pub async fn drain(&self, on: bool) -> Result<Done, ServiceError> {
-        let Agency { links, node, generation, .. } = self.agency()?;
+        let agency = self.agency()?;
+        let Agency { links, node, generation, .. } = agency;
         let is_decode = links.ledger.get().is_some();
-        if !is_decode && links.hosted.get().is_none() && links.gateway.get().is_none() {
+        if !is_decode && agency.parts.hosted.get().is_none() && agency.parts.gateway.get().is_none() {
             return Err(not_decode());
         }
         let mut changed = links.doors.operator(on, |word| links.tell_own_ledger(word));
         if changed {
             let text = if on { format!("{node} is drained") } else { format!("{node} is not drained") };
-            links.console.memory.note(node, Kind::Order, text);
+            agency.parts.console.memory.note(node, Kind::Order, text);
         }
-        if !on && links.console.orders.book().drains(links.clock.now().mono, node, *generation) {
+        if !on && agency.parts.console.orders.book().drains(links.clock.now().mono, node, *generation) {
             self.order(OrderRequest { host: Some(node.clone()), ..OrderRequest::of(Action::Undrain) }).await?;
             changed = true;
         }
@@ -375,7 +274,7 @@ impl Service {
             }
             (false, false) => "requests are accepted again",
         };
-        let engines = self.agency()?.engine_views();
+        let engines = agency.engine_views();
         let drained = engines.iter().find(|it| !on && it.draining && it.agent.is_none());
         let detail = match drained.map(|engine| &engine.name) {
             Some(first) => format!("{detail}, except on drained engines: name each, as in `seamctl undrain {first}`"),
@@ -398,7 +297,7 @@ impl Service {
     /// Bad input, or the rail does not allow faults.
     pub async fn set_faults(&self, mut body: serde_json::Value) -> Result<Done, ServiceError> {
         let agency = self.agency()?;
-        let rails = agency.links.rails.get().ok_or(ServiceError::ShuttingDown)?;
+        let rails = agency.parts.traffic.rails.get().ok_or(ServiceError::ShuttingDown)?;
         let bad = |field, detail: String| ServiceError::BadInput { field, detail };
         let fields =
             body.as_object_mut().ok_or_else(|| bad("body", "found a non-object, allowed a JSON object".to_owned()))?;
@@ -446,12 +345,12 @@ impl Agency {
     async fn ask_policy(
         &self,
         question: impl FnOnce(u64) -> policy::Input + Send + 'static,
-    ) -> Result<PolicyAnswer, ServiceError> {
+    ) -> Result<PolicyResponse, ServiceError> {
         let policy = self.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
         self.answer_of_policy(policy.ask(move |key| question(key).into()).await)
     }
 
-    fn answer_of_policy(&self, answer: Result<Option<PolicyAnswer>, Full>) -> Result<PolicyAnswer, ServiceError> {
+    fn answer_of_policy(&self, answer: Result<Option<PolicyResponse>, Full>) -> Result<PolicyResponse, ServiceError> {
         answer
             .map_err(|full| {
                 self.links.metrics.dropped("policy");
@@ -465,8 +364,8 @@ impl Agency {
         question: impl FnOnce(u64) -> policy::Input + Send + 'static,
     ) -> Result<bool, ServiceError> {
         match self.ask_policy(question).await? {
-            PolicyAnswer::Done(changed) => Ok(changed),
-            PolicyAnswer::Route(_) | PolicyAnswer::Plan(_) => Err(ServiceError::ShuttingDown),
+            PolicyResponse::Done(changed) => Ok(changed),
+            PolicyResponse::Route(_) | PolicyResponse::Plan(_) => Err(ServiceError::ShuttingDown),
         }
     }
 
@@ -476,7 +375,7 @@ impl Agency {
     ) -> Result<bool, ServiceError> {
         let ledger = self.links.ledger.get().ok_or_else(not_decode)?;
         match ledger.ask(question).await {
-            Ok(Some(LedgerAnswer::Call(LeaseCallReply::Changed(changed)))) => Ok(changed),
+            Ok(Some(LedgerResponse::Call(LeaseCallReply::Changed(changed)))) => Ok(changed),
             Ok(_) => Err(ServiceError::ShuttingDown),
             Err(full) => {
                 self.links.metrics.dropped("ledger");
@@ -500,24 +399,6 @@ impl From<RouteProblem> for ServiceError {
 fn json(record: &DecisionRecord) -> Result<String, ServiceError> {
     // JSON is UTF-8.
     String::from_utf8(record.to_json()).map_err(|error| ServiceError::Conflict(error.to_string()))
-}
-
-impl Agency {
-    /// Checks that a single-chunk transfer covers the lease's whole size, as multi-chunk transfers must.
-    async fn holds_all(&self, lease: &LeaseId, bytes: u64) -> Result<(), ServiceError> {
-        let (policy, id) = (self.links.policy.get().ok_or(ServiceError::ShuttingDown)?, lease.clone());
-        let kv_bytes = policy.read(move |core, _| {
-            core.leases().find(|(_, lease, _)| lease.id == id).map(|(_, lease, _)| lease.kv_bytes)
-        });
-        match kv_bytes.await.map_err(|full| overloaded("policy", full))?.flatten() {
-            Some(kv_bytes) if kv_bytes != bytes => Err(ServiceError::BadInput {
-                field: "chunk.final",
-                detail: format!("found {bytes} bytes in all chunks, allowed exactly the lease's {kv_bytes}"),
-            }),
-            // A lease that is not held fails later, with its own error.
-            Some(_) | None => Ok(()),
-        }
-    }
 }
 
 fn overloaded(what: &'static str, full: Full) -> ServiceError {

@@ -6,28 +6,37 @@ use std::sync::Arc;
 use ractor::ActorRef;
 use tokio::sync::{mpsc, watch};
 
-use super::actors::health::HealthEffects;
+use super::actors::handles::Links;
 use super::actors::journal::{self, Prepared};
-use super::actors::ledger::{LedgerDoor, LedgerEffects, Past};
+use super::actors::ledger::{LedgerDoor, Past};
 use super::actors::mesh::{Life, MeshHandle, MeshSettings};
 use super::actors::owner::Owner;
-use super::actors::policy::PolicyEffects;
 use super::addresses::Addresses;
 use super::api::{self, ApiError, ApiServer, Limits};
+use super::effects::health::HealthEffects;
+use super::effects::ledger::LedgerEffects;
+use super::effects::policy::PolicyEffects;
+use super::effects::steps::Executor;
+use super::engine::admin::EngineAdmin;
+use super::errors::StartError;
 use super::folder::{Folder, FolderError};
-use super::links::Links;
+use super::gateway::{self, ClientAccess, Dependencies, GatewayHandle};
+use super::parts::Parts;
 use super::service::Service;
 use super::traffic::rails;
-use super::{MAX_WAITING, StartError, settings, supervisor};
+use super::{settings, supervisor};
 use crate::base::core::Core as _;
 use crate::base::model::{Generation, HostEngine, HostRecord, NodeRecord, RailRecord};
 use crate::cores::health::HealthCore;
 use crate::cores::host::headroom::Headroom;
 use crate::cores::ledger::Ledger;
 use crate::cores::policy::{CostedPolicy, Policy};
-use crate::io::config::{AgentConfig, ApiConfig, Config, Credentials};
+use crate::io::config::{AgentConfig, ApiConfig, Config, Credentials, GatewayConfig};
 use crate::io::metrics::Metrics;
 use crate::io::net::{NodeIdentity, ResetSecret, TlsError};
+
+/// Mailbox capacity of one core, including requests that await a response.
+const MAX_WAITING: usize = 16_384;
 
 pub(super) fn prepare_journal(
     config: &Config,
@@ -135,19 +144,19 @@ pub(super) fn node_record(config: &Config, identity: &NodeIdentity, rails: Vec<R
 }
 
 /// Returns a callback that publishes changed addresses.
-pub(super) fn moved(links: Arc<Links>, config: Arc<AgentConfig>) -> impl Fn(&Addresses) {
+pub(super) fn moved(parts: Arc<Parts>, config: Arc<AgentConfig>) -> impl Fn(&Addresses) {
     move |told| {
-        let (Some(mesh), Some(rails)) = (links.mesh.get(), links.rails.get()) else { return };
+        let (Some(mesh), Some(rails)) = (parts.links.mesh.get(), parts.traffic.rails.get()) else { return };
         if let Some(addr) = told.mesh {
             mesh.set_addr(addr);
         }
-        links.update_own_record(|record| record.rails = rails::records(&config, rails, told));
+        parts.links.update_own_record(|record| record.rails = rails::records(&config, rails, told));
     }
 }
 
 /// This host's record: its build and its engine.
-pub(super) fn host_record(links: &Links) -> HostRecord {
-    let engine = links.hosted.get().map(|hosted| {
+pub(super) fn host_record(parts: &Parts) -> HostRecord {
+    let engine = parts.hosted.get().map(|hosted| {
         let status = &hosted.report().status;
         HostEngine { kind: status.kind.clone(), url: status.url.clone() }
     });
@@ -161,25 +170,32 @@ pub(super) fn past(config: &AgentConfig) -> Past {
 
 pub(super) async fn start_cores(
     config: &AgentConfig,
-    links: &Arc<Links>,
+    parts: &Parts,
+    executor: &Arc<Executor>,
     generation: Generation,
     own: &NodeRecord,
     supervisor: &ActorRef<supervisor::Message>,
 ) -> Result<(), StartError> {
+    let links = &parts.links;
     let (clock, cell) = (links.clock, supervisor.get_cell());
     let policy = Policy::new(generation, settings::own(config, &own.rails), settings::policy(config));
     let tape = links.journal.get().and_then(journal::Journal::policy_tape);
-    let policy =
-        Owner::spawn(cell.clone(), clock, (CostedPolicy(policy), tape), PolicyEffects::new(links.clone()), MAX_WAITING)
-            .await?;
+    let policy = Owner::spawn(
+        cell.clone(),
+        clock,
+        (CostedPolicy(policy), tape),
+        PolicyEffects::new(executor.clone()),
+        MAX_WAITING,
+    )
+    .await?;
     policy.tell(crate::cores::policy::Input::Peer { generation, record: Arc::new(own.clone()) }.into());
     let _ = links.policy.set(policy);
     if let Some(terms) = settings::ledger(config, None) {
         let ledger = Ledger::new(config.node.name.clone(), generation, terms);
         let past = past(config);
         let lost = past.longest_lease();
-        let headroom = Headroom::new(config.node.name.clone(), generation, host_record(links));
-        let effects = LedgerEffects::new(links.clone(), headroom, past);
+        let headroom = Headroom::new(config.node.name.clone(), generation, host_record(parts));
+        let effects = LedgerEffects::new(executor.clone(), headroom, past);
         let ledger = Owner::spawn(cell.clone(), clock, (ledger, links.tape()), effects, MAX_WAITING).await?;
         if let Some(longest) = lost {
             tracing::warn!(
@@ -196,9 +212,24 @@ pub(super) async fn start_cores(
     let mut health = HealthCore::default();
     health.step(links.clock.now(), crate::cores::health::Input::Configure(settings::health(config)), &mut Vec::new());
     let health =
-        Owner::spawn(cell, clock, (health, links.tape()), HealthEffects::new(links.clone()), MAX_WAITING).await?;
+        Owner::spawn(cell, clock, (health, links.tape()), HealthEffects::new(executor.clone()), MAX_WAITING).await?;
     let _ = links.health.set(health);
     Ok(())
+}
+
+/// Loads the clients' credentials, and starts the gateway.
+pub(super) async fn start_gateway(
+    config: &GatewayConfig,
+    current: watch::Receiver<Arc<AgentConfig>>,
+    parts: &Parts,
+    engines: EngineAdmin,
+    generation: Generation,
+) -> Result<ApiServer, ApiError> {
+    let agent = current.borrow().clone();
+    let handle = Arc::new(GatewayHandle::new(ClientAccess::load(&agent)?));
+    let _ = parts.gateway.set(handle.clone());
+    let dependencies = Dependencies { links: parts.links.clone(), handle, log: parts.gateway_log.clone(), engines };
+    gateway::start(config, current, dependencies, (agent.node.name.clone(), generation)).await
 }
 
 pub(super) fn keep(

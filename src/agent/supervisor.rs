@@ -8,9 +8,9 @@ use std::time::Duration;
 use ractor::concurrency::JoinHandle;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 
+use crate::agent::actors::handles::Links;
 use crate::agent::actors::journal;
 use crate::agent::exit::exit;
-use crate::agent::links::Links;
 use crate::io::transport::BoxFuture;
 
 /// The exit status of a process whose core has failed.

@@ -3,4 +3,5 @@
 pub(in crate::agent) mod lateness;
 pub(in crate::agent) mod probe;
 pub(in crate::agent) mod rails;
+pub(in crate::agent) mod state;
 pub(in crate::agent) mod transfer;

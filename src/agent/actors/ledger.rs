@@ -1,6 +1,5 @@
-//! Effects of the ledger core, and its two entry points: lease RPCs from other agents, and the transfer backends.
+//! The ledger's two entry points: lease RPCs from other agents, and the transfer backends.
 
-mod answer;
 mod landings;
 mod past;
 
@@ -10,69 +9,25 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::agent::actors::handles::Links;
 use crate::agent::actors::mesh::LeaseServer;
-use crate::agent::actors::owner::Effects;
-use crate::agent::links::Links;
-use crate::agent::store::Event;
+use crate::agent::actors::responses::LedgerResponse;
+use crate::agent::arrivals::Arrivals;
 use crate::base::api::Arrival;
-use crate::base::core::Now;
 use crate::base::model::{BackendKind, Extent, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, NodeName};
-use crate::cores::host::headroom::Headroom;
-use crate::cores::ledger::{Arrived, Input, Landed, Ledger, Output, Stage};
+use crate::cores::ledger::{Arrived, Input, Landed};
 use crate::io::metrics::Direction;
 use crate::io::transport::{BoxFuture, Landing};
-pub(crate) use answer::Answer;
-pub(crate) use landings::Landings;
+use landings::Landings;
 pub(crate) use past::Past;
 
-/// Performs the ledger's outputs.
-pub(crate) struct LedgerEffects {
-    links: Arc<Links>,
-    headroom: Headroom,
-    past: Past,
-}
-
-impl LedgerEffects {
-    pub(crate) fn new(links: Arc<Links>, headroom: Headroom, past: Past) -> Self {
-        Self { links, headroom, past }
-    }
-}
-
-impl Effects for LedgerEffects {
-    type Core = Ledger;
-    type Answer = Answer;
-
-    fn tick() -> Input {
-        Input::Tick
-    }
-
-    fn perform(&mut self, ledger: &Ledger, now: Now, output: Output) -> Option<(u64, Answer)> {
-        match output {
-            Output::Reply { key, reply } => return Some((key, Answer::Call(reply))),
-            Output::Opened { key, lease, result } => {
-                // Register in the step that opens the lease, so that a later step that voids it can cancel the write.
-                if result.is_ok() {
-                    self.links.landings.begin(&lease);
-                }
-                return Some((key, Answer::Opened(result)));
-            }
-            Output::Accepted { key, result } => return Some((key, Answer::Accepted(result))),
-            Output::Longest(longest) => self.past.note(longest),
-            other => {
-                if let Output::Staged { lease, from, to } = &other {
-                    if to.is_none() {
-                        self.links.arrivals.ended(lease);
-                    }
-                    let word = |stage: &Option<Stage>| stage.map(Stage::as_str);
-                    self.links.store.tell(&Event::Lease { ts: now.wall_ms, lease, from: word(from), to: word(to) });
-                }
-                let mut steps = Vec::new();
-                self.headroom.ledger_said(ledger, other, &mut steps);
-                self.links.carry_out(steps.into_iter());
-            }
-        }
-        None
-    }
+/// The transfers into this host's leases.
+#[derive(Default)]
+pub(crate) struct Inbound {
+    /// Cancels the writes to voided leases.
+    pub(crate) landings: Landings,
+    /// The transfers that have completed.
+    pub(crate) arrivals: Arrivals,
 }
 
 impl From<(&LeaseId, Arrived, Landed)> for Arrival {
@@ -102,7 +57,7 @@ impl LeaseServer for LedgerDoor {
             let Some(ledger) = self.0.ledger.get() else { return refused(LeaseRefusal::NotDecode) };
             let from = from.clone();
             match ledger.ask(move |key| Input::Call { key, from, call }).await {
-                Ok(Some(Answer::Call(reply))) => reply,
+                Ok(Some(LedgerResponse::Call(reply))) => reply,
                 Ok(_) => refused(LeaseRefusal::Unreachable),
                 Err(_) => {
                     self.0.metrics.dropped("ledger");
@@ -127,13 +82,14 @@ impl LeaseServer for LedgerDoor {
 /// The ledger as one rail's backend sees it.
 pub(crate) struct LedgerLanding {
     pub(crate) links: Arc<Links>,
+    pub(crate) inbound: Arc<Inbound>,
     pub(crate) backend: BackendKind,
     /// The longest time in which a sender that is gone may still write.
     pub(crate) fence_max: Duration,
 }
 
 impl LedgerLanding {
-    async fn ask(&self, question: impl FnOnce(u64) -> Input + Send + 'static) -> Result<Answer, String> {
+    async fn ask(&self, question: impl FnOnce(u64) -> Input + Send + 'static) -> Result<LedgerResponse, String> {
         let ledger = self.links.ledger.get().ok_or("this node is not a decode host")?;
         match ledger.ask(question).await {
             Ok(Some(answer)) => Ok(answer),
@@ -156,8 +112,10 @@ impl Landing for LedgerLanding {
         Box::pin(async move {
             let (id, sender) = (lease.clone(), sender.clone());
             match self.ask(move |key| Input::Open { key, lease: id, sender, bytes }).await? {
-                Answer::Opened(result) => result.map_err(|refusal| refusal.to_string()),
-                Answer::Call(_) | Answer::Accepted(_) => Err("unexpected response from the ledger".to_owned()),
+                LedgerResponse::Opened(result) => result.map_err(|refusal| refusal.to_string()),
+                LedgerResponse::Call(_) | LedgerResponse::Accepted(_) => {
+                    Err("unexpected response from the ledger".to_owned())
+                }
             }
         })
     }
@@ -166,19 +124,21 @@ impl Landing for LedgerLanding {
         Box::pin(async move {
             let id = lease.clone();
             let arrived = match self.ask(move |key| Input::Delivered { key, lease: id, bytes, hash }).await? {
-                Answer::Accepted(result) => result.map_err(|refusal| refusal.to_string())?,
-                Answer::Call(_) | Answer::Opened(_) => return Err("unexpected response from the ledger".to_owned()),
+                LedgerResponse::Accepted(result) => result.map_err(|refusal| refusal.to_string())?,
+                LedgerResponse::Call(_) | LedgerResponse::Opened(_) => {
+                    return Err("unexpected response from the ledger".to_owned());
+                }
             };
             let arrival = Arrival::from((lease, arrived, Landed { bytes, hash }));
             self.links.metrics.moved(self.backend, Direction::Received, bytes);
-            self.links.arrivals.tell(arrival);
+            self.inbound.arrivals.tell(arrival);
             Ok(())
         })
     }
 
     fn voided<'a>(&'a self, lease: &'a LeaseId) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            match self.links.landings.token(lease) {
+            match self.inbound.landings.token(lease) {
                 Some(token) => token.cancelled().await,
                 None => std::future::pending().await,
             }
@@ -194,7 +154,7 @@ impl Landing for LedgerLanding {
 
     fn quiet<'a>(&'a self, lease: &'a LeaseId) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            self.links.landings.end(lease);
+            self.inbound.landings.end(lease);
             self.links.tell_ledger(Input::Quiet { lease: lease.clone() });
         })
     }

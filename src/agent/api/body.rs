@@ -9,37 +9,37 @@ use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::de::DeserializeOwned;
 
-use super::Shared;
 use super::problem::Refusal;
+use super::state::ApiState;
 use crate::base::codec::whole_numbers;
 use crate::io::config::unknown_key;
 
 /// A JSON body of ordinary size.
-pub(super) async fn json<T: DeserializeOwned>(shared: &Shared, request: Request) -> Result<T, Refusal> {
-    let bytes = read(shared, request, shared.limits.body_bytes).await?;
+pub(super) async fn json<T: DeserializeOwned>(api: &ApiState, request: Request) -> Result<T, Refusal> {
+    let bytes = read(api, request, api.server.limits.body_bytes).await?;
     parse(&bytes)
 }
 
 /// A JSON body of ordinary size, or none.
 pub(super) async fn optional_json<T: DeserializeOwned + Default>(
-    shared: &Shared,
+    api: &ApiState,
     request: Request,
 ) -> Result<T, Refusal> {
     if !request.headers().contains_key(CONTENT_TYPE) {
         // Without a content type, only an empty body is accepted.
-        collect(shared, request.into_body(), 0).await.map_err(|_| Refusal::wrong_type(""))?;
+        collect(api, request.into_body(), 0).await.map_err(|_| Refusal::wrong_type(""))?;
         return Ok(T::default());
     }
-    json(shared, request).await
+    json(api, request).await
 }
 
 /// A large JSON body. A semaphore limits how many are in memory.
-pub(super) async fn large_json<T: DeserializeOwned>(shared: &Arc<Shared>, request: Request) -> Result<T, Refusal> {
-    let Ok(_place) = shared.large_bodies.try_acquire() else {
-        shared.metrics.dropped("api_large_bodies");
-        return Err(Refusal::overloaded("large bodies", shared.limits.large_bodies));
+pub(super) async fn large_json<T: DeserializeOwned>(api: &Arc<ApiState>, request: Request) -> Result<T, Refusal> {
+    let Ok(_place) = api.large_bodies.try_acquire() else {
+        api.server.metrics.dropped("api_large_bodies");
+        return Err(Refusal::overloaded("large bodies", api.server.limits.large_bodies));
     };
-    let bytes = read(shared, request, shared.limits.large_body_bytes).await?;
+    let bytes = read(api, request, api.server.limits.large_body_bytes).await?;
     parse(&bytes)
 }
 
@@ -75,7 +75,7 @@ pub(super) fn at_most(field: &str, found: usize, limit: usize) -> Result<(), Ref
     Err(Refusal::bad_input(Some(field.to_owned()), format!("{field}: found {found} entries, allowed at most {limit}")))
 }
 
-async fn read(shared: &Shared, request: Request, limit: usize) -> Result<Bytes, Refusal> {
+async fn read(api: &ApiState, request: Request, limit: usize) -> Result<Bytes, Refusal> {
     let headers = request.headers();
     let kind = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
     let essence = kind.split(';').next().unwrap_or("").trim();
@@ -86,11 +86,11 @@ async fn read(shared: &Shared, request: Request, limit: usize) -> Result<Bytes, 
     if announced.is_some_and(|bytes| bytes > limit as u64) {
         return Err(Refusal::too_large(announced, limit));
     }
-    collect(shared, request.into_body(), limit).await
+    collect(api, request.into_body(), limit).await
 }
 
-async fn collect(shared: &Shared, body: Body, limit: usize) -> Result<Bytes, Refusal> {
-    let timeout = shared.limits.body_timeout;
+async fn collect(api: &ApiState, body: Body, limit: usize) -> Result<Bytes, Refusal> {
+    let timeout = api.server.limits.body_timeout;
     match tokio::time::timeout(timeout, Limited::new(body, limit).collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Refusal::too_large(None, limit)),

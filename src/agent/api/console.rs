@@ -9,15 +9,15 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, R
 use axum::response::{Html, IntoResponse, Response};
 use serde::Deserialize;
 
-use super::Shared;
 use super::body::{json, query};
 use super::handlers::decision_filter;
 use super::problem::Refusal;
+use super::state::ApiState;
 use crate::agent::service::ServiceError;
 use crate::base::model::NodeName;
 use crate::cores::console::{Decisions, Ordered, Paths, Why};
 
-type Api = State<Arc<Shared>>;
+type Api = State<Arc<ApiState>>;
 
 const PAGE: &str = include_str!("console/page.html");
 const STYLE: &str = include_str!("console/page.css");

@@ -1,107 +1,32 @@
 //! The checks that run before an API handler: cross-origin protection, the bearer token, and the concurrency limit.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::http::HeaderMap;
-use axum::http::header::{ACCEPT_LANGUAGE, HOST, ORIGIN};
 use axum::middleware::Next;
 use axum::response::Response;
 use tokio::sync::SemaphorePermit;
 
-use super::Shared;
 use super::problem::Refusal;
+use super::state::ApiState;
+use crate::agent::server::refuse_foreign_pages;
 
 /// Runs around every handler but those of `/`, `/healthz` and `/readyz`.
-pub(super) async fn guard(
-    State(shared): State<Arc<Shared>>,
-    request: Request,
-    next: Next,
-) -> Result<Response, Refusal> {
-    let _place = let_in(&shared, request.headers())?;
+pub(super) async fn guard(State(api): State<Arc<ApiState>>, request: Request, next: Next) -> Result<Response, Refusal> {
+    let _place = let_in(&api, request.headers())?;
     Ok(next.run(request).await)
 }
 
 /// Runs the checks, and returns the request's concurrency permit.
-pub(super) fn let_in<'a>(shared: &'a Shared, headers: &HeaderMap) -> Result<SemaphorePermit<'a>, Refusal> {
-    let access = shared.access();
-    refuse_foreign_pages(headers, access.token.is_some()).map_err(Refusal::forbidden)?;
-    if access.token.as_ref().is_some_and(|token| !token.is_in(headers)) {
+pub(super) fn let_in<'a>(api: &'a ApiState, headers: &HeaderMap) -> Result<SemaphorePermit<'a>, Refusal> {
+    let access = api.server.access();
+    refuse_foreign_pages(headers, access.requires_token()).map_err(Refusal::forbidden)?;
+    if access.requires_token() && !access.has_token_in(headers) {
         return Err(Refusal::unauthorized());
     }
-    shared.requests.try_acquire().map_err(|_| {
-        shared.metrics.dropped("api_requests");
-        Refusal::overloaded("requests", shared.limits.requests)
+    api.requests.try_acquire().map_err(|_| {
+        api.server.metrics.dropped("api_requests");
+        Refusal::overloaded("requests", api.server.limits.requests)
     })
-}
-
-/// Protects against CSRF and DNS rebinding. Browsers are admitted only from the console's own page, so that another
-/// open page can neither read the mesh nor drain a host.
-pub(in crate::agent) fn refuse_foreign_pages(headers: &HeaderMap, has_token: bool) -> Result<(), &'static str> {
-    let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let (origin, site) = (text(ORIGIN.as_str()), text("sec-fetch-site"));
-    // On plain HTTP to a host name, Accept-Language is the only sign of a browser. Node's fetch sends it too, but with
-    // Sec-Fetch-Mode, which browsers omit there and a page cannot add.
-    let is_browser = headers.contains_key(ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode");
-    if origin.or(site).is_none() && !is_browser {
-        return Ok(());
-    }
-    let host = text(HOST.as_str()).unwrap_or_default();
-    let is_own = match site {
-        Some(site) => matches!(site, "same-origin" | "none"),
-        None => {
-            origin.is_none_or(|origin| origin.split_once("://").is_some_and(|(_, at)| at.eq_ignore_ascii_case(host)))
-        }
-    };
-    match is_own {
-        false => Err("cross-origin browser requests are refused"),
-        // DNS rebinding: the owner of any name can point it at this machine.
-        true if !has_token && !is_loopback(host) => {
-            Err("without api.token_file a browser must call this agent by localhost, 127.0.0.1 or [::1]")
-        }
-        true => Ok(()),
-    }
-}
-
-fn is_loopback(host: &str) -> bool {
-    let name = host.rsplit_once(':').filter(|(_, port)| !port.contains(']')).map_or(host, |(name, _)| name);
-    name.eq_ignore_ascii_case("localhost")
-        || name.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn is_let_in(headers: &str, has_token: bool) -> bool {
-        let pairs = headers.split(", ").map(|pair| pair.split_once(' ').unwrap());
-        refuse_foreign_pages(
-            &pairs.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect(),
-            has_token,
-        )
-        .is_ok()
-    }
-
-    #[test]
-    fn programs_and_the_console_are_admitted_and_other_origins_are_not() {
-        for (headers, without_token, with_token) in [
-            ("host p0.example:7980", true, true),
-            ("host p0.example:7980, accept-language *, sec-fetch-mode cors", true, true),
-            ("host 127.0.0.1:7980, origin http://127.0.0.1:7980, sec-fetch-site same-origin", true, true),
-            ("host [::1]:7980, origin http://[::1]:7980", true, true),
-            ("host [::1], accept-language en", true, true),
-            ("host LOCALHOST:9, sec-fetch-site none", true, true),
-            ("host p0.example:7980, origin http://p0.example:7980", false, true),
-            ("host p0.example:7980, accept-language en", false, true),
-            ("host localhost.example, accept-language en", false, true),
-            ("host p0:7980, origin https://proxy.example, sec-fetch-site same-origin", false, true),
-            ("host 127.0.0.1:7980, origin http://other.example", false, false),
-            ("host 127.0.0.1:7980, origin null", false, false),
-            ("host 127.0.0.1:7980, origin http://127.0.0.1:8000, sec-fetch-site same-site", false, false),
-            ("host 127.0.0.1:7980, sec-fetch-site cross-site", false, false),
-        ] {
-            assert_eq!([false, true].map(|token| is_let_in(headers, token)), [without_token, with_token], "{headers}");
-        }
-    }
 }

@@ -10,16 +10,16 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 
-use super::Shared;
 use super::body::{at_most, json, large_json, optional_json, query, segment};
 use super::problem::Refusal;
+use super::state::ApiState;
 use crate::agent::service::DecisionFilter;
 use crate::base::api::{
     CapacityReport, Done, OverrideRequest, RouteBody, SampleReport, TransferAnswer, TransferRequest,
 };
 use crate::base::model::{DecisionId, Outcome, WorkloadName};
 
-type Api = State<Arc<Shared>>;
+type Api = State<Arc<ApiState>>;
 type Answer<T> = Result<Json<T>, Refusal>;
 
 /// The default number of decisions in a response.
@@ -54,7 +54,7 @@ pub(super) async fn route(State(api): Api, request: Request) -> Result<Response,
     let traceparent = traceparent(request.headers());
     let with_candidates = with_candidates(request.uri())?;
     let RouteBody(request) = json(&api, request).await?;
-    at_most("exclude", request.exclude.len(), api.limits.entries)?;
+    at_most("exclude", request.exclude.len(), api.server.limits.entries)?;
     let record = api.service.decide(request, traceparent).await?;
     Ok(raw_json(if with_candidates { record.to_json() } else { record.without_candidates().to_json() }))
 }
@@ -111,7 +111,7 @@ pub(super) async fn request(State(api): Api, Path(id): Path<String>) -> Answer<i
 
 pub(super) async fn transfer(State(api): Api, request: Request) -> Result<Response, Refusal> {
     let request: TransferRequest = large_json(&api, request).await?;
-    at_most("blocks", request.blocks.len(), api.limits.blocks)?;
+    at_most("blocks", request.blocks.len(), api.server.limits.blocks)?;
     Ok(match api.service.transfer(request).await? {
         TransferAnswer::Ended(report) => Json(report).into_response(),
         TransferAnswer::Taken(chunk) => (StatusCode::ACCEPTED, Json(chunk)).into_response(),
@@ -124,13 +124,13 @@ pub(super) async fn transfer_report(State(api): Api, Path(id): Path<String>) -> 
 
 pub(super) async fn samples(State(api): Api, request: Request) -> Answer<impl Serialize> {
     let samples: Vec<SampleReport> = large_json(&api, request).await?;
-    at_most("samples", samples.len(), api.limits.samples)?;
+    at_most("samples", samples.len(), api.server.limits.samples)?;
     Ok(Json(api.service.samples(samples).await?))
 }
 
 pub(super) async fn capacity(State(api): Api, request: Request) -> Answer<impl Serialize> {
     let report: CapacityReport = json(&api, request).await?;
-    at_most("adopted", report.adopted.as_ref().map_or(0, Vec::len), api.limits.samples)?;
+    at_most("adopted", report.adopted.as_ref().map_or(0, Vec::len), api.server.limits.samples)?;
     Ok(Json(api.service.capacity(report).await?))
 }
 

@@ -16,9 +16,10 @@ use hyper::service::service_fn;
 use tower::ServiceExt as _;
 
 use super::guard::{guard, let_in};
-use super::listen::Answers;
 use super::problem::{no_such_method, no_such_path};
-use super::{Shared, console, handlers, stream};
+use super::state::ApiState;
+use super::{console, handlers, stream};
+use crate::agent::server::Answers;
 
 /// All methods and paths, as written in the OpenAPI document.
 #[must_use]
@@ -30,17 +31,17 @@ pub fn route_list() -> Vec<(&'static str, &'static str)> {
 
 /// The API's HTTP service. The two per-request calls (route and lease release) bypass axum's router, which would add a
 /// tenth to their cost.
-pub(super) fn service(shared: Arc<Shared>) -> impl Answers {
-    let router = router(Arc::clone(&shared));
+pub(super) fn service(api: Arc<ApiState>) -> impl Answers {
+    let router = router(Arc::clone(&api));
     service_fn(move |request: Request<Incoming>| -> BoxFuture<'static, Result<Response, Infallible>> {
         let request = request.map(Body::new);
         let lease =
             request.uri().path().strip_prefix("/v1/leases/").filter(|id| !id.is_empty() && !id.contains(['/', '%']));
         match (request.method(), lease) {
-            (&Method::POST, _) if request.uri().path() == "/v1/route" => past_router(&shared, request, handlers::route),
+            (&Method::POST, _) if request.uri().path() == "/v1/route" => past_router(&api, request, handlers::route),
             (&Method::DELETE, Some(lease)) => {
                 let lease = Path(lease.to_owned());
-                past_router(&shared, request, |api, _| handlers::release_lease(api, lease))
+                past_router(&api, request, |api, _| handlers::release_lease(api, lease))
             }
             _ => Box::pin(router.clone().oneshot(request)),
         }
@@ -48,31 +49,31 @@ pub(super) fn service(shared: Arc<Shared>) -> impl Answers {
 }
 
 fn past_router<F: Future<Output: IntoResponse> + Send>(
-    shared: &Arc<Shared>,
+    api: &Arc<ApiState>,
     request: Request,
-    handler: impl FnOnce(State<Arc<Shared>>, Request) -> F + Send + 'static,
+    handler: impl FnOnce(State<Arc<ApiState>>, Request) -> F + Send + 'static,
 ) -> BoxFuture<'static, Result<Response, Infallible>> {
-    let shared = Arc::clone(shared);
+    let api = Arc::clone(api);
     Box::pin(async move {
-        Ok(match let_in(&shared, request.headers()) {
-            Ok(_place) => handler(State(Arc::clone(&shared)), request).await.into_response(),
+        Ok(match let_in(&api, request.headers()) {
+            Ok(_place) => handler(State(Arc::clone(&api)), request).await.into_response(),
             Err(refusal) => refusal.into_response(),
         })
     })
 }
 
-fn router(shared: Arc<Shared>) -> Router {
-    let add = |router: Router<Arc<Shared>>, (_, path, handler): Route| router.route(path, handler);
+fn router(api: Arc<ApiState>) -> Router {
+    let add = |router: Router<Arc<ApiState>>, (_, path, handler): Route| router.route(path, handler);
     let guarded = guarded()
         .into_iter()
         .fold(Router::new(), add)
         .method_not_allowed_fallback(no_such_method)
-        .layer(from_fn_with_state(Arc::clone(&shared), guard));
+        .layer(from_fn_with_state(Arc::clone(&api), guard));
     let open = open().into_iter().fold(Router::new(), add).method_not_allowed_fallback(no_such_method);
-    open.merge(guarded).fallback(no_such_path).with_state(shared)
+    open.merge(guarded).fallback(no_such_path).with_state(api)
 }
 
-type Route = (&'static str, &'static str, MethodRouter<Arc<Shared>>);
+type Route = (&'static str, &'static str, MethodRouter<Arc<ApiState>>);
 
 /// The routes that need no token.
 fn open() -> Vec<Route> {

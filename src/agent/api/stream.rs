@@ -15,25 +15,25 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_stream::wrappers::BroadcastStream;
 use tokio_stream::wrappers::errors::BroadcastStreamRecvError;
 
-use super::Shared;
 use super::problem::Refusal;
+use super::state::ApiState;
 use crate::base::model::LeaseId;
 
 /// The idle time after which a comment is sent, so that a dead reader is detected.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
-pub(super) async fn events(State(api): State<Arc<Shared>>) -> Result<Response, Refusal> {
+pub(super) async fn events(State(api): State<Arc<ApiState>>) -> Result<Response, Refusal> {
     let place = place(&api)?;
     Ok(stream(&api, place, BroadcastStream::new(api.service.events()), |event| event.to_string()))
 }
 
-pub(super) async fn overviews(State(api): State<Arc<Shared>>) -> Result<Response, Refusal> {
+pub(super) async fn overviews(State(api): State<Arc<ApiState>>) -> Result<Response, Refusal> {
     let place = place(&api)?;
     Ok(stream(&api, place, api.service.overviews().map(Ok), |seen| seen.json.to_string()))
 }
 
 /// Starts with the arrivals that still await the engine, so that a reader that connects late misses none.
-pub(super) async fn arrivals(State(api): State<Arc<Shared>>) -> Result<Response, Refusal> {
+pub(super) async fn arrivals(State(api): State<Arc<ApiState>>) -> Result<Response, Refusal> {
     let place = place(&api)?;
     let (landed, receiver) = api.service.landed_and_arrivals().await?;
     let known: HashSet<LeaseId> = landed.iter().map(|arrival| arrival.lease.clone()).collect();
@@ -44,20 +44,20 @@ pub(super) async fn arrivals(State(api): State<Arc<Shared>>) -> Result<Response,
 }
 
 /// Acquires a permit for one stream.
-fn place(api: &Shared) -> Result<OwnedSemaphorePermit, Refusal> {
+fn place(api: &ApiState) -> Result<OwnedSemaphorePermit, Refusal> {
     Arc::clone(&api.streams).try_acquire_owned().map_err(|_| {
-        api.metrics.dropped("api_streams");
-        Refusal::overloaded("event streams", api.limits.streams)
+        api.server.metrics.dropped("api_streams");
+        Refusal::overloaded("event streams", api.server.limits.streams)
     })
 }
 
 fn stream<T: Send + 'static>(
-    api: &Shared,
+    api: &ApiState,
     place: OwnedSemaphorePermit,
     events: impl Stream<Item = Result<T, BroadcastStreamRecvError>> + Send + 'static,
     text: impl Fn(&T) -> String + Send + 'static,
 ) -> Response {
-    let metrics = Arc::clone(&api.metrics);
+    let metrics = Arc::clone(&api.server.metrics);
     let events = events
         .map(move |received| {
             // The permit is released when the stream is dropped.
@@ -70,7 +70,7 @@ fn stream<T: Send + 'static>(
                 }
             })
         })
-        .take_until(api.closing.clone().cancelled_owned());
+        .take_until(api.server.closing.clone().cancelled_owned());
     Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response()
 }
 
@@ -82,18 +82,14 @@ mod tests {
     use tokio::sync::broadcast;
 
     use super::*;
-    use crate::agent::api::Limits;
+    use crate::agent::server::{Access, Limits, ServerState};
     use crate::agent::service::Service;
     use crate::io::metrics::Metrics;
 
-    fn api(streams: usize) -> Arc<Shared> {
+    fn api(streams: usize) -> Arc<ApiState> {
         let limits = Limits { streams, ..Limits::default() };
-        Arc::new(Shared::new(
-            Service::closed(),
-            Arc::new(Metrics::new("reference", 1)),
-            limits,
-            crate::agent::api::Access::default(),
-        ))
+        let server = ServerState::new(Arc::new(Metrics::new("reference", 1)), limits, Access::default());
+        Arc::new(ApiState::new(Service::closed(), server))
     }
 
     async fn text(body: Body) -> String {
@@ -111,7 +107,7 @@ mod tests {
         let response = stream(&api, place(&api).unwrap(), BroadcastStream::new(receiver), u32::to_string);
         let text = text(response.into_body()).await;
         assert_eq!(text, "event: lagged\ndata: {\"kind\":\"lagged\",\"missed\":3}\n\ndata: 3\n\ndata: 4\n\n");
-        assert!(api.metrics.render().contains("seam_queue_dropped_total{queue=\"event_stream\"} 1"));
+        assert!(api.server.metrics.render().contains("seam_queue_dropped_total{queue=\"event_stream\"} 1"));
     }
 
     #[tokio::test]
@@ -130,7 +126,7 @@ mod tests {
         let api = api(1);
         let (sender, receiver) = broadcast::channel::<u32>(2);
         let response = stream(&api, place(&api).unwrap(), BroadcastStream::new(receiver), u32::to_string);
-        api.closing.cancel();
+        api.server.closing.cancel();
         assert_eq!(text(response.into_body()).await, "");
         drop(sender);
     }

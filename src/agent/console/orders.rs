@@ -1,20 +1,34 @@
 //! The orders that this agent knows. They arrive in three ways: by RPC from the issuing agent, in that agent's signed
 //! record, and from members that this agent polls.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use super::obey::Done;
-use crate::agent::links::Links;
+use super::memory::Memory;
+use crate::agent::actors::handles::Links;
 use crate::agent::settings;
-use crate::base::model::{NodeName, Order};
+use crate::base::core::Mono;
+use crate::base::model::{NodeName, Order, PathId};
 use crate::cores::console::{Book, Kind, OrderLine, Taken};
 use crate::cores::policy;
+use crate::cores::policy::overrides::Override;
 use crate::io::config::AgentConfig;
 
+/// The changes that orders have made on this host.
 #[derive(Default)]
+pub(super) struct Done {
+    pub(super) holding: Vec<(Order, Mono)>,
+    /// The paths taken out, each with the override that the order displaced and that override's expiry.
+    pub(super) taken_out: BTreeMap<PathId, Option<(Override, Mono)>>,
+    /// Some change is still applied, possibly because reverting it failed or was cancelled midway.
+    pub(super) is_left: bool,
+}
+
 pub(crate) struct Orders {
+    links: Arc<Links>,
+    memory: Arc<Memory>,
     book: Mutex<Book>,
     /// Notified when a new order arrives.
     pub(super) heard: Notify,
@@ -23,6 +37,10 @@ pub(crate) struct Orders {
 }
 
 impl Orders {
+    pub(super) fn new(links: Arc<Links>, memory: Arc<Memory>) -> Self {
+        Self { links, memory, book: Mutex::default(), heard: Notify::new(), done: tokio::sync::Mutex::default() }
+    }
+
     /// Suspends applying orders until the returned guard is dropped.
     pub(crate) async fn paused(&self) -> impl Send + use<'_> {
         self.done.lock().await
@@ -31,30 +49,28 @@ impl Orders {
     pub(crate) fn book(&self) -> MutexGuard<'_, Book> {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-impl Links {
     /// Stores an order that expires in `left_ms` milliseconds. Returns false if the registry is full.
     pub(crate) fn hear_order(&self, order: &Order, left_ms: u64) -> bool {
-        let now = self.clock.now();
-        let taken = self.console.orders.book().take(now.mono, order, left_ms);
+        let now = self.links.clock.now();
+        let taken = self.book().take(now.mono, order, left_ms);
         match taken {
-            Taken::New if left_ms == 0 => self.console.orders.heard.notify_one(),
+            Taken::New if left_ms == 0 => self.heard.notify_one(),
             Taken::New => {
                 let text = OrderLine::of(order, now.wall_ms, left_ms.min(order.for_ms)).text;
                 tracing::warn!(by = %order.by, %text, "order");
-                self.console.memory.saw(order.host.as_ref().unwrap_or(&order.by), Kind::Order, text);
-                self.console.orders.heard.notify_one();
+                self.memory.saw(order.host.as_ref().unwrap_or(&order.by), Kind::Order, text);
+                self.heard.notify_one();
             }
             Taken::Known => {}
-            Taken::Full => self.metrics.dropped("orders"),
+            Taken::Full => self.links.metrics.dropped("orders"),
         }
         taken != Taken::Full
     }
 
     /// Stores the orders in a member's record. This is the only place where expiry depends on synchronised clocks.
     pub(crate) fn read_orders(&self, origin: &NodeName, orders: &[Order]) {
-        let now_ms = self.clock.now().wall_ms;
+        let now_ms = self.links.clock.now().wall_ms;
         for order in orders.iter().filter(|order| order.by == *origin) {
             let left_ms = order.given_ms.saturating_add(order.for_ms).saturating_sub(now_ms);
             if left_ms > 0 || order.replaces_until_ms > now_ms {
@@ -64,11 +80,11 @@ impl Links {
     }
 
     /// The orders to share with peers, each with its remaining milliseconds. Omits drains of past incarnations.
-    pub(crate) fn orders(&self) -> Vec<(Order, u64)> {
-        let now = self.clock.now();
-        let mut all: Vec<_> = self.console.orders.book().current(now).map(|(order, ms)| (order.clone(), ms)).collect();
+    pub(crate) fn shared(&self) -> Vec<(Order, u64)> {
+        let now = self.links.clock.now();
+        let mut all: Vec<_> = self.book().current(now).map(|(order, ms)| (order.clone(), ms)).collect();
         all.retain(|(order, _)| {
-            let life = || self.known(|known| Some(known.peers().get(order.host.as_ref()?)?.generation));
+            let life = || self.links.known(|known| Some(known.peers().get(order.host.as_ref()?)?.generation));
             order.life.is_none() || order.life >= life()
         });
         all
@@ -76,11 +92,11 @@ impl Links {
 
     /// The policy's settings: the configuration, with ordered modes applied.
     pub(crate) fn policy_settings(&self, config: &AgentConfig) -> policy::Settings {
-        let (mut settings, now) = (settings::policy(config), self.clock.now().mono);
-        let book = self.console.orders.book();
+        let (mut settings, now) = (settings::policy(config), self.links.clock.now().mono);
+        let book = self.book();
         for class in &mut settings.workloads {
             if let Some(mode) = book.mode(now, &config.node.name, &class.name) {
-                std::sync::Arc::make_mut(class).mode = mode;
+                Arc::make_mut(class).mode = mode;
             }
         }
         settings

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::agent::api::ApiError;
 use crate::agent::http;
+use crate::agent::server::ApiError;
 use crate::engines::{Credentials, Secret};
 use crate::io::config::{EngineEntry, EngineSpec};
 

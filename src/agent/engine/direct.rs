@@ -10,11 +10,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::discovery::{self, Discovery, Guard, PodEngine};
+use super::discovery::{Discovery, Guard, PodEngine, Settings};
 use super::poller::initial_status;
 use super::{POLL_INTERVAL, Poller, RESOLVE_INTERVAL, credentials, is_news, log_status, resolve, unresolved};
-use crate::agent::api::ApiError;
-use crate::agent::links::Links;
+use crate::agent::actors::handles::Links;
+use crate::agent::console::Console;
+use crate::agent::server::ApiError;
 use crate::base::model::NodeName;
 use crate::cores::console::Kind;
 use crate::cores::routing::{Address, Input, StatusUpdate};
@@ -29,8 +30,9 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The engines that the gateway is to watch whenever no agent does.
-#[derive(Default)]
 pub(crate) struct DirectEngines {
+    pub(super) links: Arc<Links>,
+    pub(super) console: Arc<Console>,
     engines: watch::Sender<BTreeMap<NodeName, Arc<DirectEngine>>>,
     added: AtomicU64,
     pub(crate) discovery: Discovery,
@@ -41,7 +43,7 @@ pub(crate) struct DirectEngines {
 /// The part of a configuration that names direct engines, with the files that it refers to.
 pub(crate) struct Loaded {
     engines: Vec<(EngineSpec, Credentials)>,
-    discovery: Option<discovery::Settings>,
+    discovery: Option<Settings>,
 }
 
 #[derive(PartialEq, Eq)]
@@ -92,13 +94,24 @@ pub(crate) enum AddError {
 }
 
 impl DirectEngines {
+    pub(crate) fn new(links: Arc<Links>, console: Arc<Console>) -> Self {
+        Self {
+            links,
+            console,
+            engines: watch::Sender::default(),
+            added: AtomicU64::new(0),
+            discovery: Discovery::default(),
+            logs_first_status: AtomicBool::new(false),
+        }
+    }
+
     /// Makes these the configured engines. Those added at run time stay.
-    pub(crate) fn configure(&self, links: &Links, Loaded { engines: configured, discovery }: Loaded) {
+    pub(crate) fn configure(&self, Loaded { engines: configured, discovery }: Loaded) {
         self.discovery.configure(discovery);
         let known = self.engines.borrow().clone();
         for (name, engine) in known.iter().filter(|(_, engine)| engine.origin == Origin::Configured) {
             if !configured.iter().any(|(spec, _)| spec.name == *name && spec.entry.url == engine.spec.entry.url) {
-                self.remove(links, name);
+                self.remove(name);
             }
         }
         for (spec, credentials) in configured {
@@ -108,7 +121,7 @@ impl DirectEngines {
                 let address = address.unwrap_or_else(|| unresolved(&spec.entry.url));
                 let engine = self.create(Origin::Configured, address, spec, credentials);
                 self.engines.send_modify(|engines| {
-                    links.router.report(engine.update(initial_status(&engine.spec)));
+                    self.links.router.report(engine.update(initial_status(&engine.spec)));
                     engines.insert(engine.spec.name.clone(), engine);
                 });
             }
@@ -116,7 +129,7 @@ impl DirectEngines {
     }
 
     /// Adds an engine at run time. It is untrusted: it gets no key but its own.
-    pub(crate) async fn add(&self, links: &Links, spec: EngineSpec, credentials: Credentials) -> Result<(), AddError> {
+    pub(crate) async fn add(&self, spec: EngineSpec, credentials: Credentials) -> Result<(), AddError> {
         let address = resolve(&spec.entry.url).await;
         let engine =
             self.create(Origin::Added, address.clone(), spec, Credentials { is_untrusted: true, ..credentials });
@@ -130,7 +143,7 @@ impl DirectEngines {
                 None if engines.len() >= MAX_ENGINES => Err(AddError::Full),
                 None => {
                     tracing::info!(engine = %engine.spec.name, url = %engine.spec.address, "engine added");
-                    links.router.report(engine.update(initial_status(&engine.spec)));
+                    self.links.router.report(engine.update(initial_status(&engine.spec)));
                     engines.insert(engine.spec.name.clone(), engine);
                     Ok(())
                 }
@@ -142,25 +155,20 @@ impl DirectEngines {
 
     /// Makes these the discovered engines, except where another engine has the name or the address. The pods that
     /// served at the addresses `gone` will not come back.
-    pub(super) fn discover(
-        &self,
-        links: &Links,
-        found: Vec<(PodEngine, EngineSpec, Credentials)>,
-        gone: &[SocketAddr],
-    ) {
+    pub(super) fn discover(&self, found: Vec<(PodEngine, EngineSpec, Credentials)>, gone: &[SocketAddr]) {
         self.engines.send_modify(|engines| {
             let wanted = BTreeMap::from_iter(found.iter().map(|(pod, spec, _)| (&spec.name, pod)));
             engines.retain(|name, engine| {
                 let stays = engine.pod().is_none_or(|pod| wanted.get(name) == Some(&pod));
                 if !stays {
                     tracing::info!(engine = %name, "its pod is no longer ready; the engine gets no new requests");
-                    links.console.memory.saw(name, Kind::Engine, format!("{name}: engine removed"));
-                    links.router.report(Input::EngineRemoved(name.clone()));
+                    self.console.memory.saw(name, Kind::Engine, format!("{name}: engine removed"));
+                    self.links.router.report(Input::EngineRemoved(name.clone()));
                 }
                 stays
             });
             for socket in gone {
-                links.router.report(Input::PodGone(*socket));
+                self.links.router.report(Input::PodGone(*socket));
             }
             let listed = Vec::from_iter(engines.values().filter(|it| it.pod().is_none()).map(|it| it.address()));
             for (pod, spec, credentials) in found {
@@ -173,15 +181,15 @@ impl DirectEngines {
                 }
                 if current.is_none() {
                     if engines.len() >= MAX_ENGINES {
-                        links.metrics.dropped("gateway_engines");
+                        self.links.metrics.dropped("gateway_engines");
                         continue;
                     }
                     let (name, role) = (&spec.name, spec.entry.role);
                     tracing::info!(engine = %name, url = %spec.address, %role, "engine discovered");
-                    links.console.memory.saw(name, Kind::Engine, format!("{name}: engine discovered"));
+                    self.console.memory.saw(name, Kind::Engine, format!("{name}: engine discovered"));
                 }
                 let engine = self.create(Origin::Discovered(pod), address, spec, credentials);
-                links.router.report(engine.update(initial_status(&engine.spec)));
+                self.links.router.report(engine.update(initial_status(&engine.spec)));
                 engines.insert(engine.spec.name.clone(), engine);
             }
         });
@@ -203,11 +211,11 @@ impl DirectEngines {
     }
 
     /// Sends an engine no new requests. Returns false if none has this name.
-    pub(crate) fn remove(&self, links: &Links, name: &NodeName) -> bool {
+    pub(crate) fn remove(&self, name: &NodeName) -> bool {
         self.engines.send_if_modified(|engines| {
             let was_known = engines.remove(name).is_some();
             if was_known {
-                links.router.report(Input::EngineRemoved(name.clone()));
+                self.links.router.report(Input::EngineRemoved(name.clone()));
             }
             was_known
         })
@@ -226,13 +234,13 @@ impl DirectEngines {
         self.engines.borrow().get(&engine.spec.name).is_some_and(|current| Arc::ptr_eq(current, engine))
     }
 
-    fn report(&self, links: &Links, engine: &Arc<DirectEngine>, status: EngineStatus) {
+    fn report(&self, engine: &Arc<DirectEngine>, status: EngineStatus) {
         // Held, so that a status cannot bring back an engine that is being removed.
         let engines = self.engines.borrow();
         match engines.get(&engine.spec.name) {
-            Some(current) if Arc::ptr_eq(current, engine) => links.router.report(engine.update(status)),
+            Some(current) if Arc::ptr_eq(current, engine) => self.links.router.report(engine.update(status)),
             Some(_) => None,
-            None => links.router.report(Input::StatusOfRemoved(engine.spec.name.clone(), Box::new(status))),
+            None => self.links.router.report(Input::StatusOfRemoved(engine.spec.name.clone(), Box::new(status))),
         };
     }
 
@@ -242,7 +250,7 @@ impl DirectEngines {
     }
 
     /// Looks up an engine's address, which may show that two URLs name one engine.
-    async fn resolve(&self, links: &Links, engine: &DirectEngine) {
+    async fn resolve(&self, engine: &DirectEngine) {
         let address = resolve(&engine.spec.entry.url).await;
         if address.ips.is_empty() {
             return;
@@ -257,7 +265,7 @@ impl DirectEngines {
         } else {
             (&engine.spec, &twin.spec)
         };
-        if self.remove(links, &dropped.name) {
+        if self.remove(&dropped.name) {
             tracing::warn!(
                 "duplicate engine {}: it is the same as {}; using the first entry",
                 dropped.address,
@@ -271,63 +279,63 @@ impl DirectEngines {
 pub(crate) fn load(config: &AgentConfig) -> Result<Loaded, ApiError> {
     let specs = config.direct_engines();
     let credentials = credentials::load_all(&specs)?;
-    Ok(Loaded { engines: specs.into_iter().zip(credentials).collect(), discovery: discovery::Settings::load(config)? })
+    Ok(Loaded { engines: specs.into_iter().zip(credentials).collect(), discovery: Settings::load(config)? })
 }
 
 /// Runs one task for each direct engine; never returns.
-pub(crate) async fn watch(links: Arc<Links>) {
-    let mut wanted = links.direct.engines.subscribe();
+pub(crate) async fn watch(direct: Arc<DirectEngines>) {
+    let mut wanted = direct.engines.subscribe();
     let (mut tasks, mut started) = (JoinSet::new(), BTreeSet::new());
     loop {
         let engines: BTreeMap<_, _> = wanted.borrow_and_update().values().map(|it| (it.number, it.clone())).collect();
         started.retain(|number| engines.contains_key(number));
         for (_, engine) in engines.into_iter().filter(|(number, _)| started.insert(*number)) {
-            tasks.spawn(watch_one(links.clone(), engine));
+            tasks.spawn(watch_one(direct.clone(), engine));
         }
         while tasks.try_join_next().is_some() {}
-        // The sender lives in `links`.
+        // The sender lives in `direct`.
         let _ = wanted.changed().await;
     }
 }
 
 /// Polls an engine until it has been replaced, or has been removed and has finished its requests.
-async fn watch_one(links: Arc<Links>, engine: Arc<DirectEngine>) {
+async fn watch_one(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
     let (spec, name) = (&engine.spec, &engine.spec.name);
     let (mut poller, mut last) = (Poller::new(spec), initial_status(spec));
     let (mut resolve_at, mut former_agent) = (Instant::now(), None);
     let mut guard = engine.pod().map(|pod| Guard::new(pod.clone(), spec));
-    while links.direct.has(&engine) || links.router.read(|fleet, _| fleet.is_finishing(name)) {
-        if guard.is_none() && Instant::now() >= resolve_at && links.direct.has(&engine) {
-            links.direct.resolve(&links, &engine).await;
+    while direct.has(&engine) || direct.links.router.read(|fleet, _| fleet.is_finishing(name)) {
+        if guard.is_none() && Instant::now() >= resolve_at && direct.has(&engine) {
+            direct.resolve(&engine).await;
             resolve_at = Instant::now() + RESOLVE_INTERVAL;
         }
-        if let Some(agent) = wait_while_agent_watches(&links, &engine).await {
+        if let Some(agent) = wait_while_agent_watches(&direct, &engine).await {
             (poller, former_agent) = (Poller::new(spec), Some(agent));
             if let Some(guard) = &mut guard {
-                guard.take_over(&links, spec);
+                guard.take_over(&direct.links, spec);
             }
             continue;
         }
         // The drain of a host outlasts its agent, which is stopped next. An engine is no member, so it has no generation.
         let is_drained = || {
-            let (book, now) = (links.console.orders.book(), links.clock.now().mono);
+            let (book, now) = (direct.console.orders.book(), direct.links.clock.now().mono);
             former_agent.iter().chain([name]).any(|host| book.drains(now, host, 0))
         };
         let started = Instant::now();
         let mut status = match &mut guard {
-            Some(guard) => guard.poll(&links, &mut poller, spec, &engine.credentials).await,
-            None => poller.poll(spec, &engine.credentials, || links.clock.now()).await.status,
+            Some(guard) => guard.poll(&direct.links, &direct.discovery, &mut poller, spec, &engine.credentials).await,
+            None => poller.poll(spec, &engine.credentials, || direct.links.clock.now()).await.status,
         };
         status.draining = is_drained();
-        if links.direct.has(&engine) {
-            announce(&links, name, &last, &status);
+        if direct.has(&engine) {
+            announce(&direct, name, &last, &status);
         }
-        links.direct.report(&links, &engine, status.clone());
+        direct.report(&engine, status.clone());
         last = status;
         sleep_until(started + POLL_INTERVAL).await;
         while started.elapsed() < IDLE_POLL_INTERVAL
             && last.draining == is_drained()
-            && may_skip_poll(&links, name, &last)
+            && may_skip_poll(&direct, name, &last)
         {
             sleep(POLL_INTERVAL).await;
         }
@@ -335,12 +343,12 @@ async fn watch_one(links: Arc<Links>, engine: Arc<DirectEngine>) {
 }
 
 /// Returns the host of the agent, if there was one to wait for.
-async fn wait_while_agent_watches(links: &Links, direct: &Arc<DirectEngine>) -> Option<NodeName> {
-    let engine = &direct.spec.name;
-    let agent = || links.router.read(|fleet, _| fleet.agent_of_direct(engine).cloned());
+async fn wait_while_agent_watches(direct: &DirectEngines, entry: &Arc<DirectEngine>) -> Option<NodeName> {
+    let engine = &entry.spec.name;
+    let agent = || direct.links.router.read(|fleet, _| fleet.agent_of_direct(engine).cloned());
     let host = agent()?;
     tracing::info!(%engine, agent = %host, "an agent watches the engine now");
-    while links.direct.has(direct) {
+    while direct.has(entry) {
         if agent().is_none() {
             tracing::info!(%engine, agent = %host, "the engine's agent is gone; the gateway watches it again");
             break;
@@ -350,20 +358,20 @@ async fn wait_while_agent_watches(links: &Links, direct: &Arc<DirectEngine>) -> 
     Some(host)
 }
 
-fn may_skip_poll(links: &Links, engine: &NodeName, last: &EngineStatus) -> bool {
-    let is_large_fleet = links.direct.engines.borrow().len() > MAX_ENGINES_AT_FULL_RATE;
+fn may_skip_poll(direct: &DirectEngines, engine: &NodeName, last: &EngineStatus) -> bool {
+    let is_large_fleet = direct.engines.borrow().len() > MAX_ENGINES_AT_FULL_RATE;
     is_large_fleet
         && last.state == State::Up
         && last.load.requests() == 0
-        && !links.router.read(|fleet, _| fleet.was_chosen_since_status(engine))
+        && !direct.links.router.read(|fleet, _| fleet.was_chosen_since_status(engine))
 }
 
-fn announce(links: &Links, engine: &NodeName, old: &EngineStatus, new: &EngineStatus) {
+fn announce(direct: &DirectEngines, engine: &NodeName, old: &EngineStatus, new: &EngineStatus) {
     let is_first = old.state == State::Unknown;
-    if is_news(old, new) && (!is_first || links.direct.logs_first_status.load(Ordering::Relaxed)) {
+    if is_news(old, new) && (!is_first || direct.logs_first_status.load(Ordering::Relaxed)) {
         log_status(engine, new);
     }
     if new.state != old.state && !(is_first && new.state == State::Up) {
-        links.console.memory.saw(engine, Kind::Engine, format!("{engine}: engine {}", new.state.as_str()));
+        direct.console.memory.saw(engine, Kind::Engine, format!("{engine}: engine {}", new.state.as_str()));
     }
 }

@@ -13,106 +13,40 @@ mod guard;
 mod identity;
 mod objects;
 mod pods;
+mod state;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::credentials;
-use crate::agent::api::ApiError;
-use crate::agent::http;
-use crate::agent::links::Links;
-use crate::base::api::Status;
+use super::direct::DirectEngines;
 use crate::cores::routing::Input;
-use crate::engines::Credentials;
-use crate::io::config::discovery::DiscoveryConfig;
-use crate::io::config::{AgentConfig, EngineSpec};
-use api::{ApiServer, Error};
+use api::Error;
 pub(super) use guard::Guard;
 pub(super) use pods::PodEngine;
 use pods::{PodState, Pods, Served};
+use state::NOTE_PREFIX;
+pub(super) use state::{Discovery, Settings};
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-const NOTE_PREFIX: &str = Status::DISCOVERY_NOTE;
-
-/// What to discover, with the files that the configuration names.
-#[derive(PartialEq)]
-pub(super) struct Settings {
-    config: DiscoveryConfig,
-    api: ApiServer,
-    template: EngineSpec,
-    credentials: Credentials,
-}
-
-impl Settings {
-    /// `None` if discovery is off.
-    pub(super) fn load(agent: &AgentConfig) -> Result<Option<Self>, ApiError> {
-        let Some(config) = &agent.gateway_options.discovery else { return Ok(None) };
-        // The configuration's check has refused an invalid template.
-        let Ok(template) = config.engine_template() else { return Ok(None) };
-        let (api, credentials) = (ApiServer::locate(config)?, credentials::load(&template)?);
-        Ok(Some(Self { config: config.clone(), api, template: agent.direct_engine(template), credentials }))
-    }
-}
-
-/// How the rest of the agent reaches discovery.
-#[derive(Default)]
-pub(crate) struct Discovery {
-    settings: watch::Sender<Option<Arc<Settings>>>,
-    /// `None` until the first request to the API server has a result.
-    notes: watch::Sender<Option<Vec<String>>>,
-    http: http::Engines,
-}
-
-impl Discovery {
-    /// Changed settings take effect once the pods have been listed with them.
-    pub(super) fn configure(&self, new: Option<Settings>) {
-        if self.settings.borrow().as_deref() != new.as_ref() {
-            self.settings.send_replace(new.map(Arc::new));
-        }
-    }
-
-    /// What keeps pods from being engines, one sentence each.
-    pub(crate) fn notes(&self) -> Vec<String> {
-        let is_on = self.settings.borrow().is_some();
-        let pending = || is_on.then(|| format!("{NOTE_PREFIX}the API server has not listed the pods yet"));
-        self.notes.borrow().clone().unwrap_or_else(|| Vec::from_iter(pending()))
-    }
-
-    /// Waits until the pods have been listed once, or that has failed.
-    pub(crate) async fn first_result(&self) {
-        if self.settings.borrow().is_some() {
-            // `self` keeps the sender alive.
-            let _ = self.notes.subscribe().wait_for(Option::is_some).await;
-        }
-    }
-
-    /// Logs the notes that are new.
-    fn set_notes(&self, notes: impl Iterator<Item = String>) {
-        let notes = Vec::from_iter(notes.map(|note| format!("{NOTE_PREFIX}{note}")));
-        let old = self.notes.send_replace(Some(notes.clone())).unwrap_or_default();
-        notes.iter().filter(|note| !old.contains(note)).for_each(|note| tracing::warn!("{note}"));
-    }
-}
 
 /// Keeps the discovered engines current; never returns.
-pub(crate) async fn run(links: Arc<Links>) {
-    let discovery = &links.direct.discovery;
+pub(crate) async fn run(direct: Arc<DirectEngines>) {
+    let (links, discovery) = (&direct.links, &direct.discovery);
     let (mut changes, mut served) = (discovery.settings.subscribe(), Served::default());
     loop {
         let settings = changes.borrow_and_update().clone();
-        // The sender lives in `links`.
+        // The sender lives in `direct`.
         if let Some(settings) = &settings {
-            let watcher = Watcher { links: &links, settings, served: &mut served, pods: None, failure: None };
+            let watcher = Watcher { direct: &direct, settings, served: &mut served, pods: None, failure: None };
             tokio::select! {
                 () = watcher.run() => {}
                 _ = changes.changed() => {}
             }
         } else {
-            links.direct.discover(&links, Vec::new(), &std::mem::take(&mut served).into_sockets());
+            direct.discover(Vec::new(), &std::mem::take(&mut served).into_sockets());
             links.router.report(Input::UnreadyPods(Default::default()));
             discovery.notes.send_replace(None);
             ["seam_discovery_up", "seam_discovery_pods"].into_iter().for_each(|name| links.metrics.clear(name));
@@ -123,7 +57,7 @@ pub(crate) async fn run(links: Arc<Links>) {
 
 /// Lists and watches pods under one configuration.
 struct Watcher<'a> {
-    links: &'a Links,
+    direct: &'a DirectEngines,
     settings: &'a Settings,
     served: &'a mut Served,
     /// `None` until the first list.
@@ -160,8 +94,8 @@ impl Watcher<'_> {
 
     /// Returns when the API server ends the watch.
     async fn list_and_watch(&mut self, must_list: &mut bool) -> Result<(), Error> {
-        let (Settings { api, config, .. }, links) = (self.settings, self.links);
-        let (http, selector) = (&links.direct.discovery.http, config.common_selector());
+        let (Settings { api, config, .. }, links) = (self.settings, &self.direct.links);
+        let (http, selector) = (&self.direct.discovery.http, config.common_selector());
         if *must_list {
             let mut pods = Pods::default();
             api.list(http, &selector, |page| pods.add_page(config, page)).await?;
@@ -185,11 +119,11 @@ impl Watcher<'_> {
     }
 
     fn fail(&mut self, error: &Error) {
-        self.links.metrics.discovery_failed(error.reason());
+        self.direct.links.metrics.discovery_failed(error.reason());
         if matches!(error, Error::Expired) {
             return tracing::info!("{NOTE_PREFIX}{error}; listing the pods again");
         }
-        self.links.metrics.set("seam_discovery_up", &[], 0.0);
+        self.direct.links.metrics.set("seam_discovery_up", &[], 0.0);
         let url = &self.settings.api.url;
         self.failure = Some(format!("watching pods at {url} failed: {error}; retrying, and keeping the known engines"));
         self.publish_notes();
@@ -197,7 +131,7 @@ impl Watcher<'_> {
 
     /// Makes the ready pods the gateway's engines.
     fn publish(&mut self) {
-        let (Settings { config, template, credentials, .. }, links) = (self.settings, self.links);
+        let (Settings { config, template, credentials, .. }, links) = (self.settings, &self.direct.links);
         let Some(pods) = &mut self.pods else { return };
         for _ in 0..pods.take_overflow() {
             links.metrics.dropped("gateway_engines");
@@ -209,7 +143,7 @@ impl Watcher<'_> {
             let spec = template.for_pod(engine.name.clone(), engine.role, engine.socket, engine.bootstrap_port)?;
             Some((engine.clone(), spec, credentials.clone()))
         });
-        links.direct.discover(links, engines.collect(), &gone);
+        self.direct.discover(engines.collect(), &gone);
         let series = config.selectors().flat_map(|(_, role, _)| PodState::ALL.map(|state| (role, state)));
         let counts = series.map(|(role, state)| {
             (vec![role.as_str().to_owned(), state.as_str().to_owned()], pods.count(role, state) as f64)
@@ -221,6 +155,6 @@ impl Watcher<'_> {
     fn publish_notes(&self) {
         let Settings { api, config, .. } = self.settings;
         let of_pods = self.pods.iter().flat_map(|pods| pods.notes(config, &api.namespace));
-        self.links.direct.discovery.set_notes(self.failure.clone().into_iter().chain(of_pods));
+        self.direct.discovery.set_notes(self.failure.clone().into_iter().chain(of_pods));
     }
 }

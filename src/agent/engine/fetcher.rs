@@ -7,7 +7,7 @@ use hyper::StatusCode;
 
 use super::client::{StatusClient, StatusError};
 use super::detect::{detect, list_models};
-use crate::agent::http::{self, Engines};
+use crate::agent::http::Engines;
 use crate::base::model::Role;
 use crate::cores::routing::EngineRole;
 use crate::engines::adapter::{Mode, Settings};

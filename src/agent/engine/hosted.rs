@@ -10,8 +10,9 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::poller::{Polled, initial_status, session_limit};
 use super::{POLL_INTERVAL, Poller, credentials, is_news, log_status, pool};
-use crate::agent::api::ApiError;
-use crate::agent::links::Links;
+use crate::agent::actors::handles::Links;
+use crate::agent::console::Memory;
+use crate::agent::server::ApiError;
 use crate::agent::settings;
 use crate::base::model::{Generation, LeaseId, NodeName, Role};
 use crate::cores::console::Kind;
@@ -241,8 +242,13 @@ impl LedgerFeed {
 }
 
 /// Polls the hosted engines; never returns. A reload changes their settings, but not which they are.
-pub(crate) async fn watch(links: Arc<Links>, generation: Generation, config: watch::Receiver<Arc<AgentConfig>>) {
-    let Some(hosted) = links.hosted.get() else { return };
+pub(crate) async fn watch(
+    links: Arc<Links>,
+    hosted: Arc<HostedEngines>,
+    memory: Arc<Memory>,
+    generation: Generation,
+    config: watch::Receiver<Arc<AgentConfig>>,
+) {
     let mut pollers: Vec<Poller> = config.borrow().hosted_engines().iter().map(Poller::new).collect();
     let mut interval = tokio::time::interval(POLL_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -259,7 +265,7 @@ pub(crate) async fn watch(links: Arc<Links>, generation: Generation, config: wat
             join_all(polls.map(|((it, spec), credentials)| it.poll(spec, credentials, || links.clock.now()))).await;
         for ((spec, old), Polled { status, .. }) in specs.iter().zip(previous.engines()).zip(&mut polled) {
             status.draining = links.doors.operator_closed();
-            announce(&links, &config.node.name, &spec.name, &old.status, status);
+            announce(&memory, &config.node.name, &spec.name, &old.status, status);
         }
         if !config.has_pool && links.ledger.get().is_some() {
             pool::follow_models(&links, generation, polled.iter().map(|polled| &polled.status));
@@ -271,7 +277,7 @@ pub(crate) async fn watch(links: Arc<Links>, generation: Generation, config: wat
         if !is_serving {
             links.doors.engine(true, |input| links.tell_own_ledger(input));
         }
-        feed.update((&links, hosted), &config, specs.iter().zip(&polled), leases).await;
+        feed.update((&*links, &*hosted), &config, specs.iter().zip(&polled), leases).await;
         links.doors.engine(!is_serving, |input| links.tell_own_ledger(input));
         let engines = specs.into_iter().zip(polled).zip(credentials);
         let report =
@@ -283,12 +289,12 @@ pub(crate) async fn watch(links: Arc<Links>, generation: Generation, config: wat
 }
 
 /// Logs a change of status, and adds it to the console's history.
-fn announce(links: &Links, host: &NodeName, engine: &NodeName, old: &EngineStatus, new: &EngineStatus) {
+fn announce(memory: &Memory, host: &NodeName, engine: &NodeName, old: &EngineStatus, new: &EngineStatus) {
     if is_news(old, new) {
         log_status(engine, new);
     }
     // Being found up at the start is no change.
     if new.state != old.state && (old.state, new.state) != (State::Unknown, State::Up) {
-        links.console.memory.note(host, Kind::Engine, format!("{engine}: engine {}", new.state.as_str()));
+        memory.note(host, Kind::Engine, format!("{engine}: engine {}", new.state.as_str()));
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::agent::links::Links;
+use crate::agent::actors::handles::Links;
 use crate::base::model::{Generation, NodeName, PoolName, Role};
 use crate::cores::policy;
 use crate::engines::EngineStatus;

@@ -8,11 +8,15 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use tokio::time::Instant;
 
+use super::caller::Caller;
 use super::error::GatewayError;
-use super::intake::Caller;
+use super::state::Gateway;
 use super::stream_start::ABORTED;
-use super::{Gateway, log, traces};
+use super::{log, traces};
 use crate::cores::routing::{Attempt, Demand, RequestRecord, ServingMode, Span, Trace};
+
+/// The tracing target of the gateway's per-request log line.
+pub const REQUEST_LOG: &str = "seam::agent::serve::gateway::account";
 
 /// The attempts kept over all parts of a request. As many again are kept if they failed.
 const MAX_ATTEMPTS: usize = 16;
@@ -88,7 +92,7 @@ impl Accounting {
         (demand, is_known_model): (&Demand, bool),
         span: Option<Span>,
     ) -> Self {
-        let entry = gateway.links.gateway_log.add(RequestRecord {
+        let entry = gateway.log.add(RequestRecord {
             request_id: id.to_owned(),
             ts: caller.arrived.wall_ms,
             gateway: gateway.node.clone(),
@@ -181,13 +185,13 @@ impl Accounting {
             ended.push_str(" (the client got status 200 with keep-alives, then an error event)");
         }
         (record.total_ms, record.ended) = (Some(millis(elapsed)), Some(ended));
-        self.gateway.links.gateway_log.count(&record);
+        self.gateway.log.count(&record);
         if let Some(span) = self.span {
             traces::end(&self.gateway, span.ended(record.status >= 500 || ending.is_broken()), &record);
         }
         let last = record.tries.last();
         tracing::info!(
-            target: crate::agent::REQUEST_LOG,
+            target: REQUEST_LOG,
             request_id = %record.request_id,
             route = %record.route,
             status = record.status,
@@ -218,7 +222,7 @@ impl Drop for Accounting {
 /// Responds to a request that was not routed, and keeps a record of it. `client` is the name of its key.
 pub(super) fn refuse(gateway: &Gateway, id: &str, sender: (&str, Option<String>), error: GatewayError) -> Response {
     gateway.links.metrics.gateway_answered(&gateway.default_workload(), error.status.as_u16(), None, None);
-    gateway.links.gateway_log.count_rejected(error.status.as_u16(), &error.message);
+    gateway.log.count_rejected(error.status.as_u16(), &error.message);
     tracing::info!(request_id = id, status = error.status.as_u16(), why = error.message, "request refused");
     refuse_uncounted(gateway, id, sender, error)
 }
@@ -231,7 +235,7 @@ pub(super) fn refuse_uncounted(
     error: GatewayError,
 ) -> Response {
     let status = error.status.as_u16();
-    gateway.links.gateway_log.add(RequestRecord {
+    gateway.log.add(RequestRecord {
         request_id: id.to_owned(),
         ts: gateway.links.clock.now().wall_ms,
         gateway: gateway.node.clone(),

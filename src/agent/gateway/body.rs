@@ -17,8 +17,8 @@ use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use super::Gateway;
 use super::error::GatewayError;
+use super::state::Gateway;
 use crate::io::config::{GatewayOptions, format_size};
 
 /// How long the rest of a refused body is read and thrown away, and how long it may pause.

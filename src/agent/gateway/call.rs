@@ -14,11 +14,13 @@ use hyper::body::{Body as _, Frame};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::intake::Caller;
+use super::caller::Caller;
+use super::error::MAX_ERROR;
+use super::state::{FromEngine, Gateway};
 use super::stream_start::{
     ABORTED, StreamStart, failed_response, is_error_event, output_tokens, stream_start, was_aborted,
 };
-use super::{FromEngine, Gateway, headers, identity};
+use super::{headers, identity};
 use crate::agent::http::{Answer, NewConnection, Reach};
 use crate::cores::routing::{Additions, Cause, Demand, Failure, Fleet, Leg, Lookup, Pieces, Request, Route, Target};
 use crate::engines::adapter::RankSelector;
@@ -26,8 +28,6 @@ use crate::engines::{EngineKind, Features, errors};
 
 /// The limit on a response that is read whole. A prefill response may have the logprobs of its prompt.
 const MAX_BUFFERED: usize = 64 << 20;
-/// The limit on an error response. It is kept in case no other engine does better.
-pub(super) const MAX_ERROR: usize = 1 << 20;
 /// The limit on the start of a stream that is held back until it has content.
 const MAX_HELD_BACK: usize = 256 << 10;
 /// How often it is checked whether the engine has lost the request.

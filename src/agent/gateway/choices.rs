@@ -15,10 +15,11 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinSet;
 
 use super::accounting::{Accounting, Ending};
-use super::error::GatewayError;
-use super::intake::Caller;
+use super::caller::Caller;
+use super::error::{GatewayError, MAX_ERROR};
 use super::proxy::Proxy;
-use super::{FromEngine, Gateway, body, headers};
+use super::state::{FromEngine, Gateway};
+use super::{body, headers};
 use crate::cores::routing::{MergeError, Parts, ResponseMerger};
 
 /// The parts of one request that are in flight at once.
@@ -222,7 +223,7 @@ impl ChoiceError {
             Self::Merge(MergeError::Error(event)) => Ok(event),
             Self::Merge(why) => Err(why.into()),
             Self::Refused(response) => {
-                let body = axum::body::to_bytes(response.into_body(), super::call::MAX_ERROR).await?;
+                let body = axum::body::to_bytes(response.into_body(), MAX_ERROR).await?;
                 let body: serde_json::Value = serde_json::from_slice(&body)?;
                 Ok(serde_json::json!({"error": body.get("error").unwrap_or(&body)}).to_string())
             }

@@ -16,7 +16,8 @@ use http_body_util::Full;
 use serde::Serialize;
 
 use super::error::{self, GatewayError, json};
-use super::{FromEngine, Gateway, accounting, headers, intake, keys, workers};
+use super::state::{FromEngine, Gateway};
+use super::{accounting, headers, intake, keys, workers};
 use crate::cores::routing::{Route, Router};
 use crate::engines::Model;
 

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::agent::links::Links;
-use crate::agent::mesh::MeshHandle;
+use crate::agent::actors::handles::Links;
+use crate::agent::actors::mesh::MeshHandle;
 use crate::base::model::{NodeName, NodeRecord};
 use crate::cores::routing::{Input, Proof};
 

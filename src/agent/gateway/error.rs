@@ -9,6 +9,8 @@ use serde_json::{Map, Value, json};
 use crate::cores::routing::{BadBody, Rejection, Route};
 use crate::engines::errors::error_object;
 
+/// The limit on an engine's error response, in bytes. It is kept in case no other engine does better.
+pub(super) const MAX_ERROR: usize = 1 << 20;
 /// The most of an error that is not JSON which an event repeats.
 const MAX_QUOTED_CHARS: usize = 500;
 

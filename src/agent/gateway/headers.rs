@@ -7,7 +7,7 @@ use axum::http::header::{
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::keys::API_KEY;
-use crate::agent::api::bearer;
+use crate::agent::server::bearer;
 use crate::base::model::NodeName;
 use crate::engines::{Credentials, Secret};
 

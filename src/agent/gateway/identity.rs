@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::Gateway;
+use super::state::Gateway;
 use crate::agent::engine::StatusClient;
 use crate::agent::http::Engines;
 use crate::cores::routing::{Cause, Contact, Failure, Input};

@@ -6,14 +6,15 @@ use axum::extract::Request as HttpRequest;
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::Response;
-use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::accounting::{self, Accounting};
+use super::caller::Caller;
 use super::error::GatewayError;
-use super::keep_alive::{EngineCalls, KeepAlive, Pending};
+use super::keep_alive::{KeepAlive, Pending};
 use super::proxy::Proxy;
-use super::{Gateway, body, choices, headers, traces};
-use crate::base::core::{Mono, Now};
+use super::state::Gateway;
+use super::{body, choices, headers, traces};
 use crate::base::model::{Workload, WorkloadName};
 use crate::cores::routing::{Class, Demand, Request, Route};
 use crate::io::config::GatewayOptions;
@@ -22,24 +23,6 @@ const WORKLOAD: &str = "x-seam-workload";
 const DEADLINE: &str = "x-seam-deadline-ms";
 /// A day. A larger value is probably a timestamp.
 const MAX_DEADLINE_MS: f64 = 86_400_000.0;
-
-/// The client of a request, and its priority.
-#[derive(Clone)]
-pub(super) struct Caller {
-    pub(super) headers: HeaderMap,
-    /// The name of its key, if the gateway has keys. That key is not in `headers`.
-    pub(super) name: Option<String>,
-    /// Its own id for the request, as far as that can be part of the ids that engines log.
-    pub(super) id: Option<String>,
-    pub(super) workload: WorkloadName,
-    pub(super) class: Class,
-    pub(super) arrived: Now,
-    pub(super) deadline: Option<Mono>,
-    /// Set if it gets keep-alives.
-    pub(super) calls: Option<EngineCalls>,
-    /// Set for a request in parts. Notified when a part has passed its prefill engine.
-    pub(super) prefilled: Option<Arc<Notify>>,
-}
 
 /// Serves a request with the id `id`, from the owner of the key `client`.
 pub(super) async fn serve(

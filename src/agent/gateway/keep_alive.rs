@@ -15,7 +15,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::timeout;
 
-use super::call::MAX_ERROR;
+use super::error::MAX_ERROR;
 use super::{error, headers};
 use crate::cores::routing::{Phase, Route};
 

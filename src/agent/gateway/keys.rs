@@ -7,7 +7,7 @@ use axum::http::HeaderMap;
 use ring::hmac;
 use ring::rand::SystemRandom;
 
-use crate::agent::api::{ApiError, bearer};
+use crate::agent::server::{ApiError, bearer};
 use crate::io::config::GatewayConfig;
 
 /// Anthropic's clients send their key in this header.

@@ -10,9 +10,9 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::time::timeout;
 
-use super::Gateway;
 use super::call::Call;
-use super::intake::Caller;
+use super::caller::Caller;
+use super::state::Gateway;
 use super::stream_start::{ABORTED, was_aborted};
 use crate::cores::routing::{Cause, Failure, Leg, Outline, Request, Target};
 use crate::engines::Features;

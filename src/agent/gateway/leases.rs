@@ -6,22 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::Gateway;
+use crate::agent::actors::handles::Links;
 use crate::agent::actors::ledger::LedgerDoor;
 use crate::agent::actors::mesh::LeaseServer as _;
-use crate::agent::links::Links;
-use crate::agent::questions::{Heard, Question, RouteQuestion, Routed};
+use crate::agent::rpc::client::ask;
+use crate::agent::rpc::{Heard, Question, RouteQuestion, Routed};
 use crate::base::model::{
     Generation, LeaseAsk, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, NodeName, RequestId,
 };
 use crate::cores::routing::{NoPlacement, Placement};
 
-/// The timeout of a call to an agent. One decision may ask eight hosts in turn.
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const LEASE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a lease lives until its request has reached the engine, in milliseconds.
 const TTL_MS: u64 = 10_000;
@@ -40,7 +37,7 @@ pub(super) struct HeldPlacement {
     pub(super) placement: Placement,
     /// How long the lease lives without a renewal.
     pub(super) ttl: Duration,
-    gateway: Arc<Gateway>,
+    leases: Arc<Leases>,
     holder: NodeName,
 }
 
@@ -48,20 +45,20 @@ impl HeldPlacement {
     pub(super) fn renew(&self) {
         if let Some(lease) = self.placement.lease.clone() {
             let ttl_ms = u64::try_from(self.ttl.as_millis()).unwrap_or(TTL_MS);
-            self.gateway.leases.notify(self.holder.clone(), Question::Renew { leases: vec![lease], ttl_ms });
+            self.leases.notify(self.holder.clone(), Question::Renew { leases: vec![lease], ttl_ms });
         }
     }
 
     /// The request is being sent to the engine.
     pub(super) fn activate(mut self) -> Option<ActiveLease> {
-        self.placement.lease.take().map(|lease| self.gateway.leases.activate(lease))
+        self.placement.lease.take().map(|lease| self.leases.activate(lease))
     }
 }
 
 impl Drop for HeldPlacement {
     fn drop(&mut self) {
         if let Some(lease) = self.placement.lease.take() {
-            self.gateway.leases.notify(self.holder.clone(), Question::Release { leases: vec![lease] });
+            self.leases.notify(self.holder.clone(), Question::Release { leases: vec![lease] });
         }
     }
 }
@@ -106,11 +103,11 @@ impl Leases {
 
     /// Asks the agent on `prefill` for a decode host.
     pub(super) async fn place(
-        gateway: &Arc<Gateway>,
+        self: &Arc<Self>,
         prefill: &NodeName,
         question: RouteQuestion,
     ) -> Result<HeldPlacement, NoPlacement> {
-        let response: Option<Routed> = ask(&gateway.links, &gateway.node, prefill, &Question::Route(question)).await;
+        let response: Option<Routed> = ask(&self.links, &self.node, prefill, &Question::Route(question)).await;
         let routed = response.ok_or(NoPlacement::Silent)?;
         if let Some(error) = routed.error {
             // Without a field at fault, the agent is shutting down or overloaded, and has decided nothing.
@@ -125,7 +122,7 @@ impl Leases {
         };
         let placement = Placement { node, lease: routed.lease, decision: routed.decision, why: outcome.to_owned() };
         let ttl = Duration::from_millis(routed.ttl_ms.max(1));
-        Ok(HeldPlacement { placement, ttl, gateway: gateway.clone(), holder: prefill.clone() })
+        Ok(HeldPlacement { placement, ttl, leases: self.clone(), holder: prefill.clone() })
     }
 
     /// If the message is lost, the lease expires.
@@ -207,30 +204,4 @@ async fn send_notices(links: Arc<Links>, own: NodeName, mut unsent: mpsc::Receiv
         }
         sleep(BATCH_WINDOW).await;
     }
-}
-
-/// One call with one response, to another agent or to this one.
-pub(in crate::agent) async fn ask<T: DeserializeOwned>(
-    links: &Arc<Links>,
-    own: &NodeName,
-    node: &NodeName,
-    question: &Question,
-) -> Option<T> {
-    let (is_brief, question) = (question.is_brief(), serde_json::to_vec(question).ok()?);
-    let response = async {
-        if node == own {
-            let (sender, mut receiver) = mpsc::channel(1);
-            let (response, ()) =
-                tokio::join!(receiver.recv(), links.answering.get()?.upgrade()?.answer(question, sender));
-            return response;
-        }
-        let mesh = links.mesh.get()?;
-        if is_brief {
-            return mesh.ask_briefly(node, &question).await;
-        }
-        // Boxed, because this rare branch would make the future of every call as large.
-        Box::pin(async { mesh.ask(node, &question).await?.next().await }).await
-    };
-    let response = tokio::time::timeout(CALL_TIMEOUT, response).await.ok()??;
-    serde_json::from_slice(&response).inspect_err(|error| tracing::debug!(%node, %error, "invalid response")).ok()
 }

@@ -9,9 +9,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::dropped_secrets::LastRecords;
 use super::{orphans, peers};
-use crate::agent::engine::{EngineReport, RESOLVE_INTERVAL, resolve};
-use crate::agent::links::Links;
-use crate::agent::questions::Question;
+use crate::agent::actors::handles::Links;
+use crate::agent::engine::{EngineReport, HostedEngines, RESOLVE_INTERVAL, resolve};
+use crate::agent::rpc::Question;
 use crate::base::model::{Generation, NodeName, Role};
 use crate::cores::routing::{Address, Input, StatusUpdate};
 
@@ -27,10 +27,10 @@ const MAX_BACKOFF_WITH_ENGINE: Duration = Duration::from_secs(5);
 const MAX_FAILURES: u32 = 3;
 
 /// Keeps the router's view of the mesh current; never returns.
-pub(crate) async fn follow(links: Arc<Links>, node: NodeName) {
+pub(crate) async fn follow(links: Arc<Links>, hosted: Option<Arc<HostedEngines>>, node: NodeName, has_gateway: bool) {
     let mut tasks = JoinSet::new();
     let (mut engine_hosts, mut gateways) = (Subscriptions::default(), Subscriptions::default());
-    if let Some(hosted) = links.hosted.get() {
+    if let Some(hosted) = &hosted {
         let (mut reports, mut forwarder) = (hosted.subscribe(), Forwarder::new(links.clone(), node.clone()));
         tasks.spawn(async move {
             loop {
@@ -75,7 +75,7 @@ pub(crate) async fn follow(links: Arc<Links>, node: NodeName) {
         }
         links.router.step(Input::Tick);
         engine_hosts.add_missing(hosts, |host| tasks.spawn(subscribe(Forwarder::new(links.clone(), host))));
-        if links.gateway.get().is_some() {
+        if has_gateway {
             // Any agent may have a gateway, and no record says so.
             let members = links.hosts(|_| true);
             gateways.keep_only(&members);

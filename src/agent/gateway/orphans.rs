@@ -8,9 +8,9 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::identity::read_incarnation;
+use crate::agent::actors::handles::Links;
 use crate::agent::engine::{StatusClient, list_models};
 use crate::agent::http::Engines;
-use crate::agent::links::Links;
 use crate::cores::routing::{Contact, EngineId, Input, Proof};
 use crate::engines::{Health, Incarnation};
 

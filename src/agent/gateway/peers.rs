@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::ask;
-use crate::agent::links::Links;
-use crate::agent::questions::{HEARTBEAT, Question, say};
+use crate::agent::actors::handles::Links;
+use crate::agent::rpc::client::ask;
+use crate::agent::rpc::{HEARTBEAT, Question, say};
 use crate::base::model::NodeName;
 use crate::cores::routing::{Input, PeerUpdate};
 

@@ -15,13 +15,14 @@ use tokio::time::Instant;
 
 use super::accounting::{Accounting, Ending};
 use super::call::{self, Call, CallError, Outcome, Started};
+use super::caller::Caller;
 use super::error::GatewayError;
-use super::intake::Caller;
+use super::headers;
 use super::kv::HeldKv;
-use super::leases::{ActiveLease, HeldPlacement, Leases};
+use super::leases::{ActiveLease, HeldPlacement};
 use super::relay::Relay;
-use super::{FromEngine, Gateway, headers};
-use crate::agent::questions::RouteQuestion;
+use super::state::{FromEngine, Gateway};
+use crate::agent::rpc::RouteQuestion;
 use crate::base::core::Mono;
 use crate::base::model::RequestId;
 use crate::cores::routing::{
@@ -207,7 +208,7 @@ impl Proxy {
             with_record: false,
             costs: query.costs.into(),
         };
-        Leases::place(&self.gateway, host, question).await
+        self.gateway.leases.place(host, question).await
     }
 
     /// Keeps a placement's lease for this attempt.

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, Method};
 use http_body_util::Full;
 use tokio::sync::mpsc;
 
-use super::Gateway;
+use super::state::Gateway;
 use crate::agent::http;
 use crate::cores::routing::{RequestRecord, Span};
 

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use super::{Gateway, ask};
-use crate::agent::questions::{Heard, Question};
+use super::state::Gateway;
+use crate::agent::rpc::client::ask;
+use crate::agent::rpc::{Heard, Question};
 use crate::base::model::NodeName;
 use crate::cores::health::Handover;
 use crate::cores::routing::{Input, PendingTransfer, Transfer, TransferTimer};

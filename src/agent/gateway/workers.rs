@@ -11,10 +11,11 @@ use axum::response::Response;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Gateway;
 use super::error::{GatewayError, json};
-use crate::agent::api::refuse_foreign_pages;
-use crate::agent::service::{NewEngine, ServiceError};
+use super::state::Gateway;
+use crate::agent::engine::admin::NewEngine;
+use crate::agent::errors::ServiceError;
+use crate::agent::server::refuse_foreign_pages;
 use crate::cores::routing::{EngineRole, EngineView};
 use crate::engines::State;
 
@@ -68,7 +69,7 @@ pub(super) fn list(gateway: &Gateway) -> Response {
 }
 
 pub(super) fn get(gateway: &Gateway, id: &str) -> Result<Response, GatewayError> {
-    let engine = gateway.service.engine(id).map_err(error)?;
+    let engine = gateway.engines.find(id).map_err(error)?;
     Ok(json(StatusCode::OK, &worker(&engine)))
 }
 
@@ -91,7 +92,7 @@ pub(super) async fn add(gateway: &Gateway, is_operator: bool, request: Request) 
             return Err(invalid(format!("worker_type: found {found:.40}, allowed regular, prefill, decode")));
         }
     };
-    let engine = gateway.service.add_engine(NewEngine { url, role, bootstrap_port, api_key }).await.map_err(error)?;
+    let engine = gateway.engines.add(NewEngine { url, role, bootstrap_port, api_key }).await.map_err(error)?;
     let location = format!("/workers/{}", engine.name);
     let accepted = json!({"status": "accepted", "worker_id": engine.name, "url": engine.url, "location": location});
     Ok(json(StatusCode::ACCEPTED, &accepted))
@@ -104,7 +105,7 @@ pub(super) fn remove(
     id: &str,
 ) -> Result<Response, GatewayError> {
     authorize(gateway, is_operator, headers)?;
-    let name = gateway.service.remove_engine(id).map_err(error)?;
+    let name = gateway.engines.remove(id).map_err(error)?;
     Ok(json(StatusCode::ACCEPTED, &json!({"status": "accepted", "worker_id": name})))
 }
 

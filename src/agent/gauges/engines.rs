@@ -1,8 +1,12 @@
 //! The gauges of engines and ranks, and a log line when routing starts or stops avoiding a rank that is up.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
-use crate::agent::links::Links;
+use crate::agent::actors::handles::Links;
+use crate::agent::engine::HostedEngines;
+use crate::agent::parts::Parts;
 use crate::base::model::NodeName;
 use crate::cores::routing::{EngineView, RankView};
 use crate::engines::State;
@@ -17,11 +21,13 @@ pub(super) struct Previous {
     forgotten: [u64; 3],
 }
 
-pub(super) fn update(links: &Links, previous: &mut Previous) {
+/// `interval` is the time between two calls.
+pub(super) fn update(parts: &Parts, interval: Duration, previous: &mut Previous) {
+    let (links, hosted) = (&parts.links, parts.hosted.get().map(Arc::as_ref));
     let (engines, unreported) = links.router.read(|fleet, now| (fleet.views(now), fleet.unreported_hosts()));
-    set_engine_up(links, &engines);
-    links.console.drain_timers.update(links, &engines);
-    if links.gateway.get().is_none() {
+    set_engine_up(links, hosted, &engines);
+    parts.drain_timers.update(links, hosted, &engines);
+    if parts.gateway.get().is_none() {
         return;
     }
     for state in State::ALL {
@@ -33,7 +39,7 @@ pub(super) fn update(links: &Links, previous: &mut Previous) {
         let ranks = engines.iter().flat_map(|engine| &engine.ranks).filter(|rank| rank.condition() == condition);
         links.metrics.set("seam_gateway_endpoints", &[condition], ranks.count() as f64);
     }
-    update_models(links);
+    update_models(links, interval);
     let forgotten =
         links.router.read(|fleet, _| [fleet.forgotten_sessions(), fleet.forgotten_crashes(), fleet.forgotten_models()]);
     let queues = ["gateway_sessions", "gateway_fingerprints", "gateway_models"];
@@ -47,7 +53,7 @@ pub(super) fn update(links: &Links, previous: &mut Previous) {
     log_changes(&engines, &mut previous.avoided);
 }
 
-fn update_models(links: &Links) {
+fn update_models(links: &Links, interval: Duration) {
     let (waiting, demand, served) = links.router.read(|fleet, _| {
         let demand = fleet.demand().map(|(model, role, engines)| (vec![model.to_owned(), role.to_string()], engines));
         (fleet.waiting_by_model(), Vec::from_iter(demand), fleet.served_models())
@@ -55,12 +61,12 @@ fn update_models(links: &Links) {
     let waiting = waiting.into_iter().map(|(model, count)| (vec![model], count as f64));
     links.metrics.replace("seam_gateway_model_waiting", waiting);
     links.metrics.replace("seam_gateway_demand", demand);
-    links.metrics.expire_models(super::INTERVAL, |model| served.contains(model));
+    links.metrics.expire_models(interval, |model| served.contains(model));
 }
 
 /// For the engines that this agent polls, for the mesh or for its own gateway.
-fn set_engine_up(links: &Links, engines: &[EngineView]) {
-    let report = links.hosted.get().map(|hosted| hosted.report());
+fn set_engine_up(links: &Links, hosted: Option<&HostedEngines>, engines: &[EngineView]) {
+    let report = hosted.map(HostedEngines::report);
     let hosted = report.iter().flat_map(|report| report.engines()).map(|it| (&it.status.kind, it.status.state));
     let direct = engines.iter().filter(|engine| engine.agent.is_none()).map(|engine| (&engine.kind, engine.state));
     let mut kinds = BTreeMap::<&str, bool>::new();

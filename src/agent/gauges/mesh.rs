@@ -1,8 +1,8 @@
 //! Exports the mesh's counters, members and records as metrics.
 
-use super::Counted;
+use super::counters::Counted;
+use crate::agent::actors::handles::Links;
 use crate::agent::actors::mesh::{Drops, TrafficKind};
-use crate::agent::links::Links;
 use crate::cores::mesh::{MemberState, RecordKind, Refusal};
 use crate::io::metrics::Direction;
 

@@ -1,8 +1,9 @@
 //! Exports the rails' refusal and device error counters as metrics.
 
-use super::Counted;
-use crate::agent::links::Links;
+use super::counters::Counted;
+use crate::agent::traffic::rails::Rails;
 use crate::base::model::RailName;
+use crate::io::metrics::Metrics;
 
 /// The totals already exported.
 #[derive(Default)]
@@ -11,17 +12,16 @@ pub(super) struct Told {
     errors: Counted<(RailName, &'static str)>,
 }
 
-pub(super) fn keep(links: &Links, told: &mut Told) {
-    let Some(rails) = links.rails.get() else { return };
+pub(super) fn keep(metrics: &Metrics, rails: &Rails, told: &mut Told) {
     for (name, rail) in rails.0.iter() {
         for (reason, total) in rail.backend.refusals() {
             if let Some(count) = told.refused.news((name.clone(), reason), total) {
-                links.metrics.rail_refused(name, reason, count);
+                metrics.rail_refused(name, reason, count);
             }
         }
         for (counter, total) in rail.backend.device_errors() {
             if let Some(count) = told.errors.news((name.clone(), counter), total) {
-                links.metrics.rail_device_errors(name, counter, count);
+                metrics.rail_device_errors(name, counter, count);
             }
         }
     }
@@ -34,9 +34,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::agent::traffic::rails::{Rail, Rails};
+    use crate::agent::traffic::rails::Rail;
     use crate::base::model::BackendKind;
-    use crate::io::metrics::Metrics;
     use crate::io::transport::{Backend, BoxFuture, PathError, Peer, Write, Written};
 
     struct Refusing(Arc<AtomicU64>);
@@ -69,16 +68,15 @@ mod tests {
 
     #[tokio::test]
     async fn refusals_and_errors_are_counted_once_and_zeroes_are_omitted() {
-        let metrics = Arc::new(Metrics::new("reference", 1));
-        let links = Links::new(Arc::clone(&metrics));
+        let metrics = Metrics::new("reference", 1);
         let refused = Arc::new(AtomicU64::new(0));
         let rail = Rail::new(BackendKind::Quic, Arc::new(Refusing(Arc::clone(&refused))), None, None);
         let rails = [(RailName::new("r0").unwrap(), rail)];
-        assert!(links.rails.set(Rails(Arc::new(rails.into_iter().collect()))).is_ok());
+        let rails = Rails(Arc::new(rails.into_iter().collect()));
         let mut told = Told::default();
         for total in [0, 2, 2, 5] {
             refused.store(total, Ordering::Relaxed);
-            keep(&links, &mut told);
+            keep(&metrics, &rails, &mut told);
         }
         let text = metrics.render();
         assert!(text.contains("seam_rail_refused_total{rail=\"r0\",reason=\"malformed\"} 5"), "{text}");

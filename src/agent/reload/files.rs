@@ -13,8 +13,8 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::{ReloadError, Reloaded, read_files};
-use crate::agent::api::Access;
 use crate::agent::gateway::ClientAccess;
+use crate::agent::server::Access;
 use crate::agent::start::load_identity;
 use crate::agent::{Agent, launch};
 use crate::cores::console::Kind;
@@ -61,7 +61,7 @@ impl Group {
                 let (api, clients) = read_files(move || (Access::load(&config.api), ClientAccess::load(&config))).await;
                 let (api, clients) = (api?, clients?);
                 agent.api.set_access(api);
-                if let Some(gateway) = agent.links.gateway.get() {
+                if let Some(gateway) = agent.parts.gateway.get() {
                     gateway.set_access(clients);
                 }
             }
@@ -132,16 +132,16 @@ impl FileWatcher {
                 Ok(()) => {
                     versions.loaded = digest;
                     tracing::info!("reloaded {what} after a change on disk");
-                    agent.links.metrics.reloaded("ok");
-                    agent.links.console.memory.note(node, Kind::Reload, format!("{node} reloaded {what}"));
+                    agent.parts.links.metrics.reloaded("ok");
+                    agent.parts.console.memory.note(node, Kind::Reload, format!("{node} reloaded {what}"));
                 }
                 // It is retried all the same: a certificate can become valid, and a token file be repaired.
                 Err(_) if versions.failed == Some(digest) => {}
                 Err(error) => {
                     versions.failed = Some(digest);
                     tracing::error!(%error, "failed to reload {what}; keeping the previous ones and retrying");
-                    agent.links.metrics.reloaded("refused");
-                    agent.links.console.memory.note(node, Kind::Reload, format!("{node} failed to reload {what}"));
+                    agent.parts.links.metrics.reloaded("refused");
+                    agent.parts.console.memory.note(node, Kind::Reload, format!("{node} failed to reload {what}"));
                 }
             }
         }

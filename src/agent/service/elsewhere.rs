@@ -1,62 +1,21 @@
 //! Forwards route requests to a prefill host. A node with only the `router` role has no KV cache to send, so the
 //! prefill host that has it decides, using its own paths.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use super::{Agency, Service, ServiceError, not_decode, overloaded};
-use crate::agent::gateway::ask;
-use crate::agent::questions::{Heard, Question, RouteQuestion, Routed};
+use crate::agent::rpc::client::ask;
+use crate::agent::rpc::{Heard, Question, RouteQuestion, Routed};
 use crate::base::api::RouteRequest;
 use crate::base::model::{LeaseId, NodeName, RequestId, Role};
 use crate::cores::policy::Costs;
 use crate::cores::policy::record::DecisionRecord;
 
-/// Maximum number of leases, and of requests, whose holder is remembered.
-const MAX_HOLDERS: usize = 65_536;
 /// Maximum number of prefill hosts tried for one request.
 const MAX_ASKED: usize = 3;
 /// Maximum number of prefill hosts listed in the error for a route request sent to a decode host.
 const MAX_NAMED: usize = 8;
-
-/// Maps each forwarded lease and request to the prefill host that holds it.
-#[derive(Default)]
-pub(crate) struct Holders {
-    leases: Recent<LeaseId>,
-    requests: Recent<RequestId>,
-}
-
-struct Recent<K>(Mutex<Remembered<K>>);
-
-struct Remembered<K> {
-    nodes: BTreeMap<K, NodeName>,
-    oldest_first: VecDeque<K>,
-}
-
-impl<K> Default for Recent<K> {
-    fn default() -> Self {
-        Self(Mutex::new(Remembered { nodes: BTreeMap::new(), oldest_first: VecDeque::new() }))
-    }
-}
-
-impl<K: Ord + Clone> Recent<K> {
-    fn keep(&self, key: K, node: NodeName) {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if held.nodes.insert(key.clone(), node).is_none() {
-            held.oldest_first.push_back(key);
-        }
-        if held.oldest_first.len() > MAX_HOLDERS
-            && let Some(oldest) = held.oldest_first.pop_front()
-        {
-            held.nodes.remove(&oldest);
-        }
-    }
-
-    fn of(&self, key: &K) -> Option<NodeName> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).nodes.get(key).cloned()
-    }
-}
 
 impl Agency {
     /// Whether to forward the request: the caller names another source, or this node only routes, has no KV cache to
@@ -108,7 +67,7 @@ impl Agency {
     /// Sends `question` to the holder of a forwarded lease, and returns whether it changed anything. `None` if the
     /// lease was not forwarded.
     pub(super) async fn tell_holder(&self, lease: &LeaseId, question: Question) -> Option<Result<bool, ServiceError>> {
-        Some(self.tell(self.holders.leases.of(lease)?, question).await)
+        Some(self.tell(self.holders.leases.get(lease)?, question).await)
     }
 
     /// Asks the holder to renew a lease that this host granted.
@@ -128,7 +87,7 @@ impl Agency {
     /// Cancels a request on the host that decided it; `None` if it was not forwarded.
     pub(super) async fn cancel_elsewhere(&self, request_id: &RequestId) -> Option<Result<bool, ServiceError>> {
         let question = Question::Cancel { request_id: request_id.clone() };
-        Some(self.tell(self.holders.requests.of(request_id)?, question).await)
+        Some(self.tell(self.holders.requests.get(request_id)?, question).await)
     }
 
     pub(super) async fn tell(&self, holder: NodeName, question: Question) -> Result<bool, ServiceError> {
@@ -173,8 +132,8 @@ impl Service {
             }
             if let Some(record) = routed.record {
                 if let Some(lease) = &record.lease {
-                    agency.holders.leases.keep(lease.id.clone(), host.clone());
-                    agency.holders.requests.keep(request_id, host);
+                    agency.holders.leases.insert(&lease.id, host.clone());
+                    agency.holders.requests.insert(&request_id, host);
                 }
                 return Ok(record);
             }

@@ -2,119 +2,33 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use super::{Agency, Service, ServiceError};
-use crate::agent::console::drain::EngineWork;
-use crate::agent::engine::credentials;
-use crate::agent::engine::direct::AddError;
+pub use crate::agent::engine::admin::NewEngine;
+use crate::agent::engine::drain::EngineWork;
 use crate::base::api::{EngineLine, MemberLine};
 use crate::base::model::{Action, NodeName, Role};
-use crate::cores::console::{Condition, Host, Kind, Report, names};
+use crate::cores::console::{Condition, Host, Report, names};
 use crate::cores::routing::{EngineRole, EngineView};
 use crate::engines::State;
-use crate::io::config::{EngineUrl, MAX_ENGINES};
 
 /// Longer than the poll interval plus one poll timeout.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The body of `POST /v1/engines`.
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct NewEngine {
-    /// Its base URL.
-    pub url: String,
-    /// The legs that it serves.
-    pub role: EngineRole,
-    /// The port of its bootstrap server, if it differs from the reported or default port.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bootstrap_port: Option<u16>,
-    /// Its API key. It never gets that of another engine.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub api_key: Option<String>,
-}
-
 impl Service {
     /// The engines that this agent's router knows.
     pub(crate) fn engines(&self) -> Result<Vec<EngineView>, ServiceError> {
-        let agency = self.agency()?;
-        if agency.links.gateway.get().is_none() && !agency.config.borrow().has_role(Role::Router) {
-            return Err(no_gateway());
-        }
-        Ok(agency.engine_views())
-    }
-
-    /// The engine with this name or URL.
-    pub(crate) fn engine(&self, name_or_url: &str) -> Result<EngineView, ServiceError> {
-        let links = &self.agency()?.links;
-        // An agent that has taken over an engine has its own name for it.
-        let direct = links.direct.find(name_or_url);
-        let current = direct.and_then(|name| links.router.read(|fleet, _| Some(fleet.contact(&name)?.name.clone())));
-        let url = name_or_url.parse::<EngineUrl>().map(String::from).ok();
-        let is_meant = |engine: &EngineView| {
-            current.as_ref().map_or(engine.name.as_str() == name_or_url || url.as_ref() == Some(&engine.url), |it| {
-                *it == engine.name
-            })
-        };
-        self.engines()?.into_iter().find(is_meant).ok_or_else(|| {
-            ServiceError::NotFound(format!(
-                "no engine has the name or URL {name_or_url:.200}; `seamctl engines` lists them"
-            ))
-        })
+        self.agency()?.engine_admin.list()
     }
 
     /// Adds an engine until the gateway restarts.
     pub(crate) async fn add_engine(&self, new: NewEngine) -> Result<EngineView, ServiceError> {
-        let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
-        links.gateway.get().ok_or_else(no_gateway)?;
-        let invalid = |field| move |detail| ServiceError::BadInput { field, detail };
-        let url: EngineUrl = new.url.parse().map_err(invalid("url"))?;
-        if new.bootstrap_port == Some(0) {
-            return Err(invalid("bootstrap_port")("found 0, allowed 1 to 65535".to_owned()));
-        }
-        let key = new.api_key.as_deref().filter(|key| !key.is_empty()).map(credentials::parse_key);
-        let key = key.transpose().map_err(invalid("api_key"))?;
-        let config = agency.config.borrow().clone();
-        let entry = config.source.added_engine(&url, new.role, new.bootstrap_port).map_err(invalid("url"))?;
-        let loaded = credentials::load(&entry).map_err(|error| ServiceError::Conflict(error.to_string()))?;
-        let spec = config.direct_engine(entry);
-        let name = spec.name.clone();
-        links.direct.add(links, spec, crate::engines::Credentials { key, ..loaded }).await.map_err(
-            |error| match error {
-                AddError::Duplicate(_) => ServiceError::Conflict(error.to_string()),
-                AddError::Full => {
-                    links.metrics.dropped("gateway_engines");
-                    ServiceError::Overloaded { what: "the list of engines", limit: MAX_ENGINES }
-                }
-            },
-        )?;
-        links.console.memory.saw(&name, Kind::Engine, format!("{name}: engine added"));
-        self.engine(name.as_str())
+        self.agency()?.engine_admin.add(new).await
     }
 
-    /// Sends an engine no new requests, and returns its name. A configured one comes back with the next reload.
+    /// Sends an engine no new requests, and returns its name.
     pub(crate) fn remove_engine(&self, name_or_url: &str) -> Result<NodeName, ServiceError> {
-        let links = &self.agency()?.links;
-        let engine = self.engine(name_or_url)?;
-        if let Some(agent) = engine.agent {
-            let message =
-                format!("the agent {agent} reports {}: drain that host with `seamctl drain {agent}`", engine.name);
-            return Err(ServiceError::Conflict(message));
-        }
-        if links.direct.is_discovered(&engine.name) {
-            let name = &engine.name;
-            let message = format!("{name} is a discovered pod: use `seamctl drain {name}`, or change the pod's labels");
-            return Err(ServiceError::Conflict(message));
-        }
-        links.direct.remove(links, &engine.name);
-        tracing::info!(engine = %engine.name, url = engine.url, "engine removed");
-        links.console.memory.saw(&engine.name, Kind::Engine, format!("{}: engine removed", engine.name));
-        Ok(engine.name)
+        self.agency()?.engine_admin.remove(name_or_url)
     }
-}
-
-fn no_gateway() -> ServiceError {
-    ServiceError::Conflict("this agent has no gateway; use one that has; see `seamctl members`".to_owned())
 }
 
 impl From<&EngineView> for EngineLine {
@@ -144,7 +58,7 @@ impl Agency {
 
     /// The engines that the gateway watches, each as the member that its agent would be.
     pub(super) fn direct_members(&self) -> Vec<(MemberLine, Report)> {
-        let (now_ms, orders) = (self.links.clock.now().wall_ms, self.links.orders());
+        let (now_ms, orders) = (self.links.clock.now().wall_ms, self.parts.console.orders.shared());
         let direct = self.engine_views().into_iter().filter(|engine| engine.agent.is_none());
         let member = |engine: EngineView| {
             let sum = |of: fn(&crate::cores::routing::RankView) -> u64| {
@@ -204,9 +118,9 @@ impl Agency {
 
     /// What a drain of an engine without an agent still waits for.
     fn direct_busy(&self, engine: &EngineView) -> Vec<String> {
-        let Some(stuck_after) = self.links.direct.stuck_after(&engine.name) else { return Vec::new() };
+        let Some(stuck_after) = self.parts.direct.stuck_after(&engine.name) else { return Vec::new() };
         let (work, now) = (EngineWork::of_direct(engine), self.links.clock.now().mono);
-        let pending = self.links.console.drain_timers.pending(&engine.name, work, now, stuck_after);
+        let pending = self.parts.drain_timers.pending(&engine.name, work, now, stuck_after);
         pending.describe().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{what}: {count}")).collect()
     }
 
@@ -227,7 +141,7 @@ impl Agency {
             });
             fleet.mismatches().into_iter().chain(slow).chain(ejected).collect::<Vec<_>>()
         });
-        notes.extend(self.links.direct.discovery.notes());
+        notes.extend(self.parts.direct.discovery.notes());
         for engine in self.engine_views().iter().filter(|engine| engine.state == State::Up) {
             if engine.agent.is_none() && !engine.detail.is_empty() {
                 notes.push(format!("the engine {} is up, but {}", engine.name, engine.detail));

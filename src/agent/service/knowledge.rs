@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use super::{Agency, DecisionFilter, Service, ServiceError, json, millis};
-use crate::agent::console::drain::{EngineWork, Pending};
+use crate::agent::engine::drain::{EngineWork, Pending};
 use crate::base::api::{EngineLine, LeaseLine, MemberLine, PathLine, Status};
 use crate::base::model::{DecisionId, NodeName, PathState};
 use crate::cores::console::failures::FailureSummary;
@@ -51,7 +51,7 @@ impl Service {
             arena: config.arena.as_ref().map(|arena| (arena.path.display().to_string(), arena.size)),
             members_alive: count(members.iter().filter(|member| member.state == "alive").count()),
             paths: states.filter(|(_, paths)| *paths > 0).collect(),
-            decisions: agency.links.store.total(),
+            decisions: agency.parts.store.total(),
             leases_granted: count(leases.iter().filter(|lease| lease.id.node == agency.node).count()),
             leases_held: count(leases.iter().filter(|lease| lease.id.node != agency.node).count()),
             busy: agency.busy(&leases),
@@ -150,7 +150,7 @@ impl Service {
     /// # Errors
     /// The agent is shutting down.
     pub async fn decisions(&self, filter: DecisionFilter) -> Result<Vec<String>, ServiceError> {
-        self.agency()?.links.store.find(&filter).iter().map(|record| json(record)).collect()
+        self.agency()?.parts.store.find(&filter).iter().map(|record| json(record)).collect()
     }
 
     /// One decision record as JSON.
@@ -163,7 +163,7 @@ impl Service {
             field: "id",
             detail: invalid.to_string(),
         })?;
-        let found = agency.links.store.get(&id);
+        let found = agency.parts.store.get(&id);
         let record =
             found.ok_or_else(|| ServiceError::NotFound(format!("no decision {id} is stored on this agent")))?;
         json(&record)
@@ -185,7 +185,7 @@ impl Agency {
             let add = |line: &mut EngineLine| line.requests = line.requests.saturating_add(engine.requests());
             engines.entry(host).and_modify(add).or_insert_with(|| engine.into());
         }
-        engines.extend(self.links.hosted.get().map(|hosted| (self.node.clone(), (&hosted.summary()).into())));
+        engines.extend(self.parts.hosted.get().map(|hosted| (self.node.clone(), (&hosted.summary()).into())));
         engines
     }
 
@@ -197,7 +197,7 @@ impl Agency {
         for engine in self.engine_views() {
             at.entry(engine.url).or_default().extend(engine.agent.filter(|host| members.contains_key(host)));
         }
-        let own = self.links.hosted.get().map(|hosted| hosted.report());
+        let own = self.parts.hosted.get().map(|hosted| hosted.report());
         for engine in own.iter().flat_map(|report| report.engines()) {
             at.entry(engine.status.url.clone()).or_default().insert(self.node.clone());
         }
@@ -216,7 +216,7 @@ impl Agency {
     pub(super) fn setup_notes(&self) -> Vec<String> {
         let mut notes = self.named_twice();
         notes.extend(self.routing_notes());
-        notes.extend(self.links.closed_ports.lately().into_iter().map(|(node, at)| {
+        notes.extend(self.parts.traffic.closed_ports.lately().into_iter().map(|(node, at)| {
             format!(
                 "no probe reaches {node} at {at}, though the mesh does: the port seems blocked, so its paths are \
                  measured only over the mesh connection. Allow UDP to that host's `rails.bind`"
@@ -227,9 +227,9 @@ impl Agency {
 
     /// Warnings about this host's engine and paths.
     async fn notes(&self) -> Result<Vec<String>, ServiceError> {
-        let failures = FailureSummary::of([(&self.node, &self.links.gateway_log.failures())]);
+        let failures = FailureSummary::of([(&self.node, &self.parts.gateway_log.failures())]);
         let mut notes = Vec::from_iter(failures.map(|failures| failures.text));
-        if let Some(status) = self.links.hosted.get().map(|hosted| hosted.summary())
+        if let Some(status) = self.parts.hosted.get().map(|hosted| hosted.summary())
             && !status.detail.is_empty()
         {
             notes.push(format!("the engine is {}: {}", status.state.as_str(), status.detail));
@@ -237,7 +237,7 @@ impl Agency {
         if let Some(ledger) = self.links.ledger.get()
             && let Ok(Some(Some(silent_ms))) = ledger.read(|core, now| core.engine_silent_ms(now)).await
         {
-            let how = if self.links.hosted.get().is_some() { "its GET /metrics" } else { "PUT /v1/capacity" };
+            let how = if self.parts.hosted.get().is_some() { "its GET /metrics" } else { "PUT /v1/capacity" };
             notes.push(format!(
                 "the engine has not reported for {} s: requests go to other hosts while those have \
                  capacity. Check that it is running ({how})",
@@ -276,17 +276,20 @@ impl Agency {
             }
         };
         note(leases.iter().filter(|lease| lease.id.node == self.node).count() as u64, "leases granted");
-        note(self.links.transfers.get().map_or(0, |transfers| transfers.running() as u64), "transfers in flight");
-        if let Some(hosted) = self.links.hosted.get() {
+        note(
+            self.parts.traffic.transfers.get().map_or(0, |transfers| transfers.running() as u64),
+            "transfers in flight",
+        );
+        if let Some(hosted) = self.parts.hosted.get() {
             let (report, now) = (hosted.report(), self.links.clock.now().mono);
             let specs = self.config.borrow().hosted_engines();
             let pending = specs.iter().zip(report.engines()).map(|(spec, engine)| {
                 let work = EngineWork::of_hosted(&engine.status, self.links.doors.is_draining());
-                self.links.console.drain_timers.pending(&spec.name, work, now, spec.entry.stuck_after)
+                self.parts.drain_timers.pending(&spec.name, work, now, spec.entry.stuck_after)
             });
             pending.fold(Pending::default(), Pending::plus).describe().for_each(|(count, what)| note(count, what));
         }
-        if let Some(gateway) = self.links.gateway.get() {
+        if let Some(gateway) = self.parts.gateway.get() {
             note(gateway.requests_by_phase().map(|(_, count)| count as u64).sum(), "requests of its gateway");
         }
         busy

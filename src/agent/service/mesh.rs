@@ -10,8 +10,9 @@ use tokio::time::Instant;
 
 use super::report::HostReport;
 use super::{Agency, DecisionFilter, Service, ServiceError};
-use crate::agent::console::{Said, Seen, ask_all};
-use crate::agent::questions::Question;
+use crate::agent::console::Seen;
+use crate::agent::rpc::Question;
+use crate::agent::rpc::client::{Said, ask_all};
 use crate::base::model::{NodeName, NodeRecord};
 use crate::cores::console::unknown::AssumedGbps;
 use crate::cores::console::{Decided, Decisions, Heard, OrderLine, Overview, PathDetail, Paths};
@@ -45,7 +46,7 @@ impl Service {
     pub fn overviews(&self) -> impl Stream<Item = Seen> + Send + use<> {
         futures_util::stream::unfold((self.clone(), None), async |(service, last): (Self, Option<Seen>)| {
             if let Some(last) = last {
-                let mut given = service.agency().ok()?.links.console.given.subscribe();
+                let mut given = service.agency().ok()?.parts.console.given.subscribe();
                 let _ = tokio::time::timeout_at(last.at + last.pace, given.wait_for(|at| *at > Some(last.begun))).await;
             }
             let seen = service.seen(|seen| seen.pace).await.ok()?;
@@ -55,8 +56,8 @@ impl Service {
 
     async fn seen(&self, max_age: fn(&Seen) -> Duration) -> Result<Seen, ServiceError> {
         let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
-        let mut newest = links.console.seen.lock().await;
-        let (begun, given) = (Instant::now(), *links.console.given.borrow());
+        let mut newest = agency.parts.console.seen.lock().await;
+        let (begun, given) = (Instant::now(), *agency.parts.console.given.borrow());
         if let Some(seen) =
             newest.as_ref().filter(|seen| seen.at.elapsed() < max_age(seen) && given <= Some(seen.begun))
         {
@@ -84,8 +85,8 @@ impl Service {
         let members = members.chain(direct.map(|(member, report)| (member, Heard::Report(Box::new(report)))));
         let members = members.collect();
         let now_ms = links.clock.now().wall_ms;
-        let orders = OrderLine::all(&links.orders(), now_ms);
-        let history = links.console.memory.shared();
+        let orders = OrderLine::all(&agency.parts.console.orders.shared(), now_ms);
+        let history = agency.parts.console.memory.shared();
         let mut mesh = Overview::with_failures((agency.node.clone(), now_ms), members, &failures, orders, history);
         agency.add_routing_state(&mut mesh.hosts);
         let times = |each: Duration, count: usize| each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX));

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use tokio::time::Instant;
 
 use super::{Agency, Service, ServiceError, millis};
-use crate::agent::console::{Said, ask_all};
-use crate::agent::questions::{Heard, Question};
+use crate::agent::rpc::client::{Said, ask_all};
+use crate::agent::rpc::{Heard, Question};
 use crate::base::api::MemberLine;
 use crate::base::model::{Action, NodeName, Order, Role, WorkloadName};
 use crate::cores::console::{MAX_ORDERS, OrderLine, OrderRequest, Ordered, names};
@@ -27,7 +27,7 @@ impl Service {
         let ttl = request.ttl.as_deref().map(parse_duration).transpose();
         let ttl = ttl.map_err(|detail| ServiceError::BadInput { field: "ttl", detail: detail.to_string() })?;
         let now = links.clock.now();
-        let order = request.order(&agency.node, now, ttl.map(millis), &links.console.orders.book());
+        let order = request.order(&agency.node, now, ttl.map(millis), &agency.parts.console.orders.book());
         let mut order = order.map_err(|bad| ServiceError::BadInput { field: bad.field, detail: bad.detail })?;
         // An engine that this gateway watches can be drained like the host that it stands for.
         let is_drain = matches!(order.action, Action::Drain | Action::Undrain);
@@ -35,10 +35,11 @@ impl Service {
         let mut members: Vec<_> = direct.collect();
         let is_direct = members.iter().any(|member| order.host.as_ref() == Some(&member.node));
         members.extend(self.members().await?);
-        if !order.action.is_end() || !links.orders().iter().any(|(known, _)| order.covers(known)) {
+        if !order.action.is_end() || !agency.parts.console.orders.shared().iter().any(|(known, _)| order.covers(known))
+        {
             agency.check_names(&mut order, &members)?;
         }
-        let kept = links.orders().into_iter().map(|(known, _)| known);
+        let kept = agency.parts.console.orders.shared().into_iter().map(|(known, _)| known);
         let given: Vec<Order> = kept.filter(|known| known.by == agency.node && !order.covers(known)).collect();
         let bytes = serde_json::to_vec(&(&given, &order)).map_or(usize::MAX, |json| json.len());
         if bytes > MAX_GIVEN_BYTES + if order.action.is_end() { ENDS_BYTES } else { 0 } {
@@ -50,10 +51,10 @@ impl Service {
             );
             return Err(ServiceError::Conflict(why));
         }
-        if !links.hear_order(&order, order.for_ms) {
+        if !agency.parts.console.orders.hear_order(&order, order.for_ms) {
             return Err(ServiceError::Overloaded { what: "the table of orders", limit: MAX_ORDERS });
         }
-        let is_obeyed = agency.take_order(&order, order.for_ms).await;
+        let is_obeyed = agency.order_applier.take_order(&order, order.for_ms).await;
         let question = Question::Order { order: order.clone(), left_ms: order.for_ms };
         let answers = ask_all::<Heard>(links, &agency.node, links.hosts(|_| true).into_keys(), &question).await;
         let answers =
@@ -67,7 +68,7 @@ impl Service {
             obeys = [(host.clone(), is_obeyed)].into();
         }
         let unconfirmed = obeys.into_iter().filter(|(_, obeys)| !obeys).map(|(host, _)| host).collect();
-        links.console.given.send_replace(Some(Instant::now()));
+        agency.parts.console.given.send_replace(Some(Instant::now()));
         Ok(Ordered { order: OrderLine::of(&order, now.wall_ms, order.for_ms), unconfirmed })
     }
 }

@@ -35,7 +35,7 @@ impl Service {
             return Err(ServiceError::BadInput { field: "reason", detail });
         }
         if let OverrideTarget::Path(path) = &target
-            && let Some((order, _)) = agency.links.console.orders.book().takes_out(agency.links.clock.now().mono, path)
+            && let Some((order, _)) = agency.parts.console.orders.book().takes_out(agency.links.clock.now().mono, path)
         {
             return Err(ServiceError::Conflict(format!(
                 "{order} by an order: cancel it first with `seamctl put-back`"
@@ -47,14 +47,14 @@ impl Service {
             return Err(ServiceError::Overloaded { what: "the table of overrides", limit: MAX_OVERRIDES });
         }
         let (ts, state) = (wall_ms(), Some(request.state));
-        agency.links.store.tell(&Event::Override { ts, target: &target, state, reason: Some(&reason) });
+        agency.parts.store.tell(&Event::Override { ts, target: &target, state, reason: Some(&reason) });
         let text = format!(
             "{target} counts as {} on {}: {}",
             request.state,
             agency.node,
             reason.replace(char::is_control, " ")
         );
-        agency.links.console.memory.note(&agency.node, Kind::Order, text);
+        agency.parts.console.memory.note(&agency.node, Kind::Order, text);
         tracing::warn!(%target, state = %request.state, ttl_ms, %reason, "override");
         let meets = match &target {
             OverrideTarget::Path(path) => self.paths().await?.iter().any(|line| line.path == *path),
@@ -75,9 +75,9 @@ impl Service {
         let changed = agency.ask_policy_done(move |key| policy::Input::Withdraw { key, target: asked }).await?;
         if changed {
             let event = Event::Override { ts: wall_ms(), target: &target, state: None, reason: None };
-            agency.links.store.tell(&event);
+            agency.parts.store.tell(&event);
             let text = format!("{target} is measured again on {}", agency.node);
-            agency.links.console.memory.note(&agency.node, Kind::Order, text);
+            agency.parts.console.memory.note(&agency.node, Kind::Order, text);
             tracing::warn!(%target, "override withdrawn");
         }
         Ok(done(changed, format!("{target} is measured again"), format!("{target} was not overridden")))

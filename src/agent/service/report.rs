@@ -32,14 +32,14 @@ pub(crate) struct HostReport {
 impl Service {
     pub(crate) async fn report(&self) -> Result<HostReport, ServiceError> {
         let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
-        let (now_ms, memory) = (links.clock.now().wall_ms, &links.console.memory);
+        let (now_ms, memory) = (links.clock.now().wall_ms, &agency.parts.console.memory);
         let mut report = Report {
             now_ms,
             draining_since_ms: links.doors.draining_since_ms(),
             notes: agency.setup_notes(),
             cells: Cell::all(&agency.path_details(None).await?),
             traffic: memory.last_minute(links.metrics.traffic()),
-            refusal: links.store.last_refusal().and_then(|(record, is_newest)| {
+            refusal: agency.parts.store.last_refusal().and_then(|(record, is_newest)| {
                 let age_ms = now_ms.saturating_sub(record.ts?);
                 (age_ms < MINUTE_MS).then(|| Refusal::of(&record, is_newest || age_ms < REFUSED_FOR_MS))
             }),
@@ -64,7 +64,7 @@ impl Service {
             (report.token_time_ms, report.recovering) = (quote.token_time_ms, recovering);
             report.silent_since_ms = silent_ms.map(|ms| now_ms.saturating_sub(ms));
         }
-        if let Some(status) = links.hosted.get().map(|hosted| hosted.summary()) {
+        if let Some(status) = agency.parts.hosted.get().map(|hosted| hosted.summary()) {
             let load = &status.load;
             (report.engine, report.engine_since_ms) = (Some(EngineLine::from(&status)), memory.engine_since_ms());
             (report.waiting, report.token_time_ms) = (load.is_read.then_some(load.waiting), load.token_time_ms);
@@ -78,7 +78,7 @@ impl Service {
         let unset = config.rails.iter().filter(|rail| !config.rails_with_bandwidth.contains(&rail.name));
         Ok(HostReport {
             report,
-            failures: links.gateway.get().map(|_| links.gateway_log.failures()),
+            failures: agency.parts.gateway.get().map(|_| agency.parts.gateway_log.failures()),
             assumed_gbps: unset.map(|rail| (rail.name.clone(), rail.bandwidth_gbps)).collect(),
         })
     }
@@ -89,7 +89,8 @@ impl Service {
         let mut paths = agency.path_details(to.clone()).await?;
         let (Some(health), Some(_)) = (links.health.get(), to) else { return Ok(paths) };
         let config = agency.config.borrow().clone();
-        let newest = |class| links.store.find(&DecisionFilter { class: Some(class), limit: 1, ..Default::default() });
+        let newest =
+            |class| agency.parts.store.find(&DecisionFilter { class: Some(class), limit: 1, ..Default::default() });
         let decisions: Vec<_> = config.workloads().into_iter().flat_map(|class| newest(class.name)).collect();
         for detail in &mut paths {
             let path = detail.path.clone();
@@ -126,7 +127,7 @@ impl Agency {
             details.collect::<Vec<_>>()
         });
         let mut paths = read.await.map_err(|full| overloaded("policy", full))?.ok_or(ServiceError::ShuttingDown)?;
-        paths.iter_mut().for_each(|detail| detail.since_ms = self.links.console.memory.since_ms(&detail.path));
+        paths.iter_mut().for_each(|detail| detail.since_ms = self.parts.console.memory.since_ms(&detail.path));
         Ok(paths)
     }
 }

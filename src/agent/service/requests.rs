@@ -1,8 +1,8 @@
 //! Looks up a request across the mesh: its gateway has the attempts, and each attempt's prefill host has the decision.
 
 use super::{Service, ServiceError};
-use crate::agent::console::{Said, ask_all};
-use crate::agent::questions::Question;
+use crate::agent::rpc::Question;
+use crate::agent::rpc::client::{Said, ask_all};
 use crate::cores::console::found::Found;
 
 impl Service {
@@ -18,7 +18,7 @@ impl Service {
         let mut asked = vec![name.to_owned()];
         // Gateways return the attempt names, under which prefill hosts store the decisions.
         while !asked.is_empty() {
-            found.merge(links.find_requests(&asked));
+            found.merge(agency.parts.find_requests(&asked));
             let hosts = links.hosts(|record| !found.not_asked.contains(&record.node)).into_keys();
             for (host, said) in ask_all(links, &agency.node, hosts, &Question::Requests { names: asked.clone() }).await
             {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{Agency, Service, ServiceError};
-use crate::agent::gateway::ask;
-use crate::agent::questions::Question;
+use crate::agent::rpc::Question;
+use crate::agent::rpc::client::ask;
 use crate::base::api::{ReportedOutcome, SampleReport, SampleVerdict};
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, PathSpec};
@@ -74,7 +74,7 @@ fn verdict(taken: Result<(), String>) -> SampleVerdict {
 impl Agency {
     /// Forwards samples of this engine's fetches to their prefill hosts, and stores the results in `verdicts`.
     async fn pass_on(&self, reports: &[SampleReport], verdicts: &mut [SampleVerdict]) {
-        let Some(hosted) = self.links.hosted.get() else { return };
+        let Some(hosted) = self.parts.hosted.get() else { return };
         let step_ms = hosted.summary().load.token_time_ms.unwrap_or(0.0);
         let mut by_source = BTreeMap::<&NodeName, Vec<_>>::new();
         for (report, verdict) in reports.iter().zip(verdicts).filter(|(report, _)| report.destination == self.node) {
@@ -161,7 +161,7 @@ impl Agency {
         })?;
         match heard.ok_or("the agent is shutting down")? {
             None => {
-                self.links.path_used(&path.id);
+                self.parts.traffic.path_used(&path.id);
                 Ok(())
             }
             Some(discard) => Err(why(discard, duration_ms, bytes, path.bandwidth_gbps)),

@@ -10,10 +10,10 @@ use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::agent::links::Links;
 use crate::agent::settings;
 use crate::agent::supervisor::Starter;
 use crate::agent::traffic::rails::{Rail, peer};
+use crate::agent::traffic::state::TrafficState;
 use crate::cores::health::pace::MIN_DEADLINE_MS;
 use crate::cores::health::{Input, SampleKind, SampleOutcome};
 use crate::cores::host::Heard;
@@ -30,12 +30,14 @@ pub(crate) use closed::ClosedPorts;
 pub(crate) struct Settings {
     pub(crate) config: watch::Receiver<Arc<AgentConfig>>,
     pub(crate) seed: u64,
+    /// Whether this host has engines, which then move the data themselves.
+    pub(crate) has_hosted_engines: bool,
 }
 
 /// Returns the supervisor's function for starting and restarting the actor.
-pub(crate) fn starter(links: Arc<Links>, settings: Settings) -> Starter {
+pub(crate) fn starter(traffic: Arc<TrafficState>, settings: Settings) -> Starter {
     Arc::new(move |supervisor: ActorCell| {
-        let arguments = (links.clone(), settings.clone());
+        let arguments = (traffic.clone(), settings.clone());
         Box::pin(async move {
             let (actor, _) = Actor::spawn_linked(None, ProbeActor, arguments, supervisor).await?;
             Ok(actor.get_cell())
@@ -60,7 +62,7 @@ enum Seen {
 }
 
 struct State {
-    links: Arc<Links>,
+    traffic: Arc<TrafficState>,
     settings: Settings,
     prober: Prober,
     /// The version of the directory whose paths are followed.
@@ -70,19 +72,19 @@ struct State {
 impl Actor for ProbeActor {
     type Msg = Message;
     type State = State;
-    type Arguments = (Arc<Links>, Settings);
+    type Arguments = (Arc<TrafficState>, Settings);
 
     async fn pre_start(
         &self,
         myself: ActorRef<Message>,
-        (links, mut settings): Self::Arguments,
+        (traffic, mut settings): Self::Arguments,
     ) -> Result<State, ActorProcessingErr> {
         myself.send_message(Message::Round)?;
-        let Settings { config, seed } = &mut settings;
+        let Settings { config, seed, .. } = &mut settings;
         let config = config.borrow_and_update().clone();
-        let mut prober = Prober::new(settings::probe(&config, *seed), links.clock.now().mono);
+        let mut prober = Prober::new(settings::probe(&config, *seed), traffic.links.clock.now().mono);
         prober.confirm_for(&settings::health(&config));
-        Ok(State { links, settings, prober, followed: None })
+        Ok(State { traffic, settings, prober, followed: None })
     }
 
     async fn handle(
@@ -105,41 +107,42 @@ impl Actor for ProbeActor {
 impl State {
     /// Sends the probes that are due, and returns the time until the next round.
     fn round(&mut self, myself: &ActorRef<Message>) -> Duration {
-        let Self { links, settings: Settings { config, seed }, prober, followed } = self;
-        let now = links.clock.now().mono;
+        let Self { traffic, settings: Settings { config, seed, has_hosted_engines }, prober, followed } = self;
+        let now = traffic.links.clock.now().mono;
         if config.has_changed().unwrap_or(false) {
             let config = config.borrow_and_update().clone();
             prober.configure(settings::probe(&config, *seed), now);
             prober.confirm_for(&settings::health(&config));
         }
-        links.known(|directory| {
+        traffic.links.known(|directory| {
             if followed.replace(directory.version()) != Some(directory.version()) {
                 prober.follow(directory.paths(), now);
             }
         });
-        if let Some(rails) = links.rails.get() {
-            prober.read(now, &mut links.hints.lock().unwrap_or_else(PoisonError::into_inner));
+        if let Some(rails) = traffic.rails.get() {
+            prober.read(now, &mut traffic.hints.lock().unwrap_or_else(PoisonError::into_inner));
             let (due, skipped) = prober.due(now);
             if let Some(rail) = skipped.and_then(|rail| rails.get(&rail)) {
-                links.metrics.probed(rail.kind, ProbeResult::Skipped, None);
+                traffic.links.metrics.probed(rail.kind, ProbeResult::Skipped, None);
             }
             for probe in due {
-                tokio::spawn(send(links.clone(), probe, myself.clone()));
+                tokio::spawn(send(traffic.clone(), probe, *has_hosted_engines, myself.clone()));
             }
         }
         Duration::from_secs_f64(prober.rest_ms(now) / 1e3)
     }
 
     fn ended(&mut self, probe: &Probe, seen: &Seen, myself: ActorRef<Message>) {
-        let now = self.links.clock.now().mono;
+        let now = self.traffic.links.clock.now().mono;
         let probed = match seen {
             Seen::Measured(measured, remote) => match self.prober.conclude(probe, *measured, *remote) {
                 Verdict::Report(probed) => Some(probed),
                 Verdict::Repeat { probe, at } => {
-                    let (links, pause) = (self.links.clone(), Duration::from_nanos(at.0.saturating_sub(now.0)));
+                    let (traffic, pause) = (self.traffic.clone(), Duration::from_nanos(at.0.saturating_sub(now.0)));
+                    let has_hosted_engines = self.settings.has_hosted_engines;
                     tokio::spawn(async move {
                         tokio::time::sleep(pause).await;
-                        send(links, probe, myself).await;
+                        send(traffic, probe, has_hosted_engines, myself).await;
                     });
                     None
                 }
@@ -148,35 +151,36 @@ impl State {
             Seen::ByMesh(round_trip) => self.prober.measured_otherwise(probe, round_trip.as_secs_f64() * 1e3, now),
         };
         let Some(probed) = probed else { return };
-        self.links.heard(|| Heard::Probed(probed.clone()));
+        self.traffic.links.heard(|| Heard::Probed(probed.clone()));
         if let Some(sample) = probed.sample() {
-            self.links.offer_health(Input::Sample(sample));
+            self.traffic.links.offer_health(Input::Sample(sample));
         }
     }
 }
 
 /// Sends a probe, and reports its result to the actor even after a panic.
-async fn send(links: Arc<Links>, probe: Probe, actor: ActorRef<Message>) {
-    let (task, sent) = (links.clone(), probe.clone());
+async fn send(traffic: Arc<TrafficState>, probe: Probe, has_hosted_engines: bool, actor: ActorRef<Message>) {
+    let (task, sent) = (traffic.clone(), probe.clone());
     // A separate task catches a panic, which would otherwise leave the path waiting for ever.
-    let seen = tokio::spawn(async move { measure(&task, &sent).await }).await.unwrap_or_else(|_| {
-        let at = links.clock.now().mono;
-        let measured = Measured {
-            ended: Ended::Local,
-            elapsed_ms: 0.0,
-            bytes: 0,
-            shared_here: 0,
-            shared_there: 0,
-            late_ms: 0.0,
-            at,
-        };
-        Seen::Measured(measured, Interference::default())
-    });
+    let seen =
+        tokio::spawn(async move { measure(&task, &sent, has_hosted_engines).await }).await.unwrap_or_else(|_| {
+            let at = traffic.links.clock.now().mono;
+            let measured = Measured {
+                ended: Ended::Local,
+                elapsed_ms: 0.0,
+                bytes: 0,
+                shared_here: 0,
+                shared_there: 0,
+                late_ms: 0.0,
+                at,
+            };
+            Seen::Measured(measured, Interference::default())
+        });
     // Fails if the actor has restarted, and the new one does not know this probe.
     let _ = actor.send_message(Message::Ended(Box::new((probe, seen))));
 }
 
-async fn measure(links: &Links, probe: &Probe) -> Seen {
+async fn measure(traffic: &TrafficState, probe: &Probe, has_hosted_engines: bool) -> Seen {
     let small = probe.kind == SampleKind::Probe;
     let bytes = u64::from(probe.bytes);
     let start = Instant::now();
@@ -186,10 +190,10 @@ async fn measure(links: &Links, probe: &Probe) -> Seen {
         bytes,
         shared_here,
         shared_there: 0,
-        late_ms: links.lateness.since(start),
-        at: links.clock.now().mono,
+        late_ms: traffic.lateness.since(start),
+        at: traffic.links.clock.now().mono,
     };
-    let Some(rail) = links.rails.get().and_then(|rails| rails.get(&probe.path.id.rail)) else {
+    let Some(rail) = traffic.rails.get().and_then(|rails| rails.get(&probe.path.id.rail)) else {
         return Seen::Measured(measured(Ended::Local, Duration::ZERO, 0), Interference::default());
     };
     let before = rail.in_flight_bytes();
@@ -206,17 +210,17 @@ async fn measure(links: &Links, probe: &Probe) -> Seen {
         Some(SampleOutcome::Failed) => ProbeResult::Failed,
         None => ProbeResult::Skipped,
     };
-    links.metrics.probed(rail.kind, result, (small && result != ProbeResult::Skipped).then_some(elapsed));
+    traffic.links.metrics.probed(rail.kind, result, (small && result != ProbeResult::Skipped).then_some(elapsed));
     // Only for a path that has never responded: later losses are real.
     if small && !probe.warm && result == ProbeResult::Lost {
         // Only with a hosted engine: if Seam moves the data itself, it needs this port.
-        if let Some(mesh) = links.mesh.get().filter(|_| links.hosted.get().is_some())
-            && let Some(round_trip) = links.closed_ports.round_trip(mesh, &probe.path).await
+        if let Some(mesh) = traffic.links.mesh.get().filter(|_| has_hosted_engines)
+            && let Some(round_trip) = traffic.closed_ports.round_trip(mesh, &probe.path).await
         {
             return Seen::ByMesh(round_trip);
         }
     } else if !small && result != ProbeResult::Skipped {
-        links.metrics.bulk_probed(rail.kind, bytes);
+        traffic.links.metrics.bulk_probed(rail.kind, bytes);
     }
     if !probe.expected.is_some_and(|expected| expected.needs_explanation(probe.kind, &measured)) {
         return Seen::Measured(measured, Interference::default());

@@ -12,10 +12,10 @@ use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use crate::agent::clock::wall_ms;
-use crate::agent::links::Links;
-use crate::agent::service::ServiceError;
-use crate::agent::store::Event;
+use crate::agent::errors::ServiceError;
+use crate::agent::store::{Event, Store};
 use crate::agent::supervisor::Starter;
+use crate::agent::traffic::state::TrafficState;
 use crate::base::api::{Chunk, TransferAnswer, TransferReport};
 use crate::base::model::{Extent, LeaseId};
 use crate::cores::policy::TransferProblem;
@@ -28,11 +28,12 @@ use handle::{Asked, Message, Move, Reply};
 const MAX_REPORTS: usize = 10_000;
 
 /// Returns the supervisor's function for starting and restarting the actor.
-pub(crate) fn starter(handle: Transfers, links: Arc<Links>) -> Starter {
+pub(crate) fn starter(handle: Transfers, traffic: Arc<TrafficState>, store: Arc<Store>) -> Starter {
     Arc::new(move |supervisor: ActorCell| {
-        let (links, handle) = (links.clone(), handle.clone());
+        let (traffic, store, handle) = (traffic.clone(), store.clone(), handle.clone());
         Box::pin(async move {
-            let (actor, _) = Actor::spawn_linked(None, TransferActor, (links, handle.clone()), supervisor).await?;
+            let arguments = (traffic, store, handle.clone());
+            let (actor, _) = Actor::spawn_linked(None, TransferActor, arguments, supervisor).await?;
             *handle.actor.write().unwrap_or_else(PoisonError::into_inner) = Some(actor.clone());
             Ok(actor.get_cell())
         })
@@ -42,7 +43,8 @@ pub(crate) fn starter(handle: Transfers, links: Arc<Links>) -> Starter {
 struct TransferActor;
 
 struct State {
-    links: Arc<Links>,
+    traffic: Arc<TrafficState>,
+    store: Arc<Store>,
     handle: Transfers,
     /// Running transfers, each with the caller that waits for its end or for its first chunk to start.
     running: BTreeMap<Asked, (Control, Option<Reply>)>,
@@ -60,15 +62,15 @@ type Control = watch::Sender<Option<(LeaseId, bool)>>;
 impl Actor for TransferActor {
     type Msg = Message;
     type State = State;
-    type Arguments = (Arc<Links>, Transfers);
+    type Arguments = (Arc<TrafficState>, Arc<Store>, Transfers);
 
     async fn pre_start(
         &self,
         _: ActorRef<Message>,
-        (links, handle): Self::Arguments,
+        (traffic, store, handle): Self::Arguments,
     ) -> Result<State, ActorProcessingErr> {
         let (running, chunks, reports) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Ok(State { links, handle, running, chunks, asked: 0, reports, oldest_first: VecDeque::new() })
+        Ok(State { traffic, store, handle, running, chunks, asked: 0, reports, oldest_first: VecDeque::new() })
     }
 
     async fn handle(
@@ -108,10 +110,10 @@ impl State {
         let moves = Move { asked: self.asked, ..moves };
         let (control, stop) = watch::channel(None);
         self.running.insert(id.clone(), (control, Some(reply)));
-        let (links, handle) = (self.links.clone(), self.handle.clone());
+        let (traffic, handle) = (self.traffic.clone(), self.handle.clone());
         tokio::spawn(async move {
             // A separate task, so that the caller gets a response even after a panic.
-            let run = tokio::spawn(async move { run::run(&links, moves, stop).await });
+            let run = tokio::spawn(async move { run::run(&traffic, moves, stop).await });
             let panicked =
                 |_| Err(ServiceError::Conflict("the transfer failed inside this agent; see its log".to_owned()));
             let result = run.await.unwrap_or_else(panicked);
@@ -150,7 +152,7 @@ impl State {
                 Ok(()) => Ok(TransferAnswer::Taken(chunks.so_far())),
                 Err(error) => {
                     if matches!(error, ServiceError::Overloaded { .. }) {
-                        self.links.metrics.dropped("transfer_blocks");
+                        self.traffic.links.metrics.dropped("transfer_blocks");
                     }
                     Err(error)
                 }
@@ -169,7 +171,7 @@ impl State {
 
     fn ended(&mut self, asked: Asked, result: Result<TransferReport, ServiceError>) {
         if let Ok(report) = &result {
-            self.links.store.tell(&Event::Transfer { ts: wall_ms(), report });
+            self.store.tell(&Event::Transfer { ts: wall_ms(), report });
             if self.oldest_first.len() == MAX_REPORTS
                 && let Some(oldest) = self.oldest_first.pop_front()
             {

@@ -1,3 +1,5 @@
+//! Lets the ledger cancel a write to a lease that it has voided.
+
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -10,7 +12,7 @@ use crate::base::model::LeaseId;
 pub(crate) struct Landings(Mutex<BTreeMap<LeaseId, CancellationToken>>);
 
 impl Landings {
-    pub(super) fn begin(&self, lease: &LeaseId) {
+    pub(crate) fn begin(&self, lease: &LeaseId) {
         self.all().insert(lease.clone(), CancellationToken::new());
     }
 

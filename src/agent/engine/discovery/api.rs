@@ -14,9 +14,9 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::objects::{Event, Pod, PodList, Status};
-use crate::agent::api::ApiError;
 use crate::agent::engine::credentials;
 use crate::agent::http::{self, Answer, Engines, NewConnection};
+use crate::agent::server::ApiError;
 use crate::base::causes::with_causes;
 use crate::engines::Secret;
 use crate::io::config::discovery::{DiscoveryConfig, is_dns_label};

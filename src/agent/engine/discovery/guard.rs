@@ -8,9 +8,10 @@ use tokio::time::{Instant, timeout};
 use super::api::Error;
 use super::identity::{Doubt, Identity, Process};
 use super::pods::{Pod, PodEngine};
+use super::state::Discovery;
+use crate::agent::actors::handles::Links;
 use crate::agent::clock::wall_ms;
 use crate::agent::engine::poller::{Polled, Poller, initial_status};
-use crate::agent::links::Links;
 use crate::engines::{Credentials, EngineStatus, Health, State};
 use crate::io::config::EngineSpec;
 
@@ -46,13 +47,14 @@ impl Guard {
     pub(crate) async fn poll(
         &mut self,
         links: &Links,
+        discovery: &Discovery,
         poller: &mut Poller,
         spec: &EngineSpec,
         credentials: &Credentials,
     ) -> EngineStatus {
         // A late engine may only be busy. Then its kernel still accepts connections.
         if (self.identity.doubt().is_some() || self.last.is_late) && self.accepts_connections().await {
-            self.verify(links, spec, credentials).await;
+            self.verify(links, discovery, spec, credentials).await;
         }
         if self.identity.doubt().is_none() {
             let Polled { status, health } = poller.poll(spec, credentials, || links.clock.now()).await;
@@ -88,7 +90,7 @@ impl Guard {
 
     /// Tries to settle a doubt about what listens at the address. The API server is asked last, because its response
     /// says nothing about a process that appears later.
-    async fn verify(&mut self, links: &Links, spec: &EngineSpec, credentials: &Credentials) {
+    async fn verify(&mut self, links: &Links, discovery: &Discovery, spec: &EngineSpec, credentials: &Credentials) {
         if Instant::now() < self.confirm_at {
             return;
         }
@@ -103,7 +105,7 @@ impl Guard {
         if !self.identity.may_confirm(links.clock.now().mono) {
             return self.withhold(REPLACED.to_owned());
         }
-        match self.ask_api_server(links).await {
+        match self.ask_api_server(discovery).await {
             Ok(true) => self.identity.confirm(),
             Ok(false) => self.withhold("its pod is no longer ready at this address".to_owned()),
             Err(error) => {
@@ -115,8 +117,7 @@ impl Guard {
         self.confirm_at = Instant::now() + CONFIRM_INTERVAL;
     }
 
-    async fn ask_api_server(&self, links: &Links) -> Result<bool, Error> {
-        let discovery = &links.direct.discovery;
+    async fn ask_api_server(&self, discovery: &Discovery) -> Result<bool, Error> {
         let Some(settings) = discovery.settings.borrow().clone() else { return Ok(false) };
         match settings.api.get(&discovery.http, &self.pod.pod).await {
             Ok(object) => Ok(Pod::select(&settings.config, &object).is_some_and(|pod| pod.serves(&self.pod))),

@@ -11,9 +11,10 @@ use hyper::body::Frame;
 use serde_json::Value;
 
 use super::super::call::{Call, CallError, Outcome, Started};
-use super::super::intake::Caller;
+use super::super::caller::Caller;
+use super::super::headers;
 use super::super::kv::{KV_EXPIRY, first_token_failure};
-use super::super::{Gateway, headers};
+use super::super::state::Gateway;
 use super::{Attempt, Next, Proxy};
 use crate::cores::routing::{Cause, Failure, Input, Leg, Phase, Request, StepResult, Target};
 use crate::engines::connector::{Calls, ConcurrentLegs, LegFields};

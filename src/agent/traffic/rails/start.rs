@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Rail, Rails};
-use crate::agent::StartError;
-use crate::agent::actors::ledger::LedgerLanding;
+use crate::agent::actors::handles::Links;
+use crate::agent::actors::ledger::{Inbound, LedgerLanding};
 use crate::agent::addresses::Addresses;
-use crate::agent::links::Links;
+use crate::agent::errors::StartError;
+use crate::agent::traffic::lateness::Lateness;
 use crate::base::model::{BackendKind, RailRecord};
 use crate::io::arena::Arena;
 use crate::io::config::{Config, RailConfig};
@@ -28,19 +29,26 @@ pub(crate) fn start(
     identity: &NodeIdentity,
     arena: &Arc<Arena>,
     links: &Arc<Links>,
+    inbound: &Arc<Inbound>,
+    lateness: &Lateness,
 ) -> Result<Rails, StartError> {
     let (mut rails, mut failed) = (BTreeMap::new(), None);
     for rail in &config.rails {
         let name = rail.name.as_str().to_owned();
         let fence_max = config.transfer.fence_max;
-        let landing = Arc::new(LedgerLanding { links: links.clone(), backend: rail.backend, fence_max });
+        let landing = Arc::new(LedgerLanding {
+            links: links.clone(),
+            inbound: inbound.clone(),
+            backend: rail.backend,
+            fence_max,
+        });
         let options = EndpointOptions { segmentation_offload: rail.segmentation_offload };
         let unbound = |source| StartError::Rail { rail: name.clone(), source };
         let (backend, endpoint, quic): (Arc<dyn Backend>, Endpoint, _) = match fabric(config, rail, arena) {
             Ok(None) => {
                 let quic = QuicRail::start_with(rail.bind, identity, options, arena.clone(), landing);
                 let quic = Arc::new(quic.map_err(unbound)?);
-                let lateness = links.lateness.clone();
+                let lateness = lateness.clone();
                 quic.report_stalls(move |start| Duration::from_micros((lateness.since(start) * 1e3) as u64));
                 (quic.clone(), quic.endpoint(), Some(quic))
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::agent::service::ServiceError;
+use crate::agent::errors::ServiceError;
 use crate::base::api::{Chunk, ChunkTaken};
 use crate::base::model::{Extent, LeaseId};
 use crate::io::transport::Feed;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ractor::ActorRef;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::agent::service::ServiceError;
+use crate::agent::errors::ServiceError;
 use crate::base::api::{Chunk, TransferAnswer, TransferReport, TransferRequest};
 use crate::base::model::{Extent, Lease, LeaseId};
 use crate::io::transport::{Blocks, Feed};

@@ -6,11 +6,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::Move;
-use crate::agent::actors::policy::Answer;
-use crate::agent::links::Links;
-use crate::agent::service::ServiceError;
+use super::handle::Move;
+use crate::agent::actors::responses::PolicyResponse;
+use crate::agent::errors::ServiceError;
 use crate::agent::traffic::rails::{Rail, peer};
+use crate::agent::traffic::state::TrafficState;
 use crate::base::api::{TransferAttempt, TransferReport, TransferResult};
 use crate::base::model::LeaseId;
 use crate::cores::health;
@@ -35,13 +35,13 @@ async fn stopped(stop: &mut watch::Receiver<Option<(LeaseId, bool)>>, lease: &Le
 }
 
 pub(super) async fn run(
-    links: &Links,
+    traffic: &TrafficState,
     moves: Move,
     mut stop: watch::Receiver<Option<(LeaseId, bool)>>,
 ) -> Result<TransferReport, ServiceError> {
     let begun = Instant::now();
     let (id, lease, bytes) = (moves.lease.clone(), moves.lease.clone(), moves.bytes());
-    let mut plan = ask(links, move |key| Input::TransferStart { key, lease, bytes }).await??;
+    let mut plan = ask(traffic, move |key| Input::TransferStart { key, lease, bytes }).await??;
     let silence_max = moves.silence_max;
     let source = Source { silence_max, blocks: moves.blocks(&plan.lease), told_ms: AtomicU64::new(0) };
     let bytes = source.blocks.bytes();
@@ -61,7 +61,7 @@ pub(super) async fn run(
     };
     loop {
         let start = Instant::now();
-        let (tried, hash) = attempt(links, &plan, &source, &mut stop).await;
+        let (tried, hash) = attempt(traffic, &plan, &source, &mut stop).await;
         let result = match tried.measured.ended {
             Ended::Landed => TransferResult::Delivered,
             Ended::Cancelled => TransferResult::Cancelled,
@@ -75,18 +75,18 @@ pub(super) async fn run(
             error: (!tried.detail.is_empty()).then(|| tried.detail.to_string()),
             elapsed_ms: millis(start.elapsed()),
         });
-        links.heard(|| Heard::Tried(tried.clone()));
+        traffic.links.heard(|| Heard::Tried(tried.clone()));
         if let Some(sample) = tried.sample() {
-            links.offer_health(health::Input::Sample(sample));
+            traffic.links.offer_health(health::Input::Sample(sample));
         }
         let (lease, detail) = match tried.next() {
             Next::Over(told) => {
-                links.tell_policy(told);
+                traffic.links.tell_policy(told);
                 return Ok(report(&plan, attempts, result, hash));
             }
             Next::Again { lease, detail } => (lease, detail),
         };
-        let next = match ask(links, move |key| Input::TransferFailed { key, lease, detail }).await {
+        let next = match ask(traffic, move |key| Input::TransferFailed { key, lease, detail }).await {
             Ok(next) => next,
             // The policy is unavailable; still report the attempts so far.
             Err(error) => Err(TransferProblem::Exhausted(error.to_string())),
@@ -118,7 +118,7 @@ struct Source {
 impl Source {
     /// Counts the bytes in flight on the rail, and reports time spent waiting for chunks to the policy. Returns only if
     /// a chunk times out.
-    async fn attend(&self, links: &Links, lease: &LeaseId, rail: &Rail) {
+    async fn attend(&self, traffic: &TrafficState, lease: &LeaseId, rail: &Rail) {
         let Some(mut waits) = self.blocks.waits() else {
             let _on_their_way = rail.sending(self.blocks.bytes());
             return std::future::pending().await;
@@ -137,23 +137,23 @@ impl Source {
             }
             // A timeout only means that the next report is due.
             let _ = timeout(WAITS_TOLD, waits.changed()).await;
-            self.tell(links, lease);
+            self.tell(traffic, lease);
         }
     }
 
     /// Reports the waiting time since the last report, which does not count as transfer time.
-    fn tell(&self, links: &Links, lease: &LeaseId) {
+    fn tell(&self, traffic: &TrafficState, lease: &LeaseId) {
         let waited_ms = u64::try_from(self.blocks.waited().as_millis()).unwrap_or(u64::MAX);
         let ms = waited_ms.saturating_sub(self.told_ms.swap(waited_ms, Ordering::Relaxed));
         if ms > 0 {
-            links.tell_policy(Input::TransferWaited { lease: lease.clone(), ms });
+            traffic.links.tell_policy(Input::TransferWaited { lease: lease.clone(), ms });
         }
     }
 }
 
 /// Runs one attempt. Returns its result, and the data's hash if it was delivered.
 async fn attempt(
-    links: &Links,
+    traffic: &TrafficState,
     plan: &Plan,
     source: &Source,
     stop: &mut watch::Receiver<Option<(LeaseId, bool)>>,
@@ -170,21 +170,21 @@ async fn attempt(
             bytes,
             shared_here,
             shared_there,
-            late_ms: links.lateness.since(start),
-            at: links.clock.now().mono,
+            late_ms: traffic.lateness.since(start),
+            at: traffic.links.clock.now().mono,
         },
         detail: detail.into(),
     };
-    let Some(rail) = links.rails.get().and_then(|rails| rails.get(&plan.path.id.rail)) else {
+    let Some(rail) = traffic.rails.get().and_then(|rails| rails.get(&plan.path.id.rail)) else {
         let gone = PathError::Local(format!("rail {} is gone", plan.path.id.rail));
         return (tried(Ended::Local, Duration::ZERO, gone.to_string(), 0, 0), None);
     };
     let write = Write { lease: plan.lease.id.clone(), blocks, deadline: Duration::from_millis(plan.deadline_ms) };
     let (shared_before, landed_before) = (rail.in_flight_bytes(), rail.landed(0));
     let to = peer(&plan.path);
-    links.path_used(&plan.path.id);
+    traffic.path_used(&plan.path.id);
     let given_up = |ended, detail| {
-        links.metrics.transfer_ended(rail.kind, move_result(ended), start.elapsed());
+        traffic.links.metrics.transfer_ended(rail.kind, move_result(ended), start.elapsed());
         (tried(ended, start.elapsed(), detail, 0, 0), None)
     };
     let result = tokio::select! {
@@ -193,19 +193,19 @@ async fn attempt(
             true => return given_up(Ended::Cancelled, String::new()),
             false => Err(PathError::PeerGone { peer: to.node.clone(), detail: "it left the mesh".to_owned() }),
         },
-        () = source.attend(links, &plan.lease.id, rail) => {
+        () = source.attend(traffic, &plan.lease.id, rail) => {
             let silence = humantime::format_duration(source.silence_max);
             let detail = format!("the next chunk did not come within transfer.lease_ttl, {silence}");
             return given_up(Ended::Silent, detail);
         }
         result = rail.backend.write(&to, write) => result,
     };
-    source.tell(links, &plan.lease.id);
+    source.tell(traffic, &plan.lease.id);
     let spent = || start.elapsed().saturating_sub(source.blocks.waited().saturating_sub(waited_before));
     let elapsed = result.as_ref().map_or_else(|_| spent(), |written| written.elapsed);
-    links.metrics.transfer_ended(rail.kind, move_result(ended(&result)), elapsed);
+    traffic.links.metrics.transfer_ended(rail.kind, move_result(ended(&result)), elapsed);
     if result.is_ok() {
-        links.metrics.moved(rail.kind, Direction::Sent, bytes);
+        traffic.links.metrics.moved(rail.kind, Direction::Sent, bytes);
     }
     // Count short transfers that ran entirely within this one, except for the share while it waited for chunks.
     let meanwhile = rail.landed(if result.is_ok() { bytes } else { 0 }).wrapping_sub(landed_before);
@@ -231,17 +231,17 @@ fn move_result(ended: Ended) -> MoveResult {
 
 /// Asks the policy for a plan.
 async fn ask(
-    links: &Links,
+    traffic: &TrafficState,
     question: impl FnOnce(u64) -> Input + Send + 'static,
 ) -> Result<Result<Plan, TransferProblem>, ServiceError> {
-    let policy = links.policy.get().ok_or(ServiceError::ShuttingDown)?;
+    let policy = traffic.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
     let asked = policy.ask(move |key| question(key).into()).await.map_err(|full| {
-        links.metrics.dropped("policy");
+        traffic.links.metrics.dropped("policy");
         ServiceError::Overloaded { what: "policy", limit: full.limit }
     });
     match asked? {
-        Some(Answer::Plan(plan)) => Ok(plan),
-        Some(Answer::Route(_) | Answer::Done(_)) | None => Err(ServiceError::ShuttingDown),
+        Some(PolicyResponse::Plan(plan)) => Ok(plan),
+        Some(PolicyResponse::Route(_) | PolicyResponse::Done(_)) | None => Err(ServiceError::ShuttingDown),
     }
 }
 

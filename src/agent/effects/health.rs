@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use super::steps::Executor;
 use crate::agent::actors::owner::Effects;
-use crate::agent::links::Links;
 use crate::agent::store::Event;
 use crate::base::core::{Mono, Now};
 use crate::cores::health::{HealthCore, Input, Output};
@@ -15,7 +15,7 @@ const LATE_INTERVAL_MS: u64 = 60_000;
 
 /// Performs the health core's outputs.
 pub(crate) struct HealthEffects {
-    links: Arc<Links>,
+    executor: Arc<Executor>,
     reports: Reports,
     late: Late,
 }
@@ -32,8 +32,8 @@ struct Late {
 }
 
 impl HealthEffects {
-    pub(crate) fn new(links: Arc<Links>) -> Self {
-        Self { links, reports: Reports::default(), late: Late::default() }
+    pub(crate) fn new(executor: Arc<Executor>) -> Self {
+        Self { executor, reports: Reports::default(), late: Late::default() }
     }
 }
 
@@ -74,22 +74,22 @@ impl Effects for HealthEffects {
     fn perform(&mut self, core: &HealthCore, now: Now, output: Output) -> Option<(u64, Self::Answer)> {
         match &output {
             Output::Report(report) => {
-                let pool = self.links.pool_of(&report.path.destination);
-                self.links.metrics.path(&report.path, pool.as_ref(), PathSeries { health: report.health });
+                let pool = self.executor.links.pool_of(&report.path.destination);
+                self.executor.links.metrics.path(&report.path, pool.as_ref(), PathSeries { health: report.health });
             }
             Output::Transition { path, from, to } => {
-                self.links.metrics.transition(*from, *to);
-                self.links.store.tell(&Event::transition(now.wall_ms, path, *from, *to));
-                self.links.console.memory.transition(now.wall_ms, path, *from, *to);
+                self.executor.links.metrics.transition(*from, *to);
+                self.executor.store.tell(&Event::transition(now.wall_ms, path, *from, *to));
+                self.executor.console.memory.transition(now.wall_ms, path, *from, *to);
                 tracing::info!(%path, %from, %to, "path state");
             }
             Output::Gone(path) => {
-                self.links.metrics.path_gone(path);
-                self.links.console.memory.path_gone(path);
+                self.executor.links.metrics.path_gone(path);
+                self.executor.console.memory.path_gone(path);
             }
-            Output::Discarded { reason, .. } => self.links.metrics.discarded(*reason),
+            Output::Discarded { reason, .. } => self.executor.links.metrics.discarded(*reason),
             Output::Frozen(frozen) => {
-                self.links.metrics.set("seam_node_frozen", &[], f64::from(u8::from(*frozen)));
+                self.executor.links.metrics.set("seam_node_frozen", &[], f64::from(u8::from(*frozen)));
                 self.late.says(now, *frozen);
             }
             Output::Refused(invalid) => tracing::error!(%invalid, "health settings update failed"),
@@ -97,7 +97,7 @@ impl Effects for HealthEffects {
         }
         let mut steps = Vec::new();
         self.reports.health_said(core, now, output, &mut steps);
-        self.links.carry_out(steps.into_iter());
+        self.executor.carry_out(steps.into_iter());
         None
     }
 }

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::agent::links::Links;
+use super::hosted::HostedEngines;
+use crate::agent::actors::handles::Links;
 use crate::agent::settings::millis;
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, Role};
@@ -102,8 +103,8 @@ pub(crate) struct DrainTimers(Mutex<Timers>);
 
 impl DrainTimers {
     /// Runs once a second. `views` are the router's engines.
-    pub(crate) fn update(&self, links: &Links, views: &[EngineView]) {
-        let (report, is_draining) = (links.hosted.get().map(|hosted| hosted.report()), links.doors.is_draining());
+    pub(crate) fn update(&self, links: &Links, hosted: Option<&HostedEngines>, views: &[EngineView]) {
+        let (report, is_draining) = (hosted.map(HostedEngines::report), links.doors.is_draining());
         let hosted = report.iter().flat_map(|report| report.engines());
         let hosted = hosted.filter_map(|it| Some((it.name.clone()?, EngineWork::of_hosted(&it.status, is_draining))));
         let direct = views.iter().filter(|engine| engine.agent.is_none() && engine.draining);

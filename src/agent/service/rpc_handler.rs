@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::{Heard, Question, Refused, RouteQuestion, Routed};
+use super::{Agency, Service, ServiceError};
+use crate::agent::actors::handles::{Answering, Links};
 use crate::agent::gateway;
-use crate::agent::links::{Answering, Links};
-use crate::agent::service::{Agency, Service, ServiceError};
+use crate::agent::parts::Parts;
+use crate::agent::rpc::{Heard, Question, Refused, RouteQuestion, Routed, say};
 use crate::base::api::RouteRequest;
 use crate::base::model::{LeaseId, NodeName};
 use crate::cores::console::Decided;
@@ -19,8 +19,6 @@ use crate::cores::health::{self, Handover};
 use crate::cores::ledger;
 use crate::cores::policy::record::DecisionRecord;
 
-/// The heartbeat interval. A receiver treats five seconds of silence as a broken stream.
-pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
 /// The minimum interval between engine status updates.
 const SPACING: Duration = Duration::from_millis(250);
 /// Below `REPORT_VALID_MS` in `routing/fleet/orphans.rs`, after which gateways check the engine themselves.
@@ -36,10 +34,10 @@ impl Answering for Agency {
 async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<u8>>) {
     let Ok(question) = serde_json::from_slice::<Question>(question) else { return };
     let has_gateway = agency.config.borrow().gateway.is_some();
-    let (links, service) = (&agency.links, Service::of(agency.clone()));
+    let (parts, links, service) = (&agency.parts, &agency.links, Service::of(agency.clone()));
     let prefixes = |engine: &NodeName, rank| links.router.read(|fleet, _| fleet.prefixes(engine, rank));
     match question {
-        Question::Engine => stream_engine_reports(links, answers).await,
+        Question::Engine => stream_engine_reports(parts, answers).await,
         Question::Route(question) => _ = say(&answers, &route(&service, question).await).await,
         Question::Renew { leases, ttl_ms } => {
             let mut changed = 0;
@@ -61,7 +59,7 @@ async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<
         }
         Question::Begun { leases } => {
             let changed = leases.len();
-            begun(links, leases);
+            begun(parts, leases);
             let _ = say(&answers, &Heard { changed }).await;
         }
         Question::Handovers { to } => {
@@ -77,7 +75,7 @@ async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<
         Question::News => _ = say(&answers, &()).await,
         Question::Cached { node } => _ = say(&answers, &prefixes(&node, 0)).await,
         Question::CachedOnRank { node, rank } => _ = say(&answers, &prefixes(&node, rank)).await,
-        Question::Requests { names } => _ = say(&answers, &links.find_requests(&names)).await,
+        Question::Requests { names } => _ = say(&answers, &parts.find_requests(&names)).await,
         // Boxed so that these rare RPCs do not enlarge the future of every RPC.
         Question::Report => {
             if let Ok(report) = Box::pin(service.report()).await {
@@ -90,31 +88,22 @@ async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<
             }
         }
         Question::Decisions(filter) => {
-            let found: Vec<_> = links.store.find(&filter).iter().map(|record| Decided::from(&**record)).collect();
+            let found: Vec<_> = parts.store.find(&filter).iter().map(|record| Decided::from(&**record)).collect();
             let _ = say(&answers, &found).await;
         }
         Question::Order { order, left_ms } => {
-            let changed = usize::from(agency.take_order(&order, left_ms).await);
+            let changed = usize::from(agency.order_applier.take_order(&order, left_ms).await);
             let _ = say(&answers, &Heard { changed }).await;
         }
-        Question::Orders => _ = say(&answers, &links.orders()).await,
-    }
-}
-
-/// Sends one response. Returns false if the caller has disconnected.
-pub(crate) async fn say(answers: &mpsc::Sender<Vec<u8>>, answer: &impl Serialize) -> bool {
-    // Serialisation cannot fail, since all maps have string keys.
-    match serde_json::to_vec(answer) {
-        Ok(bytes) => answers.send(bytes).await.is_ok(),
-        Err(_) => false,
+        Question::Orders => _ = say(&answers, &parts.console.orders.shared()).await,
     }
 }
 
 /// Records that the requests of these leases have reached this host's engine.
-fn begun(links: &Links, leases: Vec<LeaseId>) {
-    let Some(hosted) = links.hosted.get() else { return };
-    links.tell_ledger(ledger::Input::Begun(leases.clone()));
-    hosted.add_unpolled(links, leases);
+fn begun(parts: &Parts, leases: Vec<LeaseId>) {
+    let Some(hosted) = parts.hosted.get() else { return };
+    parts.links.tell_ledger(ledger::Input::Begun(leases.clone()));
+    hosted.add_unpolled(&parts.links, leases);
 }
 
 /// Engines choose their own rail, so a handover counts for every path to that host.
@@ -126,8 +115,8 @@ fn handed_over(links: &Links, decode: &NodeName, handover: Handover) {
     });
 }
 
-async fn stream_engine_reports(links: &Links, answers: mpsc::Sender<Vec<u8>>) {
-    let Some(mut reports) = links.hosted.get().map(|hosted| hosted.subscribe()) else { return };
+async fn stream_engine_reports(parts: &Parts, answers: mpsc::Sender<Vec<u8>>) {
+    let Some(mut reports) = parts.hosted.get().map(|hosted| hosted.subscribe()) else { return };
     loop {
         let now = reports.borrow_and_update().clone();
         if !say(&answers, &*now).await {

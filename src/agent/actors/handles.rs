@@ -1,5 +1,5 @@
-//! The handles through which an agent's actors reach each other. Each is set once, when its actor has started. A
-//! message to an actor that has not started, or whose mailbox is full, is counted as dropped.
+//! The handles on an agent's cores and on the mesh. Each is set once, when its actor has started. A message to an actor
+//! that has not started, or whose mailbox is full, is counted as dropped.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -7,38 +7,23 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 
-use crate::agent::actors::doors::Doors;
-use crate::agent::actors::journal::{Journal, Recorded, TapeOf};
-use crate::agent::actors::ledger::{Answer as LedgerAnswer, Landings};
-use crate::agent::actors::mesh::MeshHandle;
-use crate::agent::actors::owner::{Owned, Owner};
-use crate::agent::actors::policy::Answer as PolicyAnswer;
-use crate::agent::arrivals::Arrivals;
+use super::doors::Doors;
+use super::journal::{Journal, Recorded, TapeOf};
+use super::mesh::MeshHandle;
+use super::owner::{Owned, Owner};
+use super::responses::{LedgerResponse, PolicyResponse};
+use super::router::RouterHandle;
 use crate::agent::clock::Clock;
-use crate::agent::console::Console;
-use crate::agent::engine::{DirectEngines, HostedEngines};
-use crate::agent::gateway::{GatewayHandle, Log, RouterHandle};
-use crate::agent::store::Store;
-use crate::agent::traffic::lateness::Lateness;
-use crate::agent::traffic::probe::ClosedPorts;
-use crate::agent::traffic::rails::Rails;
-use crate::agent::traffic::transfer::Transfers;
-use crate::base::core::Mono;
-use crate::base::model::{Generation, NodeName, NodeRecord, PathId, PoolName};
-use crate::cores::console::found::Found;
+use crate::base::model::{Generation, NodeName, NodeRecord, PoolName};
 use crate::cores::health::HealthCore;
 use crate::cores::host::Heard;
 use crate::cores::host::directory::Directory;
-use crate::cores::host::probes::Hints;
 use crate::cores::ledger::Ledger;
 use crate::cores::policy::CostedPolicy;
 use crate::cores::{health, ledger, policy};
 use crate::io::metrics::Metrics;
-
-/// Maximum lease calls in backoff at once. Further calls get only their immediate attempts.
-const MAX_LATER: usize = 1_024;
 
 /// The owner of a core, once it has started.
 type Link<C, A> = OnceLock<Owner<C, A>>;
@@ -49,45 +34,27 @@ pub(crate) trait Answering: Send + Sync {
     fn answer(self: Arc<Self>, question: Vec<u8>, answers: mpsc::Sender<Vec<u8>>) -> BoxFuture<'static, ()>;
 }
 
-/// Everything that the actors of one agent share.
+/// The cores of one agent, its view of the mesh, and the clock, metrics and journal that they use. It refers to no part
+/// that is built on the cores, so every such part can hold it.
 pub(crate) struct Links {
     /// The agent's main runtime. The mesh has its own.
     pub(crate) runtime: Handle,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) store: Store,
-    pub(crate) console: Console,
-    pub(crate) lateness: Lateness,
-    /// Hints for the prober.
-    pub(crate) hints: Mutex<Hints>,
-    pub(crate) closed_ports: ClosedPorts,
-    pub(crate) arrivals: Arrivals,
+    pub(crate) journal: OnceLock<Journal>,
+    pub(crate) health: Link<HealthCore, Infallible>,
+    pub(crate) policy: Link<CostedPolicy, PolicyResponse>,
+    pub(crate) ledger: Link<Ledger, LedgerResponse>,
+    /// Empty unless this agent has a gateway or the role `router`.
+    pub(crate) router: RouterHandle,
+    pub(crate) doors: Doors,
+    pub(crate) mesh: OnceLock<MeshHandle>,
     /// The other members that are alive, and the paths to them.
     pub(crate) directory: OnceLock<RwLock<Directory>>,
     /// This node's published record.
     pub(crate) own_record: OnceLock<Mutex<NodeRecord>>,
-    pub(crate) doors: Doors,
-    /// The engines that this agent reports to the mesh, if it has any.
-    pub(crate) hosted: OnceLock<Arc<HostedEngines>>,
-    /// The engines that the gateway polls itself.
-    pub(crate) direct: DirectEngines,
-    /// Empty unless this agent has a gateway or the role `router`.
-    pub(crate) router: RouterHandle,
-    pub(crate) gateway: OnceLock<Arc<GatewayHandle>>,
-    pub(crate) gateway_log: Log,
     /// The handler for other agents' requests.
     pub(crate) answering: OnceLock<Weak<dyn Answering>>,
-    /// Cancels writes to voided leases of this host. `LedgerLanding` maintains it.
-    pub(crate) landings: Landings,
-    /// One permit per lease call in backoff.
-    pub(crate) later_calls: Semaphore,
-    pub(crate) journal: OnceLock<Journal>,
-    pub(crate) mesh: OnceLock<MeshHandle>,
-    pub(crate) health: Link<HealthCore, Infallible>,
-    pub(crate) policy: Link<CostedPolicy, PolicyAnswer>,
-    pub(crate) ledger: Link<Ledger, LedgerAnswer>,
-    pub(crate) transfers: OnceLock<Transfers>,
-    pub(crate) rails: OnceLock<Rails>,
 }
 
 impl Links {
@@ -97,30 +64,16 @@ impl Links {
             runtime: Handle::current(),
             clock,
             metrics,
-            store: Store::default(),
-            console: Console::default(),
-            lateness: Lateness::default(),
-            hints: Mutex::default(),
-            closed_ports: ClosedPorts::default(),
-            arrivals: Arrivals::default(),
-            directory: OnceLock::new(),
-            own_record: OnceLock::new(),
-            doors: Doors::default(),
-            hosted: OnceLock::new(),
-            direct: DirectEngines::default(),
-            router: RouterHandle::new(clock),
-            gateway: OnceLock::new(),
-            gateway_log: Log::default(),
-            answering: OnceLock::new(),
-            landings: Landings::default(),
-            later_calls: Semaphore::new(MAX_LATER),
             journal: OnceLock::new(),
-            mesh: OnceLock::new(),
             health: OnceLock::new(),
             policy: OnceLock::new(),
             ledger: OnceLock::new(),
-            transfers: OnceLock::new(),
-            rails: OnceLock::new(),
+            router: RouterHandle::new(clock),
+            doors: Doors::default(),
+            mesh: OnceLock::new(),
+            directory: OnceLock::new(),
+            own_record: OnceLock::new(),
+            answering: OnceLock::new(),
         }
     }
 
@@ -159,6 +112,11 @@ impl Links {
         })
     }
 
+    /// Whether a member recently left the mesh cleanly.
+    pub(crate) fn has_left(&self, node: &NodeName) -> bool {
+        self.mesh.get().is_some_and(|mesh| mesh.has_left(node))
+    }
+
     /// Reads the directory, or returns the default before it exists.
     pub(crate) fn known<T: Default>(&self, read: impl FnOnce(&Directory) -> T) -> T {
         let directory = self.directory.get().map(|known| known.read().unwrap_or_else(PoisonError::into_inner));
@@ -172,13 +130,6 @@ impl Links {
         }
     }
 
-    /// Finds this node's request records and decisions, by client request ID or attempt ID.
-    pub(crate) fn find_requests(&self, names: &[String]) -> Found {
-        let requests = self.gateway_log.find(names);
-        let decisions = self.store.named(names);
-        Found { requests, decisions, not_asked: Vec::new() }
-    }
-
     /// Sends the health core an input that must not be dropped.
     pub(crate) fn tell_health(&self, input: health::Input) {
         tell("health", &self.metrics, &self.health, input);
@@ -187,18 +138,6 @@ impl Links {
     /// Sends the health core an input such as a sample, which is dropped and counted if the mailbox is full.
     pub(crate) fn offer_health(&self, input: health::Input) {
         offer("health", &self.metrics, &self.health, input);
-    }
-
-    /// Notes that a path is in use, so that it is probed before others.
-    pub(crate) fn path_used(&self, path: &PathId) {
-        self.hint(|hints, now| hints.used(path, now));
-    }
-
-    /// Gives the prober a hint, or counts it as dropped if there are too many.
-    pub(crate) fn hint(&self, note: impl FnOnce(&mut Hints, Mono) -> bool) {
-        if !note(&mut self.hints.lock().unwrap_or_else(PoisonError::into_inner), self.clock.now().mono) {
-            self.metrics.dropped("probe_hints");
-        }
     }
 
     /// Sends the policy an input that must not be dropped.

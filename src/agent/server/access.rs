@@ -7,15 +7,15 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
 
-use super::ApiError;
+use super::error::ApiError;
 use super::token::Token;
 use crate::io::config::{ApiConfig, ApiTls};
 
 /// The API's token and certificate, as last read from their files.
 #[derive(Default)]
 pub struct Access {
-    pub(super) token: Option<Token>,
-    pub(super) tls: Option<TlsAcceptor>,
+    token: Option<Token>,
+    pub(crate) tls: Option<TlsAcceptor>,
 }
 
 impl Access {
@@ -28,6 +28,11 @@ impl Access {
         let tls = config.tls.as_ref().map(|files| acceptor(files, ["api.tls.cert", "api.tls.key"], &["http/1.1"]));
         let tls = tls.transpose()?;
         Ok(Self { token, tls })
+    }
+
+    /// Whether a token is configured.
+    pub(crate) fn requires_token(&self) -> bool {
+        self.token.is_some()
     }
 
     /// Whether a token is configured, and the request has it.

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::agent::links::Links;
+use tokio::sync::Semaphore;
+
+use crate::agent::actors::handles::Links;
 use crate::base::model::{LeaseCall, LeaseId, LeaseReply};
 use crate::cores::host::Heard;
 use crate::cores::host::lease_calls::{Call, Next};
 
-/// Retries a call until it gets a response or gives up, and passes the result to the policy if it needs it.
-pub(crate) async fn make(links: Arc<Links>, mut call: Call) {
+/// Retries a call until it gets a response or gives up, and passes the result to the policy if it needs it. A call
+/// backs off only while it has one of `backoff_permits`.
+pub(crate) async fn make(links: Arc<Links>, backoff_permits: Arc<Semaphore>, mut call: Call) {
     let mut place = None;
     loop {
         match once(&links, &mut call).await {
@@ -17,7 +20,7 @@ pub(crate) async fn make(links: Arc<Links>, mut call: Call) {
             Next::Later(pause_ms) => {
                 if place.is_none() {
                     unanswered(&call);
-                    place = links.later_calls.try_acquire().ok();
+                    place = backoff_permits.try_acquire().ok();
                 }
                 if place.is_none() {
                     return links.metrics.dropped("hand_backs");

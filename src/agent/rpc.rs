@@ -1,12 +1,14 @@
 //! Agent-to-agent RPCs added after version 0.1, encoded as JSON. For version skew, unknown fields are skipped, missing
 //! fields take defaults, and an unknown RPC gets no response.
 
-mod answer;
+pub(crate) mod client;
 
 use std::ops::Not;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
 
 use crate::agent::store::DecisionFilter;
 use crate::base::api::SampleReport;
@@ -14,7 +16,9 @@ use crate::base::model::{DecisionId, LeaseId, ModelName, NodeName, Order, Outcom
 use crate::cores::health::Handover;
 use crate::cores::policy::Costs;
 use crate::cores::policy::record::DecisionRecord;
-pub(crate) use answer::{HEARTBEAT, say};
+
+/// The heartbeat interval. A receiver treats five seconds of silence as a broken stream.
+pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
 
 /// An RPC request. Each variant names its response type.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -141,6 +145,15 @@ pub(crate) struct Refused {
 pub(crate) struct Heard {
     /// The number of leases, requests or orders affected.
     pub(crate) changed: usize,
+}
+
+/// Sends one response. Returns false if the caller has disconnected.
+pub(crate) async fn say(answers: &mpsc::Sender<Vec<u8>>, answer: &impl Serialize) -> bool {
+    // Serialisation cannot fail, since all maps have string keys.
+    match serde_json::to_vec(answer) {
+        Ok(bytes) => answers.send(bytes).await.is_ok(),
+        Err(_) => false,
+    }
 }
 
 #[cfg(test)]

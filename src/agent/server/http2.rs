@@ -23,8 +23,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::Shared;
-use super::listen::{Admission, DEAD_PEER, HEAD_BYTES};
+use super::limits::{Admission, DEAD_PEER, HEAD_BYTES};
+use super::state::ServerState;
 
 /// Requests at once on one connection. A proxy opens another connection for more.
 const MAX_STREAMS: u32 = 1_024;
@@ -144,7 +144,7 @@ pub(super) async fn serve(
     transport: Box<dyn Transport>,
     handler: Handler,
     admission: Admission,
-    shared: Arc<Shared>,
+    server: Arc<ServerState>,
     stopping: CancellationToken,
 ) {
     let streams = Streams {
@@ -167,16 +167,16 @@ pub(super) async fn serve(
     let notice = async { tokio::join!(stopping.cancelled(), streams.is_used.cancelled()) };
     tokio::select! {
         _ = connection.as_mut() => return,
-        () = streams.idle_for(shared.limits.head_timeout) => {}
+        () = streams.idle_for(server.limits.head_timeout) => {}
         _ = notice => {}
-        () = shared.closing.cancelled() => {}
+        () = server.closing.cancelled() => {}
     }
     connection.as_mut().graceful_shutdown();
     // A stream's task ends before its last bytes are sent.
     let linger = if streams.tasks.is_empty() { GOAWAY_TIMEOUT } else { DEAD_PEER };
     let drained = async {
-        shared.closing.cancelled().await;
-        tokio::time::sleep(shared.limits.grace).await;
+        server.closing.cancelled().await;
+        tokio::time::sleep(server.limits.grace).await;
     };
     tokio::select! {
         _ = connection => {}

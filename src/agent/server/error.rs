@@ -1,3 +1,5 @@
+//! The error for a listener or a credentials file that cannot be used.
+
 use std::io;
 use std::path::PathBuf;
 

@@ -15,7 +15,7 @@ use hyper::service::Service;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -23,11 +23,9 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::caller::Caller;
-use super::{Shared, http2};
-use crate::io::metrics::Metrics;
-
-/// Maximum size of a request's headers, and of hyper's read buffer, in bytes.
-pub(super) const HEAD_BYTES: usize = 64 * 1024;
+use super::http2;
+use super::limits::{Admission, DEAD_PEER, HEAD_BYTES};
+use super::state::ServerState;
 
 /// The first byte of a TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -35,9 +33,6 @@ const TLS_HANDSHAKE: u8 = 0x16;
 const HTTP2_PREFACE: [u8; 3] = *b"PRI";
 const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\
     content-length: 37\r\n\r\nthis port uses TLS: call it by https\n";
-
-/// A peer is considered dead when sent bytes stay unacknowledged this long (`TCP_USER_TIMEOUT`).
-pub(super) const DEAD_PEER: Duration = Duration::from_secs(60);
 
 /// The HTTP service that handles a connection's requests.
 pub(crate) trait Answers:
@@ -73,39 +68,19 @@ impl Default for Protocols {
     }
 }
 
-/// The limit on a server's connections.
-#[derive(Clone)]
-pub(super) struct Admission {
-    permits: Arc<Semaphore>,
-    metrics: Arc<Metrics>,
-    /// The `queue` label under which rejected connections are counted.
-    queue: &'static str,
-}
-
-impl Admission {
-    pub(super) fn admit(&self) -> Option<OwnedSemaphorePermit> {
-        let permit = Arc::clone(&self.permits).try_acquire_owned().ok();
-        if permit.is_none() {
-            self.metrics.dropped(self.queue);
-        }
-        permit
-    }
-}
-
 /// The service, protocols and connection limit of one server.
 #[derive(Clone)]
 pub(super) struct Connections<S> {
     service: S,
-    shared: Arc<Shared>,
+    server: Arc<ServerState>,
     protocols: Protocols,
     admission: Admission,
 }
 
 impl<S: Answers> Connections<S> {
-    pub(super) fn new(service: S, shared: Arc<Shared>, protocols: Protocols, queue: &'static str) -> Self {
-        let permits = Arc::new(Semaphore::new(shared.limits.connections));
-        let admission = Admission { permits, metrics: shared.metrics.clone(), queue };
-        Self { service, shared, protocols, admission }
+    pub(super) fn new(service: S, server: Arc<ServerState>, protocols: Protocols, queue: &'static str) -> Self {
+        let admission = Admission::new(server.limits.connections, server.metrics.clone(), queue);
+        Self { service, server, protocols, admission }
     }
 
     /// Chooses the protocol by the first bytes. The rarer ones are boxed, because a task is as large as its largest branch.
@@ -113,8 +88,8 @@ impl<S: Answers> Connections<S> {
         let mut start = [0; HTTP2_PREFACE.len()];
         let peeked = tokio::select! {
             biased;
-            peeked = timeout(self.shared.limits.head_timeout, stream.peek(&mut start)) => peeked,
-            () = self.shared.closing.cancelled() => return,
+            peeked = timeout(self.server.limits.head_timeout, stream.peek(&mut start)) => peeked,
+            () = self.server.closing.cancelled() => return,
         };
         let Ok(Ok(1..)) = peeked else { return };
         match (self.protocols.tls)() {
@@ -126,8 +101,8 @@ impl<S: Answers> Connections<S> {
     }
 
     async fn serve_tls(self, tls: TlsAcceptor, stream: TcpStream, permit: OwnedSemaphorePermit) {
-        let handshake = timeout(self.shared.limits.body_timeout, tls.accept(Caller(stream)));
-        let stream: TlsStream<_> = match self.shared.closing.run_until_cancelled(handshake).await {
+        let handshake = timeout(self.server.limits.body_timeout, tls.accept(Caller(stream)));
+        let stream: TlsStream<_> = match self.server.closing.run_until_cancelled(handshake).await {
             Some(Ok(Ok(stream))) => stream,
             Some(Ok(Err(error))) => return tracing::debug!(%error, "TLS handshake failed"),
             Some(Err(_)) => return tracing::debug!("TLS handshake timed out"),
@@ -140,16 +115,16 @@ impl<S: Answers> Connections<S> {
     }
 
     async fn serve_http2(self, transport: Box<dyn http2::Transport>) {
-        let Self { service, shared, protocols, admission } = self;
+        let Self { service, server, protocols, admission } = self;
         let Some(stopping) = protocols.http2_until else { return };
         let handler: http2::Handler = Box::new(move |request| Box::pin(service.call(request)));
-        http2::serve(transport, handler, admission, shared, stopping).await;
+        http2::serve(transport, handler, admission, server, stopping).await;
     }
 
     async fn serve_http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + 'static, _permit: OwnedSemaphorePermit) {
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(self.shared.limits.head_timeout)
+            .header_read_timeout(self.server.limits.head_timeout)
             .max_buf_size(HEAD_BYTES)
             .serve_connection(TokioIo::new(stream), self.service);
         let mut connection = std::pin::pin!(connection);
@@ -157,9 +132,9 @@ impl<S: Answers> Connections<S> {
             // A request that has arrived is read before the shutdown can close its connection.
             biased;
             _ = connection.as_mut() => return,
-            () = self.shared.closing.cancelled() => connection.as_mut().graceful_shutdown(),
+            () = self.server.closing.cancelled() => connection.as_mut().graceful_shutdown(),
         }
-        let _ = timeout(self.shared.limits.grace, connection).await;
+        let _ = timeout(self.server.limits.grace, connection).await;
     }
 }
 
@@ -211,13 +186,13 @@ where
 {
     loop {
         tokio::select! {
-            () = connections.shared.closing.cancelled() => return None,
+            () = connections.server.closing.cancelled() => return None,
             Some(_) = tasks.join_next() => {}
             accepted = accept() => match accepted {
                 Ok((stream, _)) => return Some(stream),
                 Err(error) => {
                     // Usually the process is out of file descriptors, so wait for some to close.
-                    connections.shared.metrics.dropped(connections.admission.queue);
+                    connections.server.metrics.dropped(connections.admission.queue);
                     tracing::warn!(%error, "failed to accept a connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }

@@ -1,0 +1,62 @@
+//! Effects of the ledger core's outputs: responses, the lease marker, lease events and load reports.
+
+use std::sync::Arc;
+
+use super::steps::Executor;
+use crate::agent::actors::ledger::Past;
+use crate::agent::actors::owner::Effects;
+use crate::agent::actors::responses::LedgerResponse;
+use crate::agent::store::Event;
+use crate::base::core::Now;
+use crate::cores::host::headroom::Headroom;
+use crate::cores::ledger::{Input, Ledger, Output, Stage};
+
+/// Performs the ledger's outputs.
+pub(crate) struct LedgerEffects {
+    executor: Arc<Executor>,
+    headroom: Headroom,
+    past: Past,
+}
+
+impl LedgerEffects {
+    pub(crate) fn new(executor: Arc<Executor>, headroom: Headroom, past: Past) -> Self {
+        Self { executor, headroom, past }
+    }
+}
+
+impl Effects for LedgerEffects {
+    type Core = Ledger;
+    type Answer = LedgerResponse;
+
+    fn tick() -> Input {
+        Input::Tick
+    }
+
+    fn perform(&mut self, ledger: &Ledger, now: Now, output: Output) -> Option<(u64, LedgerResponse)> {
+        match output {
+            Output::Reply { key, reply } => return Some((key, LedgerResponse::Call(reply))),
+            Output::Opened { key, lease, result } => {
+                // Register in the step that opens the lease, so that a later step that voids it can cancel the write.
+                if result.is_ok() {
+                    self.executor.inbound.landings.begin(&lease);
+                }
+                return Some((key, LedgerResponse::Opened(result)));
+            }
+            Output::Accepted { key, result } => return Some((key, LedgerResponse::Accepted(result))),
+            Output::Longest(longest) => self.past.note(longest),
+            other => {
+                if let Output::Staged { lease, from, to } = &other {
+                    if to.is_none() {
+                        self.executor.inbound.arrivals.ended(lease);
+                    }
+                    let word = |stage: &Option<Stage>| stage.map(Stage::as_str);
+                    self.executor.store.tell(&Event::Lease { ts: now.wall_ms, lease, from: word(from), to: word(to) });
+                }
+                let mut steps = Vec::new();
+                self.headroom.ledger_said(ledger, other, &mut steps);
+                self.executor.carry_out(steps.into_iter());
+            }
+        }
+        None
+    }
+}

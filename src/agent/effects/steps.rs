@@ -1,0 +1,111 @@
+//! Performs the steps that [`host`](crate::cores::host) derives from the cores' outputs.
+
+use std::sync::{Arc, PoisonError};
+
+use tokio::sync::{Semaphore, mpsc};
+
+use super::lease_calls;
+use crate::agent::actors::handles::Links;
+use crate::agent::actors::ledger::Inbound;
+use crate::agent::clock::wall_ms;
+use crate::agent::console::Console;
+use crate::agent::store::{Event, Store};
+use crate::agent::traffic::state::TrafficState;
+use crate::cores::console::Kind;
+use crate::cores::host::directory::Directory;
+use crate::cores::host::{Step, Told};
+use crate::cores::mesh::MeshEvent;
+
+/// Maximum queued mesh events.
+pub(crate) const MAX_EVENTS: usize = 65_536;
+/// Maximum lease calls in backoff at once. Further calls get only their immediate attempts.
+const MAX_CALLS_IN_BACKOFF: usize = 1_024;
+
+/// Applies mesh events to the directory until the mesh stops.
+pub(crate) async fn follow(executor: Arc<Executor>, directory: Directory, mut events: mpsc::Receiver<MeshEvent>) {
+    let known = executor.links.directory.get_or_init(|| directory.into());
+    let mut steps = Vec::new();
+    while let Some(event) = events.recv().await {
+        if let MeshEvent::Host { node, record, .. } = &event {
+            executor.console.orders.read_orders(node, &record.orders);
+        }
+        known.write().unwrap_or_else(PoisonError::into_inner).mesh_said(event, &mut steps);
+        executor.carry_out(steps.drain(..));
+    }
+}
+
+/// Everything that a step can act on.
+pub(crate) struct Executor {
+    pub(super) links: Arc<Links>,
+    pub(super) store: Arc<Store>,
+    pub(super) console: Arc<Console>,
+    pub(super) inbound: Arc<Inbound>,
+    traffic: Arc<TrafficState>,
+    /// One permit per lease call in backoff.
+    backoff_permits: Arc<Semaphore>,
+}
+
+impl Executor {
+    pub(crate) fn new(
+        links: Arc<Links>,
+        store: Arc<Store>,
+        console: Arc<Console>,
+        inbound: Arc<Inbound>,
+        traffic: Arc<TrafficState>,
+    ) -> Self {
+        let backoff_permits = Arc::new(Semaphore::new(MAX_CALLS_IN_BACKOFF));
+        Self { links, store, console, inbound, traffic, backoff_permits }
+    }
+
+    /// Performs the steps in order. Lease calls are spawned.
+    pub(crate) fn carry_out(&self, steps: impl Iterator<Item = Step>) {
+        for step in steps {
+            match step {
+                Step::Tell(told) => self.tell(told),
+                Step::Offer(input) => self.links.offer_policy(input),
+                Step::Call(call) => {
+                    _ = tokio::spawn(lease_calls::make(self.links.clone(), self.backoff_permits.clone(), call))
+                }
+                Step::Stop { transfer, lease, cancelled } => {
+                    if let Some(transfers) = self.traffic.transfers.get() {
+                        transfers.stop(transfer, lease, cancelled);
+                    }
+                }
+                Step::Void(lease) => self.inbound.landings.stop(&lease),
+                Step::Canary(canary) => {
+                    tracing::info!(
+                        path = %canary.path, bytes = canary.bytes,
+                        "transfers failed on this path; sending a canary"
+                    );
+                    self.traffic.hint(|hints, _| hints.canary(canary));
+                }
+                Step::Used(path) => self.traffic.path_used(&path),
+                Step::Member { node, generation, alive } => {
+                    let (state, left) = if alive { ("alive", false) } else { ("down", self.links.has_left(&node)) };
+                    self.store.tell(&Event::Member { ts: wall_ms(), node: &node, generation, state, left });
+                    if !alive {
+                        let how = if left { "left" } else { "went" };
+                        self.console.memory.saw(&node, Kind::Gone, format!("{node} {how}"));
+                        self.traffic.closed_ports.forget(&node);
+                    }
+                    if let Some(rails) = self.traffic.rails.get() {
+                        rails.forget(&node);
+                    }
+                }
+            }
+        }
+    }
+
+    fn tell(&self, told: Told) {
+        match told {
+            Told::Health(input) => self.links.tell_health(input),
+            Told::Policy(input) => self.links.tell_policy(input),
+            Told::Ledger(input) => self.links.tell_ledger(input),
+            Told::Mesh(input) => {
+                if let Some(mesh) = self.links.mesh.get() {
+                    mesh.publish(input);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Lists, adds and removes a gateway's engines, for the API's `/v1/engines` and the gateway's `/workers`.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::credentials;
+use super::direct::{AddError, DirectEngines};
+use crate::agent::errors::ServiceError;
+use crate::base::model::{NodeName, Role};
+use crate::cores::console::Kind;
+use crate::cores::routing::{EngineRole, EngineView};
+use crate::io::config::{AgentConfig, EngineUrl, MAX_ENGINES};
+
+/// The body of `POST /v1/engines`.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewEngine {
+    /// Its base URL.
+    pub url: String,
+    /// The legs that it serves.
+    pub role: EngineRole,
+    /// The port of its bootstrap server, if it differs from the reported or default port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bootstrap_port: Option<u16>,
+    /// Its API key. It never gets that of another engine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_key: Option<String>,
+}
+
+/// An operator's access to the list of engines.
+#[derive(Clone)]
+pub(crate) struct EngineAdmin {
+    pub(crate) direct: Arc<DirectEngines>,
+    pub(crate) config: watch::Receiver<Arc<AgentConfig>>,
+}
+
+impl EngineAdmin {
+    fn has_gateway(&self) -> bool {
+        self.config.borrow().gateway.is_some()
+    }
+
+    /// The engines that this agent's router knows.
+    pub(crate) fn list(&self) -> Result<Vec<EngineView>, ServiceError> {
+        if !self.has_gateway() && !self.config.borrow().has_role(Role::Router) {
+            return Err(no_gateway());
+        }
+        Ok(self.direct.links.router.read(|fleet, now| fleet.views(now)))
+    }
+
+    /// The engine with this name or URL.
+    pub(crate) fn find(&self, name_or_url: &str) -> Result<EngineView, ServiceError> {
+        let links = &self.direct.links;
+        // An agent that has taken over an engine has its own name for it.
+        let direct = self.direct.find(name_or_url);
+        let current = direct.and_then(|name| links.router.read(|fleet, _| Some(fleet.contact(&name)?.name.clone())));
+        let url = name_or_url.parse::<EngineUrl>().map(String::from).ok();
+        let is_meant = |engine: &EngineView| {
+            current.as_ref().map_or(engine.name.as_str() == name_or_url || url.as_ref() == Some(&engine.url), |it| {
+                *it == engine.name
+            })
+        };
+        self.list()?.into_iter().find(is_meant).ok_or_else(|| {
+            ServiceError::NotFound(format!(
+                "no engine has the name or URL {name_or_url:.200}; `seamctl engines` lists them"
+            ))
+        })
+    }
+
+    /// Adds an engine until the gateway restarts.
+    pub(crate) async fn add(&self, new: NewEngine) -> Result<EngineView, ServiceError> {
+        if !self.has_gateway() {
+            return Err(no_gateway());
+        }
+        let invalid = |field| move |detail| ServiceError::BadInput { field, detail };
+        let url: EngineUrl = new.url.parse().map_err(invalid("url"))?;
+        if new.bootstrap_port == Some(0) {
+            return Err(invalid("bootstrap_port")("found 0, allowed 1 to 65535".to_owned()));
+        }
+        let key = new.api_key.as_deref().filter(|key| !key.is_empty()).map(credentials::parse_key);
+        let key = key.transpose().map_err(invalid("api_key"))?;
+        let config = self.config.borrow().clone();
+        let entry = config.source.added_engine(&url, new.role, new.bootstrap_port).map_err(invalid("url"))?;
+        let loaded = credentials::load(&entry).map_err(|error| ServiceError::Conflict(error.to_string()))?;
+        let spec = config.direct_engine(entry);
+        let name = spec.name.clone();
+        self.direct.add(spec, crate::engines::Credentials { key, ..loaded }).await.map_err(|error| match error {
+            AddError::Duplicate(_) => ServiceError::Conflict(error.to_string()),
+            AddError::Full => {
+                self.direct.links.metrics.dropped("gateway_engines");
+                ServiceError::Overloaded { what: "the list of engines", limit: MAX_ENGINES }
+            }
+        })?;
+        self.direct.console.memory.saw(&name, Kind::Engine, format!("{name}: engine added"));
+        self.find(name.as_str())
+    }
+
+    /// Sends an engine no new requests, and returns its name. A configured one comes back with the next reload.
+    pub(crate) fn remove(&self, name_or_url: &str) -> Result<NodeName, ServiceError> {
+        let engine = self.find(name_or_url)?;
+        if let Some(agent) = engine.agent {
+            let message =
+                format!("the agent {agent} reports {}: drain that host with `seamctl drain {agent}`", engine.name);
+            return Err(ServiceError::Conflict(message));
+        }
+        if self.direct.is_discovered(&engine.name) {
+            let name = &engine.name;
+            let message = format!("{name} is a discovered pod: use `seamctl drain {name}`, or change the pod's labels");
+            return Err(ServiceError::Conflict(message));
+        }
+        self.direct.remove(&engine.name);
+        tracing::info!(engine = %engine.name, url = engine.url, "engine removed");
+        self.direct.console.memory.saw(&engine.name, Kind::Engine, format!("{}: engine removed", engine.name));
+        Ok(engine.name)
+    }
+}
+
+fn no_gateway() -> ServiceError {
+    ServiceError::Conflict("this agent has no gateway; use one that has; see `seamctl members`".to_owned())
+}

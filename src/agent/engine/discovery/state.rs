@@ -1,0 +1,76 @@
+//! Discovery's settings and problem notes, which the rest of the agent sets and reads.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::api::ApiServer;
+use crate::agent::engine::credentials;
+use crate::agent::http;
+use crate::agent::server::ApiError;
+use crate::base::api::Status;
+use crate::engines::Credentials;
+use crate::io::config::discovery::DiscoveryConfig;
+use crate::io::config::{AgentConfig, EngineSpec};
+
+pub(super) const NOTE_PREFIX: &str = Status::DISCOVERY_NOTE;
+
+/// What to discover, with the files that the configuration names.
+#[derive(PartialEq)]
+pub(in crate::agent::engine) struct Settings {
+    pub(super) config: DiscoveryConfig,
+    pub(super) api: ApiServer,
+    pub(super) template: EngineSpec,
+    pub(super) credentials: Credentials,
+}
+
+impl Settings {
+    /// `None` if discovery is off.
+    pub(in crate::agent::engine) fn load(agent: &AgentConfig) -> Result<Option<Self>, ApiError> {
+        let Some(config) = &agent.gateway_options.discovery else { return Ok(None) };
+        // The configuration's check has refused an invalid template.
+        let Ok(template) = config.engine_template() else { return Ok(None) };
+        let (api, credentials) = (ApiServer::locate(config)?, credentials::load(&template)?);
+        Ok(Some(Self { config: config.clone(), api, template: agent.direct_engine(template), credentials }))
+    }
+}
+
+/// How the rest of the agent reaches discovery.
+#[derive(Default)]
+pub(crate) struct Discovery {
+    pub(super) settings: watch::Sender<Option<Arc<Settings>>>,
+    /// `None` until the first request to the API server has a result.
+    pub(super) notes: watch::Sender<Option<Vec<String>>>,
+    pub(super) http: http::Engines,
+}
+
+impl Discovery {
+    /// Changed settings take effect once the pods have been listed with them.
+    pub(in crate::agent::engine) fn configure(&self, new: Option<Settings>) {
+        if self.settings.borrow().as_deref() != new.as_ref() {
+            self.settings.send_replace(new.map(Arc::new));
+        }
+    }
+
+    /// What keeps pods from being engines, one sentence each.
+    pub(crate) fn notes(&self) -> Vec<String> {
+        let is_on = self.settings.borrow().is_some();
+        let pending = || is_on.then(|| format!("{NOTE_PREFIX}the API server has not listed the pods yet"));
+        self.notes.borrow().clone().unwrap_or_else(|| Vec::from_iter(pending()))
+    }
+
+    /// Waits until the pods have been listed once, or that has failed.
+    pub(crate) async fn first_result(&self) {
+        if self.settings.borrow().is_some() {
+            // `self` keeps the sender alive.
+            let _ = self.notes.subscribe().wait_for(Option::is_some).await;
+        }
+    }
+
+    /// Logs the notes that are new.
+    pub(super) fn set_notes(&self, notes: impl Iterator<Item = String>) {
+        let notes = Vec::from_iter(notes.map(|note| format!("{NOTE_PREFIX}{note}")));
+        let old = self.notes.send_replace(Some(notes.clone())).unwrap_or_default();
+        notes.iter().filter(|note| !old.contains(note)).for_each(|note| tracing::warn!("{note}"));
+    }
+}

@@ -1,0 +1,75 @@
+//! The state that all requests of a gateway share.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use tokio::sync::{Semaphore, mpsc, watch};
+
+use super::handles::GatewayHandle;
+use super::leases::Leases;
+use super::log::Log;
+use crate::agent::actors::handles::Links;
+use crate::agent::engine::admin::EngineAdmin;
+use crate::agent::http::Engines;
+use crate::base::model::{NodeName, Workload, WorkloadName};
+use crate::cores::routing::{RequestRecord, Span, TransferTimer};
+use crate::io::config::{AgentConfig, GatewayConfig, GatewayOptions};
+
+/// A running gateway.
+pub(super) struct Gateway {
+    pub(super) links: Arc<Links>,
+    pub(super) engines: EngineAdmin,
+    pub(super) log: Arc<Log>,
+    pub(super) node: NodeName,
+    /// The start of every request name that this gateway generates.
+    pub(super) name_prefix: String,
+    pub(super) config: watch::Receiver<Arc<AgentConfig>>,
+    /// The workload classes, cached for the configuration that they came from.
+    pub(super) classes: Mutex<(Weak<AgentConfig>, Arc<[Workload]>)>,
+    pub(super) pool: Engines,
+    pub(super) leases: Arc<Leases>,
+    pub(super) transfers: Mutex<TransferTimer>,
+    pub(super) handle: Arc<GatewayHandle>,
+    /// One permit for each KiB of request bodies.
+    pub(super) body_permits: Arc<Semaphore>,
+    pub(super) requests: AtomicU64,
+    pub(super) spans: mpsc::Sender<(Span, RequestRecord)>,
+}
+
+/// Marks a response that came from an engine, and so has that engine's CORS headers.
+#[derive(Clone, Copy)]
+pub(super) struct FromEngine;
+
+impl Gateway {
+    /// A number and a name that no other request has; the name not even on other gateways.
+    pub(super) fn next_request(&self) -> (u64, String) {
+        let number = self.requests.fetch_add(1, Ordering::Relaxed);
+        (number, [self.name_prefix.as_str(), &number.to_string()].concat())
+    }
+
+    /// Reads the current `[gateway]`.
+    pub(super) fn configured<T>(&self, read: impl FnOnce(&GatewayConfig) -> T) -> T {
+        match &self.config.borrow().gateway {
+            Some(config) => read(config),
+            None => read(&GatewayConfig::default()),
+        }
+    }
+
+    /// Reads the keys that were added to it since 0.2.
+    pub(super) fn option<T>(&self, read: impl FnOnce(&GatewayOptions) -> T) -> T {
+        read(&self.config.borrow().gateway_options)
+    }
+
+    pub(super) fn classes(&self) -> Arc<[Workload]> {
+        let (config, mut cached) = (self.config.borrow(), self.classes.lock().unwrap_or_else(PoisonError::into_inner));
+        if !std::ptr::eq(cached.0.as_ptr(), Arc::as_ptr(&config)) {
+            *cached = (Arc::downgrade(&config), config.workloads().into());
+        }
+        cached.1.clone()
+    }
+
+    /// The class that a request is counted in if it is rejected before it has one.
+    pub(super) fn default_workload(&self) -> WorkloadName {
+        self.configured(|config| config.workload.clone())
+    }
+}

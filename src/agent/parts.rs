@@ -1,0 +1,58 @@
+//! The list of an agent's parts. Only the code that wires them up or reports on all of them takes it: startup, reload,
+//! the service and the gauges. A part itself gets the handles that it uses.
+
+use std::sync::{Arc, OnceLock};
+
+use crate::agent::actors::handles::Links;
+use crate::agent::actors::ledger::Inbound;
+use crate::agent::console::Console;
+use crate::agent::engine::drain::DrainTimers;
+use crate::agent::engine::{DirectEngines, HostedEngines};
+use crate::agent::gateway::{GatewayHandle, Log};
+use crate::agent::store::Store;
+use crate::agent::traffic::state::TrafficState;
+use crate::cores::console::found::Found;
+use crate::io::metrics::Metrics;
+
+pub(crate) struct Parts {
+    pub(crate) links: Arc<Links>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) console: Arc<Console>,
+    pub(crate) traffic: Arc<TrafficState>,
+    pub(crate) inbound: Arc<Inbound>,
+    /// The engines that this agent reports to the mesh, if it has any.
+    pub(crate) hosted: OnceLock<Arc<HostedEngines>>,
+    /// The engines that the gateway polls itself.
+    pub(crate) direct: Arc<DirectEngines>,
+    pub(crate) drain_timers: DrainTimers,
+    /// Set if this agent has a gateway.
+    pub(crate) gateway: OnceLock<Arc<GatewayHandle>>,
+    pub(crate) gateway_log: Arc<Log>,
+}
+
+impl Parts {
+    /// Creates the state of each part, and starts nothing.
+    pub(crate) fn new(metrics: Arc<Metrics>) -> Self {
+        let links = Arc::new(Links::new(metrics));
+        let console = Arc::new(Console::new(links.clone()));
+        Self {
+            store: Arc::default(),
+            traffic: Arc::new(TrafficState::new(links.clone())),
+            inbound: Arc::default(),
+            hosted: OnceLock::new(),
+            direct: Arc::new(DirectEngines::new(links.clone(), console.clone())),
+            drain_timers: DrainTimers::default(),
+            gateway: OnceLock::new(),
+            gateway_log: Arc::default(),
+            links,
+            console,
+        }
+    }
+
+    /// Finds this node's request records and decisions, by client request ID or attempt ID.
+    pub(crate) fn find_requests(&self, names: &[String]) -> Found {
+        let requests = self.gateway_log.find(names);
+        let decisions = self.store.named(names);
+        Found { requests, decisions, not_asked: Vec::new() }
+    }
+}

@@ -1,0 +1,108 @@
+//! The HTTP server under the API, the gateway and the metrics endpoint: listeners, TLS, HTTP/1.1 and HTTP/2, limits and
+//! graceful shutdown. It knows no routes.
+
+mod access;
+mod caller;
+mod error;
+mod http2;
+mod limits;
+mod listen;
+mod origin;
+mod state;
+mod token;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tokio::net::{TcpListener, UnixListener};
+use tokio::task::JoinSet;
+
+pub use access::Access;
+pub(in crate::agent) use access::gateway_acceptor;
+pub use error::ApiError;
+pub use limits::Limits;
+pub(in crate::agent) use listen::{Answers, Protocols};
+pub(in crate::agent) use origin::refuse_foreign_pages;
+pub(in crate::agent) use state::ServerState;
+pub(in crate::agent) use token::bearer;
+
+/// The sockets of a server, bound but not yet accepting.
+pub(in crate::agent) struct Sockets {
+    tcp: TcpListener,
+    address: SocketAddr,
+    unix: Option<(UnixListener, PathBuf)>,
+}
+
+impl Sockets {
+    /// Binds a TCP address. An error names it by the configuration's `key`.
+    pub(in crate::agent) async fn bind(key: &'static str, bind: SocketAddr) -> Result<Self, ApiError> {
+        let unbound = |source| ApiError::Bind { key, place: bind.to_string(), source };
+        let tcp = TcpListener::bind(bind).await.map_err(unbound)?;
+        let address = tcp.local_addr().map_err(unbound)?;
+        Ok(Self { tcp, address, unix: None })
+    }
+
+    /// Binds a Unix socket as well. An error names it by the configuration's `key`.
+    pub(in crate::agent) async fn bind_unix(&mut self, key: &'static str, path: &Path) -> Result<(), ApiError> {
+        let unbound = |source| ApiError::Bind { key, place: path.display().to_string(), source };
+        self.unix = Some((listen::bind_unix(path).await.map_err(unbound)?, path.to_owned()));
+        Ok(())
+    }
+
+    /// Starts to accept connections. Rejected ones are counted under the metric label `queue`.
+    pub(in crate::agent) fn serve(
+        self,
+        service: impl Answers,
+        state: Arc<ServerState>,
+        protocols: Protocols,
+        queue: &'static str,
+    ) -> ApiServer {
+        let connections = listen::Connections::new(service, Arc::clone(&state), protocols, queue);
+        let mut listeners = JoinSet::new();
+        listeners.spawn(listen::accept_tcp(self.tcp, connections.clone()));
+        let (unix, socket) = self.unix.unzip();
+        if let Some(unix) = unix {
+            listeners.spawn(listen::accept_unix(unix, connections));
+        }
+        ApiServer { address: self.address, socket, state, listeners }
+    }
+}
+
+/// A running server.
+pub struct ApiServer {
+    address: SocketAddr,
+    socket: Option<PathBuf>,
+    state: Arc<ServerState>,
+    listeners: JoinSet<()>,
+}
+
+impl ApiServer {
+    /// The bound TCP address.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Replaces the token and the certificate. Open connections keep their certificate.
+    pub fn set_access(&self, access: Access) {
+        self.state.set_access(access);
+    }
+
+    /// Stops accepting connections, ends the event streams, gives requests in flight [`Limits::grace`] to finish, and
+    /// closes the rest.
+    pub async fn shutdown(mut self) {
+        self.state.closing.cancel();
+        while self.listeners.join_next().await.is_some() {}
+        if let Some(path) = &self.socket {
+            // A leftover socket file is replaced at the next start.
+            let _ = tokio::fs::remove_file(path).await;
+        }
+    }
+}
+
+impl Drop for ApiServer {
+    fn drop(&mut self) {
+        self.state.closing.cancel();
+    }
+}

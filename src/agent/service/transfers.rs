@@ -1,0 +1,89 @@
+//! KV transfers: starting one from this host, looking up its report, and subscribing to those that arrive here.
+
+use std::sync::Arc;
+
+use tokio::sync::broadcast;
+
+use super::{Agency, Service, ServiceError, overloaded};
+use crate::agent::traffic::transfer::check_blocks;
+use crate::base::api::{Arrival, Chunk, TransferAnswer, TransferReport, TransferRequest};
+use crate::base::model::LeaseId;
+
+impl Service {
+    /// Transfers blocks from this host's arena into a lease. Returns when the transfer ends or, for a chunk that is not
+    /// the final one, once the chunk is in flight.
+    ///
+    /// # Errors
+    /// Bad input, an unusable lease, or too many transfers in flight. A transfer that starts and then fails is
+    /// described in the report; it is not an error.
+    pub async fn transfer(&self, request: TransferRequest) -> Result<TransferAnswer, ServiceError> {
+        let agency = self.agency()?;
+        let Some(arena_bytes) = agency.arena_bytes else {
+            return Err(ServiceError::Conflict("this node has no arena: its engine moves the bytes".to_owned()));
+        };
+        let bytes = check_blocks(&request.blocks, request.chunk, arena_bytes)?;
+        if let Some(Chunk { index: 0, is_final: true }) = request.chunk {
+            agency.holds_all(&request.lease, bytes).await?;
+        }
+        let silence_max = agency.config.borrow().transfer.lease_ttl;
+        agency.parts.traffic.transfers.get().ok_or(ServiceError::ShuttingDown)?.start(request, silence_max).await
+    }
+
+    /// The report of a finished transfer.
+    ///
+    /// # Errors
+    /// No such transfer is known.
+    pub async fn transfer_report(&self, id: LeaseId) -> Result<TransferReport, ServiceError> {
+        let transfers = self.agency()?.parts.traffic.transfers.get().ok_or(ServiceError::ShuttingDown)?;
+        let found = transfers.find(id.clone()).await;
+        found.ok_or_else(|| ServiceError::NotFound(format!("no finished transfer {id} is known here")))
+    }
+
+    /// Subscribes to transfers that arrive on this decode host.
+    #[must_use]
+    pub fn arrivals(&self) -> broadcast::Receiver<Arc<Arrival>> {
+        self.agency().map_or_else(|_| broadcast::channel(1).1, |agency| agency.parts.inbound.arrivals.listen())
+    }
+
+    /// Returns the transfers that have arrived and await adoption by the engine, oldest first, and a subscription to
+    /// later ones. The subscription may repeat some of the former. An engine that does not report its incarnation gets
+    /// each arrival only once.
+    ///
+    /// # Errors
+    /// The agent is overloaded or shutting down.
+    pub async fn landed_and_arrivals(
+        &self,
+    ) -> Result<(Vec<Arc<Arrival>>, broadcast::Receiver<Arc<Arrival>>), ServiceError> {
+        let agency = self.agency()?;
+        let landing = agency.parts.inbound.arrivals.listen();
+        let Some(ledger) = agency.links.ledger.get() else { return Ok((Vec::new(), landing)) };
+        let read = ledger.read(|ledger, _| {
+            let landed: Vec<_> = ledger.landed().map(Arrival::from).map(Arc::new).collect();
+            (landed, ledger.engine_tells_its_lives())
+        });
+        let read = read.await.map_err(|full| overloaded("ledger", full))?;
+        let (mut landed, again) = read.ok_or(ServiceError::ShuttingDown)?;
+        // Taken last, so that a call that fails earlier consumes no arrivals.
+        let unheard = agency.parts.inbound.arrivals.take_unheard();
+        landed.retain(|arrival| again || unheard.contains(&arrival.lease));
+        Ok((landed, landing))
+    }
+}
+
+impl Agency {
+    /// Checks that a single-chunk transfer covers the lease's whole size, as multi-chunk transfers must.
+    async fn holds_all(&self, lease: &LeaseId, bytes: u64) -> Result<(), ServiceError> {
+        let (policy, id) = (self.links.policy.get().ok_or(ServiceError::ShuttingDown)?, lease.clone());
+        let kv_bytes = policy.read(move |core, _| {
+            core.leases().find(|(_, lease, _)| lease.id == id).map(|(_, lease, _)| lease.kv_bytes)
+        });
+        match kv_bytes.await.map_err(|full| overloaded("policy", full))?.flatten() {
+            Some(kv_bytes) if kv_bytes != bytes => Err(ServiceError::BadInput {
+                field: "chunk.final",
+                detail: format!("found {bytes} bytes in all chunks, allowed exactly the lease's {kv_bytes}"),
+            }),
+            // A lease that is not held fails later, with its own error.
+            Some(_) | None => Ok(()),
+        }
+    }
+}

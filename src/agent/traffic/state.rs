@@ -1,0 +1,50 @@
+//! The state that probes and transfers share with each other and with the rest of the agent.
+
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use super::lateness::Lateness;
+use super::probe::ClosedPorts;
+use super::rails::Rails;
+use super::transfer::Transfers;
+use crate::agent::actors::handles::Links;
+use crate::base::core::Mono;
+use crate::base::model::PathId;
+use crate::cores::host::probes::Hints;
+
+/// Outlives restarts of the probe and transfer actors.
+pub(crate) struct TrafficState {
+    pub(super) links: Arc<Links>,
+    pub(crate) lateness: Lateness,
+    /// Hints for the prober.
+    pub(super) hints: Mutex<Hints>,
+    pub(crate) closed_ports: ClosedPorts,
+    /// Set once the rails have started.
+    pub(crate) rails: OnceLock<Rails>,
+    /// Set once the transfer actor is supervised.
+    pub(crate) transfers: OnceLock<Transfers>,
+}
+
+impl TrafficState {
+    pub(crate) fn new(links: Arc<Links>) -> Self {
+        Self {
+            links,
+            lateness: Lateness::default(),
+            hints: Mutex::default(),
+            closed_ports: ClosedPorts::default(),
+            rails: OnceLock::new(),
+            transfers: OnceLock::new(),
+        }
+    }
+
+    /// Notes that a path is in use, so that it is probed before others.
+    pub(crate) fn path_used(&self, path: &PathId) {
+        self.hint(|hints, now| hints.used(path, now));
+    }
+
+    /// Gives the prober a hint, or counts it as dropped if there are too many.
+    pub(crate) fn hint(&self, note: impl FnOnce(&mut Hints, Mono) -> bool) {
+        if !note(&mut self.hints.lock().unwrap_or_else(PoisonError::into_inner), self.links.clock.now().mono) {
+            self.links.metrics.dropped("probe_hints");
+        }
+    }
+}
