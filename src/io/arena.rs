@@ -204,9 +204,9 @@ impl Arena {
         }
     }
 
-    /// Copies out up to `most` of the next bytes of `run`.
-    pub(crate) fn gather(&self, run: &mut Run, most: usize) -> Result<Vec<u8>, OutOfArena> {
-        let wanted = usize::try_from(run.left()).map_or(most, |left| left.min(most));
+    /// Copies out up to `max_bytes` of the next bytes of `run`.
+    pub(crate) fn gather(&self, run: &mut Run, max_bytes: usize) -> Result<Vec<u8>, OutOfArena> {
+        let wanted = usize::try_from(run.left()).map_or(max_bytes, |left| left.min(max_bytes));
         let mut bytes = Vec::<u8>::with_capacity(wanted);
         while let Some(piece) = run.next((wanted - bytes.len()) as u64) {
             // A piece is never longer than the bytes still wanted.
@@ -326,6 +326,9 @@ mod tests {
         let mut run = Run::new(&extents, 8, 1_000).unwrap();
         assert_eq!(arena.scatter(&mut run, &bytes).unwrap(), 8);
         let mut run = Run::new(&extents, 8, 1_000).unwrap();
-        assert_eq!([2, 3, 12, 12].map(|most| arena.gather(&mut run, most).unwrap()), [&b"ab"[..], b"cde", b"fgh", b""]);
+        assert_eq!(
+            [2, 3, 12, 12].map(|max_bytes| arena.gather(&mut run, max_bytes).unwrap()),
+            [&b"ab"[..], b"cde", b"fgh", b""]
+        );
     }
 }

@@ -128,15 +128,15 @@ impl Config {
     /// only once every key parses.
     pub fn from_toml(text: &str, origin: &str) -> Result<Self, ConfigError> {
         let document = reader::read::<Self>(text, origin)?;
-        let (config, problems) = Self::settle(&document, false);
+        let (config, problems) = Self::apply_defaults(&document, false);
         if problems.is_empty() { Ok(config) } else { Err(document.refuse(problems)) }
     }
 
     /// Fills in the defaults that depend on other keys, and checks the result.
-    fn settle(document: &reader::Document<'_, Self>, has_secret: bool) -> (Self, Vec<Problem>) {
+    fn apply_defaults(document: &reader::Document<'_, Self>, has_secret: bool) -> (Self, Vec<Problem>) {
         let mut config = document.value.clone();
-        config.policy.settle(document.names(policy::PRS_LIMIT));
-        let missing = config.settle_engine(|key| document.names(key));
+        config.policy.apply_defaults(document.has_key(policy::PRS_LIMIT));
+        let missing = config.apply_engine_defaults(|key| document.has_key(key));
         // A missing key would also be reported as out of range.
         let problems = if missing.is_empty() { check::check(&config, has_secret) } else { missing };
         (config, problems)
@@ -200,8 +200,8 @@ impl Config {
     /// The advertised address of this host's mesh endpoint.
     #[must_use]
     pub fn mesh_host(&self) -> Advertised {
-        let told = self.mesh.advertise.clone().unwrap_or_else(|| self.mesh.bind.ip().into());
-        Advertised { port: None, ..told }
+        let advertised = self.mesh.advertise.clone().unwrap_or_else(|| self.mesh.bind.ip().into());
+        Advertised { port: None, ..advertised }
     }
 
     /// A rail's advertised address, if it differs from its bind address. A rail that listens on all interfaces is

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! segment   = magic, format │ frame │ frame │ …          frame.rs: lengths and checksums
-//! frames    = Header, then Entries, packed               pack.rs; of the first format: first.rs
+//! frames    = Header, then Entries, packed               pack.rs; format 1: format1.rs
 //! entry     = Snapshot of a core │ Turn of a core │ Gap │ Panicked │ Heard │ Closed
 //!                                                        this file: the types; stored.rs: their encoding
 //! directory = numbered segments of each incarnation      files.rs
@@ -20,7 +20,7 @@
 mod entry;
 mod error;
 mod files;
-mod first;
+mod format1;
 mod frame;
 mod pack;
 mod read;
@@ -102,7 +102,7 @@ impl Header {
     /// Whether the writer recorded outputs of this kind in full.
     pub(crate) fn says(&self, kind: &str) -> bool {
         match self.says.is_empty() {
-            true => Said::FIRST_KINDS.contains(&kind),
+            true => Said::FORMAT_1_KINDS.contains(&kind),
             false => self.says.iter().any(|known| known == kind),
         }
     }
@@ -140,7 +140,8 @@ pub struct Unknown {
     pub panicked: bool,
 }
 
-/// The state of one core. [Restore](crate::base::core::Core::restore) it before use, because the journal omits derived data.
+/// The state of one core. [Restore](crate::base::core::Core::restore) it before use, because the journal omits derived
+/// data.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Snapshot {
     /// The health core's state.

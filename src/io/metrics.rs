@@ -37,7 +37,7 @@ pub use gauges::PathSeries;
 const MAX_WORKLOADS: usize = 300;
 
 /// Maximum number of series of a counter labelled by strings, such as queues or gossip kinds.
-const MAX_WORDS: usize = 64;
+const MAX_LABEL_VALUES: usize = 64;
 
 /// The metrics of one agent.
 pub struct Metrics {
@@ -60,7 +60,7 @@ pub struct Metrics {
     discarded: Family<Discard>,
     gossip_bytes: RwLock<BTreeMap<(Direction, &'static str), Counter>>,
     dropped: RwLock<BTreeMap<&'static str, Counter>>,
-    disbelieved: RwLock<BTreeMap<&'static str, Counter>>,
+    mesh_refused: RwLock<BTreeMap<&'static str, Counter>>,
     reloads: RwLock<BTreeMap<&'static str, Counter>>,
     omitted: Counter,
     journal_bytes: Counter,
@@ -80,18 +80,18 @@ impl WorkloadMetrics {
         Arc::new(Self {
             decisions: Family::new(registry, "seam_decisions_total", vec![label.clone()], "outcome"),
             rejections: Family::new(registry, "seam_candidate_rejections_total", vec![label.clone()], "code"),
-            requests: gateway::Requests::of(label),
+            requests: gateway::Requests::new(label),
         })
     }
 
     /// Counts a decision for this class.
     pub fn decided(&self, outcome: Outcome) {
-        self.decisions.of(outcome).increment(1);
+        self.decisions.counter(outcome).increment(1);
     }
 
     /// Counts a rejected candidate for this class.
     pub fn rejected(&self, code: Reason) {
-        self.rejections.of(code).increment(1);
+        self.rejections.counter(code).increment(1);
     }
 }
 
@@ -121,7 +121,7 @@ impl Metrics {
             discarded: Family::new(&registry, "seam_samples_discarded_total", Vec::new(), "reason"),
             gossip_bytes: RwLock::default(),
             dropped: RwLock::default(),
-            disbelieved: RwLock::default(),
+            mesh_refused: RwLock::default(),
             reloads: RwLock::default(),
             omitted: counter("seam_path_series_omitted_total"),
             journal_bytes: counter("seam_journal_bytes_total"),
@@ -145,7 +145,7 @@ impl Metrics {
 
     /// Counts a path state transition.
     pub fn transition(&self, from: PathState, to: PathState) {
-        self.transitions.of(from, to).increment(1);
+        self.transitions.counter(from, to).increment(1);
     }
 
     /// Records the policy's time for one decision.
@@ -161,23 +161,23 @@ impl Metrics {
 
     /// Counts a lease request; `None` means that it was granted.
     pub fn lease_requested(&self, refusal: Option<LeaseRefusal>) {
-        self.lease_requests.of(refusal).increment(1);
+        self.lease_requests.counter(refusal).increment(1);
     }
 
     /// Records the result and duration of a transfer attempt.
     pub fn transfer_ended(&self, backend: BackendKind, result: MoveResult, elapsed: Duration) {
-        self.transfers.of(backend, result).increment(1);
+        self.transfers.counter(backend, result).increment(1);
         self.transfer_seconds.record(backend, elapsed);
     }
 
     /// Counts transfer bytes sent or received.
     pub fn moved(&self, backend: BackendKind, direction: Direction, bytes: u64) {
-        self.transfer_bytes.of(backend, direction).increment(bytes);
+        self.transfer_bytes.counter(backend, direction).increment(bytes);
     }
 
     /// Records a probe; `elapsed` is set if it got a response.
     pub fn probed(&self, backend: BackendKind, result: ProbeResult, elapsed: Option<Duration>) {
-        self.probes.of(backend, result).increment(1);
+        self.probes.counter(backend, result).increment(1);
         if let Some(elapsed) = elapsed {
             self.probe_seconds.record(backend, elapsed);
         }
@@ -185,18 +185,19 @@ impl Metrics {
 
     /// Counts the bytes of a bulk probe.
     pub fn bulk_probed(&self, backend: BackendKind, bytes: u64) {
-        self.bulk_probe_bytes.of(backend).increment(bytes);
+        self.bulk_probe_bytes.counter(backend).increment(bytes);
     }
 
     /// Counts a discarded sample.
     pub fn discarded(&self, reason: Discard) {
-        self.discarded.of(reason).increment(1);
+        self.discarded.counter(reason).increment(1);
     }
 
     /// Counts gossip bytes; `kind` is the mesh's traffic kind.
     pub fn gossip(&self, direction: Direction, kind: &'static str, bytes: u64) {
         let labels = || vec![Label::new("direction", direction.as_str()), Label::new("kind", kind)];
-        self.worded(&self.gossip_bytes, (direction, kind), "seam_gossip_bytes_total", labels).increment(bytes);
+        self.labelled_counter(&self.gossip_bytes, (direction, kind), "seam_gossip_bytes_total", labels)
+            .increment(bytes);
     }
 
     /// Counts one item dropped by a bounded queue or buffer.
@@ -208,13 +209,13 @@ impl Metrics {
     pub fn dropped_many(&self, queue: &'static str, count: u64) {
         self.totals.dropped(count);
         let labels = || vec![Label::new("queue", queue)];
-        self.worded(&self.dropped, queue, "seam_queue_dropped_total", labels).increment(count);
+        self.labelled_counter(&self.dropped, queue, "seam_queue_dropped_total", labels).increment(count);
     }
 
     /// Counts a config reload by its result.
     pub fn reloaded(&self, result: &'static str) {
         let labels = || vec![Label::new("result", result)];
-        self.worded(&self.reloads, result, "seam_config_reloads_total", labels).increment(1);
+        self.labelled_counter(&self.reloads, result, "seam_config_reloads_total", labels).increment(1);
     }
 
     /// Counts bytes and gaps written to the journal.
@@ -233,7 +234,7 @@ impl Metrics {
     /// Counts `count` messages or connections that the mesh rejected for `reason`.
     pub fn disbelieved(&self, reason: &'static str, count: u64) {
         let labels = || vec![Label::new("reason", reason)];
-        self.worded(&self.disbelieved, reason, "seam_mesh_refused_total", labels).increment(count);
+        self.labelled_counter(&self.mesh_refused, reason, "seam_mesh_refused_total", labels).increment(count);
     }
 
     /// Counts `count` requests or connections that a rail rejected or aborted for `reason`. Cardinality is bounded by
@@ -298,7 +299,7 @@ impl Metrics {
         text
     }
 
-    fn worded<K: Ord + Copy>(
+    fn labelled_counter<K: Ord + Copy>(
         &self,
         counters: &RwLock<BTreeMap<K, Counter>>,
         key: K,
@@ -309,7 +310,7 @@ impl Metrics {
             return counter.clone();
         }
         let mut counters = counters.write().unwrap_or_else(PoisonError::into_inner);
-        if counters.len() >= MAX_WORDS {
+        if counters.len() >= MAX_LABEL_VALUES {
             return Counter::noop();
         }
         counters.entry(key).or_insert_with(|| self.registry.counter(name, labels())).clone()

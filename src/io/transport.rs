@@ -5,8 +5,6 @@
 //! receiver's [`Landing`] has confirmed for the lease. Over QUIC the receiver enforces that; a library that writes to
 //! remote memory directly must trust every mesh member to respect it.
 
-#[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
-mod bell;
 mod blocks;
 mod dial;
 pub mod fabric;
@@ -21,6 +19,8 @@ mod starting;
 mod stream;
 pub mod ucx;
 pub mod verbs;
+#[cfg(any(feature = "nixl", feature = "ucx", feature = "verbs"))]
+mod waker;
 #[cfg(any(feature = "nixl", feature = "ucx"))]
 mod worker;
 

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! owner of a core ──▶ recorder ──┐
-//! owner of a core ──▶ recorder ──┼──▶ bounded queue ──▶ writer's thread ──┬──▶ segments (tapes)
-//! policy's effects ── decided ───┘                                        └──▶ lines (decisions)
+//! owner of a core ──▶ recorder ──┼──▶ bounded queue ──▶ writer's thread ──┬──▶ segments (input logs)
+//! policy's effects ── decided ───┘                                        └──▶ JSON lines (decisions)
 //! ```
 //!
 //! A core's owner only clones each step's input and outputs. The writer thread does the rest: encoding, digests,
@@ -12,12 +12,12 @@
 
 mod control;
 mod epoch;
-mod lines;
 mod lost;
 mod outage;
 mod output;
 mod queue;
 mod recorder;
+mod records;
 mod repair;
 mod retention;
 mod segments;
@@ -43,9 +43,9 @@ use crate::io::config::{JournalConfig, RecordsConfig};
 use crate::io::metrics::Metrics;
 use control::Control;
 pub(crate) use control::flush_all;
-use lines::Lines;
-use queue::{RECORDS, Sender, TURNS};
+use queue::{JOURNAL_QUEUE, RECORDS_QUEUE, Sender};
 use recorder::{Recorder, TakeCosts};
+use records::RecordFiles;
 use segments::Segments;
 use writer::Writer;
 
@@ -81,8 +81,8 @@ pub struct Prepared {
 pub struct Journal {
     sender: Sender,
     metrics: Arc<Metrics>,
-    tapes: bool,
-    records: bool,
+    has_input_logs: bool,
+    has_records: bool,
     /// External events dropped since the last recorded one.
     missed: Arc<AtomicU64>,
 }
@@ -129,7 +129,7 @@ impl Prepared {
     /// The thread cannot be spawned.
     pub fn begin(self, generation: Generation) -> io::Result<Journal> {
         let (journal, writer) = self.assemble(generation);
-        journal.sender.control.begun();
+        journal.sender.control.register();
         std::thread::Builder::new().name("seam-journal".to_owned()).spawn(move || writer.run())?;
         Ok(journal)
     }
@@ -139,15 +139,15 @@ impl Prepared {
         let Self { settings: Settings { node, journal, records, config_hash }, folder, metrics, clock } = self;
         let (sender, queue) = queue::queue(Arc::new(Control::default()));
         let missed: Arc<AtomicU64> = Arc::default();
-        let (tapes, keeps_records) = (journal.is_some(), records.is_some());
-        let life = segments::Life { node: node.clone(), generation, config_hash, clock };
+        let (has_input_logs, has_records) = (journal.is_some(), records.is_some());
+        let incarnation = segments::Incarnation { node: node.clone(), generation, config_hash, clock };
         let segments = journal.zip(folder).map(|(journal, folder)| {
             let epoch = sender.epoch.clone();
-            Segments::new(life, journal, folder, epoch, (metrics.clone(), missed.clone()))
+            Segments::new(incarnation, journal, folder, epoch, (metrics.clone(), missed.clone()))
         });
-        let lines = records.map(|records| Lines::new(node, generation, records, metrics.clone()));
-        let writer = Writer::new(queue, segments, lines, sender.control.clone());
-        (Journal { sender, metrics, tapes, records: keeps_records, missed }, writer)
+        let record_files = records.map(|records| RecordFiles::new(node, generation, records, metrics.clone()));
+        let writer = Writer::new(queue, segments, record_files, sender.control.clone());
+        (Journal { sender, metrics, has_input_logs, has_records, missed }, writer)
     }
 }
 
@@ -165,40 +165,41 @@ impl Journal {
 
     fn recorder<C: Recorded>(&self, take_costs: TakeCosts<C::Input>) -> TapeOf<C> {
         let recorder = || Recorder::<C>::new(self.sender.clone(), self.metrics.clone(), take_costs);
-        self.tapes.then(|| Box::new(recorder()) as Box<dyn Tape<C>>)
+        self.has_input_logs.then(|| Box::new(recorder()) as Box<dyn Tape<C>>)
     }
 
     /// Queues a decision record.
     pub fn decided(&self, record: &Arc<DecisionRecord>) {
-        if !self.records {
+        if !self.has_records {
             return;
         }
-        let place = self.sender.reserve(weight::record_bytes(record));
-        let sent = place.is_some_and(|place| self.sender.send(place, queue::Message::Decision(Arc::clone(record))));
+        let reservation = self.sender.reserve(weight::record_bytes(record));
+        let sent = reservation
+            .is_some_and(|reservation| self.sender.send(reservation, queue::Message::Decision(Arc::clone(record))));
         if !sent {
-            self.metrics.dropped(RECORDS);
+            self.metrics.dropped(RECORDS_QUEUE);
         }
     }
 
     /// Queues an external event.
-    pub(crate) fn heard(&self, now: Now, heard: impl FnOnce() -> Heard) {
-        if !self.tapes {
+    pub(crate) fn heard(&self, now: Now, event: impl FnOnce() -> Heard) {
+        if !self.has_input_logs {
             return;
         }
-        let Some(mut place) = self.sender.reserve(size_of::<Heard>()) else {
+        let Some(mut reservation) = self.sender.reserve(size_of::<Heard>()) else {
             self.missed.fetch_add(1, Ordering::Relaxed);
-            return self.metrics.dropped(TURNS);
+            return self.metrics.dropped(JOURNAL_QUEUE);
         };
         let missed = self.missed.swap(0, Ordering::Relaxed);
         if missed > 0 {
-            let note = queue::Message::Heard(Box::new((now, Heard::Missed(missed))));
+            let message = queue::Message::Event(Box::new((now, Heard::Missed(missed))));
             // If the writer is gone, the next send detects it.
-            let _ = self.sender.send(self.sender.take(0), note);
+            let _ = self.sender.send(self.sender.force_reserve(0), message);
         }
-        let heard = heard();
-        place.grow(weight::heard_bytes(&heard));
-        if !self.sender.send(place, queue::Message::Heard(Box::new((now, heard)))) {
-            self.metrics.dropped(TURNS);
+        let event = event();
+        reservation.grow(weight::event_bytes(&event));
+        if !self.sender.send(reservation, queue::Message::Event(Box::new((now, event)))) {
+            self.metrics.dropped(JOURNAL_QUEUE);
         }
     }
 

@@ -17,15 +17,15 @@ mod exchange;
 mod frames;
 mod generation;
 mod lease_server;
-mod line;
 mod mailbox;
 mod message;
+mod name_conflict;
 mod peers;
-mod questions;
-mod rivals;
+mod requests;
 mod seeds;
 mod serve;
 mod settings;
+mod shared_stream;
 mod stats;
 mod thread;
 mod views;
@@ -56,7 +56,7 @@ use crate::io::net::{Endpoint, EndpointCounters, NetError, NodeIdentity, RenewEr
 pub use actor::EventSink;
 pub use error::MeshStartError;
 pub use lease_server::LeaseServer;
-pub(crate) use questions::Answers;
+pub(crate) use requests::Responses;
 pub(crate) use settings::Life;
 pub use settings::MeshSettings;
 pub use stats::{Drops, MeshStats, TrafficKind};
@@ -93,8 +93,8 @@ impl MeshHandle {
         events: EventSink,
         leases: Arc<dyn LeaseServer>,
     ) -> Result<Self, MeshStartError> {
-        let life = Life { clock: Clock::start(), is_stored: true, tape: Box::new(|_| Ok(None)) };
-        Self::start_life(settings, identity, events, leases, life).await
+        let incarnation = Life { clock: Clock::start(), is_stored: true, tape: Box::new(|_| Ok(None)) };
+        Self::start_life(settings, identity, events, leases, incarnation).await
     }
 
     /// As [`start`](Self::start), with the clock and journal of an agent.
@@ -103,10 +103,10 @@ impl MeshHandle {
         identity: Arc<NodeIdentity>,
         events: EventSink,
         leases: Arc<dyn LeaseServer>,
-        life: Life,
+        incarnation: Life,
     ) -> Result<Self, MeshStartError> {
         validate(&settings, &identity)?;
-        thread::start(settings, identity, events, leases, life).await
+        thread::start(settings, identity, events, leases, incarnation).await
     }
 
     /// This incarnation's generation. It increases if a later generation of this node's name is seen.
@@ -160,19 +160,19 @@ impl MeshHandle {
     }
 
     /// As [`ask`](Self::ask), for a request with one short, prompt response. The caller must apply a timeout.
-    pub(crate) async fn ask_briefly(&self, node: &NodeName, question: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) async fn ask_briefly(&self, node: &NodeName, request: &[u8]) -> Option<Vec<u8>> {
         let Inner { peers, stats, .. } = &*self.inner;
-        let call = frames::question(Kind::Json, question).ok()?;
-        stats.sent(TrafficKind::Question, question.len());
-        let answer = calls::call(peers, node, &call, questions::MAX_ANSWER).await;
-        let answer = answer.inspect_err(|error| tracing::debug!(%node, %error, "peer request failed")).ok()?;
-        stats.received(TrafficKind::Question, answer.len());
-        Some(answer)
+        let call = frames::encode_request(Kind::Json, request).ok()?;
+        stats.sent(TrafficKind::Question, request.len());
+        let response = calls::call(peers, node, &call, requests::MAX_RESPONSE_BYTES).await;
+        let response = response.inspect_err(|error| tracing::debug!(%node, %error, "peer request failed")).ok()?;
+        stats.received(TrafficKind::Question, response.len());
+        Some(response)
     }
 
     /// Sends a JSON request to another node. Returns `None` if it cannot be sent.
-    pub(crate) async fn ask(&self, node: &NodeName, question: &[u8]) -> Option<Answers> {
-        Answers::to(&self.inner.peers, &self.inner.stats, node, question).await
+    pub(crate) async fn ask(&self, node: &NodeName, request: &[u8]) -> Option<Responses> {
+        Responses::request(&self.inner.peers, &self.inner.stats, node, request).await
     }
 
     /// Another node's IP address and round-trip time, or `None` if it is unreachable.
@@ -277,21 +277,21 @@ impl MeshHandle {
         }
     }
 
-    async fn view<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> View) -> Option<T> {
-        let permit = self.inner.mailbox.room().await;
-        let (reply, answer) = oneshot::channel();
-        self.inner.actor.cast(Message::View(question(reply), permit)).ok()?;
-        answer.await.ok()
+    async fn view<T>(&self, query: impl FnOnce(oneshot::Sender<T>) -> View) -> Option<T> {
+        let permit = self.inner.mailbox.acquire().await;
+        let (reply, response) = oneshot::channel();
+        self.inner.actor.cast(Message::View(query(reply), permit)).ok()?;
+        response.await.ok()
     }
 }
 
 impl Inner {
     async fn call(&self, node: &NodeName, call: &LeaseCall) -> Result<LeaseCallReply, StreamError> {
-        let (question, bytes) = lease_call(call)?;
+        let (request, bytes) = lease_call(call)?;
         self.stats.sent(TrafficKind::Lease, bytes);
-        let answer = calls::call(&self.peers, node, &question, first::CallReply::LIMIT).await?;
-        self.stats.received(TrafficKind::Lease, answer.len());
-        let reply = codec::decode::<first::CallReply>(&answer).map_err(StreamError::broken)?.into();
+        let response = calls::call(&self.peers, node, &request, first::CallReply::LIMIT).await?;
+        self.stats.received(TrafficKind::Lease, response.len());
+        let reply = codec::decode::<first::CallReply>(&response).map_err(StreamError::broken)?.into();
         check_reply(node, call, &reply).map(|()| reply)
     }
 }

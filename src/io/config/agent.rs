@@ -129,7 +129,8 @@ impl AgentConfig {
         let warning = || format!("ignoring {SECRET_VARIABLE}: the configuration names other credentials in [tls]");
         let warnings = Vec::from_iter(env_secrets.filter(|_| ignores_env).map(|_| warning()));
         let env_secrets = env_secrets.filter(|_| !ignores_env).cloned();
-        let (base, mut problems) = Config::settle(&document, tls.secret_file.is_some() || env_secrets.is_some());
+        let (base, mut problems) =
+            Config::apply_defaults(&document, tls.secret_file.is_some() || env_secrets.is_some());
         let mut config = Self {
             engines,
             gateway_options: gateway,
@@ -137,8 +138,8 @@ impl AgentConfig {
             env_secrets,
             warnings,
             max_sessions: decode.max_sessions,
-            has_split_threshold: document.names("gateway.local_below_tokens"),
-            has_pool: document.names("decode.pool"),
+            has_split_threshold: document.has_key("gateway.local_below_tokens"),
+            has_pool: document.has_key("decode.pool"),
             rails_with_bandwidth: rails_with_bandwidth(text),
             has_implied_engine,
             ..base.into()
@@ -336,7 +337,8 @@ impl AgentConfig {
     }
 }
 
-/// A gateway without the role decode has no section `[decode]`, but takes `max_sessions` for the engines that it watches.
+/// A gateway without the role decode has no section `[decode]`, but takes `max_sessions` for the engines that it
+/// watches.
 fn is_gateway_with_session_limit(text: &str) -> bool {
     let Ok(table) = text.parse::<toml::Table>() else { return false };
     let roles = table.get("node").and_then(|node| node.get("roles")?.as_array());

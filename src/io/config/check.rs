@@ -29,7 +29,7 @@ const FILE_BYTES: (u64, u64) = (64 << 10, 4 << 30);
 /// Minimum `fence_max` with a backend that cannot revoke a sender's access to the arena. A lease's pages must stay
 /// fenced for longer than the sender may still write: it waits 3 s for an abandoned transfer, and its library drops the
 /// peer up to 5 s after that.
-const LEAST_OPEN_FENCE: Duration = Duration::from_secs(10);
+const MIN_UNREVOCABLE_FENCE: Duration = Duration::from_secs(10);
 
 /// Returns all problems of `config`. `has_secret` says whether the agent has a cluster secret, which `Config` does not
 /// record.
@@ -75,38 +75,38 @@ impl Checks {
         self.0.push(Problem { line: None, key: key.into(), detail: detail.into() });
     }
 
-    fn require(&mut self, holds: bool, key: &str, detail: impl FnOnce() -> String) {
-        if !holds {
+    fn require(&mut self, is_valid: bool, key: &str, detail: impl FnOnce() -> String) {
+        if !is_valid {
             self.refuse(key, detail());
         }
     }
 
     /// NaN is outside every range.
-    fn between<T: PartialOrd + Display>(&mut self, key: &str, found: T, least: T, most: T) {
-        self.require(found >= least && found <= most, key, || format!("found {found}, allowed {least} to {most}"));
+    fn between<T: PartialOrd + Display>(&mut self, key: &str, found: T, min: T, max: T) {
+        self.require(found >= min && found <= max, key, || format!("found {found}, allowed {min} to {max}"));
     }
 
-    fn above<T: PartialOrd + Display>(&mut self, key: &str, found: T, floor: T, most: T) {
-        self.require(found > floor && found <= most, key, || {
-            format!("found {found}, allowed above {floor}, at most {most}")
+    fn above<T: PartialOrd + Display>(&mut self, key: &str, found: T, floor: T, max: T) {
+        self.require(found > floor && found <= max, key, || {
+            format!("found {found}, allowed above {floor}, at most {max}")
         });
     }
 
-    fn lasts(&mut self, key: &str, found: Duration, least: Duration, most: Duration) {
-        self.require(found >= least && found <= most, key, || {
+    fn duration_between(&mut self, key: &str, found: Duration, min: Duration, max: Duration) {
+        self.require(found >= min && found <= max, key, || {
             let show = humantime::format_duration;
-            format!("found {}, allowed {} to {}", show(found), show(least), show(most))
+            format!("found {}, allowed {} to {}", show(found), show(min), show(max))
         });
     }
 
-    fn measures(&mut self, key: &str, found: u64, least: u64, most: u64) {
-        self.require(found >= least && found <= most, key, || {
-            format!("found {}, allowed {} to {}", format_size(found), format_size(least), format_size(most))
+    fn size_between(&mut self, key: &str, found: u64, min: u64, max: u64) {
+        self.require(found >= min && found <= max, key, || {
+            format!("found {}, allowed {} to {}", format_size(found), format_size(min), format_size(max))
         });
     }
 
-    fn at_most(&mut self, key: &str, found: usize, most: usize) {
-        self.require(found <= most, key, || format!("found {found} entries, allowed at most {most}"));
+    fn at_most(&mut self, key: &str, found: usize, max: usize) {
+        self.require(found <= max, key, || format!("found {found} entries, allowed at most {max}"));
     }
 }
 
@@ -155,8 +155,9 @@ fn tls(checks: &mut Checks, config: &Config, has_secret: bool) {
         checks.require(given == 0, "tls.dev", || {
             "found true beside tls.ca, tls.cert or tls.key; allowed either dev = true or the three files".to_owned()
         });
-        let far = !config.mesh.bind.ip().is_loopback() || config.rails.iter().any(|rail| !rail.bind.ip().is_loopback());
-        checks.require(!far || tls.allow_insecure_dev, "tls.dev", || {
+        let is_exposed =
+            !config.mesh.bind.ip().is_loopback() || config.rails.iter().any(|rail| !rail.bind.ip().is_loopback());
+        checks.require(!is_exposed || tls.allow_insecure_dev, "tls.dev", || {
             "found true while mesh.bind or a rail is not on loopback; create certificates with `seamctl certs`, \
              or set tls.allow_insecure_dev = true to accept that anyone with access to the CA's directory can join"
                 .to_owned()
@@ -194,7 +195,7 @@ fn decode(checks: &mut Checks, config: &Config) {
     }
     checks.between("decode.max_sessions", decode.max_sessions, 1, 1_000_000);
     checks.above("decode.soft_fraction", decode.soft_fraction, 0.0, 1.0);
-    checks.measures("decode.kv_bytes", decode.kv_bytes, PAGE_BYTES, MAX_ARENA_BYTES);
+    checks.size_between("decode.kv_bytes", decode.kv_bytes, PAGE_BYTES, MAX_ARENA_BYTES);
     match decode.engine.kind {
         EngineKind::Static | EngineKind::Api => {
             checks.require(decode.engine.url.is_none(), "decode.engine.url", || {
@@ -283,12 +284,12 @@ impl RailConfig {
 }
 
 fn probe(checks: &mut Checks, config: &Config) {
-    checks.lasts("probe.interval", config.probe.interval, SECOND / 100, HOUR);
-    checks.measures("probe.payload", config.probe.payload, 1, 1 << 20);
+    checks.duration_between("probe.interval", config.probe.interval, SECOND / 100, HOUR);
+    checks.size_between("probe.payload", config.probe.payload, 1, 1 << 20);
     checks.between("probe.budget_per_s", config.probe.budget_per_s, 1, 100_000);
-    checks.measures("probe.bulk", config.probe.bulk, 0, MAX_BULK_BYTES);
-    checks.lasts("probe.bulk_interval", config.probe.bulk_interval, SECOND, HOUR);
-    checks.measures("probe.bulk_budget", config.probe.bulk_budget, 1024, 1 << 30);
+    checks.size_between("probe.bulk", config.probe.bulk, 0, MAX_BULK_BYTES);
+    checks.duration_between("probe.bulk_interval", config.probe.bulk_interval, SECOND, HOUR);
+    checks.size_between("probe.bulk_budget", config.probe.bulk_budget, 1024, 1 << 30);
 }
 
 fn policy(checks: &mut Checks, policy: &PolicyConfig, probe_interval: Duration) {
@@ -321,9 +322,9 @@ fn mesh_rules(checks: &mut Checks, found: &Thresholds, probe_interval: Duration)
     });
     let proof_ms = f64::from(found.min_samples) * interval_ms;
     checks.require(found.fresh_ms >= proof_ms.max(found.stale_after_ms), &key("fresh_ms"), || {
-        let least = proof_ms.max(found.stale_after_ms);
+        let min = proof_ms.max(found.stale_after_ms);
         format!(
-            "found {}, allowed at least {least}: min_samples times probe.interval, and stale_after_ms",
+            "found {}, allowed at least {min}: min_samples times probe.interval, and stale_after_ms",
             found.fresh_ms
         )
     });
@@ -353,19 +354,19 @@ fn thresholds(checks: &mut Checks, found: &Thresholds) {
 
 fn transfer(checks: &mut Checks, config: &Config) {
     let transfer = &config.transfer;
-    checks.lasts("transfer.budget", transfer.budget, SECOND / 1000, HOUR);
+    checks.duration_between("transfer.budget", transfer.budget, SECOND / 1000, HOUR);
     checks.between("transfer.attempts", transfer.attempts, 1, 16);
-    checks.lasts("transfer.lease_ttl", transfer.lease_ttl, SECOND / 10, HOUR);
-    checks.lasts("transfer.fence_max", transfer.fence_max, SECOND / 10, HOUR);
-    let is_open = |rail: &&RailConfig| matches!(rail.backend, BackendKind::Nixl | BackendKind::Ucx);
+    checks.duration_between("transfer.lease_ttl", transfer.lease_ttl, SECOND / 10, HOUR);
+    checks.duration_between("transfer.fence_max", transfer.fence_max, SECOND / 10, HOUR);
+    let is_unrevocable = |rail: &&RailConfig| matches!(rail.backend, BackendKind::Nixl | BackendKind::Ucx);
     let receives = config.has_role(Role::Decode) && transfer.mover == Mover::Seam;
-    if let Some(rail) = config.rails.iter().find(is_open).filter(|_| receives) {
-        checks.require(transfer.fence_max >= LEAST_OPEN_FENCE, "transfer.fence_max", || {
+    if let Some(rail) = config.rails.iter().find(is_unrevocable).filter(|_| receives) {
+        checks.require(transfer.fence_max >= MIN_UNREVOCABLE_FENCE, "transfer.fence_max", || {
             let show = humantime::format_duration;
             format!(
                 "found {}, allowed at least {} beside the {} rail {}: an abandoned transfer may write until then",
                 show(transfer.fence_max),
-                show(LEAST_OPEN_FENCE),
+                show(MIN_UNREVOCABLE_FENCE),
                 rail.backend,
                 rail.name
             )
@@ -382,7 +383,7 @@ fn arena(checks: &mut Checks, config: &Config) {
         });
         return;
     };
-    checks.measures("arena.size", arena.size, PAGE_BYTES, MAX_ARENA_BYTES);
+    checks.size_between("arena.size", arena.size, PAGE_BYTES, MAX_ARENA_BYTES);
     checks.require(!arena.path.as_os_str().is_empty(), "arena.path", || {
         "found \"\", allowed the path of a file".to_owned()
     });
@@ -391,25 +392,25 @@ fn arena(checks: &mut Checks, config: &Config) {
 fn journal(checks: &mut Checks, config: &Config) {
     let Some(journal) = &config.journal else { return };
     files(checks, &journal.dir, "journal.dir", (journal.segment_size, "journal.segment_size"));
-    checks.lasts("journal.max_age", journal.max_age, SECOND, 168 * HOUR);
-    checks.lasts("journal.fsync", journal.fsync, SECOND / 100, 60 * SECOND);
-    retains(checks, (journal.retain, "journal.retain"), (journal.segment_size, "journal.segment_size"));
+    checks.duration_between("journal.max_age", journal.max_age, SECOND, 168 * HOUR);
+    checks.duration_between("journal.fsync", journal.fsync, SECOND / 100, 60 * SECOND);
+    retention(checks, (journal.retain, "journal.retain"), (journal.segment_size, "journal.segment_size"));
 }
 
 fn records(checks: &mut Checks, config: &Config) {
     let Some(records) = &config.records else { return };
     files(checks, &records.dir, "records.dir", (records.rotate, "records.rotate"));
-    retains(checks, (records.retain, "records.retain"), (records.rotate, "records.rotate"));
+    retention(checks, (records.retain, "records.retain"), (records.rotate, "records.rotate"));
 }
 
 fn files(checks: &mut Checks, dir: &Path, key: &str, (size, size_key): (u64, &str)) {
     checks.require(!dir.as_os_str().is_empty(), key, || "found \"\", allowed the path of a directory".to_owned());
-    checks.measures(size_key, size, FILE_BYTES.0, FILE_BYTES.1);
+    checks.size_between(size_key, size, FILE_BYTES.0, FILE_BYTES.1);
 }
 
-fn retains(checks: &mut Checks, (found, key): (u64, &str), (size, size_key): (u64, &str)) {
-    let least = size.saturating_mul(2);
-    checks.require(found >= least, key, || {
-        format!("found {}, allowed at least {}: two files of {size_key}", format_size(found), format_size(least))
+fn retention(checks: &mut Checks, (found, key): (u64, &str), (size, size_key): (u64, &str)) {
+    let min = size.saturating_mul(2);
+    checks.require(found >= min, key, || {
+        format!("found {}, allowed at least {}: two files of {size_key}", format_size(found), format_size(min))
     });
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::EngineUrl;
 use super::units::{duration, size};
 use crate::engine::Connector;
-use crate::engines::{EngineKind, Facts};
+use crate::engines::{self, EngineKind, Facts};
 
 /// `[engine]`: the inference engine beside this agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -94,7 +94,10 @@ pub(super) fn default_bytes_per_token() -> u64 {
     128 << 10
 }
 
-pub(super) fn connector<'de, D: Deserializer<'de>, C: From<Connector>>(from: D) -> Result<Option<C>, D::Error> {
-    let connector: Connector = String::deserialize(from)?.parse().map_err(serde::de::Error::custom)?;
+/// Parses a connector's name, for the released type of `[engine]` or the current one of `[[engines]]`.
+pub(super) fn connector<'de, D: Deserializer<'de>, C: From<engines::Connector>>(
+    from: D,
+) -> Result<Option<C>, D::Error> {
+    let connector: engines::Connector = String::deserialize(from)?.parse().map_err(serde::de::Error::custom)?;
     Ok(Some(connector.into()))
 }

@@ -20,33 +20,33 @@ const RAIL_PORT_STEP: u16 = 1_000;
 impl Config {
     /// Fills in the defaults that `[engine]` implies, for the keys that the text does not set. Returns a problem for
     /// each key that conflicts with it, or that is required without it.
-    pub(super) fn settle_engine(&mut self, names: impl Fn(&str) -> bool) -> Vec<Problem> {
+    pub(super) fn apply_engine_defaults(&mut self, has_key: impl Fn(&str) -> bool) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut refuse = |key: &str, detail: String| problems.push(Problem { line: None, key: key.to_owned(), detail });
         if self.engine.is_none() {
             for key in ["pool", "max_sessions", "kv_bytes"] {
-                if self.decode.is_some() && self.has_role(Role::Decode) && !names(&format!("decode.{key}")) {
+                if self.decode.is_some() && self.has_role(Role::Decode) && !has_key(&format!("decode.{key}")) {
                     refuse("decode", format!("the key `{key}` is missing"));
                 }
             }
             return problems;
         }
-        if names("decode.engine") {
+        if has_key("decode.engine") {
             refuse("decode.engine", "found beside [engine], which supersedes it; remove it".to_owned());
         }
-        if !names("transfer.mover") {
+        if !has_key("transfer.mover") {
             self.transfer.mover = Mover::Engine;
         }
         if self.has_role(Role::Decode) {
-            let decode = self.decode.get_or_insert_with(DecodeConfig::of_engine);
-            if !names("decode.max_sessions") {
+            let decode = self.decode.get_or_insert_with(DecodeConfig::for_engine);
+            if !has_key("decode.max_sessions") {
                 decode.max_sessions = MAX_SESSIONS;
             }
-            if !names("decode.kv_bytes") {
+            if !has_key("decode.kv_bytes") {
                 decode.kv_bytes = KV_BYTES;
             }
         }
-        if !names("rails") {
+        if !has_key("rails") {
             self.rails.extend(self.mesh_rail());
         }
         problems
@@ -85,7 +85,7 @@ pub(crate) fn probe_port(mesh_port: u16) -> u16 {
 
 impl DecodeConfig {
     /// The default `[decode]` of a host with an engine.
-    fn of_engine() -> Self {
+    fn for_engine() -> Self {
         Self {
             pool: default_pool(),
             max_sessions: MAX_SESSIONS,
@@ -139,8 +139,8 @@ mod tests {
 
     #[test]
     fn behind_nat_the_engine_and_rail_use_the_advertised_mesh_host() {
-        let told = SHORTEST.replace("seeds", "advertise = \"gpu-5.example:30981\"\nseeds");
-        let config = Config::from_toml(&told, "d0").unwrap();
+        let text = SHORTEST.replace("seeds", "advertise = \"gpu-5.example:30981\"\nseeds");
+        let config = Config::from_toml(&text, "d0").unwrap();
         assert_eq!(config.engine_address().unwrap().to_string(), "http://gpu-5.example:8000");
         assert_eq!(config.rails[0].bind, "10.0.0.5:8981".parse().unwrap());
         assert_eq!(config.rails[0].advertise.clone().map(String::from), Some("gpu-5.example".to_owned()));
@@ -149,12 +149,12 @@ mod tests {
 
     #[test]
     fn keys_that_conflict_with_the_engine_section_are_rejected() {
-        for (more, words) in [
+        for (more, expected) in [
             ("[decode]\npool = \"a\"\nengine = {kind = \"api\"}", "decode.engine: found beside [engine]"),
             ("[transfer]\nmover = \"seam\"", "transfer.mover: found seam beside [engine]"),
         ] {
             let error = Config::from_toml(&format!("{SHORTEST}{more}"), "d0").unwrap_err().to_string();
-            assert!(error.contains(words), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
         let pool = Config::from_toml(&format!("{SHORTEST}[decode]\nmax_sessions = 9"), "d0").unwrap();
         assert_eq!(pool.decode.map(|decode| (decode.max_sessions, decode.kv_bytes)), Some((9, KV_BYTES)));

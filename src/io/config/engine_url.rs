@@ -142,7 +142,7 @@ mod tests {
             assert_eq!(url.to_string(), shown);
             assert_eq!(shown.parse::<EngineUrl>().unwrap(), url);
         }
-        for (text, words) in [
+        for (text, expected) in [
             ("127.0.0.1:8000", "allowed http://HOST:PORT"),
             ("gpu-1", "allowed http://HOST:PORT"),
             ("ftp://gpu-1:8000", "allowed http://HOST:PORT or https://HOST:PORT"),
@@ -155,7 +155,7 @@ mod tests {
             ("http://gpu-1:", "not in 1 to 65535"),
         ] {
             let error = text.parse::<EngineUrl>().unwrap_err();
-            assert!(error.contains(words) && !error.contains("secret"), "{error}");
+            assert!(error.contains(expected) && !error.contains("secret"), "{error}");
         }
     }
 }

@@ -171,8 +171,8 @@ impl Plan {
     /// Every problem found, each with its line.
     pub fn from_toml(text: &str, origin: &str) -> Result<Self, ConfigError> {
         let mut document = reader::read::<Self>(text, origin)?;
-        let names_limit = document.names(PRS_LIMIT);
-        document.value.policy.settle(names_limit);
+        let has_prs_limit = document.has_key(PRS_LIMIT);
+        document.value.policy.apply_defaults(has_prs_limit);
         let problems = check::plan::check(&document.value);
         if problems.is_empty() { Ok(document.value) } else { Err(document.refuse(problems)) }
     }

@@ -53,9 +53,9 @@ impl PolicyConfig {
         classes
     }
 
-    /// Applies the one profile-dependent default, unless the text sets that threshold (`names_limit`).
-    pub(super) fn settle(&mut self, names_limit: bool) {
-        if !names_limit {
+    /// Applies the one profile-dependent default, unless the text sets that threshold (`has_prs_limit`).
+    pub(super) fn apply_defaults(&mut self, has_prs_limit: bool) {
+        if !has_prs_limit {
             self.thresholds.prs_reject_threshold = Thresholds::of(self.profile).prs_reject_threshold;
         }
     }

@@ -25,7 +25,7 @@ pub struct PolicyText {
     /// The explicit keys of a file that has only this table. `None` for a full configuration, whose defaults apply too.
     pub said: Option<Said>,
     /// Whether the file sets the threshold whose default depends on the profile.
-    names_limit: bool,
+    has_prs_limit: bool,
 }
 
 /// The keys that a policy-only file sets explicitly.
@@ -44,7 +44,7 @@ impl PolicyText {
     #[must_use]
     pub fn under(mut self, profile: Profile) -> Self {
         self.policy.profile = profile;
-        self.policy.settle(self.names_limit);
+        self.policy.apply_defaults(self.has_prs_limit);
         self
     }
 }
@@ -59,19 +59,19 @@ impl PolicyConfig {
         match reader::tables(text).as_deref() {
             Some([table]) if table == "policy" => {
                 let mut document = reader::read::<PolicyFile>(text, origin)?;
-                let names_limit = document.names(PRS_LIMIT);
-                document.value.policy.settle(names_limit);
+                let has_prs_limit = document.has_key(PRS_LIMIT);
+                document.value.policy.apply_defaults(has_prs_limit);
                 let problems = check::check_policy(&document.value.policy, ProbeConfig::default().interval);
                 if !problems.is_empty() {
                     return Err(document.refuse(problems));
                 }
                 let fields = ThresholdField::ALL.iter().map(|field| field.name);
                 let said = Said {
-                    profile: document.names("policy.profile"),
-                    max_excluded_fraction: document.names("policy.max_excluded_fraction"),
-                    thresholds: fields.filter(|name| document.names(&format!("policy.thresholds.{name}"))).collect(),
+                    profile: document.has_key("policy.profile"),
+                    max_excluded_fraction: document.has_key("policy.max_excluded_fraction"),
+                    thresholds: fields.filter(|name| document.has_key(&format!("policy.thresholds.{name}"))).collect(),
                 };
-                Ok(PolicyText { policy: document.value.policy, said: Some(said), names_limit })
+                Ok(PolicyText { policy: document.value.policy, said: Some(said), has_prs_limit })
             }
             Some([]) => {
                 let detail = "found nothing, allowed a [policy] table, or an agent's whole configuration".to_owned();
@@ -80,8 +80,8 @@ impl PolicyConfig {
             }
             _ => {
                 let policy = super::AgentConfig::from_toml(text, origin)?.base.policy;
-                let names_limit = reader::read::<toml::Table>(text, origin)?.names(PRS_LIMIT);
-                Ok(PolicyText { policy, said: None, names_limit })
+                let has_prs_limit = reader::read::<toml::Table>(text, origin)?.has_key(PRS_LIMIT);
+                Ok(PolicyText { policy, said: None, has_prs_limit })
             }
         }
     }

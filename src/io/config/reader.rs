@@ -26,7 +26,7 @@ pub(super) struct Document<'t, T> {
 
 impl<T> Document<'_, T> {
     /// Whether the text sets this dotted key.
-    pub(super) fn names(&self, key: &str) -> bool {
+    pub(super) fn has_key(&self, key: &str) -> bool {
         let mut table = Some(self.root.get_ref());
         key.split('.').all(|part| {
             let found = table.and_then(|table| table.get(part)).map(Spanned::get_ref);
@@ -110,7 +110,7 @@ pub(super) fn read_without<'t, T: DeserializeOwned>(
         };
         let span = error.span();
         let (key, found) = span.as_ref().and_then(|span| find(root.get_ref(), span, "")).unwrap_or_default();
-        if !is_echo(error.message(), &key, &problems) {
+        if !is_follow_up(error.message(), &key, &problems) {
             problems.push(Problem {
                 line: span.as_ref().filter(|_| !key.is_empty()).map(|span| line_of(text, span.start)),
                 detail: explain(error.message(), &key, &found),
@@ -128,7 +128,7 @@ pub(super) fn read_without<'t, T: DeserializeOwned>(
 }
 
 /// Whether a key is missing only because it was removed as invalid.
-fn is_echo(message: &str, table: &str, problems: &[Problem]) -> bool {
+fn is_follow_up(message: &str, table: &str, problems: &[Problem]) -> bool {
     let Some(field) = message.strip_prefix("missing field `").and_then(|rest| rest.strip_suffix('`')) else {
         return false;
     };

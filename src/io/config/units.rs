@@ -78,7 +78,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         let ambiguous = text.split(|letter: char| !letter.is_ascii_alphabetic()).any(is_month);
         if ambiguous { Err(error) } else { humantime::parse_duration(&text.to_ascii_lowercase()) }
     });
-    read.map_err(|_| format!("found {:?}, allowed a duration such as \"250ms\", \"5s\" or \"1m 30s\"", cut(text)))
+    read.map_err(|_| format!("found {:?}, allowed a duration such as \"250ms\", \"5s\" or \"1m 30s\"", truncate(text)))
 }
 
 /// Parses a size such as `64MiB` (binary), `64MB` (decimal) or `4096B`, case-insensitively. A bare number is in bytes.
@@ -89,7 +89,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     match text.trim().parse::<bytesize::ByteSize>() {
         // The parser saturates; a size that large is a typo.
         Ok(size) if size.as_u64() < u64::MAX => Ok(size.as_u64()),
-        _ => Err(format!("found {:?}, allowed {}", cut(text), size::EXPECTED)),
+        _ => Err(format!("found {:?}, allowed {}", truncate(text), size::EXPECTED)),
     }
 }
 
@@ -104,7 +104,7 @@ pub fn format_size(bytes: u64) -> String {
     }
 }
 
-fn cut(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(80).collect()
 }
 

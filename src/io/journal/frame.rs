@@ -20,7 +20,7 @@ pub(super) const MAGIC: [u8; 8] = *b"SEAMJRNL";
 /// The format that is written. Earlier ones are read too.
 pub const FORMAT: u16 = 2;
 /// Format 1: entries without field names, each in its own frames.
-pub(super) const FIRST: u16 = 1;
+pub(super) const FORMAT_1: u16 = 1;
 /// Maximum bytes of one entry, over all its frames.
 pub const MAX_ENTRY: usize = 512 * 1024 * 1024;
 /// Maximum bytes of one frame.
@@ -41,8 +41,8 @@ pub(super) fn read_prologue(source: &mut impl Read) -> Result<(u16, u64), Journa
     source.by_ref().take(10).read_to_end(&mut prologue)?;
     let torn = |bytes| JournalError::Header(Damage::Torn { at: 0, bytes });
     let length = prologue.len() as u64;
-    let sound = MAGIC.iter().chain(&FORMAT.to_le_bytes()).zip(&prologue).take_while(|(is, found)| is == found).count();
-    if let Some(cut) = prologue.get(sound..)
+    let valid = MAGIC.iter().chain(&FORMAT.to_le_bytes()).zip(&prologue).take_while(|(is, found)| is == found).count();
+    if let Some(cut) = prologue.get(valid..)
         && !cut.is_empty()
         && cut.iter().all(|byte| *byte == 0)
         && let Some(zeros) = rest_is_zeros(source)?
@@ -55,7 +55,7 @@ pub(super) fn read_prologue(source: &mut impl Read) -> Result<(u16, u64), Journa
     }
     let Some((format, _)) = format.split_first_chunk() else { return Err(torn(length)) };
     match u16::from_le_bytes(*format) {
-        format @ FIRST..=FORMAT => Ok((format, length)),
+        format @ FORMAT_1..=FORMAT => Ok((format, length)),
         found => Err(JournalError::Format { found }),
     }
 }
@@ -74,8 +74,8 @@ pub(super) fn write_entry(out: &mut impl Write, entry: &[u8]) -> io::Result<usiz
         let sum = crc32c::crc32c(piece).to_le_bytes();
         head[..4].copy_from_slice(&length);
         head[4..8].copy_from_slice(&sum);
-        let own = crc32c::crc32c(&head[..8]).to_le_bytes();
-        head[8..].copy_from_slice(&own);
+        let head_sum = crc32c::crc32c(&head[..8]).to_le_bytes();
+        head[8..].copy_from_slice(&head_sum);
         out.write_all(&head)?;
         out.write_all(piece)?;
         written += HEAD + piece.len();
@@ -113,12 +113,12 @@ impl<R: Read> Frames<R> {
             };
             let words = head.as_chunks::<4>().0;
             let word = |index: usize| words.get(index).map_or(0, |word| u32::from_le_bytes(*word));
-            let (length, sum, own) = (word(0), word(1), word(2));
+            let (length, sum, head_sum) = (word(0), word(1), word(2));
             let computed = crc32c::crc32c(&head[..8]);
-            if own != computed {
+            if head_sum != computed {
                 return Err(match head.last() == Some(&0) && self.rest_is_zeros()?.is_some() {
                     true => Damage::Torn { at: begin, bytes: self.at - begin },
-                    false => Damage::Checksum { at: frame, what: "a frame's head", found: own, computed },
+                    false => Damage::Checksum { at: frame, what: "a frame's head", found: head_sum, computed },
                 });
             }
             let bytes = (length & !MORE) as usize;

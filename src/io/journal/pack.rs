@@ -146,12 +146,12 @@ fn too_long() -> io::Error {
 }
 
 /// One pack's part of the stream.
-struct Fed {
+struct PackBytes {
     bytes: Vec<u8>,
     read: usize,
 }
 
-impl Read for Fed {
+impl Read for PackBytes {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let read = self.bytes.get(self.read..).unwrap_or_default().read(into)?;
         self.read += read;
@@ -165,7 +165,7 @@ type Halves<'a> = (&'a [u8], &'a [u8]);
 /// Unpacks entries.
 pub(super) struct Unpacker<R> {
     frames: Frames<R>,
-    stream: FrameDecoder<Fed>,
+    stream: FrameDecoder<PackBytes>,
     /// The offset of the current pack.
     begin: u64,
     /// Entries left in the current pack.
@@ -175,7 +175,7 @@ pub(super) struct Unpacker<R> {
 
 impl<R: Read> Unpacker<R> {
     pub(super) fn new(frames: Frames<R>) -> Self {
-        let stream = FrameDecoder::new(Fed { bytes: Vec::new(), read: 0 });
+        let stream = FrameDecoder::new(PackBytes { bytes: Vec::new(), read: 0 });
         Self { frames, stream, begin: 0, left: 0, entry: Vec::new() }
     }
 
@@ -192,16 +192,16 @@ impl<R: Read> Unpacker<R> {
         self.left -= 1;
         let head = self.read().map_err(|error| match error.kind() {
             io::ErrorKind::FileTooLarge => Damage::TooLarge { at: self.begin },
-            _ => self.wrong(error.to_string()),
+            _ => self.malformed(error.to_string()),
         })?;
         if self.left == 0 && !self.stream.fill_buf().is_ok_and(<[u8]>::is_empty) {
-            return Err(self.wrong("data after the last entry".to_owned()));
+            return Err(self.malformed("data after the last entry".to_owned()));
         }
         Ok(self.entry.split_at_checked(head))
     }
 
     /// Skips one entry without decompressing it. Returns the pack's size for its first entry, and 0 for the others.
-    pub(super) fn pass(&mut self) -> Result<Option<u64>, Damage> {
+    pub(super) fn skip(&mut self) -> Result<Option<u64>, Damage> {
         let first = self.left == 0;
         if first && !self.next_pack()? {
             return Ok(None);
@@ -213,15 +213,15 @@ impl<R: Read> Unpacker<R> {
     /// Begins the next pack; false at the end of the file.
     fn next_pack(&mut self) -> Result<bool, Damage> {
         self.begin = self.frames.at();
-        let fed = self.stream.get_mut();
-        if !self.frames.read(&mut fed.bytes)? {
+        let pack = self.stream.get_mut();
+        if !self.frames.read(&mut pack.bytes)? {
             return Ok(false);
         }
-        fed.read = COUNT;
-        self.left = fed.bytes.first_chunk::<COUNT>().map_or(0, |count| u32::from_le_bytes(*count));
+        pack.read = COUNT;
+        self.left = pack.bytes.first_chunk::<COUNT>().map_or(0, |count| u32::from_le_bytes(*count));
         match self.left {
             1..=MAX_ENTRIES => Ok(true),
-            count => Err(self.wrong(format!("{count} entries in one pack"))),
+            count => Err(self.malformed(format!("{count} entries in one pack"))),
         }
     }
 
@@ -254,7 +254,7 @@ impl<R: Read> Unpacker<R> {
         }
     }
 
-    fn wrong(&self, detail: String) -> Damage {
+    fn malformed(&self, detail: String) -> Damage {
         Damage::Entry { at: self.begin, source: CodecError::Malformed { what: "packed entries", detail } }
     }
 }

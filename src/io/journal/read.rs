@@ -2,10 +2,10 @@
 
 use std::io::Read;
 
-use super::first::{self, First};
-use super::frame::{FIRST, Frames, read_prologue};
+use super::format1::{self, Format1};
+use super::frame::{FORMAT_1, Frames, read_prologue};
 use super::pack::Unpacker;
-use super::stored::Reading;
+use super::stored::Decoder;
 use super::{Damage, Entry, Header, JournalError, Skipped};
 use crate::base::codec::{self, Blob, CodecError};
 use crate::cores::policy::Costs;
@@ -14,14 +14,14 @@ use crate::cores::policy::Costs;
 pub struct Reader<R> {
     header: Header,
     entries: Entries<R>,
-    reading: Reading,
+    decoder: Decoder,
     /// The end or damage has been reached.
     ended: bool,
 }
 
 /// The entries of a segment by its format.
 enum Entries<R> {
-    First(First<R>),
+    Format1(Format1<R>),
     Packed(Box<Unpacker<R>>),
 }
 
@@ -38,14 +38,14 @@ impl<R: Read> Reader<R> {
             return Err(JournalError::Header(Damage::Torn { at, bytes: 0 }));
         }
         let unreadable = |source: CodecError| JournalError::Header(Damage::Entry { at, source });
-        let (header, entries) = if format == FIRST {
-            (first::header(&bytes).map_err(unreadable)?, Entries::First(First::new(frames)))
+        let (header, entries) = if format == FORMAT_1 {
+            (format1::header(&bytes).map_err(unreadable)?, Entries::Format1(Format1::new(frames)))
         } else {
             let header: Header = codec::decode_named("journal header", &bytes).map_err(unreadable)?;
             (header, Entries::Packed(Box::new(Unpacker::new(frames))))
         };
-        let reading = Reading::new(!header.is_of_this_build(), header.may_know_more());
-        Ok(Self { header, entries, reading, ended: false })
+        let decoder = Decoder::new(!header.is_of_this_build(), header.may_know_more());
+        Ok(Self { header, entries, decoder, ended: false })
     }
 
     /// The segment's header.
@@ -56,7 +56,7 @@ impl<R: Read> Reader<R> {
     /// The byte offset of the next entry, or of its pack.
     pub fn at(&self) -> u64 {
         match &self.entries {
-            Entries::First(first) => first.at(),
+            Entries::Format1(entries) => entries.at(),
             Entries::Packed(unpacker) => unpacker.at(),
         }
     }
@@ -83,40 +83,40 @@ impl<R: Read> Reader<R> {
         if self.ended {
             return Ok(None);
         }
-        let passed = match &mut self.entries {
-            Entries::First(first) => first.pass(),
-            Entries::Packed(unpacker) => unpacker.pass(),
+        let skipped = match &mut self.entries {
+            Entries::Format1(entries) => entries.skip(),
+            Entries::Packed(unpacker) => unpacker.skip(),
         };
-        self.ended = !matches!(passed, Ok(Some(_)));
-        passed
+        self.ended = !matches!(skipped, Ok(Some(_)));
+        skipped
     }
 
     /// Data skipped so far because a later version wrote it.
     pub fn skipped(&self) -> &Skipped {
-        &self.reading.skipped
+        &self.decoder.skipped
     }
 
     /// The raw outputs of the last step, with the fields that the writing build had. Empty if this build wrote it.
     pub(crate) fn take_said(&mut self) -> Vec<Blob> {
-        std::mem::take(&mut self.reading.said)
+        std::mem::take(&mut self.decoder.said)
     }
 
     /// The gateway's costs in the last step.
     pub(crate) fn take_costs(&mut self) -> Costs {
-        std::mem::take(&mut self.reading.costs)
+        std::mem::take(&mut self.decoder.costs)
     }
 
     fn read(&mut self) -> Result<Option<Entry>, Damage> {
         loop {
             let at = self.at();
             let entry = match &mut self.entries {
-                Entries::First(first) => {
-                    let Some(bytes) = first.next()? else { return Ok(None) };
-                    first::stored(bytes).and_then(|(stored, state)| self.reading.understood(stored, &state))
+                Entries::Format1(entries) => {
+                    let Some(bytes) = entries.next()? else { return Ok(None) };
+                    format1::stored(bytes).and_then(|(stored, state)| self.decoder.decode_stored(stored, &state))
                 }
                 Entries::Packed(unpacker) => {
                     let Some((head, body)) = unpacker.next()? else { return Ok(None) };
-                    self.reading.entry(head, body)
+                    self.decoder.entry(head, body)
                 }
             };
             // Entries of an unknown kind are skipped.

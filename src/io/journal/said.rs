@@ -64,9 +64,9 @@ pub enum Said {
 
 impl Said {
     /// The names of all kinds.
-    pub const KINDS: &[&str] = Self::FIRST_KINDS;
+    pub const KINDS: &[&str] = Self::FORMAT_1_KINDS;
     /// The kinds of format 1.
-    pub(super) const FIRST_KINDS: &[&str] =
+    pub(super) const FORMAT_1_KINDS: &[&str] =
         &["Transition", "Gone", "Frozen", "Decided", "OverrideEnded", "Staged", "Member", "NodeGone", "Renewed"];
 
     /// The variant's name. A new variant must be added to [`KINDS`](Self::KINDS).

@@ -169,7 +169,7 @@ impl Skipped {
 
 /// Decodes entries from their stored pieces.
 #[derive(Debug)]
-pub(super) struct Reading {
+pub(super) struct Decoder {
     /// Whether another build wrote them.
     foreign: bool,
     /// Whether that build may be newer, in which case unknown data is skipped.
@@ -181,7 +181,7 @@ pub(super) struct Reading {
     pub(super) costs: Costs,
 }
 
-impl Reading {
+impl Decoder {
     pub(super) fn new(foreign: bool, lenient: bool) -> Self {
         Self { foreign, lenient, skipped: Skipped::default(), said: Vec::new(), costs: Costs::default() }
     }
@@ -189,13 +189,13 @@ impl Reading {
     /// Decodes an entry; `None` if its kind or core is from a later version.
     pub(super) fn entry(&mut self, head: &[u8], body: &[u8]) -> Result<Option<Entry>, CodecError> {
         match codec::decode_named("entry", head) {
-            Ok(stored) => self.understood(stored, body),
-            Err(error) => self.passed(error),
+            Ok(stored) => self.decode_stored(stored, body),
+            Err(error) => self.skip_or_fail(error),
         }
     }
 
     /// Decodes an entry's pieces; `body` is a snapshot's state.
-    pub(super) fn understood(&mut self, stored: Stored<'_>, body: &[u8]) -> Result<Option<Entry>, CodecError> {
+    pub(super) fn decode_stored(&mut self, stored: Stored<'_>, body: &[u8]) -> Result<Option<Entry>, CodecError> {
         self.said.clear();
         self.costs = Costs::default();
         let part = match &stored {
@@ -204,7 +204,7 @@ impl Reading {
                     Some(part) => *part,
                     None => {
                         let detail = format!("the core {part} is unknown");
-                        return self.passed(CodecError::Malformed { what: "entry", detail });
+                        return self.skip_or_fail(CodecError::Malformed { what: "entry", detail });
                     }
                 }
             }
@@ -220,8 +220,8 @@ impl Reading {
                 self.costs = costs.into_owned();
                 let mut said = Vec::with_capacity(pieces.len());
                 for piece in pieces {
-                    let Some(understood) = self.piece::<Said>("output", &piece.0)? else { continue };
-                    said.push(understood);
+                    let Some(output) = self.piece::<Said>("output", &piece.0)? else { continue };
+                    said.push(output);
                     if self.foreign {
                         self.said.push(Blob(piece.0.into_owned()));
                     }
@@ -257,11 +257,11 @@ impl Reading {
             skipped.fields += 1;
             skipped.name(&format!("{what}: {path}"), 1);
         });
-        value.map(Some).or_else(|error| self.passed(error))
+        value.map(Some).or_else(|error| self.skip_or_fail(error))
     }
 
     /// Counts and skips an error if the writer may be newer, and otherwise returns it.
-    fn passed<T>(&mut self, error: CodecError) -> Result<Option<T>, CodecError> {
+    fn skip_or_fail<T>(&mut self, error: CodecError) -> Result<Option<T>, CodecError> {
         if !self.lenient {
             return Err(error);
         }

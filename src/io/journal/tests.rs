@@ -147,7 +147,7 @@ fn zeroed_tail_is_a_torn_end_and_keeps_all_earlier_entries() {
     let golden = include_bytes!("../../../tests/data/journal-format-1.journal");
     for (whole, longer) in [(&small[..], 0), (&small[..], 200_000), (&golden[..], 5_000)] {
         // Where the head and each entry end.
-        let (ends, damage) = passed(whole).unwrap();
+        let (ends, damage) = skip_all(whole).unwrap();
         assert!(damage.is_none());
         let mut bytes = whole.to_vec();
         bytes.resize(whole.len() + longer, 0);
@@ -157,7 +157,7 @@ fn zeroed_tail_is_a_torn_end_and_keeps_all_earlier_entries() {
             // Zeros that stood there already are no loss.
             let zeros = whole[from..].iter().take_while(|byte| **byte == 0).count();
             let kept = ends.iter().filter(|end| **end <= (from + zeros) as u64).count();
-            match passed(&bytes) {
+            match skip_all(&bytes) {
                 Ok((found, Some(Damage::Torn { at, bytes }))) => {
                     assert_eq!(found[..], ends[..kept], "zeros from {from}");
                     assert_eq!((at, at + bytes), (ends[kept - 1], length), "zeros from {from}");
@@ -173,7 +173,7 @@ fn zeroed_tail_is_a_torn_end_and_keeps_all_earlier_entries() {
 }
 
 /// The end offsets of the header and of every valid entry, and the damage after them.
-fn passed(bytes: &[u8]) -> Result<(Vec<u64>, Option<Damage>), JournalError> {
+fn skip_all(bytes: &[u8]) -> Result<(Vec<u64>, Option<Damage>), JournalError> {
     let mut reader = Reader::open(bytes)?;
     let mut ends = vec![reader.at()];
     loop {
@@ -188,14 +188,14 @@ fn passed(bytes: &[u8]) -> Result<(Vec<u64>, Option<Damage>), JournalError> {
 #[test]
 fn a_flipped_bit_before_whole_entries_is_damage_not_a_torn_end() {
     let (bytes, _) = small();
-    let ends = passed(&bytes).unwrap().0;
+    let ends = skip_all(&bytes).unwrap().0;
     let (first, last) = (ends[0] as usize, ends[ends.len() - 2] as usize);
     for longer in [0, 5_000] {
         let mut bytes = bytes.clone();
         bytes.resize(bytes.len() + longer, 0);
         for bit in first * 8..last * 8 {
             bytes[bit / 8] ^= 1 << (bit % 8);
-            let damage = passed(&bytes).unwrap().1;
+            let damage = skip_all(&bytes).unwrap().1;
             assert!(matches!(damage, Some(Damage::Checksum { .. })), "bit {bit}: {damage:?}");
             bytes[bit / 8] ^= 1 << (bit % 8);
         }

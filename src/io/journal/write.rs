@@ -20,7 +20,7 @@ pub struct Writer<W> {
 }
 
 /// Buffers that grew beyond this are freed after the entry.
-const KEPT: usize = 1024 * 1024;
+const MAX_KEPT_BUFFER: usize = 1024 * 1024;
 
 impl<W: Write> Writer<W> {
     /// Writes the prologue and the header. `out` should be buffered.
@@ -59,7 +59,7 @@ impl<W: Write> Writer<W> {
         self.written += written as u64;
         let bytes = self.packer.appended() - before;
         for buffer in [&mut self.bytes, &mut self.pieces] {
-            if buffer.capacity() > KEPT {
+            if buffer.capacity() > MAX_KEPT_BUFFER {
                 *buffer = Vec::new();
             }
         }

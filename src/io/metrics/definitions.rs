@@ -31,16 +31,18 @@ pub struct Definition {
 }
 
 /// Buckets for CPU work: microseconds to tens of milliseconds.
-const COMPUTING: &[f64] = &[5e-6, 1e-5, 2.5e-5, 5e-5, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 1e-2, 5e-2];
+const CPU_BUCKETS: &[f64] = &[5e-6, 1e-5, 2.5e-5, 5e-5, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 1e-2, 5e-2];
 
 /// Buckets for network round trips: tens of microseconds to seconds.
-const TALKING: &[f64] = &[5e-5, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 1e-2, 2.5e-2, 5e-2, 0.1, 0.25, 0.5, 1.0, 2.5];
+const ROUND_TRIP_BUCKETS: &[f64] =
+    &[5e-5, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 1e-2, 2.5e-2, 5e-2, 0.1, 0.25, 0.5, 1.0, 2.5];
 
 /// Buckets for transfers: a millisecond to a minute.
-const MOVING: &[f64] = &[1e-3, 2.5e-3, 5e-3, 1e-2, 2.5e-2, 5e-2, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0];
+const TRANSFER_BUCKETS: &[f64] =
+    &[1e-3, 2.5e-3, 5e-3, 1e-2, 2.5e-2, 5e-2, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0];
 
 /// Buckets for engine responses: milliseconds to minutes.
-pub(super) const ANSWERING: &[f64] =
+pub(super) const RESPONSE_BUCKETS: &[f64] =
     &[0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 60.0, 120.0, 300.0];
 
 const PATH: &[&str] = &["peer", "pool", "rail", "backend"];
@@ -104,8 +106,8 @@ pub const DEFINITIONS: &[Definition] = &[
     counter("seam_state_transitions_total", None, &["from", "to"], "Path state transitions."),
     counter("seam_decisions_total", None, &["workload", "outcome"], "Routing decisions."),
     counter("seam_candidate_rejections_total", None, &["workload", "code"], "Candidates rejected by decisions."),
-    histogram("seam_decision_seconds", &[], COMPUTING, "Time the policy takes for one decision."),
-    histogram("seam_route_seconds", &[], TALKING, "Duration of a route request, including its lease."),
+    histogram("seam_decision_seconds", &[], CPU_BUCKETS, "Time the policy takes for one decision."),
+    histogram("seam_route_seconds", &[], ROUND_TRIP_BUCKETS, "Duration of a route request, including its lease."),
     counter("seam_lease_requests_total", None, &["result"], "Lease requests sent to decode hosts, by result."),
     gauge(
         "seam_leases",
@@ -130,9 +132,9 @@ pub const DEFINITIONS: &[Definition] = &[
     gauge("seam_excluded_fraction", None, &["pool"], "Share of a pool's paths that are excluded, 0 to 1."),
     counter("seam_transfers_total", None, &["backend", "result"], "Transfer attempts, by result."),
     counter("seam_transfer_bytes_total", Some(Unit::Bytes), &["backend", "direction"], "Bytes transferred."),
-    histogram("seam_transfer_seconds", &["backend"], MOVING, "Duration of a transfer attempt."),
+    histogram("seam_transfer_seconds", &["backend"], TRANSFER_BUCKETS, "Duration of a transfer attempt."),
     counter("seam_probes_total", None, &["backend", "result"], "Probes, by result."),
-    histogram("seam_probe_seconds", &["backend"], TALKING, "Duration of a small probe."),
+    histogram("seam_probe_seconds", &["backend"], ROUND_TRIP_BUCKETS, "Duration of a small probe."),
     counter("seam_bulk_probe_bytes_total", Some(Unit::Bytes), &["backend"], "Bytes of bulk probes and canaries."),
     counter(
         "seam_rail_refused_total",
@@ -216,13 +218,13 @@ pub const DEFINITIONS: &[Definition] = &[
     histogram(
         "seam_gateway_first_token_seconds",
         &["workload"],
-        ANSWERING,
+        RESPONSE_BUCKETS,
         "Time from a request's first byte to the first byte of a successful response.",
     ),
     histogram(
         "seam_gateway_seconds",
         &["workload"],
-        ANSWERING,
+        RESPONSE_BUCKETS,
         "Time from a request's first byte to the last byte of its response.",
     ),
     counter(
@@ -246,7 +248,7 @@ pub const DEFINITIONS: &[Definition] = &[
     histogram(
         "seam_gateway_model_first_token_seconds",
         &["model"],
-        ANSWERING,
+        RESPONSE_BUCKETS,
         "From the arrival of a request for a known model to the first byte of a successful response.",
     ),
     gauge("seam_gateway_model_waiting", None, &["model"], "Requests for each model that wait in the gateway's queue."),

@@ -56,38 +56,38 @@ coded!(
 );
 
 /// An enum that labels series.
-pub(super) trait Choice: Copy + 'static {
+pub(super) trait LabelEnum: Copy + 'static {
     /// The number of values.
     const COUNT: usize;
     /// This value's index, below `COUNT`.
     fn index(self) -> usize;
     /// The label's value.
-    fn word(self) -> &'static str;
+    fn label_value(self) -> &'static str;
 }
 
-macro_rules! choice {
+macro_rules! label_enum {
     ($($ty:ty),+) => {$(
-        impl Choice for $ty {
+        impl LabelEnum for $ty {
             const COUNT: usize = <$ty>::ALL.len();
             fn index(self) -> usize {
                 self as usize
             }
-            fn word(self) -> &'static str {
+            fn label_value(self) -> &'static str {
                 self.as_str()
             }
         }
     )+};
 }
-choice!(BackendKind, Direction, Discard, LeaseRefusal, MoveResult, Outcome, PathState, ProbeResult, Reason);
+label_enum!(BackendKind, Direction, Discard, LeaseRefusal, MoveResult, Outcome, PathState, ProbeResult, Reason);
 
 /// The result of a lease request: granted, or the reason for refusal.
-impl Choice for Option<LeaseRefusal> {
+impl LabelEnum for Option<LeaseRefusal> {
     const COUNT: usize = 1 + LeaseRefusal::COUNT;
     fn index(self) -> usize {
         self.map_or(0, |refusal| 1 + refusal.index())
     }
-    fn word(self) -> &'static str {
-        self.map_or("granted", Choice::word)
+    fn label_value(self) -> &'static str {
+        self.map_or("granted", LabelEnum::label_value)
     }
 }
 
@@ -98,19 +98,19 @@ pub(super) struct Family<A> {
     fixed: Vec<Label>,
     label: &'static str,
     cells: Vec<OnceLock<Counter>>,
-    choices: PhantomData<A>,
+    marker: PhantomData<A>,
 }
 
-impl<A: Choice> Family<A> {
+impl<A: LabelEnum> Family<A> {
     pub(super) fn new(registry: &Arc<Registry>, name: &'static str, fixed: Vec<Label>, label: &'static str) -> Self {
         let cells = (0..A::COUNT).map(|_| OnceLock::new()).collect();
-        Self { registry: Arc::clone(registry), name, fixed, label, cells, choices: PhantomData }
+        Self { registry: Arc::clone(registry), name, fixed, label, cells, marker: PhantomData }
     }
 
-    pub(super) fn of(&self, choice: A) -> &Counter {
-        cell(&self.cells, choice.index(), || {
+    pub(super) fn counter(&self, value: A) -> &Counter {
+        cell(&self.cells, value.index(), || {
             let mut labels = self.fixed.clone();
-            labels.push(Label::new(self.label, choice.word()));
+            labels.push(Label::new(self.label, value.label_value()));
             self.registry.counter(self.name, labels)
         })
     }
@@ -122,18 +122,19 @@ pub(super) struct Grid<A, B> {
     name: &'static str,
     labels: (&'static str, &'static str),
     cells: Vec<OnceLock<Counter>>,
-    choices: PhantomData<(A, B)>,
+    marker: PhantomData<(A, B)>,
 }
 
-impl<A: Choice, B: Choice> Grid<A, B> {
+impl<A: LabelEnum, B: LabelEnum> Grid<A, B> {
     pub(super) fn new(registry: &Arc<Registry>, name: &'static str, first: &'static str, second: &'static str) -> Self {
         let cells = (0..A::COUNT * B::COUNT).map(|_| OnceLock::new()).collect();
-        Self { registry: Arc::clone(registry), name, labels: (first, second), cells, choices: PhantomData }
+        Self { registry: Arc::clone(registry), name, labels: (first, second), cells, marker: PhantomData }
     }
 
-    pub(super) fn of(&self, first: A, second: B) -> &Counter {
+    pub(super) fn counter(&self, first: A, second: B) -> &Counter {
         cell(&self.cells, first.index() * B::COUNT + second.index(), || {
-            let labels = vec![Label::new(self.labels.0, first.word()), Label::new(self.labels.1, second.word())];
+            let labels =
+                vec![Label::new(self.labels.0, first.label_value()), Label::new(self.labels.1, second.label_value())];
             self.registry.counter(self.name, labels)
         })
     }
@@ -161,9 +162,9 @@ impl Durations {
 }
 
 fn cell(cells: &[OnceLock<Counter>], index: usize, make: impl FnOnce() -> Counter) -> &Counter {
-    static NOWHERE: OnceLock<Counter> = OnceLock::new();
+    static NOOP: OnceLock<Counter> = OnceLock::new();
     match cells.get(index) {
         Some(cell) => cell.get_or_init(make),
-        None => NOWHERE.get_or_init(Counter::noop),
+        None => NOOP.get_or_init(Counter::noop),
     }
 }

@@ -11,19 +11,19 @@ use crate::base::model::WorkloadName;
 use crate::cores::routing::{NotSplit, ServingMode};
 
 /// A response's status, serving mode, and reason for not being split.
-type Answered = (u16, Option<ServingMode>, Option<NotSplit>);
+type ResponseLabels = (u16, Option<ServingMode>, Option<NotSplit>);
 
 /// The series of one class, each created on first use.
 pub(super) struct Requests {
     class: Label,
-    answered: RwLock<BTreeMap<Answered, Counter>>,
+    responses: RwLock<BTreeMap<ResponseLabels, Counter>>,
     first_token: OnceLock<Histogram>,
-    took: OnceLock<Histogram>,
+    duration: OnceLock<Histogram>,
 }
 
 impl Requests {
-    pub(super) fn of(class: Label) -> Self {
-        Self { class, answered: RwLock::default(), first_token: OnceLock::new(), took: OnceLock::new() }
+    pub(super) fn new(class: Label) -> Self {
+        Self { class, responses: RwLock::default(), first_token: OnceLock::new(), duration: OnceLock::new() }
     }
 }
 
@@ -38,23 +38,23 @@ impl Metrics {
         &self,
         workload: &WorkloadName,
         code: u16,
-        way: Option<ServingMode>,
-        why: Option<NotSplit>,
+        mode: Option<ServingMode>,
+        not_split: Option<NotSplit>,
     ) {
-        self.totals.answered(code);
-        let Requests { class, answered, .. } = &self.workload(workload).requests;
-        if let Some(counter) = answered.read().unwrap_or_else(PoisonError::into_inner).get(&(code, way, why)) {
+        self.totals.count_response(code);
+        let Requests { class, responses, .. } = &self.workload(workload).requests;
+        if let Some(counter) = responses.read().unwrap_or_else(PoisonError::into_inner).get(&(code, mode, not_split)) {
             return counter.increment(1);
         }
         let labels = vec![
             class.clone(),
             Label::new("code", code.to_string()),
-            Label::new("way", way.map_or("", ServingMode::as_str)),
-            Label::new("why", why.map_or("", NotSplit::as_str)),
+            Label::new("way", mode.map_or("", ServingMode::as_str)),
+            Label::new("why", not_split.map_or("", NotSplit::as_str)),
         ];
         let counter = self.registry.counter("seam_gateway_requests_total", labels);
         counter.increment(1);
-        answered.write().unwrap_or_else(PoisonError::into_inner).insert((code, way, why), counter);
+        responses.write().unwrap_or_else(PoisonError::into_inner).insert((code, mode, not_split), counter);
     }
 
     /// Records the time from a request's arrival to the first byte of its response.
@@ -66,9 +66,9 @@ impl Metrics {
 
     /// Records the total duration of a request.
     pub fn gateway_took(&self, workload: &WorkloadName, elapsed: Duration) {
-        let Requests { class, took, .. } = &self.workload(workload).requests;
+        let Requests { class, duration, .. } = &self.workload(workload).requests;
         let make = || self.registry.histogram("seam_gateway_seconds", vec![class.clone()]);
-        took.get_or_init(make).record(elapsed.as_secs_f64());
+        duration.get_or_init(make).record(elapsed.as_secs_f64());
     }
 
     /// Counts an attempt that failed at an engine.

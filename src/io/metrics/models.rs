@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::definitions::ANSWERING;
+use super::definitions::RESPONSE_BUCKETS;
 use super::{DEFINITIONS, Metrics};
 
 const REQUESTS: &str = "seam_gateway_model_requests_total";
@@ -23,7 +23,7 @@ pub(super) struct Models(Mutex<BTreeMap<String, Series>>);
 struct Series {
     by_status: BTreeMap<u16, u64>,
     /// Not cumulative; the last is for all that exceed the largest bound.
-    first_tokens: [u64; ANSWERING.len() + 1],
+    first_tokens: [u64; RESPONSE_BUCKETS.len() + 1],
     first_token_seconds: f64,
     /// The time for which the model has had neither an engine nor a request.
     unused: Duration,
@@ -34,7 +34,7 @@ impl Series {
         *self.by_status.entry(status).or_default() += 1;
         self.unused = Duration::ZERO;
         if let Some(seconds) = first_token.map(|elapsed| elapsed.as_secs_f64())
-            && let Some(count) = self.first_tokens.get_mut(ANSWERING.partition_point(|bound| *bound < seconds))
+            && let Some(count) = self.first_tokens.get_mut(RESPONSE_BUCKETS.partition_point(|bound| *bound < seconds))
         {
             *count += 1;
             self.first_token_seconds += seconds;
@@ -80,7 +80,7 @@ impl Models {
         text.push('\n');
         describe(text, FIRST_TOKEN, "histogram");
         for (model, series) in models.iter().map(|(model, series)| (escape(model), series)) {
-            let (bounds, mut count) = (ANSWERING.iter().map(f64::to_string).chain(["+Inf".to_owned()]), 0);
+            let (bounds, mut count) = (RESPONSE_BUCKETS.iter().map(f64::to_string).chain(["+Inf".to_owned()]), 0);
             for (bound, in_bucket) in bounds.zip(series.first_tokens) {
                 count += in_bucket;
                 let _ = writeln!(text, "{FIRST_TOKEN}_bucket{{model=\"{model}\",le=\"{bound}\"}} {count}");

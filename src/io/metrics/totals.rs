@@ -21,7 +21,7 @@ pub(super) struct Totals {
 }
 
 impl Totals {
-    pub(super) fn answered(&self, status: u16) {
+    pub(super) fn count_response(&self, status: u16) {
         add(&self.requests, 1);
         add(&self.failed, u64::from(status >= 500));
     }

@@ -1,5 +1,6 @@
 //! QUIC endpoints whose every connection is between two verified nodes of the cluster.
 
+mod error;
 mod recheck;
 mod refusals;
 mod single;
@@ -22,6 +23,7 @@ use super::NodeIdentity;
 use super::host_port::reaches;
 use super::tls::{Expected, refusal_in};
 use crate::base::model::NodeName;
+pub use error::{NetError, RenewError};
 use recheck::OpenConnections;
 use refusals::RefusalLog;
 pub use tuning::{EndpointOptions, Traffic};
@@ -33,7 +35,7 @@ const MAX_HANDSHAKES: usize = 256;
 /// Maximum verified connections queued for `accept`.
 const MAX_UNACCEPTED: usize = 256;
 /// The handshake timeout, including the greeting.
-const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The server's first byte to a verified client: until it comes, the client does not know whether
 /// its own certificate was accepted.
 const GREETING: [u8; 1] = [1];
@@ -43,65 +45,6 @@ const SERVER_NAME: &str = "seam.invalid";
 const CODE_CLOSING: VarInt = VarInt::from_u32(0);
 const CODE_FULL: VarInt = VarInt::from_u32(1);
 const CODE_IDENTITY: VarInt = VarInt::from_u32(2);
-
-/// A failure to bind an endpoint or to connect.
-#[derive(Debug, thiserror::Error)]
-pub enum NetError {
-    /// The address could not be bound.
-    #[error("failed to listen on {addr}: {source}")]
-    Bind {
-        /// The address.
-        addr: SocketAddr,
-        /// The cause.
-        source: io::Error,
-    },
-    /// The identity does not yield a valid TLS configuration.
-    #[error("TLS: {0}")]
-    Tls(String),
-    /// The peer timed out, closed the connection, or is at its connection limit.
-    #[error("no connection to {addr}: {detail}")]
-    Unreachable {
-        /// The address.
-        addr: SocketAddr,
-        /// The transport's error message.
-        detail: String,
-    },
-    /// One side did not accept the other's certificate.
-    #[error("no connection to {addr}: identity refused: {detail}")]
-    Identity {
-        /// The address.
-        addr: SocketAddr,
-        /// The reason for the refusal.
-        detail: String,
-    },
-    /// This endpoint is at its connection limit.
-    #[error("connection limit reached: {limit} are open")]
-    Full {
-        /// The limit.
-        limit: usize,
-    },
-    /// This endpoint is closed.
-    #[error("the endpoint is closed")]
-    Closed,
-}
-
-/// A failure to renew an endpoint's certificate. The previous one stays in use.
-#[derive(Debug, thiserror::Error)]
-pub enum RenewError {
-    /// A running endpoint cannot change its name, cluster or CA.
-    #[error("{field}: the new certificate has {found}, this node runs with {expected}; changing it takes a restart")]
-    OtherIdentity {
-        /// The config key that differs.
-        field: &'static str,
-        /// The new certificate's value.
-        found: String,
-        /// The running node's value.
-        expected: String,
-    },
-    /// The identity does not yield a valid TLS configuration.
-    #[error(transparent)]
-    Unfit(#[from] NetError),
-}
 
 /// Counters of inbound connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -338,8 +281,8 @@ impl Endpoint {
             })?;
             self.inner.credentials.admit(identity, quinn).map_err(|detail| NetError::Identity { addr, detail })
         };
-        let result = timeout(HANDSHAKE_LIMIT, dial).await.unwrap_or_else(|_| {
-            Err(NetError::Unreachable { addr, detail: format!("timeout after {} s", HANDSHAKE_LIMIT.as_secs()) })
+        let result = timeout(HANDSHAKE_TIMEOUT, dial).await.unwrap_or_else(|_| {
+            Err(NetError::Unreachable { addr, detail: format!("timeout after {} s", HANDSHAKE_TIMEOUT.as_secs()) })
         });
         // Without `expected` the peer is a seed, and the caller logs the failure.
         if let (Err(NetError::Identity { detail, .. }), Some(_)) = (&result, expected) {
@@ -452,12 +395,12 @@ async fn accept_loop(
         tokio::spawn(async move {
             let _slot = slot;
             let peer = incoming.remote_address();
-            match timeout(HANDSHAKE_LIMIT, greet(incoming, &credentials)).await {
+            match timeout(HANDSHAKE_TIMEOUT, greet(incoming, &credentials)).await {
                 Ok(Ok(None)) => {}
                 Ok(Ok(Some(connection))) => match accepted.try_reserve() {
-                    Ok(place) => {
+                    Ok(permit) => {
                         counters.accepted.fetch_add(1, Ordering::Relaxed);
-                        place.send(connection);
+                        permit.send(connection);
                     }
                     Err(_) => {
                         counters.refused.fetch_add(1, Ordering::Relaxed);

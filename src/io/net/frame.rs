@@ -5,7 +5,7 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// Maximum bytes allocated for a frame before its data arrives.
-const TRUSTED: usize = 2_048;
+const MAX_PREALLOCATED: usize = 2_048;
 
 /// A failure to read a frame.
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +54,7 @@ pub(crate) async fn read_frame(stream: &mut (impl AsyncRead + Unpin), limit: usi
     if found > limit {
         return Err(FrameError::TooLong { found, limit });
     }
-    let mut payload = Vec::with_capacity(found.min(TRUSTED));
+    let mut payload = Vec::with_capacity(found.min(MAX_PREALLOCATED));
     let mut rest = stream.take(u64::from(length));
     while payload.len() < found {
         if rest.read_buf(&mut payload).await? == 0 {

@@ -165,9 +165,9 @@ mod tests {
             ("2001:db8::7", "2001:db8::7", None),
             ("192.0.2.1", "192.0.2.1", None),
         ] {
-            let told = Advertised::try_from(text.to_owned()).unwrap();
-            assert_eq!((told.host.as_str(), told.port), (host, port), "{text}");
-            assert_eq!(String::from(told), text);
+            let advertised = Advertised::try_from(text.to_owned()).unwrap();
+            assert_eq!((advertised.host.as_str(), advertised.port), (host, port), "{text}");
+            assert_eq!(String::from(advertised), text);
         }
         let error = Advertised::try_from("[::]:7981".to_owned()).unwrap_err();
         assert!(error.starts_with("found \"[::]:7981\", allowed an address that peers can reach: HOST"), "{error}");

@@ -1,7 +1,7 @@
 //! Cluster secrets: their text format, and what is derived from them.
 //!
-//! The derivation is a stored format, because agents of neighbouring releases must arrive at the same CA. Every value is
-//! HKDF-SHA256 of the secret's 32 bytes with the salt `seam1`:
+//! The derivation is a stored format, because agents of neighbouring releases must arrive at the same CA. Every value
+//! is HKDF-SHA256 of the secret's 32 bytes with the salt `seam1`:
 //!
 //! | info | value |
 //! | --- | --- |

@@ -13,7 +13,7 @@ use crate::base::model::Extent;
 use crate::io::arena::{Arena, Run};
 
 /// The minimum interval between checks of a paused deadline, so that a nearly expired one does not spin.
-const GLANCE: Duration = Duration::from_millis(10);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The most blocks read at a time; the chunks of a long prompt add up to millions.
 const MAX_PART: usize = 100_000;
@@ -22,16 +22,16 @@ const MAX_PART: usize = 100_000;
 #[derive(Clone, Debug)]
 pub struct Blocks {
     bytes: u64,
-    given: watch::Receiver<Given>,
+    supplied: watch::Receiver<Supplied>,
     /// Time spent waiting for the source; `None` if all blocks were given up front.
     waits: Option<Arc<Waits>>,
 }
 
 #[derive(Debug)]
-struct Given {
+struct Supplied {
     extents: Vec<Extent>,
     bytes: u64,
-    whole: bool,
+    is_complete: bool,
 }
 
 fn sum(extents: &[Extent]) -> u64 {
@@ -41,7 +41,7 @@ fn sum(extents: &[Extent]) -> u64 {
 /// The producer's handle for supplying the remaining blocks of a streamed write.
 #[derive(Debug)]
 pub struct Feed {
-    given: watch::Sender<Given>,
+    supplied: watch::Sender<Supplied>,
 }
 
 impl Blocks {
@@ -49,9 +49,9 @@ impl Blocks {
     /// the feed is dropped before the last block.
     #[must_use]
     pub fn coming(bytes: u64, first: Vec<Extent>) -> (Feed, Self) {
-        let (sender, given) = watch::channel(Given { bytes: sum(&first), extents: first, whole: false });
+        let (sender, supplied) = watch::channel(Supplied { bytes: sum(&first), extents: first, is_complete: false });
         let waits = Arc::new(Waits::default());
-        (Feed { given: sender }, Self { bytes, given, waits: Some(waits) })
+        (Feed { supplied: sender }, Self { bytes, supplied, waits: Some(waits) })
     }
 
     /// The total size in bytes.
@@ -63,19 +63,19 @@ impl Blocks {
     /// The blocks supplied so far.
     #[must_use]
     pub fn so_far(&self) -> Vec<Extent> {
-        self.given.borrow().extents.clone()
+        self.supplied.borrow().extents.clone()
     }
 
     /// The size in bytes of the blocks supplied so far.
     #[must_use]
     pub fn bytes_so_far(&self) -> u64 {
-        self.given.borrow().bytes
+        self.supplied.borrow().bytes
     }
 
     /// Subscribes to whether a write is waiting for its source; `None` if all blocks were given up front.
     #[must_use]
     pub fn waits(&self) -> Option<watch::Receiver<bool>> {
-        self.waits.as_ref().map(|waits| waits.told.subscribe())
+        self.waits.as_ref().map(|waits| waits.is_waiting.subscribe())
     }
 
     /// The total time that writes have waited for the source.
@@ -91,38 +91,38 @@ impl Blocks {
     }
 
     /// Whether all blocks were given up front.
-    pub(super) fn at_once(&self) -> bool {
+    pub(super) fn is_upfront(&self) -> bool {
         self.waits.is_none()
     }
 
     /// Returns a reader that starts at the first block.
     pub(super) fn read(&self) -> Reader {
-        Reader { given: self.given.clone(), taken: 0, left: self.bytes, waits: self.waits.clone() }
+        Reader { supplied: self.supplied.clone(), taken: 0, left: self.bytes, waits: self.waits.clone() }
     }
 }
 
 impl From<Vec<Extent>> for Blocks {
     fn from(extents: Vec<Extent>) -> Self {
         let bytes = sum(&extents);
-        let (_, given) = watch::channel(Given { extents, bytes, whole: true });
-        Self { bytes, given, waits: None }
+        let (_, supplied) = watch::channel(Supplied { extents, bytes, is_complete: true });
+        Self { bytes, supplied, waits: None }
     }
 }
 
 impl Feed {
     /// Appends blocks. `last` marks the end of the stream.
     pub fn give(&self, extents: &[Extent], last: bool) {
-        self.given.send_modify(|given| {
-            given.extents.extend_from_slice(extents);
-            given.bytes = given.bytes.saturating_add(sum(extents));
-            given.whole = last;
+        self.supplied.send_modify(|supplied| {
+            supplied.extents.extend_from_slice(extents);
+            supplied.bytes = supplied.bytes.saturating_add(sum(extents));
+            supplied.is_complete = last;
         });
     }
 }
 
 /// A reader of blocks.
 pub(super) struct Reader {
-    given: watch::Receiver<Given>,
+    supplied: watch::Receiver<Supplied>,
     taken: usize,
     /// Bytes not read yet.
     left: u64,
@@ -144,14 +144,14 @@ impl Reader {
     /// If a block is outside `arena`, the total differs from the declared size, or the source withdrew the rest.
     pub(super) async fn next(&mut self, arena: &Arena) -> Result<Part, PathError> {
         let taken = self.taken;
-        let is_there = |given: &Given| given.whole || given.extents.len() > taken;
-        let waits = self.waits.as_deref().filter(|_| !is_there(&self.given.borrow()));
-        let _until_it_is_there = waits.map(Waits::begin);
+        let is_available = |supplied: &Supplied| supplied.is_complete || supplied.extents.len() > taken;
+        let waits = self.waits.as_deref().filter(|_| !is_available(&self.supplied.borrow()));
+        let _waiting = waits.map(Waits::begin);
         let withdrawn = |_| PathError::Local("the source withdrew the remaining blocks".to_owned());
-        let given = self.given.wait_for(is_there).await.map_err(withdrawn)?;
-        let left = given.extents.get(taken..).unwrap_or_default();
+        let supplied = self.supplied.wait_for(is_available).await.map_err(withdrawn)?;
+        let left = supplied.extents.get(taken..).unwrap_or_default();
         let extents = left.get(..MAX_PART).unwrap_or(left);
-        let last = given.whole && extents.len() == left.len();
+        let last = supplied.is_complete && extents.len() == left.len();
         let bytes = sum(extents);
         let run = Run::new(extents, bytes, arena.size()).map_err(|error| PathError::Local(error.to_string()))?;
         let left = self.left.checked_sub(bytes).filter(|left| *left == 0 || !last);
@@ -162,8 +162,8 @@ impl Reader {
 
     /// Whether [`next`](Self::next) would not wait.
     pub(super) fn is_ready(&self) -> bool {
-        let given = self.given.borrow();
-        given.whole || given.extents.len() > self.taken
+        let supplied = self.supplied.borrow();
+        supplied.is_complete || supplied.extents.len() > self.taken
     }
 }
 
@@ -172,7 +172,7 @@ impl Reader {
 pub(super) struct Waits {
     waited: Mutex<Waited>,
     /// Whether any write is waiting.
-    told: watch::Sender<bool>,
+    is_waiting: watch::Sender<bool>,
 }
 
 #[derive(Debug, Default)]
@@ -198,7 +198,7 @@ impl Waits {
         waited.waiters += 1;
         waited.since.get_or_insert_with(Instant::now);
         drop(waited);
-        let _ = self.told.send_replace(true);
+        let _ = self.is_waiting.send_replace(true);
         Waiting(self)
     }
 
@@ -209,7 +209,7 @@ impl Waits {
             let ended = waited.since.take().map_or(Duration::ZERO, |since| since.elapsed());
             waited.before += ended;
             drop(waited);
-            let _ = self.told.send_replace(false);
+            let _ = self.is_waiting.send_replace(false);
         }
     }
 
@@ -245,11 +245,11 @@ impl From<Duration> for Deadline {
 
 /// The deadline has passed.
 #[derive(Debug)]
-pub(super) struct Late;
+pub(super) struct Elapsed;
 
 impl Deadline {
     /// The deadline of a write of `blocks` that begins now.
-    pub(super) fn of_write(limit: Duration, blocks: &Blocks) -> Self {
+    pub(super) fn for_write(limit: Duration, blocks: &Blocks) -> Self {
         let waits = blocks.waits.clone().map(|waits| (Arc::clone(&waits), waits.so_far()));
         Self { begun: Instant::now(), limit, waits }
     }
@@ -265,11 +265,11 @@ impl Deadline {
     }
 
     /// Runs `work` until the deadline plus `grace`.
-    pub(super) async fn within<T>(&self, grace: Duration, work: impl Future<Output = T>) -> Result<T, Late> {
+    pub(super) async fn within<T>(&self, grace: Duration, work: impl Future<Output = T>) -> Result<T, Elapsed> {
         let mut work = std::pin::pin!(work);
         loop {
-            let glance = if self.waits() { GLANCE } else { Duration::ZERO };
-            let until = self.begun + self.limit + grace + self.waited() + glance;
+            let recheck = if self.waits() { RECHECK_INTERVAL } else { Duration::ZERO };
+            let until = self.begun + self.limit + grace + self.waited() + recheck;
             tokio::select! {
                 // Prefer the result of work that ends at the same deadline: it is more specific.
                 biased;
@@ -277,7 +277,7 @@ impl Deadline {
                 // Waiting for the source may have extended the deadline meanwhile.
                 () = sleep_until(until) => {
                     if self.spent() >= self.limit + grace {
-                        return Err(Late);
+                        return Err(Elapsed);
                     }
                 }
             }
@@ -314,7 +314,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn every_reader_gets_all_blocks_as_they_are_supplied() {
         let (feed, blocks) = Blocks::coming(9, vec![extent(0, 4)]);
-        assert_eq!((blocks.bytes(), blocks.at_once()), (9, false));
+        assert_eq!((blocks.bytes(), blocks.is_upfront()), (9, false));
         let (mut reader, arena) = (blocks.read(), arena());
         assert!(reader.is_ready());
         assert_eq!(pieces(reader.next(&arena).await.unwrap()), (vec![extent(0, 4)], false));
@@ -338,8 +338,8 @@ mod tests {
         let (mut reader, arena) = (blocks.read(), arena());
         reader.next(&arena).await.unwrap();
         drop(feed);
-        let words = |part: Result<Part, PathError>| part.unwrap_err().to_string();
-        assert_eq!(words(reader.next(&arena).await), "local fault: the source withdrew the remaining blocks");
+        let error_text = |part: Result<Part, PathError>| part.unwrap_err().to_string();
+        assert_eq!(error_text(reader.next(&arena).await), "local fault: the source withdrew the remaining blocks");
         for (first, more) in [(extent(0, 10), None), (extent(0, 4), Some(extent(5, 4))), (extent(99, 2), None)] {
             let (feed, blocks) = Blocks::coming(9, vec![first]);
             if let Some(more) = more {
@@ -347,9 +347,9 @@ mod tests {
             }
             blocks.read().next(&arena).await.unwrap_err();
         }
-        let whole = Blocks::from(vec![extent(0, 4), extent(7, 1)]);
-        assert_eq!((whole.bytes(), whole.at_once()), (5, true));
-        assert_eq!(pieces(whole.read().next(&arena).await.unwrap()), (vec![extent(0, 4), extent(7, 1)], true));
+        let upfront = Blocks::from(vec![extent(0, 4), extent(7, 1)]);
+        assert_eq!((upfront.bytes(), upfront.is_upfront()), (5, true));
+        assert_eq!(pieces(upfront.read().next(&arena).await.unwrap()), (vec![extent(0, 4), extent(7, 1)], true));
     }
 
     #[tokio::test]
@@ -380,7 +380,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_deadline_pauses_while_waiting_for_the_source() {
         let (feed, blocks) = Blocks::coming(2, vec![extent(0, 1)]);
-        let (deadline, arena) = (Deadline::of_write(Duration::from_secs(1), &blocks), arena());
+        let (deadline, arena) = (Deadline::for_write(Duration::from_secs(1), &blocks), arena());
         let give = async {
             tokio::time::sleep(Duration::from_secs(30)).await;
             feed.give(&[extent(1, 1)], true);

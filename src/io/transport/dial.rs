@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::blocks::{Deadline, Late};
+use super::blocks::{Deadline, Elapsed};
 use super::slots::{Slot, Slots};
 use super::{PathError, Peer};
 use crate::base::model::NodeName;
 use crate::io::net::{Connection, Endpoint, NetError};
 
 /// The size of the pool; the least recently used connection is evicted.
-const MAX_KEPT: usize = 2_048;
+const MAX_CONNECTIONS: usize = 2_048;
 
 /// The use of a connection. Each purpose has a separate connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,12 +24,12 @@ type Key = (NodeName, SocketAddr, Purpose);
 
 pub(super) struct Dialer {
     endpoint: Endpoint,
-    kept: Slots<Key, Connection>,
+    cached: Slots<Key, Connection>,
 }
 
 impl Dialer {
     pub(super) fn new(endpoint: Endpoint) -> Self {
-        Self { endpoint, kept: Slots::new(MAX_KEPT) }
+        Self { endpoint, cached: Slots::new(MAX_CONNECTIONS) }
     }
 
     /// Runs `work` on the connection to `peer` for `purpose`, dialling first if needed, all within `deadline`. Retries
@@ -46,26 +46,26 @@ impl Dialer {
             .address
             .parse()
             .map_err(|_| PathError::Local(format!("address of {}: {:?} is not IP:PORT", peer.node, peer.address)))?;
-        let slot = self.kept.slot((peer.node.clone(), addr, purpose));
+        let slot = self.cached.slot((peer.node.clone(), addr, purpose));
         let mut used = None;
         let attempt = async {
             let connection = self.connection(&slot, peer, addr).await?;
-            used = Some((connection.clone(), arrived(&connection)));
+            used = Some((connection.clone(), datagrams_received(&connection)));
             let done = work.clone()(connection.clone()).await;
             if done.is_ok() || !connection.is_of_earlier_life() {
                 return done;
             }
             let connection = self.connection(&slot, peer, addr).await?;
-            used = Some((connection.clone(), arrived(&connection)));
+            used = Some((connection.clone(), datagrams_received(&connection)));
             work(connection).await
         };
         let result = deadline.within(Duration::ZERO, attempt).await;
-        result.unwrap_or_else(|Late| {
+        result.unwrap_or_else(|Elapsed| {
             if let Some((connection, before)) = used
-                && arrived(&connection) == before
-                && let Ok(mut kept) = slot.try_lock()
+                && datagrams_received(&connection) == before
+                && let Ok(mut cached) = slot.try_lock()
             {
-                kept.take_if(|kept| kept.quinn().stable_id() == connection.quinn().stable_id());
+                cached.take_if(|cached| cached.quinn().stable_id() == connection.quinn().stable_id());
             }
             Err(PathError::TimedOut { peer: peer.node.clone(), limit_ms: millis(deadline.limit), doubt: None })
         })
@@ -73,12 +73,12 @@ impl Dialer {
 
     /// Drops the cached connections to a peer, which are useless once it has restarted.
     pub(super) fn forget(&self, node: &NodeName) {
-        self.kept.forget(|(peer, _, _)| peer == node);
+        self.cached.forget(|(peer, _, _)| peer == node);
     }
 
     /// Drops every cached connection.
     pub(super) fn clear(&self) {
-        self.kept.clear();
+        self.cached.clear();
     }
 
     async fn connection(
@@ -87,11 +87,11 @@ impl Dialer {
         peer: &Peer,
         addr: SocketAddr,
     ) -> Result<Connection, PathError> {
-        let mut kept = slot.lock().await;
-        if let Some(connection) = kept.as_ref().filter(|connection| connection.is_open()) {
+        let mut cached = slot.lock().await;
+        if let Some(connection) = cached.as_ref().filter(|connection| connection.is_open()) {
             return Ok(connection.clone());
         }
-        *kept = None;
+        *cached = None;
         let connection = self.endpoint.connect(addr, Some(&peer.node)).await.map_err(|error| match error {
             NetError::Unreachable { detail, .. } => PathError::PeerGone { peer: peer.node.clone(), detail },
             NetError::Identity { detail, .. } => PathError::Refused { peer: peer.node.clone(), detail },
@@ -99,13 +99,13 @@ impl Dialer {
                 PathError::Local(error.to_string())
             }
         })?;
-        *kept = Some(connection.clone());
+        *cached = Some(connection.clone());
         Ok(connection)
     }
 }
 
 /// Datagrams that have arrived on a connection.
-fn arrived(connection: &Connection) -> u64 {
+fn datagrams_received(connection: &Connection) -> u64 {
     connection.quinn().stats().udp_rx.datagrams
 }
 

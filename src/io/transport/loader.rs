@@ -23,7 +23,7 @@ mod tests {
 
     #[test]
     fn a_missing_library_is_reported_with_the_loaders_message() {
-        let words = open(Path::new("libseam-nowhere.so.0")).unwrap_err();
-        assert!(words.starts_with("libseam-nowhere.so.0: ") && words.contains("No such file"), "{words}");
+        let error = open(Path::new("libseam-nowhere.so.0")).unwrap_err();
+        assert!(error.starts_with("libseam-nowhere.so.0: ") && error.contains("No such file"), "{error}");
     }
 }

@@ -105,9 +105,9 @@ impl<B: Backend> Backend for Faulty<B> {
                 Fault::Delay(delay) => delay,
                 Fault::Unanswered => Duration::ZERO,
             };
-            let left = bear(peer, delay, deadline).await?;
+            let left = inject_delay(peer, delay, deadline).await?;
             let elapsed = self.inner.probe(peer, payload_bytes, left).await;
-            elapsed.map(|elapsed| elapsed + delay).map_err(|error| whole(error, deadline))
+            elapsed.map(|elapsed| elapsed + delay).map_err(|error| with_deadline(error, deadline))
         })
     }
 
@@ -124,17 +124,17 @@ impl<B: Backend> Backend for Faulty<B> {
                     return Err(late(peer, deadline));
                 }
                 Fault::Lost(delay) => {
-                    bear(peer, delay, deadline).await?;
+                    inject_delay(peer, delay, deadline).await?;
                     let detail = "injected fault: the transfer was lost".to_owned();
                     return Err(PathError::PeerGone { peer: peer.node.clone(), detail });
                 }
                 Fault::Delay(delay) => delay,
             };
-            let left = bear(peer, delay, deadline).await?;
+            let left = inject_delay(peer, delay, deadline).await?;
             let written = self.inner.write(peer, Write { deadline: left, ..write }).await;
             written
                 .map(|written| Written { elapsed: written.elapsed + delay, ..written })
-                .map_err(|error| whole(error, deadline))
+                .map_err(|error| with_deadline(error, deadline))
         })
     }
 
@@ -152,7 +152,7 @@ impl<B: Backend> Backend for Faulty<B> {
 }
 
 /// Sleeps for `delay` and returns the rest of `deadline`, or times out.
-async fn bear(peer: &Peer, delay: Duration, deadline: Duration) -> Result<Duration, PathError> {
+async fn inject_delay(peer: &Peer, delay: Duration, deadline: Duration) -> Result<Duration, PathError> {
     if delay.is_zero() {
         return Ok(deadline);
     }
@@ -171,7 +171,7 @@ async fn timed_out(peer: &Peer, deadline: Duration) -> PathError {
 }
 
 fn late(peer: &Peer, deadline: Duration) -> PathError {
-    whole(PathError::TimedOut { peer: peer.node.clone(), limit_ms: 0, doubt: None }, deadline)
+    with_deadline(PathError::TimedOut { peer: peer.node.clone(), limit_ms: 0, doubt: None }, deadline)
 }
 
 fn refused(peer: &Peer) -> PathError {
@@ -179,7 +179,7 @@ fn refused(peer: &Peer) -> PathError {
 }
 
 /// Makes a timeout report the caller's deadline rather than the remainder after the injected delay.
-fn whole(error: PathError, deadline: Duration) -> PathError {
+fn with_deadline(error: PathError, deadline: Duration) -> PathError {
     match error {
         PathError::TimedOut { peer, doubt, .. } => {
             PathError::TimedOut { peer, limit_ms: u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX), doubt }

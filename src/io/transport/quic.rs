@@ -27,9 +27,9 @@ use load::{LoadLog, ResponderLoad};
 /// Larger probes use the bulk connection, so that they do not delay small ones.
 const SMALL_PROBE_BYTES: u32 = 64 * 1024;
 /// The time that [`Backend::close`] waits for its streams to end.
-const CLOSE_LIMIT: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that it first gives incoming writes, so that the sender of a delivered write still gets its response.
-const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Counters of the requests that a rail has served and refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,7 +54,7 @@ struct Counters {
     landed: AtomicU64,
     landed_bytes: AtomicU64,
     /// Payload bytes received, whatever the outcome of their write.
-    came_bytes: AtomicU64,
+    received_bytes: AtomicU64,
     refused: AtomicU64,
     broken: AtomicU64,
     malformed: AtomicU64,
@@ -143,15 +143,15 @@ impl QuicRail {
     /// Counters of the requests served and refused.
     #[must_use]
     pub fn counters(&self) -> RailCounters {
-        let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let Counters { probes, landed, landed_bytes, refused, broken, malformed, .. } = &self.shared.counters;
         RailCounters {
-            probes: of(probes),
-            landed: of(landed),
-            landed_bytes: of(landed_bytes),
-            refused: of(refused),
-            broken: of(broken),
-            malformed: of(malformed),
+            probes: load(probes),
+            landed: load(landed),
+            landed_bytes: load(landed_bytes),
+            refused: load(refused),
+            broken: load(broken),
+            malformed: load(malformed),
         }
     }
 }
@@ -199,11 +199,11 @@ impl Backend for QuicRail {
         Box::pin(async {
             self.shared.writes.close();
             // Senders of writes that take longer see their connection close.
-            let _ = tokio::time::timeout(ANSWER_LIMIT, self.shared.writes.wait()).await;
+            let _ = tokio::time::timeout(RESPONSE_TIMEOUT, self.shared.writes.wait()).await;
             self.dialer.clear();
             self.endpoint.close().await;
             self.tasks.close();
-            if tokio::time::timeout(CLOSE_LIMIT, self.tasks.wait()).await.is_err() {
+            if tokio::time::timeout(CLOSE_TIMEOUT, self.tasks.wait()).await.is_err() {
                 tracing::warn!(streams = self.tasks.len(), "rail closed while streams still wait for the ledger");
             }
         })

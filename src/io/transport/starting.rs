@@ -9,8 +9,8 @@ const LIMIT: Duration = Duration::from_secs(30);
 const LIMIT_PER_GIB: Duration = Duration::from_secs(1);
 
 /// Returns the start-up result from the thread of `library`, or an error if it times out or exits.
-pub(super) fn started<T>(said: &Receiver<T>, library: &str, arena_bytes: u64) -> Result<T, String> {
-    within(said, library, limit(arena_bytes))
+pub(super) fn started<T>(result: &Receiver<T>, library: &str, arena_bytes: u64) -> Result<T, String> {
+    within(result, library, limit(arena_bytes))
 }
 
 fn limit(arena_bytes: u64) -> Duration {
@@ -19,8 +19,8 @@ fn limit(arena_bytes: u64) -> Duration {
 }
 
 /// A thread that starts too late exits when it finds the channel closed.
-fn within<T>(said: &Receiver<T>, library: &str, limit: Duration) -> Result<T, String> {
-    said.recv_timeout(limit).map_err(|error| match error {
+fn within<T>(result: &Receiver<T>, library: &str, limit: Duration) -> Result<T, String> {
+    result.recv_timeout(limit).map_err(|error| match error {
         RecvTimeoutError::Timeout => {
             format!("{library} has not started within {}: its thread is left behind", humantime::format_duration(limit))
         }
@@ -36,13 +36,13 @@ mod tests {
 
     #[test]
     fn waiting_for_a_library_to_start_times_out() {
-        let (ready, said) = channel::<u32>();
-        let late = within(&said, "NIXL", Duration::from_millis(1)).unwrap_err();
+        let (ready, result) = channel::<u32>();
+        let late = within(&result, "NIXL", Duration::from_millis(1)).unwrap_err();
         assert_eq!(late, "NIXL has not started within 1ms: its thread is left behind");
         ready.send(7).unwrap();
-        assert_eq!(started(&said, "NIXL", 0), Ok(7));
+        assert_eq!(started(&result, "NIXL", 0), Ok(7));
         drop(ready);
-        assert_eq!(started(&said, "NIXL", 0).unwrap_err(), "the thread for NIXL has ended");
+        assert_eq!(started(&result, "NIXL", 0).unwrap_err(), "the thread for NIXL has ended");
     }
 
     #[test]

@@ -13,7 +13,7 @@ pub(super) const CODE_CANCELLED: VarInt = VarInt::from_u32(1);
 /// Reset code: the stream did not carry a valid request.
 pub(super) const CODE_MALFORMED: VarInt = VarInt::from_u32(2);
 /// Reset code: no more data is wanted; the response says why.
-pub(super) const CODE_ANSWERED: VarInt = VarInt::from_u32(3);
+pub(super) const CODE_RESPONDED: VarInt = VarInt::from_u32(3);
 /// Reset code: the operation was aborted while a library was still writing its bytes.
 pub(super) const CODE_UNFINISHED: VarInt = VarInt::from_u32(4);
 
@@ -22,7 +22,7 @@ pub(super) const CODE_UNFINISHED: VarInt = VarInt::from_u32(4);
 pub(super) struct Outgoing {
     stream: SendStream,
     /// The peer's final response has arrived.
-    pub(super) answered: bool,
+    pub(super) has_response: bool,
     /// The code to reset it with.
     pub(super) code: VarInt,
 }
@@ -50,7 +50,7 @@ impl DerefMut for Outgoing {
 
 impl Drop for Outgoing {
     fn drop(&mut self) {
-        if !self.answered {
+        if !self.has_response {
             // Fails only if there is nothing left to reset.
             let _ = self.stream.reset(self.code);
         }
@@ -59,19 +59,19 @@ impl Drop for Outgoing {
 
 /// Opens a bidirectional stream.
 pub(super) async fn open(peer: &NodeName, connection: &Connection) -> Result<(Outgoing, RecvStream), PathError> {
-    let (out, back) = connection.quinn().open_bi().await.map_err(|error| connection_error(peer, error))?;
-    Ok((Outgoing { stream: out, answered: false, code: CODE_CANCELLED }, back))
+    let (out, incoming) = connection.quinn().open_bi().await.map_err(|error| connection_error(peer, error))?;
+    Ok((Outgoing { stream: out, has_response: false, code: CODE_CANCELLED }, incoming))
 }
 
 /// Sends one message.
-pub(super) async fn say(peer: &NodeName, out: &mut SendStream, message: &impl Wire) -> Result<(), PathError> {
+pub(super) async fn send_message(peer: &NodeName, out: &mut SendStream, message: &impl Wire) -> Result<(), PathError> {
     let message = codec::encode(message).map_err(|error| PathError::Local(error.to_string()))?;
     write_frame(out, &message).await.map_err(|error| gone(peer, error.to_string()))
 }
 
 /// Receives one message.
-pub(super) async fn hear<M: Wire>(peer: &NodeName, back: &mut RecvStream) -> Result<M, PathError> {
-    let frame = read_frame(back, M::LIMIT).await.map_err(|error| match error {
+pub(super) async fn read_message<M: Wire>(peer: &NodeName, incoming: &mut RecvStream) -> Result<M, PathError> {
+    let frame = read_frame(incoming, M::LIMIT).await.map_err(|error| match error {
         FrameError::Ended => gone(peer, "ended the stream without a response".to_owned()),
         other => gone(peer, other.to_string()),
     })?;

@@ -11,9 +11,11 @@ mod api;
 #[cfg(feature = "verbs")]
 mod device;
 #[cfg(feature = "verbs")]
-mod fabric;
+mod event_loop;
 #[cfg(feature = "verbs")]
-mod inside;
+mod fabric;
+#[cfg(any(test, feature = "verbs"))]
+mod handshake;
 #[cfg(feature = "verbs")]
 mod pair;
 #[cfg(any(test, feature = "verbs"))]
@@ -27,8 +29,6 @@ pub mod sysfs;
 mod watch;
 #[cfg(any(test, feature = "verbs"))]
 mod window;
-#[cfg(any(test, feature = "verbs"))]
-mod words;
 #[cfg(feature = "verbs")]
 mod worker;
 

@@ -1,8 +1,8 @@
 //! The worker thread that owns a single-threaded library (NIXL, UCX) for a fabric rail. It takes commands, advances
 //! puts chunk by chunk, and delivers peers' announcements.
 
+mod event_loop;
 mod fabric;
-mod inside;
 mod link;
 mod members;
 mod put;
@@ -22,33 +22,33 @@ use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::bell::{Bell, wait};
 use super::fabric::scratch;
 use super::fabric::{FabricError, Put};
 use super::starting;
+use super::waker::{Waker, wait};
 use crate::base::model::NodeName;
 use crate::io::arena::{Arena, Segment};
+use event_loop::EventLoop;
 pub(super) use fabric::Threaded;
-use inside::Inside;
 pub(super) use members::{Announcement, Members};
-use put::{Asker, Job};
+use put::{Caller, Job};
 
 /// The capacity of the command queue; further commands are refused.
-const MAX_WAITING: usize = 1_024;
+const MAX_COMMANDS: usize = 1_024;
 
 /// The most peers remembered as warned about for a version mismatch. Beyond that, the warnings repeat.
 const MAX_SKEWS: usize = 1_024;
 
 /// The state of a library request.
 pub(super) enum Progress {
-    UnderWay,
+    InFlight,
     Done,
     Failed(FabricError),
 }
 
 /// The memory that a put reads locally and writes at the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Area {
     Arena,
     /// Probes go from one half of the scratch memory to the other.
     Scratch,
@@ -57,7 +57,7 @@ pub(super) enum Place {
 /// The source and destination memory of a put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ends {
-    pub(super) place: Place,
+    pub(super) area: Area,
     pub(super) from: Segment,
     pub(super) to: Segment,
 }
@@ -78,7 +78,7 @@ pub(super) trait Engine: Sized + 'static {
     /// The library's handle for a peer.
     type Peer: Clone + Eq + Hash + Send + Sync + 'static;
     /// The connection data that peers exchange.
-    type Words: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
+    type ConnectionInfo: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
     /// A request in flight. Dropping it abandons it, and its bytes may still land.
     type Request;
 
@@ -87,19 +87,19 @@ pub(super) trait Engine: Sized + 'static {
     /// The name of its welcome message in errors.
     const WELCOME: &'static str;
     /// The longest sleep while a put is in flight.
-    const NAP: Duration;
+    const BUSY_SLEEP: Duration;
     /// The longest sleep while only waiting for an announcement.
-    const WAIT: Duration;
+    const IDLE_SLEEP: Duration;
 
     /// Returns the compatibility rule if these two versions must not be connected.
-    fn refuses(_ours: &str, _theirs: &str) -> Option<&'static str> {
+    fn version_rule(_ours: &str, _theirs: &str) -> Option<&'static str> {
         None
     }
 
     /// Registers a peer with the library.
-    fn know(
+    fn register(
         &mut self,
-        words: &Self::Words,
+        info: &Self::ConnectionInfo,
         node: &NodeName,
         is_used: impl Fn(&Self::Peer) -> bool,
     ) -> Result<Self::Peer, FabricError>;
@@ -108,13 +108,13 @@ pub(super) trait Engine: Sized + 'static {
     fn forget(&mut self, peer: &Self::Peer);
 
     /// Aborts a peer whose requests did not drain in time. Its remaining requests are dropped next.
-    fn give_up(&mut self, _peer: &Self::Peer) {}
+    fn abort(&mut self, _peer: &Self::Peer) {}
 
     /// Starts writing spans into a peer's memory. An error means that nothing was started; later failures are reported
     /// through the request.
     ///
     /// # Safety
-    /// Local addresses must be within this host's memory for `ends.place`, which must stay mapped until the engine is
+    /// Local addresses must be within this host's memory for `ends.area`, which must stay mapped until the engine is
     /// dropped.
     unsafe fn post(&mut self, peer: &Self::Peer, ends: Ends, spans: &[Span]) -> Result<Self::Request, FabricError>;
 
@@ -132,18 +132,18 @@ pub(super) trait Engine: Sized + 'static {
         announcement: &Announcement,
     ) -> Result<Option<Self::Request>, FabricError>;
 
-    /// Drives the library's progress and delivers received announcements; `looks` says that some are expected. Returns
-    /// whether anything progressed.
-    fn turn(&mut self, members: &Members, looks: bool) -> bool;
+    /// Drives the library's progress and delivers received announcements; `expects_announcements` says that some are
+    /// expected. Returns whether anything progressed.
+    fn poll(&mut self, members: &Members, expects_announcements: bool) -> bool;
 
     /// Whether the library has internal work pending.
     fn is_busy(&self) -> bool {
         false
     }
 
-    /// Sleeps until the bell is signalled, `limit` has passed, or the library has work.
-    fn rest(&mut self, bell: BorrowedFd<'_>, limit: Option<Duration>) {
-        wait([bell], limit);
+    /// Sleeps until the waker is signalled, `limit` has passed, or the library has work.
+    fn sleep(&mut self, waker: BorrowedFd<'_>, limit: Option<Duration>) {
+        wait([waker], limit);
     }
 }
 
@@ -154,12 +154,12 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    pub(super) fn region(&self, place: Place) -> Region {
+    pub(super) fn region(&self, area: Area) -> Region {
         let Self { arena, scratch } = self;
-        match place {
+        match area {
             // The whole arena is mapped, so its size fits a `usize`.
-            Place::Arena => Region { segment: arena.segment(), address: arena.address(), bytes: arena.size() as usize },
-            Place::Scratch => {
+            Area::Arena => Region { segment: arena.segment(), address: arena.address(), bytes: arena.size() as usize },
+            Area::Scratch => {
                 Region { segment: Segment::Dram, address: scratch.as_mut_ptr() as usize, bytes: scratch.len() }
             }
         }
@@ -172,13 +172,13 @@ impl Memory {
 }
 
 /// A peer registered with the library; removed when the last reference is dropped.
-struct Remote<E: Engine>(Arc<Known<E>>);
+struct Remote<E: Engine>(Arc<Registration<E>>);
 
-struct Known<E: Engine> {
+struct Registration<E: Engine> {
     peer: E::Peer,
     /// The link to the peer has failed permanently.
     over: Arc<AtomicBool>,
-    line: Arc<Line<E>>,
+    sender: Arc<CommandSender<E>>,
 }
 
 impl<E: Engine> Remote<E> {
@@ -187,45 +187,45 @@ impl<E: Engine> Remote<E> {
     }
 }
 
-impl<E: Engine> Drop for Known<E> {
+impl<E: Engine> Drop for Registration<E> {
     fn drop(&mut self) {
         // If the command queue is full, the peer stays registered until the worker restarts.
-        let _ = self.line.tell(Command::Forget(self.peer.clone()));
+        let _ = self.sender.send_command(Command::Forget(self.peer.clone()));
     }
 }
 
 enum Command<E: Engine> {
     /// Registers a peer, given its connection data and its authenticated name.
-    Know(E::Words, NodeName, oneshot::Sender<Result<E::Peer, FabricError>>),
+    Register(E::ConnectionInfo, NodeName, oneshot::Sender<Result<E::Peer, FabricError>>),
     Forget(E::Peer),
-    Put(E::Peer, Job, Asker),
+    Put(E::Peer, Job, Caller),
     Close(oneshot::Sender<()>),
 }
 
 /// The command channel to the worker thread, which exits when this is dropped.
-struct Line<E: Engine> {
+struct CommandSender<E: Engine> {
     commands: Option<SyncSender<Command<E>>>,
-    bell: Arc<Bell>,
+    waker: Arc<Waker>,
 }
 
-impl<E: Engine> Line<E> {
-    fn tell(&self, command: Command<E>) -> Result<(), FabricError> {
+impl<E: Engine> CommandSender<E> {
+    fn send_command(&self, command: Command<E>) -> Result<(), FabricError> {
         let commands = self.commands.as_ref().ok_or_else(ended::<E>)?;
         commands.try_send(command).map_err(|error| match error {
             TrySendError::Full(_) => {
-                FabricError::Local(format!("the {} worker's queue is full ({MAX_WAITING} calls)", E::NAME))
+                FabricError::Local(format!("the {} worker's queue is full ({MAX_COMMANDS} calls)", E::NAME))
             }
             TrySendError::Disconnected(_) => ended::<E>(),
         })?;
-        self.bell.ring();
+        self.waker.wake();
         Ok(())
     }
 }
 
-impl<E: Engine> Drop for Line<E> {
+impl<E: Engine> Drop for CommandSender<E> {
     fn drop(&mut self) {
         self.commands = None;
-        self.bell.ring();
+        self.waker.wake();
     }
 }
 
@@ -235,7 +235,7 @@ fn ended<E: Engine>() -> FabricError {
 
 /// A handle to the worker thread.
 pub(super) struct Worker<E: Engine> {
-    line: Arc<Line<E>>,
+    sender: Arc<CommandSender<E>>,
     members: Arc<Members>,
     arena: Arc<Arena>,
     /// The address that peers' probes write to.
@@ -244,7 +244,7 @@ pub(super) struct Worker<E: Engine> {
     receives: bool,
     /// The library's version.
     version: String,
-    words: E::Words,
+    info: E::ConnectionInfo,
     /// The last version warning per peer, so that redialling does not repeat it.
     skews: Mutex<BTreeMap<NodeName, String>>,
 }
@@ -257,13 +257,13 @@ impl<E: Engine> Worker<E> {
         receives: bool,
         version: String,
         system: fn(String) -> X,
-        make: impl FnOnce(&Rc<Memory>) -> Result<(E, E::Words), X> + Send + 'static,
+        make: impl FnOnce(&Rc<Memory>) -> Result<(E, E::ConnectionInfo), X> + Send + 'static,
     ) -> Result<Arc<Self>, X> {
-        let (commands, received) = sync_channel(MAX_WAITING);
-        let bell = Arc::new(Bell::new().map_err(|error| system(error.to_string()))?);
+        let (commands, received) = sync_channel(MAX_COMMANDS);
+        let waker = Arc::new(Waker::new().map_err(|error| system(error.to_string()))?);
         let members = Arc::new(Members::default());
         let (ready, started) = std::sync::mpsc::channel();
-        let (inner_bell, shared, registered) = (Arc::clone(&bell), Arc::clone(&members), Arc::clone(&arena));
+        let (thread_waker, shared, registered) = (Arc::clone(&waker), Arc::clone(&members), Arc::clone(&arena));
         let run = move || {
             let scratch = scratch::map().map_err(|error| system(format!("mapping probe memory failed: {error}")));
             let made = scratch.and_then(|scratch| {
@@ -271,10 +271,10 @@ impl<E: Engine> Worker<E> {
                 Ok((make(&memory)?, memory))
             });
             match made {
-                Ok(((engine, words), memory)) => {
+                Ok(((engine, info), memory)) => {
                     // Fails only if the caller is gone, in which case the command channel is closed too.
-                    let _ = ready.send(Ok((words, memory.probed())));
-                    Inside::new(engine, memory, shared).run(&received, &inner_bell);
+                    let _ = ready.send(Ok((info, memory.probed())));
+                    EventLoop::new(engine, memory, shared).run(&received, &thread_waker);
                 }
                 Err(error) => drop(ready.send(Err(error))),
             }
@@ -283,36 +283,36 @@ impl<E: Engine> Worker<E> {
             .name(format!("seam-{}", E::NAME.to_lowercase()))
             .spawn(run)
             .map_err(|error| system(error.to_string()))?;
-        let (words, scratch) = starting::started(&started, E::NAME, arena.size()).map_err(system)??;
-        let line = Arc::new(Line { commands: Some(commands), bell });
-        Ok(Arc::new(Self { line, members, arena, scratch, receives, version, words, skews: Mutex::default() }))
+        let (info, scratch) = starting::started(&started, E::NAME, arena.size()).map_err(system)??;
+        let sender = Arc::new(CommandSender { commands: Some(commands), waker });
+        Ok(Arc::new(Self { sender, members, arena, scratch, receives, version, info, skews: Mutex::default() }))
     }
 
     /// Logs a version mismatch once per peer; otherwise the operator would see only failing probes.
-    fn warn_of(&self, peer: &NodeName, skew: &str) {
+    fn warn_about_skew(&self, peer: &NodeName, skew: &str) {
         // No update can panic halfway, so a poisoned lock is safe to use.
         let mut skews = self.skews.lock().unwrap_or_else(PoisonError::into_inner);
         if skews.len() >= MAX_SKEWS {
             skews.clear();
         }
-        if skews.insert(peer.clone(), skew.to_owned()).is_none_or(|said| said != skew) {
+        if skews.insert(peer.clone(), skew.to_owned()).is_none_or(|previous| previous != skew) {
             tracing::warn!(%peer, skew, "the peer's library is of another version and may be incompatible");
         }
     }
 
     /// Registers a peer with the library.
-    async fn know(&self, words: E::Words, node: NodeName) -> Result<Remote<E>, FabricError> {
-        let (answer, answered) = oneshot::channel();
-        self.line.tell(Command::Know(words, node, answer))?;
-        let peer = answered.await.unwrap_or_else(|_| Err(ended::<E>()))?;
+    async fn register(&self, info: E::ConnectionInfo, node: NodeName) -> Result<Remote<E>, FabricError> {
+        let (reply, response) = oneshot::channel();
+        self.sender.send_command(Command::Register(info, node, reply))?;
+        let peer = response.await.unwrap_or_else(|_| Err(ended::<E>()))?;
         let over = Arc::new(AtomicBool::new(false));
-        Ok(Remote(Arc::new(Known { peer, over, line: Arc::clone(&self.line) })))
+        Ok(Remote(Arc::new(Registration { peer, over, sender: Arc::clone(&self.sender) })))
     }
 
     async fn put(&self, remote: &Remote<E>, job: Job, cancel: CancellationToken) -> Put {
         let (done, put) = oneshot::channel();
-        let asker = Asker { cancel, over: Arc::clone(&remote.0.over), done: Some(done) };
-        match self.line.tell(Command::Put(remote.0.peer.clone(), job, asker)) {
+        let caller = Caller { cancel, over: Arc::clone(&remote.0.over), done: Some(done) };
+        match self.sender.send_command(Command::Put(remote.0.peer.clone(), job, caller)) {
             Ok(()) => put.await.unwrap_or_else(|_| Put { result: Err(ended::<E>()), over: false }),
             Err(error) => Put { result: Err(error), over: true },
         }
@@ -323,7 +323,7 @@ impl<E: Engine> Worker<E> {
         let job = Job {
             pieces: scratch::pieces(bytes),
             remote: (Segment::Dram, scratch),
-            place: Place::Scratch,
+            area: Area::Scratch,
             announcement: None,
             deadline,
         };
@@ -336,7 +336,7 @@ impl<E: Engine> Worker<E> {
     /// Stops the thread and waits until it has released the library.
     async fn close(&self) {
         let (done, closed) = oneshot::channel();
-        if self.line.tell(Command::Close(done)).is_ok() {
+        if self.sender.send_command(Command::Close(done)).is_ok() {
             let _ = closed.await;
         }
     }

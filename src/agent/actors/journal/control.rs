@@ -16,16 +16,16 @@ pub(super) struct Control {
 #[derive(Default)]
 struct State {
     /// Flushes requested and completed.
-    asked: u64,
+    requested: u64,
     done: u64,
     closing: bool,
     ended: bool,
     /// The writer's death has been logged.
-    missed: bool,
+    death_logged: bool,
 }
 
 /// The requests currently made of the writer.
-pub(super) struct Wish {
+pub(super) struct Requests {
     /// The number of the latest requested flush.
     pub(super) flush: u64,
     /// Whether that flush is still pending.
@@ -37,7 +37,7 @@ pub(super) struct Wish {
 /// Flushes the journals of every agent in this process, before it exits.
 pub(crate) fn flush_all(limit: Duration) {
     let writers: Vec<Arc<Control>> = running().iter().filter_map(Weak::upgrade).collect();
-    let numbers: Vec<u64> = writers.iter().map(|writer| writer.ask()).collect();
+    let numbers: Vec<u64> = writers.iter().map(|writer| writer.request_flush()).collect();
     let end = Instant::now() + limit;
     for (writer, number) in writers.iter().zip(numbers) {
         if !writer.wait(end, |state| state.done >= number) {
@@ -52,14 +52,14 @@ fn running() -> MutexGuard<'static, Vec<Weak<Control>>> {
 
 impl Control {
     /// Registers the writer for `flush_all`, just before it starts.
-    pub(super) fn begun(self: &Arc<Self>) {
+    pub(super) fn register(self: &Arc<Self>) {
         let mut running = running();
         running.retain(|writer| writer.strong_count() > 0);
         running.push(Arc::downgrade(self));
     }
 
     pub(super) fn flush(&self, limit: Duration) -> bool {
-        let number = self.ask();
+        let number = self.request_flush();
         self.wait(Instant::now() + limit, |state| state.done >= number)
     }
 
@@ -69,19 +69,19 @@ impl Control {
     }
 
     /// The current requests.
-    pub(super) fn wish(&self) -> Wish {
+    pub(super) fn requests(&self) -> Requests {
         let state = self.state();
-        Wish { flush: state.asked, due: state.done < state.asked, close: state.closing }
+        Requests { flush: state.requested, due: state.done < state.requested, close: state.closing }
     }
 
     /// Marks flush `number` as complete: all entries before it are on disk.
-    pub(super) fn flushed(&self, number: u64) {
+    pub(super) fn mark_flushed(&self, number: u64) {
         self.state().done = number;
         self.changed.notify_all();
     }
 
     /// Marks the writer as stopped.
-    pub(super) fn ended(&self) {
+    pub(super) fn mark_ended(&self) {
         let mut state = self.state();
         state.ended = true;
         state.done = u64::MAX;
@@ -92,7 +92,7 @@ impl Control {
     /// Whether a writer that is gone stopped unexpectedly. Logs an error the first time.
     pub(super) fn has_died(&self) -> bool {
         let mut state = self.state();
-        if state.closing || std::mem::replace(&mut state.missed, true) {
+        if state.closing || std::mem::replace(&mut state.death_logged, true) {
             return !state.closing;
         }
         drop(state);
@@ -100,15 +100,15 @@ impl Control {
         true
     }
 
-    fn ask(&self) -> u64 {
+    fn request_flush(&self) -> u64 {
         let mut state = self.state();
-        state.asked += 1;
-        state.asked
+        state.requested += 1;
+        state.requested
     }
 
-    fn wait(&self, end: Instant, met: impl Fn(&State) -> bool) -> bool {
+    fn wait(&self, end: Instant, is_done: impl Fn(&State) -> bool) -> bool {
         let mut state = self.state();
-        while !met(&state) {
+        while !is_done(&state) {
             let Some(left) = end.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) else {
                 return false;
             };

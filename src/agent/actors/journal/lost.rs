@@ -40,13 +40,13 @@ impl Lost {
 impl Losses {
     /// Counts one dropped step.
     pub(super) fn add(&mut self, part: Part, now: Now) {
-        Lost::add(self.of(part), now);
+        Lost::add(self.slot(part), now);
     }
 
     /// Adds dropped steps.
     pub(super) fn merge(&mut self, part: Part, more: Option<Lost>) {
         if let Some(more) = more {
-            Lost::merge(self.of(part), more);
+            Lost::merge(self.slot(part), more);
         }
     }
 
@@ -54,7 +54,7 @@ impl Losses {
     pub(super) fn move_into(&mut self, other: &mut Self) -> u64 {
         let mut count = 0;
         for &part in Part::ALL {
-            let lost = self.of(part).take();
+            let lost = self.slot(part).take();
             count += lost.map_or(0, |lost| lost.count);
             other.merge(part, lost);
         }
@@ -63,15 +63,15 @@ impl Losses {
 
     /// Whether a core has dropped steps.
     pub(super) fn has(&mut self, part: Part) -> bool {
-        self.of(part).is_some()
+        self.slot(part).is_some()
     }
 
     /// Returns and resets a core's count.
     pub(super) fn take(&mut self, part: Part) -> Option<Lost> {
-        self.of(part).take()
+        self.slot(part).take()
     }
 
-    fn of(&mut self, part: Part) -> &mut Option<Lost> {
+    fn slot(&mut self, part: Part) -> &mut Option<Lost> {
         let [health, policy, ledger, mesh] = &mut self.0;
         match part {
             Part::Health => health,

@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 /// The buffer size at which a write is due.
-const GATHERED: usize = 256 * 1024;
+const BUFFER_BYTES: usize = 256 * 1024;
 
 /// A file and its write buffer.
 #[derive(Debug)]
 pub(super) struct Output {
     path: PathBuf,
     file: File,
-    gathered: Vec<u8>,
+    buffer: Vec<u8>,
     /// Bytes in the file.
     written: u64,
     /// Some of those bytes are not synced.
@@ -35,7 +35,7 @@ impl Output {
         let file = open_new(&path)?;
         durable(&path).inspect_err(|_| discard(&path))?;
         let now = Instant::now();
-        Ok(Self { path, file, gathered: Vec::new(), written: 0, unsynced: false, synced: now, opened: now })
+        Ok(Self { path, file, buffer: Vec::new(), written: 0, unsynced: false, synced: now, opened: now })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -54,29 +54,29 @@ impl Output {
 
     /// Whether the buffer is due to be written.
     pub(super) fn is_full(&self) -> bool {
-        self.gathered.len() >= GATHERED
+        self.buffer.len() >= BUFFER_BYTES
     }
 
     /// Total bytes, including buffered ones.
     pub(super) fn len(&self) -> u64 {
-        self.written + self.gathered.len() as u64
+        self.written + self.buffer.len() as u64
     }
 
     /// Writes the buffer and returns its length. On failure, tries to truncate the file to its previous length.
     pub(super) fn write_out(&mut self) -> io::Result<u64> {
-        if self.gathered.is_empty() {
+        if self.buffer.is_empty() {
             return Ok(0);
         }
-        if let Err(error) = self.file.write_all(&self.gathered) {
+        if let Err(error) = self.file.write_all(&self.buffer) {
             // Truncation works even on a full disk. If it fails, the file has a torn end.
             let _ = self.file.set_len(self.written);
             return Err(error);
         }
-        let bytes = self.gathered.len() as u64;
+        let bytes = self.buffer.len() as u64;
         self.written += bytes;
         self.unsynced = true;
-        self.gathered.clear();
-        self.gathered.shrink_to(GATHERED);
+        self.buffer.clear();
+        self.buffer.shrink_to(BUFFER_BYTES);
         Ok(bytes)
     }
 
@@ -132,7 +132,7 @@ fn sync_folder(path: &Path) -> io::Result<()> {
 
 impl Write for Output {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.gathered.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
         Ok(bytes.len())
     }
 

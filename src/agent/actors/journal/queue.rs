@@ -17,9 +17,9 @@ use crate::cores::policy::record::DecisionRecord;
 use crate::io::journal::{Entry, Input, Part, Snapshot};
 
 /// The `queue` label of `seam_queue_dropped_total` for dropped steps.
-pub(super) const TURNS: &str = "journal";
+pub(super) const JOURNAL_QUEUE: &str = "journal";
 /// The same for decision records.
-pub(super) const RECORDS: &str = "records";
+pub(super) const RECORDS_QUEUE: &str = "records";
 
 /// Maximum number of queued entries.
 pub(super) const MAX_ENTRIES: usize = 16_384;
@@ -31,7 +31,7 @@ const SLACK: usize = 16;
 /// A message to the writer.
 pub(super) enum Message {
     /// A core took a step.
-    Turn(Box<dyn Taken>),
+    Step(Box<dyn RecordedStep>),
     /// Recording of a core starts or resumes from this snapshot.
     Snapshot(Box<Resumed>),
     /// A core panicked in this step.
@@ -39,13 +39,13 @@ pub(super) enum Message {
     /// A core's steps were dropped, and no snapshot follows.
     Lost(Part, Lost),
     /// An external event.
-    Heard(Box<(Now, Heard)>),
+    Event(Box<(Now, Heard)>),
     /// A decision was made.
     Decision(Arc<DecisionRecord>),
 }
 
 /// A recorded step, which the writer turns into an entry.
-pub(super) trait Taken: Send {
+pub(super) trait RecordedStep: Send {
     fn part(&self) -> Part;
     fn now(&self) -> Now;
     /// The entry, and the gateway's costs that are stored with it. `scratch` is overwritten.
@@ -61,66 +61,66 @@ pub(super) struct Resumed {
 }
 
 /// A queued message, with the reservation that it holds until it is dropped.
-pub(super) struct Waiting {
+pub(super) struct Queued {
     pub(super) message: Message,
-    _place: Place,
+    _reservation: Reservation,
 }
 
 #[derive(Default)]
-struct Room {
+struct Usage {
     entries: AtomicUsize,
     bytes: AtomicUsize,
 }
 
 /// A reservation of queue capacity, released on drop.
-pub(super) struct Place {
-    room: Arc<Room>,
+pub(super) struct Reservation {
+    usage: Arc<Usage>,
     bytes: usize,
 }
 
 /// The sending end.
 #[derive(Clone)]
 pub(super) struct Sender {
-    queue: SyncSender<Waiting>,
-    room: Arc<Room>,
+    queue: SyncSender<Queued>,
+    usage: Arc<Usage>,
     pub(super) epoch: Epoch,
     pub(super) control: Arc<Control>,
 }
 
 /// The writer's end.
-pub(super) struct Queue(Receiver<Waiting>);
+pub(super) struct Queue(Receiver<Queued>);
 
 pub(super) fn queue(control: Arc<Control>) -> (Sender, Queue) {
     let (sender, receiver) = mpsc::sync_channel(MAX_ENTRIES + SLACK);
-    (Sender { queue: sender, room: Arc::default(), epoch: first_epoch(), control }, Queue(receiver))
+    (Sender { queue: sender, usage: Arc::default(), epoch: first_epoch(), control }, Queue(receiver))
 }
 
 impl Sender {
     /// Reserves capacity for one entry, or returns `None` if it does not fit. An empty queue accepts any size.
-    pub(super) fn reserve(&self, bytes: usize) -> Option<Place> {
-        let place = self.take(bytes);
-        let (entries, all) = (self.room.entries.load(Ordering::Relaxed), self.room.bytes.load(Ordering::Relaxed));
-        (entries <= MAX_ENTRIES && (all <= MAX_BYTES || entries == 1)).then_some(place)
+    pub(super) fn reserve(&self, bytes: usize) -> Option<Reservation> {
+        let reservation = self.force_reserve(bytes);
+        let (entries, all) = (self.usage.entries.load(Ordering::Relaxed), self.usage.bytes.load(Ordering::Relaxed));
+        (entries <= MAX_ENTRIES && (all <= MAX_BYTES || entries == 1)).then_some(reservation)
     }
 
     /// Reserves capacity for one entry, ignoring the limits.
-    pub(super) fn take(&self, bytes: usize) -> Place {
-        self.room.entries.fetch_add(1, Ordering::Relaxed);
-        self.room.bytes.fetch_add(bytes, Ordering::Relaxed);
-        Place { room: self.room.clone(), bytes }
+    pub(super) fn force_reserve(&self, bytes: usize) -> Reservation {
+        self.usage.entries.fetch_add(1, Ordering::Relaxed);
+        self.usage.bytes.fetch_add(bytes, Ordering::Relaxed);
+        Reservation { usage: self.usage.clone(), bytes }
     }
 
     /// Whether at least half of the capacity is free.
-    pub(super) fn has_ample_room(&self) -> bool {
-        self.room.entries.load(Ordering::Relaxed) <= MAX_ENTRIES / 2
-            && self.room.bytes.load(Ordering::Relaxed) <= MAX_BYTES / 2
+    pub(super) fn is_half_free(&self) -> bool {
+        self.usage.entries.load(Ordering::Relaxed) <= MAX_ENTRIES / 2
+            && self.usage.bytes.load(Ordering::Relaxed) <= MAX_BYTES / 2
     }
 
     /// Sends a message on its reservation. Returns false if it is lost because the writer died. After a requested
     /// close, messages are discarded but do not count as lost.
     #[must_use]
-    pub(super) fn send(&self, place: Place, message: Message) -> bool {
-        match self.queue.try_send(Waiting { message, _place: place }) {
+    pub(super) fn send(&self, reservation: Reservation, message: Message) -> bool {
+        match self.queue.try_send(Queued { message, _reservation: reservation }) {
             Ok(()) => true,
             // Not expected: a reservation guarantees a slot.
             Err(TrySendError::Full(_)) => false,
@@ -129,25 +129,25 @@ impl Sender {
     }
 }
 
-impl Place {
+impl Reservation {
     /// Adds bytes that were not known at the time of the reservation.
     pub(super) fn grow(&mut self, bytes: usize) {
-        self.room.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.usage.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.bytes += bytes;
     }
 }
 
-impl Drop for Place {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        self.room.entries.fetch_sub(1, Ordering::Relaxed);
-        self.room.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.usage.entries.fetch_sub(1, Ordering::Relaxed);
+        self.usage.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
 impl Queue {
     /// The next entry. Fails if the queue is empty, with [`Disconnected`](TryRecvError::Disconnected) once all senders
     /// are gone.
-    pub(super) fn next(&self) -> Result<Waiting, TryRecvError> {
+    pub(super) fn next(&self) -> Result<Queued, TryRecvError> {
         self.0.try_recv()
     }
 }

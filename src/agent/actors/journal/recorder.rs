@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::lost::Lost;
-use super::queue::{Message, Place, Resumed, Sender, TURNS, Taken};
+use super::queue::{JOURNAL_QUEUE, Message, RecordedStep, Reservation, Resumed, Sender};
 use super::tape::Tape;
 use super::weight::Recorded;
 use crate::base::core::Now;
@@ -25,7 +25,7 @@ pub(super) struct Recorder<C: Recorded> {
     /// Steps that did not fit the queue. No further step is sent until a snapshot has been.
     lost: Option<Lost>,
     /// The step in progress. Without a reservation it is dropped, unless it panics.
-    open: Option<(Now, C::Input, Option<Place>)>,
+    open: Option<(Now, C::Input, Option<Reservation>)>,
 }
 
 impl<C: Recorded> Recorder<C> {
@@ -41,48 +41,49 @@ impl<C: Recorded> Recorder<C> {
             return true;
         }
         // Hysteresis: resuming on the first free slot would only drop the next step.
-        if self.lost.is_some() && !self.sender.has_ample_room() {
+        if self.lost.is_some() && !self.sender.is_half_free() {
             return false;
         }
-        let Some(place) = self.sender.reserve(core.core_bytes()) else { return false };
+        let Some(reservation) = self.sender.reserve(core.core_bytes()) else { return false };
         let resumed = Resumed { snapshot: core.taped_snapshot(), now, lost: self.lost.take() };
         self.epoch = epoch;
         // If the writer is gone, sending the step detects it.
-        let _ = self.sender.send(place, Message::Snapshot(Box::new(resumed)));
+        let _ = self.sender.send(reservation, Message::Snapshot(Box::new(resumed)));
         true
     }
 
-    fn lose(&mut self, now: Now) {
+    fn drop_step(&mut self, now: Now) {
         Lost::add(&mut self.lost, now);
-        self.metrics.dropped(TURNS);
+        self.metrics.dropped(JOURNAL_QUEUE);
     }
 }
 
 impl<C: Recorded> Tape<C> for Recorder<C> {
     fn begin(&mut self, core: &C, now: Now, input: &C::Input) {
-        let goes_on = self.resume(core, now);
-        let place = if goes_on { self.sender.reserve(size_of::<Told<C>>() + C::input_bytes(input)) } else { None };
-        self.open = Some((now, input.clone(), place));
+        let is_recording = self.resume(core, now);
+        let reservation =
+            if is_recording { self.sender.reserve(size_of::<RawStep<C>>() + C::input_bytes(input)) } else { None };
+        self.open = Some((now, input.clone(), reservation));
     }
 
     fn end(&mut self, outputs: &[C::Output]) {
-        let Some((now, mut input, place)) = self.open.take() else { return };
-        let Some(mut place) = place else { return self.lose(now) };
-        place.grow(C::output_bytes(outputs));
+        let Some((now, mut input, reservation)) = self.open.take() else { return };
+        let Some(mut reservation) = reservation else { return self.drop_step(now) };
+        reservation.grow(C::output_bytes(outputs));
         let costs = (self.take_costs)(&mut input);
-        let told = Told::<C> { now, input, costs, outputs: outputs.to_vec() };
-        if !self.sender.send(place, Message::Turn(Box::new(told))) {
-            self.metrics.dropped(TURNS);
+        let step = RawStep::<C> { now, input, costs, outputs: outputs.to_vec() };
+        if !self.sender.send(reservation, Message::Step(Box::new(step))) {
+            self.metrics.dropped(JOURNAL_QUEUE);
         }
     }
 
     fn panicked(&mut self) {
         if let Some(lost) = self.lost.take() {
-            let _ = self.sender.send(self.sender.take(0), Message::Lost(C::PART, lost));
+            let _ = self.sender.send(self.sender.force_reserve(0), Message::Lost(C::PART, lost));
         }
-        if let Some((now, input, place)) = self.open.take() {
-            let place = place.unwrap_or_else(|| self.sender.take(0));
-            let _ = self.sender.send(place, Message::Panicked(Box::new((C::taped_input(input), now))));
+        if let Some((now, input, reservation)) = self.open.take() {
+            let reservation = reservation.unwrap_or_else(|| self.sender.force_reserve(0));
+            let _ = self.sender.send(reservation, Message::Panicked(Box::new((C::taped_input(input), now))));
         }
     }
 }
@@ -90,20 +91,20 @@ impl<C: Recorded> Tape<C> for Recorder<C> {
 impl<C: Recorded> Drop for Recorder<C> {
     fn drop(&mut self) {
         if let Some(lost) = self.lost.take() {
-            let _ = self.sender.send(self.sender.take(0), Message::Lost(C::PART, lost));
+            let _ = self.sender.send(self.sender.force_reserve(0), Message::Lost(C::PART, lost));
         }
     }
 }
 
 /// One step's input and outputs, not yet encoded.
-struct Told<C: Recorded> {
+struct RawStep<C: Recorded> {
     now: Now,
     input: C::Input,
     costs: Costs,
     outputs: Vec<C::Output>,
 }
 
-impl<C: Recorded> Taken for Told<C> {
+impl<C: Recorded> RecordedStep for RawStep<C> {
     fn part(&self) -> Part {
         C::PART
     }

@@ -14,15 +14,15 @@ pub(super) fn repair(dir: &Path, node: &NodeName) {
         Err(error) => return tracing::warn!(path = %dir.display(), %error, "failed to read the journal directory"),
     };
     if let Some(segment) = newest {
-        mend(&segment.path);
+        repair_segment(&segment.path);
     }
 }
 
-fn mend(path: &Path) {
+fn repair_segment(path: &Path) {
     let shown = path.display();
     match damage(path) {
         Ok(None) => {}
-        Ok(Some(Damage::Torn { at, bytes })) => match cut(path, at) {
+        Ok(Some(Damage::Torn { at, bytes })) => match truncate(path, at) {
             Ok(()) => tracing::warn!(
                 path = %shown, bytes,
                 "newest journal segment ends in a partial entry; truncated its last {bytes} bytes"
@@ -55,7 +55,7 @@ fn damage(path: &Path) -> Result<Option<Damage>, JournalError> {
     }
 }
 
-fn cut(path: &Path, at: u64) -> std::io::Result<()> {
+fn truncate(path: &Path, at: u64) -> std::io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     file.set_len(at)?;
     file.sync_all()

@@ -22,7 +22,7 @@ use super::epoch::{Epoch, next_epoch};
 use super::lost::{Losses, Lost};
 use super::outage::Outage;
 use super::output::{self, Output};
-use super::queue::{Resumed, TURNS, Taken};
+use super::queue::{JOURNAL_QUEUE, RecordedStep, Resumed};
 use super::retention;
 use crate::agent::clock::Clock;
 use crate::agent::folder::Folder;
@@ -35,7 +35,7 @@ use crate::io::journal::{Entry, Header, Input, Part, Said, Writer, list, segment
 use crate::io::metrics::Metrics;
 
 /// The incarnation's details, written to every segment header.
-pub(super) struct Life {
+pub(super) struct Incarnation {
     pub(super) node: NodeName,
     pub(super) generation: Generation,
     pub(super) config_hash: Box<dyn Fn() -> String + Send>,
@@ -44,7 +44,7 @@ pub(super) struct Life {
 
 /// The segments of one incarnation.
 pub(super) struct Segments {
-    life: Life,
+    incarnation: Incarnation,
     config: JournalConfig,
     folder: Folder,
     epoch: Epoch,
@@ -54,7 +54,7 @@ pub(super) struct Segments {
     /// The number of the next segment.
     next: u64,
     /// Opening a segment has been attempted.
-    tried: bool,
+    has_tried_open: bool,
     open: Option<Open>,
     /// Dropped steps that no gap entry covers yet.
     lost: Losses,
@@ -68,10 +68,10 @@ struct Open {
     /// Steps that are still buffered.
     unwritten: Losses,
     /// Dropped steps covered by gap entries that are still buffered; `gaps` counts those entries.
-    untold: Losses,
+    unwritten_gaps: Losses,
     gaps: u64,
     /// External events that are still buffered.
-    unwritten_heard: u64,
+    unwritten_events: u64,
     /// Bytes of snapshots in it.
     snapshots: u64,
     /// Bytes of the retention limit that are reserved for this segment.
@@ -80,78 +80,78 @@ struct Open {
 
 impl Segments {
     pub(super) fn new(
-        life: Life,
+        incarnation: Incarnation,
         config: JournalConfig,
         folder: Folder,
         epoch: Epoch,
         (metrics, missed): (Arc<Metrics>, Arc<AtomicU64>),
     ) -> Self {
         Self {
-            life,
+            incarnation,
             config,
             folder,
             epoch,
             metrics,
             missed,
             next: 0,
-            tried: false,
+            has_tried_open: false,
             open: None,
             lost: Losses::default(),
-            outage: Outage::new(TURNS),
+            outage: Outage::new(JOURNAL_QUEUE),
             scratch: Vec::new(),
         }
     }
 
-    pub(super) fn turn(&mut self, turn: Box<dyn Taken>) {
-        let (part, now) = (turn.part(), turn.now());
+    pub(super) fn write_step(&mut self, step: Box<dyn RecordedStep>) {
+        let (part, now) = (step.part(), step.now());
         if self.open.is_none() || self.lost.has(part) {
-            return self.lose(part, now);
+            return self.drop_step(part, now);
         }
-        let (entry, costs) = turn.entry(&mut self.scratch);
+        let (entry, costs) = step.entry(&mut self.scratch);
         match self.append_with_costs(&entry, &costs) {
             true => self.open.iter_mut().for_each(|open| open.unwritten.add(part, now)),
-            false => self.lose(part, now),
+            false => self.drop_step(part, now),
         }
-        self.make_room();
+        self.flush_or_rotate();
     }
 
-    pub(super) fn snapshot(&mut self, Resumed { snapshot, now, lost }: Resumed) {
+    pub(super) fn write_snapshot(&mut self, Resumed { snapshot, now, lost }: Resumed) {
         let part = snapshot.part();
         self.lost.merge(part, lost);
-        if !self.gap(part, now) {
+        if !self.write_gap(part, now) {
             return;
         }
         // Snapshots get their own pack, so that their size is known.
-        let before = self.packed();
+        let before = self.packed_bytes();
         if self.append(&Entry::Snapshot(snapshot)) {
-            let bytes = self.packed().saturating_sub(before);
+            let bytes = self.packed_bytes().saturating_sub(before);
             self.open.iter_mut().for_each(|open| open.snapshots += bytes);
         }
-        self.make_room();
+        self.flush_or_rotate();
     }
 
     /// Writes an external event, or drops it if no segment is open.
-    pub(super) fn heard(&mut self, now: Now, heard: Heard) {
-        match self.append(&Entry::Heard(heard, now)) {
-            true => self.open.iter_mut().for_each(|open| open.unwritten_heard += 1),
-            false => self.miss(1),
+    pub(super) fn write_event(&mut self, now: Now, event: Heard) {
+        match self.append(&Entry::Heard(event, now)) {
+            true => self.open.iter_mut().for_each(|open| open.unwritten_events += 1),
+            false => self.drop_events(1),
         }
-        self.make_room();
+        self.flush_or_rotate();
     }
 
     /// Counts dropped external events. The count is recorded with the next event.
-    fn miss(&mut self, count: u64) {
+    fn drop_events(&mut self, count: u64) {
         self.missed.fetch_add(count, Ordering::Relaxed);
-        self.metrics.dropped_many(TURNS, count);
+        self.metrics.dropped_many(JOURNAL_QUEUE, count);
     }
 
     /// Records dropped steps that no snapshot follows.
-    pub(super) fn lost(&mut self, part: Part, lost: Lost) {
+    pub(super) fn add_lost(&mut self, part: Part, lost: Lost) {
         self.lost.merge(part, Some(lost));
     }
 
-    pub(super) fn panicked(&mut self, input: Input, now: Now) {
-        self.gap(input.part(), now);
+    pub(super) fn write_panic(&mut self, input: Input, now: Now) {
+        self.write_gap(input.part(), now);
         self.append(&Entry::Panicked(input, now));
     }
 
@@ -160,7 +160,8 @@ impl Segments {
         let Some(open) = &mut self.open else { return };
         match open.writer.flush().and_then(|()| open.writer.get_mut().write_out()) {
             Ok(bytes) => {
-                (open.unwritten, open.untold, open.unwritten_heard) = (Losses::default(), Losses::default(), 0);
+                (open.unwritten, open.unwritten_gaps, open.unwritten_events) =
+                    (Losses::default(), Losses::default(), 0);
                 self.metrics.journal_written(bytes, std::mem::take(&mut open.gaps));
             }
             Err(error) => self.fail(&error),
@@ -173,7 +174,7 @@ impl Segments {
         let Some(open) = &mut self.open else { return };
         let output = open.writer.get_mut();
         match output.sync() {
-            Ok(()) => self.outage.over(output.path()),
+            Ok(()) => self.outage.record_success(output.path()),
             Err(error) => self.fail(&error),
         }
     }
@@ -181,8 +182,8 @@ impl Segments {
     /// Runs periodic work: sync, rotation by age, and retry after a failure.
     pub(super) fn tick(&mut self, now: Instant) {
         let Some(open) = &self.open else {
-            if !self.outage.waits(now) {
-                self.begin();
+            if !self.outage.is_backing_off(now) {
+                self.open_next();
             }
             return;
         };
@@ -197,7 +198,7 @@ impl Segments {
             if let Some(open) = self.open.as_ref().filter(moved) {
                 let path = open.writer.get_ref().path().display();
                 tracing::warn!(%path, "journal segment was deleted, moved or truncated; starting a new one");
-                self.begin();
+                self.open_next();
                 return;
             }
         }
@@ -208,9 +209,9 @@ impl Segments {
 
     /// Records a clean shutdown.
     pub(super) fn close(mut self) {
-        let now = self.life.clock.now();
+        let now = self.incarnation.clock.now();
         for &part in Part::ALL {
-            self.gap(part, now);
+            self.write_gap(part, now);
         }
         self.append(&Entry::Closed(now));
         self.sync();
@@ -223,23 +224,23 @@ impl Segments {
     }
 
     /// Bytes of the segment, once everything in it is packed.
-    fn packed(&mut self) -> u64 {
+    fn packed_bytes(&mut self) -> u64 {
         let Some(open) = &mut self.open else { return 0 };
         // This only writes to the buffer, so it cannot fail.
         let _ = open.writer.flush();
         open.writer.written()
     }
 
-    fn lose(&mut self, part: Part, now: Now) {
+    fn drop_step(&mut self, part: Part, now: Now) {
         self.lost.add(part, now);
-        self.metrics.dropped(TURNS);
+        self.metrics.dropped(JOURNAL_QUEUE);
     }
 
     /// Writes a gap entry if the core has dropped steps. Returns false if no segment is open.
-    fn gap(&mut self, part: Part, until: Now) -> bool {
+    fn write_gap(&mut self, part: Part, until: Now) -> bool {
         let Some(open) = &mut self.open else { return false };
         if let Some(lost) = self.lost.take(part) {
-            open.untold.merge(part, Some(lost));
+            open.unwritten_gaps.merge(part, Some(lost));
             open.gaps += 1;
             self.append(&Entry::Gap(lost.gap(part, until)));
         }
@@ -259,7 +260,7 @@ impl Segments {
 
     /// Writes a full buffer, and rotates a full segment. Every segment starts with snapshots, so it may grow to twice
     /// their size even beyond `segment_size`.
-    fn make_room(&mut self) {
+    fn flush_or_rotate(&mut self) {
         let Some(open) = &mut self.open else { return };
         let written = open.writer.written();
         let full = written >= self.config.segment_size.max(open.snapshots.saturating_mul(2));
@@ -278,17 +279,18 @@ impl Segments {
     fn rotate(&mut self) {
         self.sync();
         if self.open.is_some() {
-            self.begin();
+            self.open_next();
         }
     }
 
     /// Opens the next segment.
-    fn begin(&mut self) {
+    fn open_next(&mut self) {
         // This one will be about as large as the last.
-        let reserved = self.packed().max(self.config.segment_size);
+        let reserved = self.packed_bytes().max(self.config.segment_size);
         self.open = None;
-        let first = !std::mem::replace(&mut self.tried, true);
-        let path = self.folder.path().join(segment_name(&self.life.node, self.life.generation, self.next));
+        let first = !std::mem::replace(&mut self.has_tried_open, true);
+        let path =
+            self.folder.path().join(segment_name(&self.incarnation.node, self.incarnation.generation, self.next));
         // The first segment needs no new epoch: the cores already send their first snapshots.
         if !first {
             next_epoch(&self.epoch);
@@ -296,24 +298,31 @@ impl Segments {
         match self.create(path.clone()) {
             Ok(writer) => {
                 self.next += 1;
-                let (unwritten, untold) = Default::default();
-                self.open =
-                    Some(Open { writer, unwritten, untold, gaps: 0, unwritten_heard: 0, snapshots: 0, reserved });
+                let (unwritten, unwritten_gaps) = Default::default();
+                self.open = Some(Open {
+                    writer,
+                    unwritten,
+                    unwritten_gaps,
+                    gaps: 0,
+                    unwritten_events: 0,
+                    snapshots: 0,
+                    reserved,
+                });
                 self.trim();
             }
-            Err(error) => self.outage.failed(&path, &error, Instant::now()),
+            Err(error) => self.outage.record_failure(&path, &error, Instant::now()),
         }
     }
 
     fn create(&mut self, path: PathBuf) -> io::Result<Writer<Output>> {
         self.folder.renew().map_err(io::Error::other)?;
         let header = Header {
-            node: self.life.node.clone(),
-            generation: self.life.generation,
+            node: self.incarnation.node.clone(),
+            generation: self.incarnation.generation,
             segment: self.next,
             build: crate::BUILD.to_owned(),
-            config_hash: (self.life.config_hash)(),
-            opened: self.life.clock.now(),
+            config_hash: (self.incarnation.config_hash)(),
+            opened: self.incarnation.clock.now(),
             says: Said::KINDS.iter().map(ToString::to_string).collect(),
         };
         let begun = Writer::begin(Output::create(path.clone())?, &header)
@@ -328,7 +337,7 @@ impl Segments {
     fn trim(&self) {
         let Some(open) = &self.open else { return };
         let Ok(segments) = list(self.folder.path()) else { return };
-        let own = segments.into_iter().filter(|segment| segment.node == self.life.node);
+        let own = segments.into_iter().filter(|segment| segment.node == self.incarnation.node);
         let limit = self.config.retain.saturating_sub(open.reserved);
         retention::trim(own.map(|segment| segment.path), open.writer.get_ref().path(), limit);
     }
@@ -336,10 +345,10 @@ impl Segments {
     /// Closes the segment after a failed write, and counts the buffered entries as dropped.
     fn fail(&mut self, error: &io::Error) {
         let Some(mut open) = self.open.take() else { return };
-        open.untold.move_into(&mut self.lost);
+        open.unwritten_gaps.move_into(&mut self.lost);
         let lost = open.unwritten.move_into(&mut self.lost);
-        self.metrics.dropped_many(TURNS, lost);
-        self.miss(open.unwritten_heard);
-        self.outage.failed(open.writer.get_ref().path(), error, Instant::now());
+        self.metrics.dropped_many(JOURNAL_QUEUE, lost);
+        self.drop_events(open.unwritten_events);
+        self.outage.record_failure(open.writer.get_ref().path(), error, Instant::now());
     }
 }

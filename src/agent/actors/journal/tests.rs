@@ -2,8 +2,8 @@
 
 mod costs;
 mod disk;
-mod lines;
 mod losses;
+mod records;
 mod rotation;
 mod start;
 
@@ -40,22 +40,22 @@ fn config(dir: &Path) -> JournalConfig {
 }
 
 /// One incarnation of a health core.
-struct Life {
+struct Fixture {
     dir: TempDir,
     metrics: Arc<Metrics>,
     journal: Journal,
     writer: Writer,
     core: HealthCore,
     tape: TapeOf<HealthCore>,
-    turns: u64,
+    steps: u64,
 }
 
-impl Life {
+impl Fixture {
     fn new(change: impl FnOnce(&mut JournalConfig)) -> Self {
-        Self::of(TempDir::new().unwrap(), GENERATION, change)
+        Self::with_dir(TempDir::new().unwrap(), GENERATION, change)
     }
 
-    fn of(dir: TempDir, generation: Generation, change: impl FnOnce(&mut JournalConfig)) -> Self {
+    fn with_dir(dir: TempDir, generation: Generation, change: impl FnOnce(&mut JournalConfig)) -> Self {
         let mut journal = config(&dir.path().join("journal"));
         change(&mut journal);
         let metrics = Arc::new(Metrics::new("mesh", 8));
@@ -64,12 +64,12 @@ impl Life {
         let prepared = prepare(settings, metrics.clone()).unwrap().unwrap();
         let (journal, writer) = prepared.assemble(generation);
         let tape = journal.tape();
-        Self { dir, metrics, journal, writer, core: HealthCore::default(), tape, turns: 0 }
+        Self { dir, metrics, journal, writer, core: HealthCore::default(), tape, steps: 0 }
     }
 
-    fn turn(&mut self, input: Input) -> Vec<Output> {
-        self.turns += 1;
-        let (now, mut out) = (Now { mono: Mono(self.turns), wall_ms: self.turns }, Vec::new());
+    fn step(&mut self, input: Input) -> Vec<Output> {
+        self.steps += 1;
+        let (now, mut out) = (Now { mono: Mono(self.steps), wall_ms: self.steps }, Vec::new());
         let turn = Turn::begin(&mut self.tape, &self.core, now, &input);
         self.core.step(now, input, &mut out);
         turn.end(&out);
@@ -78,9 +78,9 @@ impl Life {
 
     /// Adds a path, then `count` samples of it.
     fn samples(&mut self, count: u64) {
-        self.turn(Input::PathUp(spec()));
+        self.step(Input::PathUp(spec()));
         for number in 0..count {
-            self.turn(sample(number as f64));
+            self.step(sample(number as f64));
         }
     }
 
@@ -145,8 +145,8 @@ fn entries(dir: &Path) -> Vec<Vec<Entry>> {
 }
 
 /// Replays the entries, asserts that every digest matches, and returns the number of steps.
-fn played<'e>(entries: impl IntoIterator<Item = &'e Entry>) -> u64 {
-    let (mut core, mut turns, mut scratch): (Option<HealthCore>, _, _) = (None, 0, Vec::new());
+fn replay<'e>(entries: impl IntoIterator<Item = &'e Entry>) -> u64 {
+    let (mut core, mut steps, mut scratch): (Option<HealthCore>, _, _) = (None, 0, Vec::new());
     for entry in entries {
         match entry {
             Entry::Snapshot(Snapshot::Health(snapshot)) => {
@@ -161,11 +161,11 @@ fn played<'e>(entries: impl IntoIterator<Item = &'e Entry>) -> u64 {
                 let mut out = Vec::new();
                 core.as_mut().expect("a snapshot comes first").step(turn.now, input.clone(), &mut out);
                 assert_eq!(turn.digest, digest(&out, &mut scratch));
-                turns += 1;
+                steps += 1;
             }
             Entry::Heard(..) | Entry::Closed(_) => {}
             other => panic!("{other:?}"),
         }
     }
-    turns
+    steps
 }

@@ -111,7 +111,7 @@ impl Recorded for Policy {
 
     fn output_bytes(outputs: &[policy::Output]) -> usize {
         use policy::{Output, RouteProblem, TransferProblem};
-        let beyond = |output: &Output| match output {
+        let heap_bytes = |output: &Output| match output {
             // `Answer` shares this record, so it is counted only here.
             Output::Decided(record) => record_bytes(record),
             Output::Answer { result: Err(RouteProblem::UnknownWorkload { found, known }), .. } => {
@@ -131,7 +131,7 @@ impl Recorded for Policy {
             | Output::OverrideEnded(_)
             | Output::Done { .. } => 0,
         };
-        size_of_val(outputs) + outputs.iter().map(beyond).sum::<usize>()
+        size_of_val(outputs) + outputs.iter().map(heap_bytes).sum::<usize>()
     }
 
     fn core_bytes(&self) -> usize {
@@ -174,7 +174,7 @@ impl Recorded for Ledger {
 
     fn output_bytes(outputs: &[ledger::Output]) -> usize {
         use ledger::Output;
-        let beyond = |output: &Output| match output {
+        let heap_bytes = |output: &Output| match output {
             Output::Reply { reply: LeaseCallReply::Lease(reply), .. } => reply_bytes(reply),
             Output::Opened { result: Ok(extents), .. } => extents_bytes(extents),
             Output::Accepted { result: Ok(arrived), .. } => extents_bytes(&arrived.extents),
@@ -185,7 +185,7 @@ impl Recorded for Ledger {
             | Output::Longest(_)
             | Output::Load(_) => 0,
         };
-        size_of_val(outputs) + outputs.iter().map(beyond).sum::<usize>()
+        size_of_val(outputs) + outputs.iter().map(heap_bytes).sum::<usize>()
     }
 
     fn core_bytes(&self) -> usize {
@@ -218,7 +218,7 @@ impl Recorded for MeshCore {
 
     fn output_bytes(outputs: &[mesh::Output]) -> usize {
         use mesh::Output;
-        let beyond = |output: &Output| match output {
+        let heap_bytes = |output: &Output| match output {
             Output::Packet { bytes, .. }
             | Output::SyncAsk { bytes, .. }
             | Output::SyncReply { bytes, .. }
@@ -233,7 +233,7 @@ impl Recorded for MeshCore {
             | Output::Rival { .. }
             | Output::Refused { .. } => 0,
         };
-        size_of_val(outputs) + outputs.iter().map(beyond).sum::<usize>()
+        size_of_val(outputs) + outputs.iter().map(heap_bytes).sum::<usize>()
     }
 
     fn core_bytes(&self) -> usize {
@@ -242,8 +242,8 @@ impl Recorded for MeshCore {
 }
 
 /// Bytes of an external event, its own size excluded.
-pub(super) fn heard_bytes(heard: &Heard) -> usize {
-    match heard {
+pub(super) fn event_bytes(event: &Heard) -> usize {
+    match event {
         Heard::Called { reply, .. } => match reply {
             Some(LeaseCallReply::Lease(reply)) => reply_bytes(reply),
             Some(LeaseCallReply::Changed(_)) | None => 0,

@@ -4,32 +4,32 @@ use std::sync::Arc;
 use std::sync::mpsc::TryRecvError;
 use std::time::{Duration, Instant};
 
-use super::control::{Control, Wish};
-use super::lines::Lines;
+use super::control::{Control, Requests};
 use super::queue::{MAX_ENTRIES, Message, Queue};
+use super::records::RecordFiles;
 use super::segments::Segments;
 
-/// The poll interval after a write. While idle it doubles up to `LONGEST_POLL`, which is long enough to cost almost no
+/// The poll interval after a write. While idle it doubles up to `MAX_POLL`, which is long enough to cost almost no
 /// CPU, and short enough that a burst of hundreds of thousands of steps a second does not fill the queue.
 const POLL: Duration = Duration::from_millis(10);
-const LONGEST_POLL: Duration = Duration::from_millis(40);
+const MAX_POLL: Duration = Duration::from_millis(40);
 
 /// Drains the queue into files.
 pub(super) struct Writer {
     queue: Queue,
     segments: Option<Segments>,
-    lines: Option<Lines>,
+    record_files: Option<RecordFiles>,
     control: Arc<Control>,
 }
 
 /// The state of the queue after one round.
-pub(super) enum Found {
+pub(super) enum QueueState {
     /// The queue is empty.
-    Nothing,
+    Empty,
     /// More entries may be queued.
-    Something,
+    Backlog,
     /// All senders are gone.
-    Nobody,
+    Disconnected,
 }
 
 /// Pending flush and close requests, each with the number of rounds since it was seen.
@@ -45,21 +45,21 @@ struct Pending {
 const ROUNDS: u32 = 2;
 
 impl Pending {
-    /// Accounts for a round that began with `wish`. Returns the flush that is due, and whether the close is.
-    fn round(&mut self, wish: &Wish, found: &Found) -> (Option<u64>, bool) {
-        if wish.close {
+    /// Accounts for a round that began with `requests`. Returns the flush that is due, and whether the close is.
+    fn round(&mut self, requests: &Requests, queue_state: &QueueState) -> (Option<u64>, bool) {
+        if requests.close {
             self.close.get_or_insert(0);
         }
-        if !matches!(found, Found::Something) {
+        if !matches!(queue_state, QueueState::Backlog) {
             self.flush = None;
-            return (wish.due.then_some(wish.flush), wish.close);
+            return (requests.due.then_some(requests.flush), requests.close);
         }
         let passed = |rounds: &mut u32| {
             *rounds += 1;
             *rounds >= ROUNDS
         };
-        if wish.due {
-            self.flush.get_or_insert((wish.flush, 0));
+        if requests.due {
+            self.flush.get_or_insert((requests.flush, 0));
         }
         let flush = self.flush.take_if(|(_, rounds)| passed(rounds)).map(|(flush, _)| flush);
         (flush, self.close.as_mut().is_some_and(passed))
@@ -77,8 +77,13 @@ fn keep_freed_memory() {
 const FREED_ONCE: usize = 16 * 1024 * 1024;
 
 impl Writer {
-    pub(super) fn new(queue: Queue, segments: Option<Segments>, lines: Option<Lines>, control: Arc<Control>) -> Self {
-        Self { queue, segments, lines, control }
+    pub(super) fn new(
+        queue: Queue,
+        segments: Option<Segments>,
+        record_files: Option<RecordFiles>,
+        control: Arc<Control>,
+    ) -> Self {
+        Self { queue, segments, record_files, control }
     }
 
     /// Runs until a close is requested or all senders are gone.
@@ -88,29 +93,29 @@ impl Writer {
         let (mut pause, mut pending) = (POLL, Pending::default());
         loop {
             // Read the requests before the queue, so that a flush covers every entry that preceded it.
-            let wish = control.wish();
-            let (found, took) = self.round(Instant::now());
-            let (flush, close) = pending.round(&wish, &found);
+            let requests = control.requests();
+            let (queue_state, has_written) = self.round(Instant::now());
+            let (flush, close) = pending.round(&requests, &queue_state);
             if let Some(flush) = flush {
                 self.sync();
-                control.flushed(flush);
+                control.mark_flushed(flush);
             }
-            match found {
-                Found::Something | Found::Nothing if close => break,
-                Found::Something => {}
-                Found::Nothing => {
-                    pause = if took { POLL } else { (pause * 2).min(LONGEST_POLL) };
+            match queue_state {
+                QueueState::Backlog | QueueState::Empty if close => break,
+                QueueState::Backlog => {}
+                QueueState::Empty => {
+                    pause = if has_written { POLL } else { (pause * 2).min(MAX_POLL) };
                     std::thread::sleep(pause);
                 }
-                Found::Nobody => {
+                QueueState::Disconnected => {
                     self.sync();
                     drop(self);
-                    return control.ended();
+                    return control.mark_ended();
                 }
             }
         }
         self.close();
-        control.ended();
+        control.mark_ended();
     }
 
     #[cfg(test)]
@@ -120,62 +125,62 @@ impl Writer {
 
     /// Opens the first segment if necessary, and writes one entry.
     #[cfg(test)]
-    pub(super) fn take_one(&mut self) {
+    pub(super) fn write_one(&mut self) {
         self.segments.iter_mut().for_each(|segments| segments.tick(Instant::now()));
-        let waiting = self.queue.next().ok().unwrap();
-        self.take(waiting.message, Instant::now());
+        let queued = self.queue.next().ok().unwrap();
+        self.dispatch(queued.message, Instant::now());
     }
 
     /// Runs periodic work and writes up to `MAX_ENTRIES` entries. Also returns whether there were any.
-    pub(super) fn round(&mut self, now: Instant) -> (Found, bool) {
+    pub(super) fn round(&mut self, now: Instant) -> (QueueState, bool) {
         // Tick first, so that a segment is open for the entries.
         self.segments.iter_mut().for_each(|segments| segments.tick(now));
-        self.lines.iter_mut().for_each(|lines| lines.tick(now));
-        let (mut found, mut took) = (Found::Something, false);
+        self.record_files.iter_mut().for_each(|record_files| record_files.tick(now));
+        let (mut queue_state, mut has_written) = (QueueState::Backlog, false);
         for _ in 0..MAX_ENTRIES {
             match self.queue.next() {
-                Ok(waiting) => {
-                    self.take(waiting.message, now);
-                    took = true;
+                Ok(queued) => {
+                    self.dispatch(queued.message, now);
+                    has_written = true;
                 }
                 Err(TryRecvError::Empty) => {
-                    found = Found::Nothing;
+                    queue_state = QueueState::Empty;
                     break;
                 }
                 Err(TryRecvError::Disconnected) => {
-                    found = Found::Nobody;
+                    queue_state = QueueState::Disconnected;
                     break;
                 }
             }
         }
         self.segments.iter_mut().for_each(Segments::write_out);
-        self.lines.iter_mut().for_each(Lines::write_out);
-        (found, took)
+        self.record_files.iter_mut().for_each(RecordFiles::write_out);
+        (queue_state, has_written)
     }
 
-    fn take(&mut self, message: Message, now: Instant) {
+    fn dispatch(&mut self, message: Message, now: Instant) {
         if let Message::Decision(record) = message {
-            return self.lines.iter_mut().for_each(|lines| lines.decided(&record, now));
+            return self.record_files.iter_mut().for_each(|record_files| record_files.write_record(&record, now));
         }
         let Some(segments) = &mut self.segments else { return };
         match message {
-            Message::Turn(turn) => segments.turn(turn),
-            Message::Snapshot(resumed) => segments.snapshot(*resumed),
-            Message::Panicked(panicked) => segments.panicked(panicked.0, panicked.1),
-            Message::Lost(part, lost) => segments.lost(part, lost),
-            Message::Heard(heard) => segments.heard(heard.0, heard.1),
+            Message::Step(step) => segments.write_step(step),
+            Message::Snapshot(resumed) => segments.write_snapshot(*resumed),
+            Message::Panicked(panicked) => segments.write_panic(panicked.0, panicked.1),
+            Message::Lost(part, lost) => segments.add_lost(part, lost),
+            Message::Event(event) => segments.write_event(event.0, event.1),
             Message::Decision(_) => {}
         }
     }
 
     fn sync(&mut self) {
         self.segments.iter_mut().for_each(Segments::sync);
-        self.lines.iter_mut().for_each(Lines::sync);
+        self.record_files.iter_mut().for_each(RecordFiles::sync);
     }
 
     /// Records a clean shutdown.
     fn close(mut self) {
-        self.lines.iter_mut().for_each(Lines::sync);
+        self.record_files.iter_mut().for_each(RecordFiles::sync);
         if let Some(segments) = self.segments.take() {
             segments.close();
         }
@@ -188,16 +193,16 @@ mod tests {
 
     #[test]
     fn flush_completes_on_an_empty_queue_or_after_two_rounds() {
-        let wish = |flush, due, close| Wish { flush, due, close };
+        let requests = |flush, due, close| Requests { flush, due, close };
         let mut pending = Pending::default();
-        assert_eq!(pending.round(&wish(0, false, false), &Found::Something), (None, false));
-        assert_eq!(pending.round(&wish(1, true, false), &Found::Nothing), (Some(1), false));
+        assert_eq!(pending.round(&requests(0, false, false), &QueueState::Backlog), (None, false));
+        assert_eq!(pending.round(&requests(1, true, false), &QueueState::Empty), (Some(1), false));
         // Entries keep arriving, and a second flush is requested meanwhile.
-        assert_eq!(pending.round(&wish(2, true, false), &Found::Something), (None, false));
-        assert_eq!(pending.round(&wish(3, true, false), &Found::Something), (Some(2), false));
-        assert_eq!(pending.round(&wish(3, true, false), &Found::Something), (None, false));
-        assert_eq!(pending.round(&wish(3, true, true), &Found::Something), (Some(3), false));
-        assert_eq!(pending.round(&wish(3, false, true), &Found::Something), (None, true));
-        assert_eq!(Pending::default().round(&wish(3, false, true), &Found::Nothing), (None, true));
+        assert_eq!(pending.round(&requests(2, true, false), &QueueState::Backlog), (None, false));
+        assert_eq!(pending.round(&requests(3, true, false), &QueueState::Backlog), (Some(2), false));
+        assert_eq!(pending.round(&requests(3, true, false), &QueueState::Backlog), (None, false));
+        assert_eq!(pending.round(&requests(3, true, true), &QueueState::Backlog), (Some(3), false));
+        assert_eq!(pending.round(&requests(3, false, true), &QueueState::Backlog), (None, true));
+        assert_eq!(Pending::default().round(&requests(3, false, true), &QueueState::Empty), (None, true));
     }
 }

@@ -45,7 +45,7 @@ impl Shared {
 }
 
 /// The gossip actor's dependencies.
-pub(super) struct Parts {
+pub(super) struct Dependencies {
     pub(super) core: MeshCore,
     pub(super) tape: TapeOf<MeshCore>,
     pub(super) clock: Clock,
@@ -58,9 +58,9 @@ pub(super) struct Parts {
     pub(super) stats: Arc<MeshStats>,
     pub(super) events: EventSink,
     /// Receives addresses at which peers report another process with this node's name.
-    pub(super) rivals: mpsc::Sender<SocketAddr>,
-    /// This node has no seeds to join.
-    pub(super) alone: bool,
+    pub(super) conflicts: mpsc::Sender<SocketAddr>,
+    /// This node has no seeds other than itself.
+    pub(super) is_only_seed: bool,
     /// Stores a generation.
     pub(super) persist: Box<dyn Fn(Generation) + Send>,
 }
@@ -68,17 +68,17 @@ pub(super) struct Parts {
 pub(super) struct Gossip;
 
 pub(super) struct State {
-    parts: Parts,
+    deps: Dependencies,
     myself: ActorRef<Message>,
     deadline: watch::Sender<Option<Mono>>,
-    asked: u64,
+    last_exchange: u64,
     /// The last published node record.
     node: Option<NodeRecord>,
 }
 
 /// Channels for the exchange messages that one step produces.
 #[derive(Default)]
-struct Answers {
+struct ReplyChannels {
     reply: Option<oneshot::Sender<Vec<u8>>>,
     push: Option<oneshot::Sender<Vec<u8>>>,
 }
@@ -86,13 +86,13 @@ struct Answers {
 impl Actor for Gossip {
     type Msg = Message;
     type State = State;
-    type Arguments = Parts;
+    type Arguments = Dependencies;
 
-    async fn pre_start(&self, myself: ActorRef<Message>, parts: Parts) -> Result<State, ActorProcessingErr> {
+    async fn pre_start(&self, myself: ActorRef<Message>, deps: Dependencies) -> Result<State, ActorProcessingErr> {
         let deadline = watch::Sender::new(None);
-        tokio::spawn(wake(parts.clock, deadline.subscribe(), myself.clone()));
-        parts.shared.joined.store(parts.alone, Ordering::Relaxed);
-        Ok(State { parts, myself, deadline, asked: 0, node: None })
+        tokio::spawn(send_ticks(deps.clock, deadline.subscribe(), myself.clone()));
+        deps.shared.joined.store(deps.is_only_seed, Ordering::Relaxed);
+        Ok(State { deps, myself, deadline, last_exchange: 0, node: None })
     }
 
     async fn handle(
@@ -103,27 +103,27 @@ impl Actor for Gossip {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             // The permit is released after the input is processed.
-            Message::Input(input, _permit) => state.turn(input, Answers::default()),
+            Message::Input(input, _permit) => state.step(input, ReplyChannels::default()),
             Message::SyncAsked { from, bytes, reply, permit: _permit } => {
-                state.asked += 1;
-                let input = Input::SyncAsked { exchange: state.asked, from, bytes: Blob(bytes) };
-                state.turn(input, Answers { reply: Some(reply), push: None });
+                state.last_exchange += 1;
+                let input = Input::SyncAsked { exchange: state.last_exchange, from, bytes: Blob(bytes) };
+                state.step(input, ReplyChannels { reply: Some(reply), push: None });
             }
             Message::SyncReplied { exchange, from, bytes, push } => {
                 let input = Input::SyncReplied { exchange, from, bytes: Blob(bytes) };
-                state.turn(input, Answers { reply: None, push: Some(push) });
+                state.step(input, ReplyChannels { reply: None, push: Some(push) });
             }
             Message::Publish => {
-                for input in state.parts.latest.take() {
+                for input in state.deps.latest.take() {
                     match input {
                         Input::PublishNode(record) => state.publish_node(record),
-                        other => state.turn(other, Answers::default()),
+                        other => state.step(other, ReplyChannels::default()),
                     }
                 }
             }
             Message::Renewed { signer, certificate } => {
-                state.parts.signer = *signer;
-                state.parts.certificate = certificate;
+                state.deps.signer = *signer;
+                state.deps.certificate = certificate;
                 if let Some(record) = state.node.take() {
                     state.publish_node(record);
                 }
@@ -133,14 +133,14 @@ impl Actor for Gossip {
                 if matches!(view, View::Counts(_)) {
                     state.share_departures();
                 }
-                views::answer(&state.parts.core, state.parts.clock.now(), view);
+                views::respond(&state.deps.core, state.deps.clock.now(), view);
             }
             Message::Leave(done) => {
-                for packet in state.parts.core.farewell_packets() {
-                    state.carry_out(packet, &mut Answers::default());
+                for packet in state.deps.core.farewell_packets() {
+                    state.execute(packet, &mut ReplyChannels::default());
                 }
-                state.turn(Input::Leave, Answers::default());
-                state.parts.shared.left.store(true, Ordering::Relaxed);
+                state.step(Input::Leave, ReplyChannels::default());
+                state.deps.shared.left.store(true, Ordering::Relaxed);
                 // The receiver may be gone.
                 let _ = done.send(());
                 myself.stop(None);
@@ -153,74 +153,74 @@ impl Actor for Gossip {
 impl State {
     /// Publishes the node record with the certificate of the current signing key.
     fn publish_node(&mut self, record: NodeRecord) {
-        let record = NodeRecord { certificate: self.parts.certificate.clone(), ..record };
+        let record = NodeRecord { certificate: self.deps.certificate.clone(), ..record };
         self.node = Some(record.clone());
-        self.turn(Input::PublishNode(record), Answers::default());
+        self.step(Input::PublishNode(record), ReplyChannels::default());
     }
 
-    fn turn(&mut self, input: Input, mut answers: Answers) {
-        let now = self.parts.clock.now();
+    fn step(&mut self, input: Input, mut channels: ReplyChannels) {
+        let now = self.deps.clock.now();
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let mut outputs = Vec::new();
-            let turn = Turn::begin(&mut self.parts.tape, &self.parts.core, now, &input);
-            self.parts.core.step(now, input, &mut outputs);
+            let turn = Turn::begin(&mut self.deps.tape, &self.deps.core, now, &input);
+            self.deps.core.step(now, input, &mut outputs);
             turn.end(&outputs);
             if outputs.iter().any(|it| matches!(it, Output::Member { .. } | Output::Event(MeshEvent::Gone { .. }))) {
                 self.share_departures();
             }
             for output in outputs {
-                inputs.extend(self.carry_out(output, &mut answers));
+                inputs.extend(self.execute(output, &mut channels));
             }
         }
-        if self.parts.core.live_count() > 0 {
-            self.parts.shared.joined.store(true, Ordering::Relaxed);
+        if self.deps.core.live_count() > 0 {
+            self.deps.shared.joined.store(true, Ordering::Relaxed);
         }
-        let next = self.parts.core.deadline();
+        let next = self.deps.core.deadline();
         self.deadline.send_if_modified(|deadline| std::mem::replace(deadline, next) != next);
     }
 
     fn share_departures(&self) {
-        let departed = self.parts.core.members_that_left().cloned().collect();
-        *self.parts.shared.departed.lock().unwrap_or_else(PoisonError::into_inner) = departed;
+        let departed = self.deps.core.members_that_left().cloned().collect();
+        *self.deps.shared.departed.lock().unwrap_or_else(PoisonError::into_inner) = departed;
     }
 
     /// Performs one output. A signature is returned as the core's next input.
-    fn carry_out(&mut self, output: Output, answers: &mut Answers) -> Option<Input> {
-        let parts = &self.parts;
+    fn execute(&mut self, output: Output, channels: &mut ReplyChannels) -> Option<Input> {
+        let deps = &self.deps;
         match output {
-            Output::Packet { to, addr, bytes } => parts.peers.send(&to, addr, Bytes::from(bytes)),
+            Output::Packet { to, addr, bytes } => deps.peers.send(&to, addr, Bytes::from(bytes)),
             Output::SyncAsk { exchange, to, addr, bytes } => {
-                let peers = Arc::clone(&parts.peers);
-                let stats = Arc::clone(&parts.stats);
-                tokio::spawn(exchange::ask(peers, stats, self.myself.clone(), exchange, to, addr, bytes));
+                let peers = Arc::clone(&deps.peers);
+                let stats = Arc::clone(&deps.stats);
+                tokio::spawn(exchange::initiate(peers, stats, self.myself.clone(), exchange, to, addr, bytes));
             }
             // The receiver may have timed out.
-            Output::SyncReply { bytes, .. } => _ = answers.reply.take().map(|reply| reply.send(bytes)),
-            Output::SyncPush { bytes, .. } => _ = answers.push.take().map(|push| push.send(bytes)),
+            Output::SyncReply { bytes, .. } => _ = channels.reply.take().map(|reply| reply.send(bytes)),
+            Output::SyncPush { bytes, .. } => _ = channels.push.take().map(|push| push.send(bytes)),
             Output::Sign { kind, seq, bytes } => {
-                return Some(Input::Signed { kind, seq, signature: Blob(parts.signer.sign(&bytes)) });
+                return Some(Input::Signed { kind, seq, signature: Blob(deps.signer.sign(&bytes)) });
             }
-            Output::Event(event) => (parts.events)(event),
+            Output::Event(event) => (deps.events)(event),
             Output::Member { member, state } => {
                 match state {
-                    MemberState::Alive | MemberState::Suspect => parts.peers.up(&member.name, member.addr),
-                    MemberState::Down => parts.peers.down(&member.name),
+                    MemberState::Alive | MemberState::Suspect => deps.peers.mark_up(&member.name, member.addr),
+                    MemberState::Down => deps.peers.mark_down(&member.name),
                 }
-                let state = if parts.shared.has_left(&member.name) { "left" } else { state.as_str() };
+                let state = if deps.shared.has_left(&member.name) { "left" } else { state.as_str() };
                 tracing::info!(node = %member.name, generation = member.generation, state, "member");
             }
             Output::Renewed(identity) => {
                 tracing::warn!(generation = identity.generation, renewals = identity.renewals, "rejoined the mesh");
-                let before = parts.shared.generation.swap(identity.generation, Ordering::Relaxed);
+                let before = deps.shared.generation.swap(identity.generation, Ordering::Relaxed);
                 if before != identity.generation {
-                    (parts.persist)(identity.generation);
+                    (deps.persist)(identity.generation);
                 }
             }
             // One check at a time is enough, and the checks stop some time after startup.
-            Output::Rival { addr } => _ = parts.rivals.try_send(addr),
+            Output::Rival { addr } => _ = deps.conflicts.try_send(addr),
             Output::Refused { reason, from } => {
-                parts.stats.count_refusal(reason);
+                deps.stats.count_refusal(reason);
                 tracing::debug!(%reason, from = from.as_ref().map(NodeName::as_str), "mesh input refused");
             }
         }
@@ -229,8 +229,8 @@ impl State {
 }
 
 /// Sends the actor a tick at each of the core's deadlines.
-async fn wake(clock: Clock, mut deadline: watch::Receiver<Option<Mono>>, actor: ActorRef<Message>) {
-    let one = Arc::new(Semaphore::new(1));
+async fn send_ticks(clock: Clock, mut deadline: watch::Receiver<Option<Mono>>, actor: ActorRef<Message>) {
+    let in_flight = Arc::new(Semaphore::new(1));
     loop {
         let due = *deadline.borrow_and_update();
         let sleep = async {
@@ -247,11 +247,11 @@ async fn wake(clock: Clock, mut deadline: watch::Receiver<Option<Mono>>, actor: 
             }
             () = sleep => {
                 // One tick at a time: wait until this one is processed.
-                let Ok(permit) = Arc::clone(&one).acquire_owned().await else { return };
+                let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
                 if actor.cast(Message::Input(Input::Tick, Some(permit))).is_err() {
                     return;
                 }
-                let Ok(_dealt_with) = one.acquire().await else { return };
+                let Ok(_processed) = in_flight.acquire().await else { return };
             }
         }
     }

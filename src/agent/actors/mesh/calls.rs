@@ -1,4 +1,4 @@
-//! Unary RPCs to a peer: on the shared stream (`Line`) if it accepts the call, or else on a new stream.
+//! Unary RPCs to a peer: on the shared stream if it accepts the call, or else on a new stream.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::io::net::Connection;
 struct Failed {
     error: StreamError,
     /// The peer's current incarnation did not receive the call, so a retry is safe.
-    is_unheard: bool,
+    is_retryable: bool,
 }
 
 /// Sends `call`, which starts with its kind byte, and returns a response of at most `limit` bytes. Retries once on a
@@ -24,30 +24,30 @@ pub(super) async fn call(
 ) -> Result<Vec<u8>, StreamError> {
     let mut is_first = true;
     loop {
-        match once(peers, node, call, limit).await {
-            Err(Failed { is_unheard: true, .. }) if is_first => is_first = false,
-            answer => return answer.map_err(|failed| failed.error),
+        match attempt(peers, node, call, limit).await {
+            Err(Failed { is_retryable: true, .. }) if is_first => is_first = false,
+            response => return response.map_err(|failed| failed.error),
         }
     }
 }
 
-async fn once(peers: &Arc<Peers>, node: &NodeName, call: &[u8], limit: usize) -> Result<Vec<u8>, Failed> {
-    let failed = |connection: &Connection, error| Failed { error, is_unheard: connection.is_of_earlier_life() };
-    if let Some(shared) = peers.line(node)
-        && let Some(answer) = shared.line.call(call)
+async fn attempt(peers: &Arc<Peers>, node: &NodeName, call: &[u8], limit: usize) -> Result<Vec<u8>, Failed> {
+    let failed = |connection: &Connection, error| Failed { error, is_retryable: connection.is_of_earlier_life() };
+    if let Some(shared) = peers.rpc_channel(node)
+        && let Some(response) = shared.stream.call(call)
     {
-        let answer = answer.await.ok().filter(|answer| (1..=limit).contains(&answer.len()));
-        return answer
+        let response = response.await.ok().filter(|response| (1..=limit).contains(&response.len()));
+        return response
             .ok_or_else(|| failed(&shared.connection, StreamError("no response on the shared stream".to_owned())));
     }
     // Boxed, so that this rare path does not enlarge every call's future.
-    let alone = Box::pin(async {
+    let own_stream = Box::pin(async {
         let Some(connection) = peers.to_member(node).await else {
-            return Err(Failed { error: StreamError("no connection".to_owned()), is_unheard: false });
+            return Err(Failed { error: StreamError("no connection".to_owned()), is_retryable: false });
         };
         on_own_stream(&connection, call, limit).await.map_err(|error| failed(&connection, error))
     });
-    alone.await
+    own_stream.await
 }
 
 async fn on_own_stream(connection: &Connection, call: &[u8], limit: usize) -> Result<Vec<u8>, StreamError> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ractor::ActorRef;
 use tokio::sync::oneshot;
 
-use super::frames::{StreamError, kind_of, most, read_bytes, within, write_message, write_question};
+use super::frames::{StreamError, kind_of, read_bytes, sync_limit, with_timeout, write_message, write_request};
 use super::message::Message;
 use super::peers::Peers;
 use super::stats::{MeshStats, TrafficKind};
@@ -14,7 +14,7 @@ use crate::base::model::NodeName;
 use crate::cores::mesh::Input;
 
 /// Sends the request, passes the response to the actor, and sends the actor's final message.
-pub(super) async fn ask(
+pub(super) async fn initiate(
     peers: Arc<Peers>,
     stats: Arc<MeshStats>,
     actor: ActorRef<Message>,
@@ -40,15 +40,15 @@ async fn attempt(
     bytes: Vec<u8>,
 ) -> Result<(), StreamError> {
     // A peer may be slow to respond, to admit a stream, or to read.
-    let (connection, mut send, mut receive) = within(async {
+    let (connection, mut send, mut receive) = with_timeout(async {
         let connection = peers.to(to, addr).await?;
         let (mut send, receive) = connection.quinn().open_bi().await.map_err(StreamError::broken)?;
-        write_question(&mut send, kind_of(&bytes), &bytes).await?;
+        write_request(&mut send, kind_of(&bytes), &bytes).await?;
         Ok((connection, send, receive))
     })
     .await?;
     stats.sent(TrafficKind::Sync, bytes.len());
-    let reply = read_bytes(&mut receive, most(kind_of(&bytes))).await?;
+    let reply = read_bytes(&mut receive, sync_limit(kind_of(&bytes))).await?;
     stats.received(TrafficKind::Sync, reply.len());
 
     let (push, more) = oneshot::channel();

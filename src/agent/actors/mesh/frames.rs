@@ -13,7 +13,7 @@ use crate::cores::mesh::{Form, MAX_NAMED_SYNC, MAX_SYNC, first};
 use crate::io::net::frame::{FrameError, put_frame, read_frame, write_frame};
 
 /// Timeout for one message.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A stream's purpose, sent as its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,12 +21,12 @@ pub(super) enum Kind {
     Hello = 1,
     Sync = 2,
     Lease = 3,
-    /// See [`super::questions`].
+    /// See [`super::requests`].
     Json = 4,
     /// As [`Sync`](Self::Sync), with named fields. The first release closes such a stream.
     Named = 5,
-    /// See [`super::line`].
-    Line = 6,
+    /// See [`super::shared_stream`].
+    SharedStream = 6,
 }
 
 /// The stream kind that matches an exchange message's encoding.
@@ -39,7 +39,7 @@ pub(super) fn kind_of(message: &[u8]) -> Kind {
 
 impl Kind {
     pub(super) fn from_byte(byte: u8) -> Option<Self> {
-        let all = [Self::Hello, Self::Sync, Self::Lease, Self::Json, Self::Named, Self::Line];
+        let all = [Self::Hello, Self::Sync, Self::Lease, Self::Json, Self::Named, Self::SharedStream];
         all.into_iter().find(|kind| *kind as u8 == byte)
     }
 }
@@ -73,21 +73,21 @@ impl Wire for HelloReply {
 }
 
 /// The size limit of an exchange message, in bytes.
-pub(super) fn most(kind: Kind) -> usize {
+pub(super) fn sync_limit(kind: Kind) -> usize {
     if kind == Kind::Named { MAX_NAMED_SYNC } else { MAX_SYNC }
 }
 
 /// Writes a request's kind and first message in one write.
-pub(super) async fn write_question(
+pub(super) async fn write_request(
     stream: &mut (impl AsyncWrite + Unpin),
     kind: Kind,
     message: &[u8],
 ) -> Result<(), StreamError> {
-    stream.write_all(&question(kind, message)?).await.map_err(StreamError::broken)
+    stream.write_all(&encode_request(kind, message)?).await.map_err(StreamError::broken)
 }
 
 /// Encodes a request's kind and first message.
-pub(super) fn question(kind: Kind, message: &[u8]) -> Result<Vec<u8>, StreamError> {
+pub(super) fn encode_request(kind: Kind, message: &[u8]) -> Result<Vec<u8>, StreamError> {
     let mut bytes = Vec::with_capacity(message.len() + 5);
     bytes.push(kind as u8);
     put_frame(&mut bytes, message).map_err(StreamError::broken)?;
@@ -95,16 +95,16 @@ pub(super) fn question(kind: Kind, message: &[u8]) -> Result<Vec<u8>, StreamErro
 }
 
 pub(super) async fn read_kind(stream: &mut (impl AsyncRead + Unpin)) -> Result<Kind, StreamError> {
-    let byte = within(async { stream.read_u8().await.map_err(StreamError::broken) }).await?;
+    let byte = with_timeout(async { stream.read_u8().await.map_err(StreamError::broken) }).await?;
     Kind::from_byte(byte).ok_or_else(|| StreamError(format!("request of unknown kind {byte}")))
 }
 
 pub(super) async fn write_message(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), StreamError> {
-    within(async { write_frame(stream, bytes).await.map_err(StreamError::broken) }).await
+    with_timeout(async { write_frame(stream, bytes).await.map_err(StreamError::broken) }).await
 }
 
 pub(super) async fn read_bytes(stream: &mut (impl AsyncRead + Unpin), limit: usize) -> Result<Vec<u8>, StreamError> {
-    within(async { read_frame(stream, limit).await.map_err(StreamError::broken) }).await
+    with_timeout(async { read_frame(stream, limit).await.map_err(StreamError::broken) }).await
 }
 
 /// As [`read_bytes`], but returns `None` at the end of the stream.
@@ -112,7 +112,7 @@ pub(super) async fn read_bytes_or_end(
     stream: &mut (impl AsyncRead + Unpin),
     limit: usize,
 ) -> Result<Option<Vec<u8>>, StreamError> {
-    within(async {
+    with_timeout(async {
         match read_frame(stream, limit).await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(FrameError::Ended) => Ok(None),
@@ -130,7 +130,7 @@ pub(super) async fn read_message<T: Wire>(stream: &mut (impl AsyncRead + Unpin))
 /// is shortened there and follows in full in a second frame, which agents of the first release do not read.
 pub(super) fn lease_call(call: &LeaseCall) -> Result<(Vec<u8>, usize), StreamError> {
     let message = codec::encode(&first::Call::from(call.clone())).map_err(StreamError::broken)?;
-    let mut bytes = question(Kind::Lease, &message)?;
+    let mut bytes = encode_request(Kind::Lease, &message)?;
     if let LeaseCall::Ask(ask) = call
         && ask.request_id.as_str().len() > first::MAX_REQUEST
     {
@@ -185,9 +185,9 @@ impl StreamError {
     }
 }
 
-/// Applies the [`PATIENCE`] timeout.
-pub(super) async fn within<T>(what: impl Future<Output = Result<T, StreamError>>) -> Result<T, StreamError> {
-    tokio::time::timeout(PATIENCE, what).await.unwrap_or_else(|_| Err(StreamError("timeout".to_owned())))
+/// Fails `future` after [`MESSAGE_TIMEOUT`].
+pub(super) async fn with_timeout<T>(future: impl Future<Output = Result<T, StreamError>>) -> Result<T, StreamError> {
+    tokio::time::timeout(MESSAGE_TIMEOUT, future).await.unwrap_or_else(|_| Err(StreamError("timeout".to_owned())))
 }
 
 #[cfg(test)]
@@ -293,9 +293,9 @@ mod tests {
             (granted("d1.5.7", 8, None), "lease.id: found d1.5.7"),
             (granted("d0.5.7", 9, None), "lease.kv_bytes: found 9, allowed 8"),
         ];
-        for (reply, words) in wrong {
+        for (reply, expected) in wrong {
             let error = check_reply(&node, &ask, &reply).unwrap_err().to_string();
-            assert!(error.starts_with(words), "{error}");
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 
@@ -325,17 +325,17 @@ mod tests {
 
             assert_eq!(read_call(&mut stream).await.unwrap().0, call);
         }
-        let stands = |name: &str| codec::encode(&Call::from(ask(name))).unwrap();
-        assert_ne!(stands(&format!("{}a", "[".repeat(200))), stands(&format!("{}b", "[".repeat(200))));
+        let encoded = |name: &str| codec::encode(&Call::from(ask(name))).unwrap();
+        assert_ne!(encoded(&format!("{}a", "[".repeat(200))), encoded(&format!("{}b", "[".repeat(200))));
     }
 
     #[tokio::test]
     async fn unknown_kind_or_oversized_message_is_refused() {
         let mut unknown: &[u8] = &[9];
         assert!(read_kind(&mut unknown).await.unwrap_err().to_string().contains("unknown kind 9"));
-        let mut question = Vec::new();
-        write_question(&mut question, Kind::Hello, &[0; 200]).await.unwrap();
-        let mut stream = &question[..];
+        let mut request = Vec::new();
+        write_request(&mut request, Kind::Hello, &[0; 200]).await.unwrap();
+        let mut stream = &request[..];
         assert_eq!(read_kind(&mut stream).await.unwrap(), Kind::Hello);
         assert!(read_message::<Hello>(&mut stream).await.is_err());
     }

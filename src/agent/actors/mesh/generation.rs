@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::Path;
 
 use super::MeshStartError;
-use super::seeds::Seen;
+use super::seeds::SeedReport;
 use crate::base::model::Generation;
 use crate::cores::mesh::MAX_AHEAD_MS;
 
@@ -13,11 +13,11 @@ const FILE: &str = "generation";
 /// Returns `max(persisted + 1, now, highest seen + 1)`, and stores it first. `now` is the latest of this node's clock
 /// and its peers' clocks. Peers' values are capped at `MAX_AHEAD_MS` ahead, because peers would refuse a larger
 /// generation: one faulty peer must not lock this node out.
-pub(super) fn next(data_dir: Option<&Path>, now_ms: u64, seen: Seen) -> Result<Generation, MeshStartError> {
+pub(super) fn next(data_dir: Option<&Path>, now_ms: u64, seen: SeedReport) -> Result<Generation, MeshStartError> {
     let above = |number: Option<Generation>| number.map_or(0, |number| number.saturating_add(1));
-    let told = seen.wall_ms.max(above(seen.life)).min(now_ms.saturating_add(MAX_AHEAD_MS));
-    let Some(data_dir) = data_dir else { return Ok(now_ms.max(told)) };
-    let generation = now_ms.max(above(read(data_dir)?)).max(told);
+    let from_peers = seen.wall_ms.max(above(seen.generation)).min(now_ms.saturating_add(MAX_AHEAD_MS));
+    let Some(data_dir) = data_dir else { return Ok(now_ms.max(from_peers)) };
+    let generation = now_ms.max(above(read(data_dir)?)).max(from_peers);
     write(data_dir, generation)?;
     Ok(generation)
 }
@@ -53,7 +53,8 @@ mod tests {
     #[test]
     fn generation_is_the_maximum_of_clock_stored_and_seen() {
         let dir = tempfile::tempdir().unwrap();
-        let next = |now_ms, life, wall_ms| next(Some(dir.path()), now_ms, Seen { life, wall_ms }).unwrap();
+        let next =
+            |now_ms, generation, wall_ms| next(Some(dir.path()), now_ms, SeedReport { generation, wall_ms }).unwrap();
         assert_eq!(next(100, None, 0), 100);
         assert_eq!(next(50, None, 0), 101);
         assert_eq!(next(50, Some(700), 0), 701);
@@ -63,9 +64,11 @@ mod tests {
 
     #[test]
     fn values_from_peers_are_capped() {
-        for lie in [Seen { life: Some(u64::MAX), wall_ms: 0 }, Seen { life: None, wall_ms: u64::MAX }] {
+        for faulty in
+            [SeedReport { generation: Some(u64::MAX), wall_ms: 0 }, SeedReport { generation: None, wall_ms: u64::MAX }]
+        {
             let dir = tempfile::tempdir().unwrap();
-            assert_eq!(next(Some(dir.path()), 100, lie).unwrap(), 100 + MAX_AHEAD_MS);
+            assert_eq!(next(Some(dir.path()), 100, faulty).unwrap(), 100 + MAX_AHEAD_MS);
         }
     }
 
@@ -75,9 +78,9 @@ mod tests {
         let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/release-57d8bda/data_dir").join(FILE);
         let dir = tempfile::tempdir().unwrap();
         std::fs::copy(&stored, dir.path().join(FILE)).unwrap();
-        let life = read(dir.path()).unwrap().unwrap();
-        assert_eq!(next(Some(dir.path()), 100, Seen::default()).unwrap(), life + 1);
-        write(dir.path(), life).unwrap();
+        let generation = read(dir.path()).unwrap().unwrap();
+        assert_eq!(next(Some(dir.path()), 100, SeedReport::default()).unwrap(), generation + 1);
+        write(dir.path(), generation).unwrap();
         assert_eq!(std::fs::read(dir.path().join(FILE)).unwrap(), std::fs::read(&stored).unwrap());
     }
 
@@ -86,7 +89,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), "x").unwrap();
         assert!(
-            next(Some(dir.path()), 1, Seen::default())
+            next(Some(dir.path()), 1, SeedReport::default())
                 .unwrap_err()
                 .to_string()
                 .contains("generation does not contain a number")

@@ -11,15 +11,15 @@ pub trait LeaseServer: Send + Sync + 'static {
     /// Runs on the mesh's thread, or on the runtime that started the mesh.
     fn call<'a>(&'a self, from: &'a NodeName, call: LeaseCall) -> BoxFuture<'a, LeaseCallReply>;
 
-    /// Handles a JSON request with one response or a stream of them. `answers` closes when the caller is gone. An
+    /// Handles a JSON request with one response or a stream of them. `responses` closes when the caller is gone. An
     /// unknown request gets no response, which is the default.
     fn answer<'a>(
         &'a self,
         from: &'a NodeName,
-        question: Vec<u8>,
-        answers: mpsc::Sender<Vec<u8>>,
+        request: Vec<u8>,
+        responses: mpsc::Sender<Vec<u8>>,
     ) -> BoxFuture<'a, ()> {
-        let _ = (from, question, answers);
+        let _ = (from, request, responses);
         Box::pin(std::future::ready(()))
     }
 }

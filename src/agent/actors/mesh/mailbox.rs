@@ -38,26 +38,26 @@ impl Mailbox {
     }
 
     /// Waits for a permit.
-    pub(super) async fn room(&self) -> Option<OwnedSemaphorePermit> {
+    pub(super) async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.others).acquire_owned().await.ok()
     }
 }
 
 /// This node's unpublished records. Only the latest of each kind is kept until the actor takes it.
 #[derive(Debug, Default)]
-pub(super) struct Latest(Mutex<Waiting>);
+pub(super) struct Latest(Mutex<Pending>);
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct Pending {
     node: Option<NodeRecord>,
     load: Option<LoadRecord>,
     paths: Option<Vec<PathsRecord>>,
     host: Option<HostRecord>,
     /// The latest host record, kept because its orders and its other fields are updated separately.
-    said: HostRecord,
+    last_host: HostRecord,
 }
 
-impl Waiting {
+impl Pending {
     fn is_empty(&self) -> bool {
         self.node.is_none() && self.load.is_none() && self.paths.is_none() && self.host.is_none()
     }
@@ -66,15 +66,15 @@ impl Waiting {
 impl Latest {
     /// Stores a record to publish. Returns whether the actor must be woken.
     pub(super) fn put(&self, input: Input) -> bool {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let was_empty = waiting.is_empty();
+        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let was_empty = pending.is_empty();
         match input {
-            Input::PublishNode(record) => waiting.node = Some(record),
-            Input::PublishLoad(record) => waiting.load = Some(record),
-            Input::PublishPaths(chunks) => waiting.paths = Some(chunks),
+            Input::PublishNode(record) => pending.node = Some(record),
+            Input::PublishLoad(record) => pending.load = Some(record),
+            Input::PublishPaths(chunks) => pending.paths = Some(chunks),
             Input::PublishHost(record) => {
-                waiting.said = HostRecord { orders: std::mem::take(&mut waiting.said.orders), ..record };
-                waiting.host = Some(waiting.said.clone());
+                pending.last_host = HostRecord { orders: std::mem::take(&mut pending.last_host.orders), ..record };
+                pending.host = Some(pending.last_host.clone());
             }
             // Other inputs come from the network, through `Mailbox`.
             _ => return false,
@@ -84,21 +84,21 @@ impl Latest {
 
     /// As `put`, for the orders in the host record.
     pub(super) fn put_orders(&self, orders: Vec<Order>) -> bool {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if waiting.said.orders == orders {
+        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if pending.last_host.orders == orders {
             return false;
         }
-        let was_empty = waiting.is_empty();
-        waiting.said.orders = orders;
-        waiting.host = Some(waiting.said.clone());
+        let was_empty = pending.is_empty();
+        pending.last_host.orders = orders;
+        pending.host = Some(pending.last_host.clone());
         was_empty
     }
 
     pub(super) fn take(&self) -> Vec<Input> {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let node = waiting.node.take().map(Input::PublishNode);
-        let load = waiting.load.take().map(Input::PublishLoad);
-        let paths = waiting.paths.take().map(Input::PublishPaths);
-        node.into_iter().chain(load).chain(paths).chain(waiting.host.take().map(Input::PublishHost)).collect()
+        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let node = pending.node.take().map(Input::PublishNode);
+        let load = pending.load.take().map(Input::PublishLoad);
+        let paths = pending.paths.take().map(Input::PublishPaths);
+        node.into_iter().chain(load).chain(paths).chain(pending.host.take().map(Input::PublishHost)).collect()
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::frames::StreamError;
-use super::line::Line;
+use super::shared_stream::SharedStream;
 use super::stats::{Drops, MeshStats, TrafficKind};
 use crate::base::model::NodeName;
 use crate::io::net::{Connection, Endpoint, EndpointCounters};
@@ -21,7 +21,7 @@ const MAX_BACKLOG: usize = 16;
 /// Maximum peers in the table.
 const MAX_PEERS: usize = crate::cores::mesh::MAX_MEMBERS;
 /// Two connections opened within this time count as a simultaneous dial.
-const DUEL: Duration = Duration::from_secs(2);
+const SIMULTANEOUS_DIAL: Duration = Duration::from_secs(2);
 /// Grace period in which a redundant connection may finish its streams.
 const GRACE: Duration = Duration::from_secs(3);
 /// Backoff after a failed dial.
@@ -40,25 +40,25 @@ pub(super) struct Peers {
 
 struct Peer {
     addr: Option<SocketAddr>,
-    up: bool,
+    is_up: bool,
     connection: watch::Sender<Dial>,
     since: Instant,
     initiator: NodeName,
     backlog: VecDeque<Bytes>,
     /// The connection's shared RPC stream, opened at the first call.
-    line: Option<Arc<Lined>>,
+    rpc_channel: Option<Arc<RpcChannel>>,
 }
 
 /// A connection and its shared RPC stream.
-pub(super) struct Lined {
+pub(super) struct RpcChannel {
     pub(super) connection: Connection,
-    pub(super) line: Arc<Line>,
+    pub(super) stream: Arc<SharedStream>,
 }
 
 #[derive(Clone)]
 enum Dial {
-    No { failed: Option<Instant> },
-    Under,
+    Idle { failed: Option<Instant> },
+    InProgress,
     Open(Connection),
 }
 
@@ -74,26 +74,28 @@ impl Peers {
     }
 
     /// Records a live member's address, and dials it if necessary.
-    pub(super) fn up(self: &Arc<Self>, name: &NodeName, addr: SocketAddr) {
+    pub(super) fn mark_up(self: &Arc<Self>, name: &NodeName, addr: SocketAddr) {
         let mut table = self.lock();
         if let Some(peer) = entry(&mut table, name) {
             let moved = peer.addr.replace(addr).is_some_and(|old| old != addr);
-            peer.up = true;
+            peer.is_up = true;
             if moved && peer.open().is_some_and(|connection| connection.remote() != addr) {
                 // That connection leads to an earlier incarnation.
-                peer.line = None;
-                peer.connection.send_replace(Dial::No { failed: None });
+                peer.rpc_channel = None;
+                peer.connection.send_replace(Dial::Idle { failed: None });
             }
             self.dial(name, peer);
         }
     }
 
     /// Marks a member as down, so that it gets no calls. Evicts earlier down members that have no connection.
-    pub(super) fn down(&self, name: &NodeName) {
+    pub(super) fn mark_down(&self, name: &NodeName) {
         let mut table = self.lock();
-        table.retain(|_, peer| peer.up || peer.open().is_some() || matches!(*peer.connection.borrow(), Dial::Under));
+        table.retain(|_, peer| {
+            peer.is_up || peer.open().is_some() || matches!(*peer.connection.borrow(), Dial::InProgress)
+        });
         if let Some(peer) = table.get_mut(name) {
-            peer.up = false;
+            peer.is_up = false;
             peer.backlog.clear();
         }
     }
@@ -118,7 +120,7 @@ impl Peers {
     pub(super) async fn to_member(self: &Arc<Self>, to: &NodeName) -> Option<Connection> {
         let opening = {
             let mut table = self.lock();
-            let peer = table.get_mut(to).filter(|peer| peer.up)?;
+            let peer = table.get_mut(to).filter(|peer| peer.is_up)?;
             if let Some(connection) = peer.open() {
                 return Some(connection);
             }
@@ -130,19 +132,19 @@ impl Peers {
 
     /// The shared stream to a live member that is connected. The first caller's runtime drives it, so that the mesh's
     /// thread is woken once per batch of calls.
-    pub(super) fn line(&self, to: &NodeName) -> Option<Arc<Lined>> {
+    pub(super) fn rpc_channel(&self, to: &NodeName) -> Option<Arc<RpcChannel>> {
         let mut table = self.lock();
-        let peer = table.get_mut(to).filter(|peer| peer.up)?;
-        if peer.line.as_ref().is_none_or(|shared| !shared.connection.is_open()) {
+        let peer = table.get_mut(to).filter(|peer| peer.is_up)?;
+        if peer.rpc_channel.as_ref().is_none_or(|shared| !shared.connection.is_open()) {
             let connection = peer.open()?;
             let (quinn, to) = (connection.quinn().clone(), to.clone());
-            let (line, carry) = Line::new(async move { Ok(quinn.open_bi().await?) });
+            let (stream, driver) = SharedStream::new(async move { Ok(quinn.open_bi().await?) });
             tokio::spawn(async move {
-                carry.await.inspect_err(|error| tracing::debug!(%to, %error, "shared stream failed"))
+                driver.await.inspect_err(|error| tracing::debug!(%to, %error, "shared stream failed"))
             });
-            peer.line = Some(Arc::new(Lined { connection, line }));
+            peer.rpc_channel = Some(Arc::new(RpcChannel { connection, stream }));
         }
-        peer.line.clone()
+        peer.rpc_channel.clone()
     }
 
     /// The connection to the named node, dialled at `addr` if necessary.
@@ -176,14 +178,14 @@ impl Peers {
         // The reader lives as long as the mesh, so this fails only if it is far behind. The peer will dial again.
         if self.opened.try_send(connection.clone()).is_err() {
             self.stats.count_drop(Drops::Dial);
-            self.failed(connection.peer());
+            self.mark_dial_failed(connection.peer());
             return connection.close("too many connections at once");
         }
         let mut table = self.lock();
         let Some(peer) = entry(&mut table, connection.peer()) else { return };
         let old = peer.open();
-        let duel = peer.since.elapsed() < DUEL && peer.initiator < *initiator;
-        let keep_old = duel && old.as_ref().is_some_and(|old| old.remote() == connection.remote());
+        let is_simultaneous = peer.since.elapsed() < SIMULTANEOUS_DIAL && peer.initiator < *initiator;
+        let keep_old = is_simultaneous && old.as_ref().is_some_and(|old| old.remote() == connection.remote());
         let surplus = if keep_old { Some(connection) } else { peer.replace(connection, initiator) };
         if let Some(connection) = peer.open().filter(|_| !keep_old) {
             for packet in peer.backlog.drain(..) {
@@ -202,30 +204,30 @@ impl Peers {
         let Some(addr) = peer.addr else { return };
         match &*peer.connection.borrow() {
             Dial::Open(connection) if connection.is_open() => return,
-            Dial::Under => return,
-            Dial::No { failed: Some(at) } if at.elapsed() < REDIAL => return,
-            Dial::No { .. } | Dial::Open(_) => {}
+            Dial::InProgress => return,
+            Dial::Idle { failed: Some(at) } if at.elapsed() < REDIAL => return,
+            Dial::Idle { .. } | Dial::Open(_) => {}
         }
-        peer.connection.send_replace(Dial::Under);
+        peer.connection.send_replace(Dial::InProgress);
         let (peers, name) = (Arc::clone(self), name.clone());
         self.runtime.spawn(async move {
             match peers.endpoint.connect(addr, Some(&name)).await {
                 Ok(connection) => peers.adopt(connection, &peers.me),
                 Err(error) => {
                     tracing::debug!(peer = %name, %addr, %error, "connect failed");
-                    peers.failed(&name);
+                    peers.mark_dial_failed(&name);
                 }
             }
         });
     }
 
-    fn failed(&self, name: &NodeName) {
+    fn mark_dial_failed(&self, name: &NodeName) {
         if let Some(peer) = self.lock().get_mut(name) {
             peer.backlog.clear();
             peer.connection.send_if_modified(|dial| {
-                let failed = matches!(dial, Dial::Under);
+                let failed = matches!(dial, Dial::InProgress);
                 if failed {
-                    *dial = Dial::No { failed: Some(Instant::now()) };
+                    *dial = Dial::Idle { failed: Some(Instant::now()) };
                 }
                 failed
             });
@@ -276,7 +278,7 @@ impl Peer {
         let old = self.open();
         self.since = Instant::now();
         self.initiator = initiator.clone();
-        self.line = None;
+        self.rpc_channel = None;
         self.connection.send_replace(Dial::Open(connection));
         old
     }
@@ -284,17 +286,17 @@ impl Peer {
 
 fn entry<'a>(table: &'a mut BTreeMap<NodeName, Peer>, name: &NodeName) -> Option<&'a mut Peer> {
     if table.len() >= MAX_PEERS && !table.contains_key(name) {
-        let gone = table.iter().find(|(_, peer)| !peer.up && peer.open().is_none()).map(|(name, _)| name.clone())?;
+        let gone = table.iter().find(|(_, peer)| !peer.is_up && peer.open().is_none()).map(|(name, _)| name.clone())?;
         table.remove(&gone);
     }
     let new = || Peer {
         addr: None,
-        up: false,
-        connection: watch::Sender::new(Dial::No { failed: None }),
+        is_up: false,
+        connection: watch::Sender::new(Dial::Idle { failed: None }),
         since: Instant::now(),
         initiator: name.clone(),
         backlog: VecDeque::new(),
-        line: None,
+        rpc_channel: None,
     };
     Some(table.entry(name.clone()).or_insert_with(new))
 }
@@ -303,8 +305,8 @@ async fn opened(mut opening: watch::Receiver<Dial>) -> Option<Connection> {
     loop {
         match &*opening.borrow_and_update() {
             Dial::Open(connection) if connection.is_open() => return Some(connection.clone()),
-            Dial::Under => {}
-            Dial::No { .. } | Dial::Open(_) => return None,
+            Dial::InProgress => {}
+            Dial::Idle { .. } | Dial::Open(_) => return None,
         }
         opening.changed().await.ok()?;
     }

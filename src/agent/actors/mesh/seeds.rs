@@ -11,7 +11,7 @@ use ractor::ActorRef;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::MeshStartError;
-use super::frames::{Hello, HelloReply, Kind, PATIENCE, StreamError, read_message, write_question};
+use super::frames::{Hello, HelloReply, Kind, MESSAGE_TIMEOUT, StreamError, read_message, write_request};
 use super::mailbox::Mailbox;
 use super::message::Message;
 use super::peers::Peers;
@@ -22,18 +22,18 @@ use crate::cores::mesh::Input;
 use crate::io::net::{Connection, Endpoint, HostPort, NetError, reaches};
 
 /// Timeout for the seeds' responses at startup.
-const START_PATIENCE: Duration = Duration::from_secs(1);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for connecting to a process that is reported to have this node's name.
-const HOLDER_PATIENCE: Duration = Duration::from_millis(400);
+const HOLDER_TIMEOUT: Duration = Duration::from_millis(400);
 /// Initial and maximum backoff for a seed that does not respond.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// The backoff stays at or below `.0` for the first `.1` without a seed. A headless Service gets its addresses only as
 /// its pods start.
 const EAGER_RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 /// Interval between lookups of a connected seed.
-const LOOK: Duration = Duration::from_secs(10);
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between checks that a seed's connection is open.
-const CHECK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The address that Debian's /etc/hosts gives the host's own name.
 const DEBIAN_HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1));
 /// Maximum addresses tried for one seed.
@@ -43,13 +43,13 @@ const HEAD_START: Duration = Duration::from_millis(200);
 
 /// This node's own addresses, so that it does not mistake itself for a peer.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Own {
+pub(super) struct OwnAddrs {
     pub(super) advertised: SocketAddr,
     pub(super) bound: SocketAddr,
 }
 
-impl Own {
-    pub(super) fn is(&self, addr: SocketAddr) -> bool {
+impl OwnAddrs {
+    pub(super) fn contains(&self, addr: SocketAddr) -> bool {
         let bound = self.bound.ip();
         let here = |ip: IpAddr| reaches(bound, ip) && std::net::UdpSocket::bind((ip, 0)).is_ok();
         let listens = bound == addr.ip() || bound.is_unspecified() && here(addr.ip());
@@ -59,9 +59,9 @@ impl Own {
 
 /// Untrusted values that the seeds reported to a starting node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Seen {
+pub(super) struct SeedReport {
     /// The latest generation of its name.
-    pub(super) life: Option<Generation>,
+    pub(super) generation: Option<Generation>,
     /// The latest of their clocks, in milliseconds since the Unix epoch.
     pub(super) wall_ms: u64,
 }
@@ -69,7 +69,7 @@ pub(super) struct Seen {
 /// A node that is starting.
 pub(super) struct Starting<'a> {
     pub(super) me: &'a NodeName,
-    pub(super) own: Own,
+    pub(super) own: OwnAddrs,
     pub(super) endpoint: &'a Endpoint,
     pub(super) seeds: &'a [HostPort],
 }
@@ -79,58 +79,59 @@ impl Starting<'_> {
     ///
     /// # Errors
     /// A process of the same name is running.
-    pub(super) async fn seen(&self) -> Result<Seen, MeshStartError> {
-        let nothing = || Ok(Seen::default());
-        let ask = async |seed: &HostPort| timeout(START_PATIENCE, self.ask(seed)).await.unwrap_or_else(|_| nothing());
-        let mut seen = Seen::default();
-        for answer in join_all(self.seeds.iter().map(ask)).await {
-            let Seen { life, wall_ms } = answer?;
-            seen = Seen { life: seen.life.max(life), wall_ms: seen.wall_ms.max(wall_ms) };
+    pub(super) async fn query_seeds(&self) -> Result<SeedReport, MeshStartError> {
+        let nothing = || Ok(SeedReport::default());
+        let query =
+            async |seed: &HostPort| timeout(STARTUP_TIMEOUT, self.query_seed(seed)).await.unwrap_or_else(|_| nothing());
+        let mut seen = SeedReport::default();
+        for response in join_all(self.seeds.iter().map(query)).await {
+            let SeedReport { generation, wall_ms } = response?;
+            seen = SeedReport { generation: seen.generation.max(generation), wall_ms: seen.wall_ms.max(wall_ms) };
         }
         Ok(seen)
     }
 
     /// Whether every seed resolves only to this node.
-    pub(super) async fn alone(&self) -> bool {
+    pub(super) async fn is_only_seed(&self) -> bool {
         for seed in self.seeds {
-            let addrs = timeout(START_PATIENCE, resolve(seed, self.own)).await.unwrap_or_default();
-            if addrs.is_empty() || !addrs.into_iter().all(|addr| self.own.is(addr)) {
+            let addrs = timeout(STARTUP_TIMEOUT, resolve(seed, self.own)).await.unwrap_or_default();
+            if addrs.is_empty() || !addrs.into_iter().all(|addr| self.own.contains(addr)) {
                 return false;
             }
         }
         true
     }
 
-    async fn ask(&self, seed: &HostPort) -> Result<Seen, MeshStartError> {
-        let answer = first_of(resolve(seed, self.own).await, |addr| self.ask_at(addr)).await;
-        answer.unwrap_or_else(|| Ok(Seen::default()))
+    async fn query_seed(&self, seed: &HostPort) -> Result<SeedReport, MeshStartError> {
+        let response = first_success(resolve(seed, self.own).await, |addr| self.query_address(addr)).await;
+        response.unwrap_or_else(|| Ok(SeedReport::default()))
     }
 
     /// Returns `None` if `addr` is this node or does not respond.
-    async fn ask_at(&self, addr: SocketAddr) -> Option<Result<Seen, MeshStartError>> {
-        if self.own.is(addr) {
+    async fn query_address(&self, addr: SocketAddr) -> Option<Result<SeedReport, MeshStartError>> {
+        if self.own.contains(addr) {
             return None;
         }
         let connection = self.endpoint.connect(addr, None).await.ok()?;
         if connection.peer() == self.me {
-            return Some(Err(self.taken(addr)));
+            return Some(Err(self.name_taken(addr)));
         }
         let HelloReply { known, wall_ms, .. } = hello(&connection, self.me).await.ok()?;
-        let Some((generation, holder)) = known else { return Some(Ok(Seen { life: None, wall_ms })) };
-        let dial = timeout(HOLDER_PATIENCE, self.endpoint.connect(holder, Some(self.me)));
-        if !self.own.is(holder) && matches!(dial.await, Ok(Ok(_))) {
-            return Some(Err(self.taken(holder)));
+        let Some((generation, holder)) = known else { return Some(Ok(SeedReport { generation: None, wall_ms })) };
+        let dial = timeout(HOLDER_TIMEOUT, self.endpoint.connect(holder, Some(self.me)));
+        if !self.own.contains(holder) && matches!(dial.await, Ok(Ok(_))) {
+            return Some(Err(self.name_taken(holder)));
         }
-        Some(Ok(Seen { life: Some(generation), wall_ms }))
+        Some(Ok(SeedReport { generation: Some(generation), wall_ms }))
     }
 
-    fn taken(&self, addr: SocketAddr) -> MeshStartError {
+    fn name_taken(&self, addr: SocketAddr) -> MeshStartError {
         MeshStartError::NameTaken { node: self.me.clone(), addr }
     }
 }
 
 /// The I/O that `follow` needs, as a trait so that tests can mock it.
-pub(super) trait Seek: Send + Sync + 'static {
+pub(super) trait SeedNetwork: Send + Sync + 'static {
     /// The seed's current addresses; empty if the lookup fails.
     fn resolve<'a>(&'a self, seed: &'a HostPort) -> BoxFuture<'a, Vec<SocketAddr>>;
     /// Connects to any node at `addr`. Returns `None` if it is this node.
@@ -138,20 +139,20 @@ pub(super) trait Seek: Send + Sync + 'static {
     /// Whether there is a connection to a node.
     fn connected(&self, node: &NodeName) -> bool;
     /// Reports a reachable seed to the mesh. Returns false once the mesh has stopped.
-    fn seen(&self, node: NodeName, addr: SocketAddr) -> BoxFuture<'_, bool>;
+    fn report_seed(&self, node: NodeName, addr: SocketAddr) -> BoxFuture<'_, bool>;
 }
 
 /// Stays connected to one seed until the mesh stops.
-pub(super) async fn follow(seed: HostPort, world: impl Seek) {
+pub(super) async fn follow(seed: HostPort, network: impl SeedNetwork) {
     let mut retry = RETRY.0;
     let mut known: Option<(NodeName, SocketAddr)> = None;
     // Retries never end, so each cause is logged once until the seed responds again.
     let mut warned = None;
     let mut last_contact = Instant::now();
     loop {
-        known = match known.filter(|(name, _)| world.connected(name)) {
-            Some((name, addr)) => lower(&seed, &world, addr).await.or(Some((name, addr))),
-            None => find(&seed, &world, &mut warned).await,
+        known = match known.filter(|(name, _)| network.connected(name)) {
+            Some((name, addr)) => find_lower(&seed, &network, addr).await.or(Some((name, addr))),
+            None => find(&seed, &network, &mut warned).await,
         };
         let Some((node, addr)) = known.clone() else {
             tokio::time::sleep(retry).await;
@@ -159,14 +160,14 @@ pub(super) async fn follow(seed: HostPort, world: impl Seek) {
             continue;
         };
         retry = RETRY.0;
-        if !world.seen(node.clone(), addr).await {
+        if !network.report_seed(node.clone(), addr).await {
             return;
         }
         // A replaced seed may know no peers, so a lost connection must be noticed soon.
-        let next_look = Instant::now() + LOOK;
+        let next_lookup = Instant::now() + LOOKUP_INTERVAL;
         loop {
-            sleep(CHECK).await;
-            if Instant::now() >= next_look || !world.connected(&node) {
+            sleep(CHECK_INTERVAL).await;
+            if Instant::now() >= next_lookup || !network.connected(&node) {
                 break;
             }
         }
@@ -177,44 +178,48 @@ pub(super) async fn follow(seed: HostPort, world: impl Seek) {
 /// Finds a node at one of the seed's addresses below `known`. A name may resolve to many agents, in a different order
 /// for each client. Nodes that kept their first result could form separate meshes; moving to the lowest address makes
 /// them converge.
-async fn lower(seed: &HostPort, world: &impl Seek, known: SocketAddr) -> Option<(NodeName, SocketAddr)> {
-    let mut addrs = world.resolve(seed).await;
+async fn find_lower(seed: &HostPort, network: &impl SeedNetwork, known: SocketAddr) -> Option<(NodeName, SocketAddr)> {
+    let mut addrs = network.resolve(seed).await;
     addrs.retain(|addr| addr.is_ipv4() == known.is_ipv4() && *addr < known);
     addrs.sort();
-    first_of(addrs, async |addr| Some((world.connect(addr).await.ok()??, addr))).await
+    first_success(addrs, async |addr| Some((network.connect(addr).await.ok()??, addr))).await
 }
 
 /// Resolves a seed and connects to it, unless it is this node. Logs a failure if its cause differs from `warned`.
-async fn find(seed: &HostPort, world: &impl Seek, warned: &mut Option<&'static str>) -> Option<(NodeName, SocketAddr)> {
-    let addrs = world.resolve(seed).await;
+async fn find(
+    seed: &HostPort,
+    network: &impl SeedNetwork,
+    warned: &mut Option<&'static str>,
+) -> Option<(NodeName, SocketAddr)> {
+    let addrs = network.resolve(seed).await;
     if addrs.is_empty() && warned.replace("no address") != Some("no address") {
         tracing::warn!(%seed, "failed to join: seed does not resolve to an address that mesh.bind can reach; retrying");
     }
-    let unanswered = Mutex::new(None);
+    let failure = Mutex::new(None);
     let connect = |addr| {
-        let (connecting, unanswered) = (world.connect(addr), &unanswered);
+        let (connecting, failure) = (network.connect(addr), &failure);
         async move {
             let failed = |error| {
-                let mut told = unanswered.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut last_error = failure.lock().unwrap_or_else(PoisonError::into_inner);
                 // A certificate error is more informative than a timeout.
-                if !matches!(*told, Some(NetError::Identity { .. })) {
-                    *told = Some(error);
+                if !matches!(*last_error, Some(NetError::Identity { .. })) {
+                    *last_error = Some(error);
                 }
             };
             Some((connecting.await.map_err(failed).ok()??, addr))
         }
     };
-    let found = first_of(addrs, connect).await;
-    let error = unanswered.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let found = first_success(addrs, connect).await;
+    let error = failure.into_inner().unwrap_or_else(PoisonError::into_inner);
     if found.is_some() {
         *warned = None;
     } else if let Some(error) = error {
-        let what = match &error {
+        let cause = match &error {
             NetError::Identity { .. } => "seed and this node do not accept each other's certificate",
             _ => "seed does not respond",
         };
-        if warned.replace(what) != Some(what) {
-            tracing::warn!(%seed, %error, "failed to join: {what}; retrying");
+        if warned.replace(cause) != Some(cause) {
+            tracing::warn!(%seed, %error, "failed to join: {cause}; retrying");
         }
     }
     found
@@ -222,29 +227,29 @@ async fn find(seed: &HostPort, world: &impl Seek, warned: &mut Option<&'static s
 
 /// Tries several addresses and returns the first success (Happy Eyeballs). Each attempt starts `HEAD_START` after the
 /// previous one, or as soon as one fails.
-async fn first_of<T, F: Future<Output = Option<T>>>(
+async fn first_success<T, F: Future<Output = Option<T>>>(
     addrs: Vec<SocketAddr>,
     attempt: impl Fn(SocketAddr) -> F,
 ) -> Option<T> {
     let mut rest = addrs.into_iter().take(MAX_ADDRS);
-    let mut under_way: FuturesUnordered<F> = rest.next().map(&attempt).into_iter().collect();
+    let mut in_flight: FuturesUnordered<F> = rest.next().map(&attempt).into_iter().collect();
     loop {
         let is_last = rest.len() == 0;
         tokio::select! {
-            came = under_way.next() => match came {
+            result = in_flight.next() => match result {
                 Some(None) => {}
                 // An attempt succeeded, or none is left.
-                answer => return answer.flatten(),
+                response => return response.flatten(),
             },
             () = sleep(HEAD_START), if !is_last => {}
         }
-        under_way.extend(rest.next().map(&attempt));
+        in_flight.extend(rest.next().map(&attempt));
     }
 }
 
 /// The real network, resolver and mesh.
-pub(super) struct World {
-    pub(super) own: Own,
+pub(super) struct LiveNetwork {
+    pub(super) own: OwnAddrs,
     pub(super) me: NodeName,
     pub(super) endpoint: Endpoint,
     pub(super) peers: Arc<Peers>,
@@ -252,14 +257,14 @@ pub(super) struct World {
     pub(super) mailbox: Mailbox,
 }
 
-impl Seek for World {
+impl SeedNetwork for LiveNetwork {
     fn resolve<'a>(&'a self, seed: &'a HostPort) -> BoxFuture<'a, Vec<SocketAddr>> {
         Box::pin(resolve(seed, self.own))
     }
 
     fn connect(&self, addr: SocketAddr) -> BoxFuture<'_, Result<Option<NodeName>, NetError>> {
         Box::pin(async move {
-            if self.own.is(addr) {
+            if self.own.contains(addr) {
                 return Ok(None);
             }
             let connection = self.endpoint.connect(addr, None).await?;
@@ -276,21 +281,21 @@ impl Seek for World {
         self.peers.existing(node).is_some()
     }
 
-    fn seen(&self, node: NodeName, addr: SocketAddr) -> BoxFuture<'_, bool> {
+    fn report_seed(&self, node: NodeName, addr: SocketAddr) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            let Some(permit) = self.mailbox.room().await else { return false };
+            let Some(permit) = self.mailbox.acquire().await else { return false };
             self.actor.cast(Message::Input(Input::SeedSeen { node, addr }, Some(permit))).is_ok()
         })
     }
 }
 
-async fn resolve(seed: &HostPort, own: Own) -> Vec<SocketAddr> {
+async fn resolve(seed: &HostPort, own: OwnAddrs) -> Vec<SocketAddr> {
     let found = System.look_up(&seed.host).await.unwrap_or_else(|error| {
         tracing::debug!(%seed, %error, "seed lookup failed");
         Vec::new()
     });
     let found = found.into_iter().map(|ip| unalias(&seed.host, ip, own.bound.ip())).collect();
-    to_try(found, own.bound.ip()).into_iter().map(|ip| SocketAddr::new(ip, seed.port)).collect()
+    dial_order(found, own.bound.ip()).into_iter().map(|ip| SocketAddr::new(ip, seed.port)).collect()
 }
 
 /// Many systems resolve their own name to a loopback address, at which an agent that is bound to one address does not
@@ -302,26 +307,26 @@ fn unalias(host: &str, found: IpAddr, bound: IpAddr) -> IpAddr {
 }
 
 /// A seed's addresses that are reachable from `own`, with IPv4 and IPv6 interleaved in case one family is broken.
-fn to_try(found: Vec<IpAddr>, own: IpAddr) -> Vec<IpAddr> {
+fn dial_order(found: Vec<IpAddr>, own: IpAddr) -> Vec<IpAddr> {
     let (mut fours, mut sixes) = (0, 0);
-    let place = |ip: IpAddr| {
-        let place = if ip.is_ipv4() { &mut fours } else { &mut sixes };
-        *place += 1;
-        (*place, ip)
+    let rank = |ip: IpAddr| {
+        let rank = if ip.is_ipv4() { &mut fours } else { &mut sixes };
+        *rank += 1;
+        (*rank, ip)
     };
-    let mut ranked: Vec<(usize, IpAddr)> = found.into_iter().filter(|ip| reaches(own, *ip)).map(place).collect();
-    ranked.sort_by_key(|(place, _)| *place);
+    let mut ranked: Vec<(usize, IpAddr)> = found.into_iter().filter(|ip| reaches(own, *ip)).map(rank).collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, ip)| ip).collect()
 }
 
 pub(super) async fn hello(connection: &Connection, name: &NodeName) -> Result<HelloReply, StreamError> {
-    let ask = async {
+    let query = async {
         let (mut send, mut receive) = connection.quinn().open_bi().await.map_err(StreamError::broken)?;
         let bytes = codec::encode(&Hello { name: name.clone() }).map_err(StreamError::broken)?;
-        write_question(&mut send, Kind::Hello, &bytes).await?;
+        write_request(&mut send, Kind::Hello, &bytes).await?;
         read_message(&mut receive).await
     };
-    timeout(PATIENCE, ask).await.map_err(StreamError::broken)?
+    timeout(MESSAGE_TIMEOUT, query).await.map_err(StreamError::broken)?
 }
 
 #[cfg(test)]

@@ -9,15 +9,15 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, oneshot};
 
 use super::frames::{
-    Hello, HelloReply, Kind, PATIENCE, StreamError, most, read_bytes, read_bytes_or_end, read_call, read_kind,
-    read_message, within, write_message,
+    Hello, HelloReply, Kind, MESSAGE_TIMEOUT, StreamError, read_bytes, read_bytes_or_end, read_call, read_kind,
+    read_message, sync_limit, with_timeout, write_message,
 };
 use super::mailbox::Mailbox;
 use super::message::Message;
 use super::peers::Peers;
 use super::stats::{Drops, MeshStats, TrafficKind};
 use super::views::View;
-use super::{LeaseServer, line, questions};
+use super::{LeaseServer, requests, shared_stream};
 use crate::agent::clock::wall_ms;
 use crate::base::codec::{self, Blob, Wire};
 use crate::base::model::{LeaseCall, NodeName};
@@ -69,7 +69,7 @@ impl Server {
         while let Some(connection) = endpoint.accept().await {
             if *connection.peer() == self.me {
                 // A process with the same name may only send `Hello`, to resolve the conflict.
-                tokio::spawn(self.clone().questions(connection));
+                tokio::spawn(self.clone().serve_streams(connection));
             } else {
                 let initiator = connection.peer().clone();
                 peers.adopt(connection, &initiator);
@@ -81,7 +81,7 @@ impl Server {
     pub(super) async fn read(self, mut opened: mpsc::Receiver<Connection>) {
         while let Some(connection) = opened.recv().await {
             tokio::spawn(self.clone().packets(connection.clone()));
-            tokio::spawn(self.clone().questions(connection));
+            tokio::spawn(self.clone().serve_streams(connection));
         }
     }
 
@@ -93,52 +93,52 @@ impl Server {
         }
     }
 
-    async fn questions(self, connection: Connection) {
-        let places = Arc::new(Semaphore::new(MAX_READ));
+    async fn serve_streams(self, connection: Connection) {
+        let read_permits = Arc::new(Semaphore::new(MAX_READ));
         // The semaphore is never closed. Streams without a permit wait unaccepted, within the connection's own limits.
-        while let Ok(place) = Arc::clone(&places).acquire_owned().await {
+        while let Ok(read_permit) = Arc::clone(&read_permits).acquire_owned().await {
             let Ok((send, receive)) = connection.quinn().accept_bi().await else { return };
             let (server, peer) = (self.clone(), connection.peer().clone());
             tokio::spawn(async move {
-                if let Err(error) = server.answer(&peer, send, receive, place).await {
+                if let Err(error) = server.handle_stream(&peer, send, receive, read_permit).await {
                     tracing::debug!(%peer, %error, "failed to handle a peer request");
                 }
             });
         }
     }
 
-    /// Handles one request; dropping the stream closes it. `place` is the connection's read permit, held until the
+    /// Handles one request; dropping the stream closes it. `read_permit` is held until the
     /// request has been read.
-    async fn answer(
+    async fn handle_stream(
         self,
         peer: &NodeName,
         mut send: SendStream,
         mut receive: RecvStream,
-        place: OwnedSemaphorePermit,
+        read_permit: OwnedSemaphorePermit,
     ) -> Result<(), StreamError> {
         let kind = read_kind(&mut receive).await?;
         match kind {
             Kind::Hello => self.hello(&mut send, &mut receive).await,
             _ if *peer == self.me => Err(StreamError("the peer has this node's name".to_owned())),
-            Kind::Sync | Kind::Named => self.sync(peer, most(kind), &mut send, &mut receive).await,
+            Kind::Sync | Kind::Named => self.sync(peer, sync_limit(kind), &mut send, &mut receive).await,
             Kind::Lease => {
                 let call = read_call(&mut receive).await?;
-                drop(place);
+                drop(read_permit);
                 write_message(&mut send, &self.lease(peer, call).await?).await
             }
             Kind::Json => {
-                let (question, _open) = self.question(&mut receive).await?;
-                drop(place);
-                questions::answer(&*self.leases, &self.stats, peer, question, &mut send).await
+                let (request, _open) = self.read_request(&mut receive).await?;
+                drop(read_permit);
+                requests::forward_responses(&*self.leases, &self.stats, peer, request, &mut send).await
             }
-            Kind::Line => {
-                let (runtime, asked) = (self.runtime.clone(), Arc::new((self, peer.clone())));
-                runtime.spawn(line::serve(send, receive, move |call| {
-                    let asked = Arc::clone(&asked);
+            Kind::SharedStream => {
+                let (runtime, context) = (self.runtime.clone(), Arc::new((self, peer.clone())));
+                runtime.spawn(shared_stream::serve(send, receive, move |call| {
+                    let context = Arc::clone(&context);
                     async move {
-                        let (server, peer) = &*asked;
-                        let answer = server.answer_briefly(peer, &call).await;
-                        answer
+                        let (server, peer) = &*context;
+                        let response = server.handle_call(peer, &call).await;
+                        response
                             .inspect_err(|error| tracing::debug!(%peer, %error, "failed to handle a peer call"))
                             .unwrap_or_default()
                     }
@@ -149,17 +149,18 @@ impl Server {
     }
 
     /// Handles a call from the shared stream.
-    async fn answer_briefly(&self, peer: &NodeName, mut call: &[u8]) -> Result<Vec<u8>, StreamError> {
+    async fn handle_call(&self, peer: &NodeName, mut call: &[u8]) -> Result<Vec<u8>, StreamError> {
         match read_kind(&mut call).await? {
             Kind::Lease => self.lease(peer, read_call(&mut call).await?).await,
             Kind::Json => {
-                let (question, _open) = self.question(&mut call).await?;
-                let answer = within(async { Ok(questions::first_answer(&*self.leases, peer, question).await) }).await?;
-                let answer = answer.ok_or_else(|| StreamError("unknown request".to_owned()))?;
-                self.stats.sent(TrafficKind::Question, answer.len());
-                Ok(answer)
+                let (request, _open) = self.read_request(&mut call).await?;
+                let response =
+                    with_timeout(async { Ok(requests::first_response(&*self.leases, peer, request).await) }).await?;
+                let response = response.ok_or_else(|| StreamError("unknown request".to_owned()))?;
+                self.stats.sent(TrafficKind::Question, response.len());
+                Ok(response)
             }
-            kind @ (Kind::Hello | Kind::Sync | Kind::Named | Kind::Line) => {
+            kind @ (Kind::Hello | Kind::Sync | Kind::Named | Kind::SharedStream) => {
                 Err(StreamError(format!("{kind:?} needs a stream of its own")))
             }
         }
@@ -171,34 +172,34 @@ impl Server {
         receive: &mut (impl AsyncRead + Unpin),
     ) -> Result<(), StreamError> {
         let hello: Hello = read_message(receive).await?;
-        let permit = self.mailbox.room().await;
-        let (reply, answer) = oneshot::channel();
+        let permit = self.mailbox.acquire().await;
+        let (reply, response) = oneshot::channel();
         // A stopped actor drops the channel.
-        let _ = self.actor.cast(Message::View(View::Life(hello.name, reply), permit));
-        let known = answer.await.map_err(StreamError::broken)?;
+        let _ = self.actor.cast(Message::View(View::Incarnation(hello.name, reply), permit));
+        let known = response.await.map_err(StreamError::broken)?;
         self.write(send, &HelloReply { known, wall_ms: wall_ms(), age_ms: self.age_ms() }).await
     }
 
     async fn sync(
         &self,
         peer: &NodeName,
-        most: usize,
+        limit: usize,
         send: &mut (impl AsyncWrite + Unpin),
         receive: &mut (impl AsyncRead + Unpin),
     ) -> Result<(), StreamError> {
-        let bytes = read_bytes(receive, most).await?;
+        let bytes = read_bytes(receive, limit).await?;
         self.stats.received(TrafficKind::Sync, bytes.len());
-        let permit = self.mailbox.room().await.ok_or_else(|| StreamError("closed".to_owned()))?;
-        let (reply, answer) = oneshot::channel();
+        let permit = self.mailbox.acquire().await.ok_or_else(|| StreamError("closed".to_owned()))?;
+        let (reply, response) = oneshot::channel();
         // A stopped actor drops the channel.
         let _ = self.actor.cast(Message::SyncAsked { from: peer.clone(), bytes, reply, permit });
-        let answer = answer.await.map_err(StreamError::broken)?;
-        write_message(send, &answer).await?;
-        self.stats.sent(TrafficKind::Sync, answer.len());
+        let response = response.await.map_err(StreamError::broken)?;
+        write_message(send, &response).await?;
+        self.stats.sent(TrafficKind::Sync, response.len());
 
-        let Some(bytes) = read_bytes_or_end(receive, most).await? else { return Ok(()) };
+        let Some(bytes) = read_bytes_or_end(receive, limit).await? else { return Ok(()) };
         self.stats.received(TrafficKind::Sync, bytes.len());
-        let permit = self.mailbox.room().await;
+        let permit = self.mailbox.acquire().await;
         let input = Input::SyncPushed { from: peer.clone(), bytes: Blob(bytes) };
         let _ = self.actor.cast(Message::Input(input, permit));
         Ok(())
@@ -206,33 +207,34 @@ impl Server {
 
     async fn lease(&self, peer: &NodeName, (call, bytes): (LeaseCall, usize)) -> Result<Vec<u8>, StreamError> {
         self.stats.received(TrafficKind::Lease, bytes);
-        let _slot = self.slot(&self.calls, "too many lease calls at once")?;
+        let _permit = self.try_permit(&self.calls, "too many lease calls at once")?;
         if let LeaseCall::Ask(ask) = &call
             && ask.holder != *peer
         {
             self.stats.count_refusal(crate::cores::mesh::Refusal::WrongSource);
             return Err(StreamError(format!("the peer requested a lease on behalf of {}", ask.holder)));
         }
-        let reply = tokio::time::timeout(PATIENCE, self.leases.call(peer, call)).await.map_err(StreamError::broken)?;
+        let reply =
+            tokio::time::timeout(MESSAGE_TIMEOUT, self.leases.call(peer, call)).await.map_err(StreamError::broken)?;
         let reply = codec::encode(&first::CallReply::from(reply)).map_err(StreamError::broken)?;
         self.stats.sent(TrafficKind::Lease, reply.len());
         Ok(reply)
     }
 
     /// Reads a JSON request, and takes a permit from the limit on open requests.
-    async fn question(
+    async fn read_request(
         &self,
         receive: &mut (impl AsyncRead + Unpin),
     ) -> Result<(Vec<u8>, SemaphorePermit<'_>), StreamError> {
-        let question = read_bytes(receive, questions::MAX_QUESTION).await?;
-        self.stats.received(TrafficKind::Question, question.len());
-        Ok((question, self.slot(&self.open, "too many open requests")?))
+        let request = read_bytes(receive, requests::MAX_REQUEST_BYTES).await?;
+        self.stats.received(TrafficKind::Question, request.len());
+        Ok((request, self.try_permit(&self.open, "too many open requests")?))
     }
 
-    fn slot<'a>(&self, room: &'a Semaphore, full: &str) -> Result<SemaphorePermit<'a>, StreamError> {
-        room.try_acquire().map_err(|_| {
+    fn try_permit<'a>(&self, semaphore: &'a Semaphore, full_message: &str) -> Result<SemaphorePermit<'a>, StreamError> {
+        semaphore.try_acquire().map_err(|_| {
             self.stats.count_drop(Drops::Questions);
-            StreamError(full.to_owned())
+            StreamError(full_message.to_owned())
         })
     }
 

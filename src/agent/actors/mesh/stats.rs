@@ -102,8 +102,8 @@ impl MeshStats {
 
     /// Items dropped from one queue.
     #[must_use]
-    pub fn dropped(&self, place: Drops) -> u64 {
-        load(self.dropped.get(place as usize))
+    pub fn dropped(&self, queue: Drops) -> u64 {
+        load(self.dropped.get(queue as usize))
     }
 
     /// Members in one state, this node included.
@@ -124,8 +124,8 @@ impl MeshStats {
         add(self.refused.get(reason as usize), 1);
     }
 
-    pub(super) fn count_drop(&self, place: Drops) {
-        add(self.dropped.get(place as usize), 1);
+    pub(super) fn count_drop(&self, queue: Drops) {
+        add(self.dropped.get(queue as usize), 1);
     }
 
     pub(super) fn set_members(&self, counts: [u64; 3]) {

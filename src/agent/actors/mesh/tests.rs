@@ -10,11 +10,11 @@ use futures_util::FutureExt as _;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::mpsc;
 
-use super::frames::{Kind, question, read_kind, write_message};
+use super::frames::{Kind, encode_request, read_kind, write_message};
 use super::message::Message;
 use super::peers::Peers;
-use super::seeds::{Own, Starting};
-use super::{EventSink, LeaseServer, MeshHandle, MeshSettings, MeshStats, TrafficKind, calls, exchange, line};
+use super::seeds::{OwnAddrs, Starting};
+use super::{EventSink, LeaseServer, MeshHandle, MeshSettings, MeshStats, TrafficKind, calls, exchange, shared_stream};
 use crate::base::model::{LeaseCall, LeaseCallReply, NodeName};
 use crate::cores::mesh::{Input, MeshSize};
 use crate::io::net::{Connection, Endpoint, NodeIdentity, Traffic};
@@ -23,7 +23,7 @@ use crate::io::net::{Connection, Endpoint, NodeIdentity, Traffic};
 const STREAMS: usize = 256;
 
 /// The timeout after which a test counts as hung.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct NoLeases;
 
@@ -85,8 +85,8 @@ async fn idle_exchange_streams_do_not_block_the_actor() {
     for _ in 0..3 {
         assert_eq!(mesh.members().await.len(), 1);
     }
-    let given_up = idle.iter_mut().filter_map(|(send, _)| send.stopped().now_or_never());
-    assert_eq!(given_up.count(), 0, "the answer waited for streams that were idle");
+    let stopped = idle.iter_mut().filter_map(|(send, _)| send.stopped().now_or_never());
+    assert_eq!(stopped.count(), 0, "the actor waited for streams that were idle");
     mesh.leave().await;
 }
 
@@ -95,21 +95,21 @@ async fn starting_node_reads_the_clock_of_its_seed() {
     let dir = tempfile::tempdir().unwrap();
     let mesh = start(dir.path(), "a").await;
     let (me, endpoint, seeds) = (name("b"), endpoint(dir.path(), "b"), [mesh.addr().to_string().parse().unwrap()]);
-    let own = Own { advertised: endpoint.local_addr(), bound: endpoint.local_addr() };
-    let seen = Starting { me: &me, own, endpoint: &endpoint, seeds: &seeds }.seen().await.unwrap();
-    assert_eq!(seen.life, None);
-    assert!(seen.wall_ms >= mesh.generation(), "{seen:?} is before the seed's own life");
+    let own = OwnAddrs { advertised: endpoint.local_addr(), bound: endpoint.local_addr() };
+    let seen = Starting { me: &me, own, endpoint: &endpoint, seeds: &seeds }.query_seeds().await.unwrap();
+    assert_eq!(seen.generation, None);
+    assert!(seen.wall_ms >= mesh.generation(), "{seen:?} is before the seed's own generation");
     mesh.leave().await;
 }
 
 #[tokio::test]
 async fn calls_share_a_stream_only_if_the_peer_supports_it() {
-    for knows_lines in [true, false] {
+    for has_shared_streams in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let other = endpoint(dir.path(), "b");
         let (opened, _connections) = mpsc::channel::<Connection>(4);
         let peers = Peers::new(name("a"), endpoint(dir.path(), "a"), Arc::default(), opened);
-        peers.up(&name("b"), other.local_addr());
+        peers.mark_up(&name("b"), other.local_addr());
         let connection = other.accept().await.unwrap();
         let (streams, mut kinds) = mpsc::unbounded_channel();
         tokio::spawn(async move {
@@ -117,16 +117,18 @@ async fn calls_share_a_stream_only_if_the_peer_supports_it() {
                 let kind = read_kind(&mut receive).await.unwrap();
                 streams.send(kind).unwrap();
                 match kind {
-                    Kind::Line if knows_lines => _ = tokio::spawn(line::serve(send, receive, async |_| b"line".into())),
-                    Kind::Line => {}
+                    Kind::SharedStream if has_shared_streams => {
+                        _ = tokio::spawn(shared_stream::serve(send, receive, async |_| b"shared".into()))
+                    }
+                    Kind::SharedStream => {}
                     _ => write_message(&mut send, b"own").await.unwrap(),
                 }
             }
         });
-        let asked = question(Kind::Json, b"{}").unwrap();
-        let call = async || calls::call(&peers, &name("b"), &asked, 10).await.unwrap();
-        let (wanted, mut seen) = (if knows_lines { &b"line"[..] } else { b"own" }, Vec::new());
-        while call().await != wanted || !seen.contains(&Kind::Line) {
+        let request = encode_request(Kind::Json, b"{}").unwrap();
+        let call = async || calls::call(&peers, &name("b"), &request, 10).await.unwrap();
+        let (wanted, mut seen) = (if has_shared_streams { &b"shared"[..] } else { b"own" }, Vec::new());
+        while call().await != wanted || !seen.contains(&Kind::SharedStream) {
             seen.extend(std::iter::from_fn(|| kinds.try_recv().ok()));
         }
         while kinds.try_recv().is_ok() {}
@@ -134,7 +136,7 @@ async fn calls_share_a_stream_only_if_the_peer_supports_it() {
             assert_eq!(call().await, wanted);
         }
         let later: Vec<Kind> = std::iter::from_fn(|| kinds.try_recv().ok()).collect();
-        assert_eq!(later, vec![Kind::Json; if knows_lines { 0 } else { 10 }]);
+        assert_eq!(later, vec![Kind::Json; if has_shared_streams { 0 } else { 10 }]);
     }
 }
 
@@ -149,18 +151,18 @@ impl Actor for Listener {
     async fn pre_start(
         &self,
         _: ActorRef<Message>,
-        heard: mpsc::UnboundedSender<Message>,
+        messages: mpsc::UnboundedSender<Message>,
     ) -> Result<Self::State, ActorProcessingErr> {
-        Ok(heard)
+        Ok(messages)
     }
 
     async fn handle(
         &self,
         _: ActorRef<Message>,
         message: Message,
-        heard: &mut Self::State,
+        messages: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        heard.send(message)?;
+        messages.send(message)?;
         Ok(())
     }
 }
@@ -180,11 +182,11 @@ async fn an_exchange_with_a_peer_that_admits_no_stream_times_out() {
         all.push(connection.quinn().open_bi().await.unwrap());
     }
 
-    let (heard, mut hears) = mpsc::unbounded_channel();
-    let (actor, _) = Actor::spawn(None, Listener, heard).await.unwrap();
-    let asked = exchange::ask(Arc::clone(&peers), stats, actor, 9, to, addr, vec![0]);
-    tokio::time::timeout(PATIENCE, asked).await.unwrap();
-    let message = hears.recv().await;
+    let (messages, mut received) = mpsc::unbounded_channel();
+    let (actor, _) = Actor::spawn(None, Listener, messages).await.unwrap();
+    let running = exchange::initiate(Arc::clone(&peers), stats, actor, 9, to, addr, vec![0]);
+    tokio::time::timeout(TEST_TIMEOUT, running).await.unwrap();
+    let message = received.recv().await;
     assert!(matches!(message, Some(Message::Input(Input::SyncFailed { exchange: 9 }, None))), "{message:?}");
     assert!(connection.is_open());
 }

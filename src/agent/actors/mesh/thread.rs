@@ -10,12 +10,12 @@ use ractor::{Actor, ActorRef};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::actor::{Gossip, Parts, Shared};
+use super::actor::{Dependencies, Gossip, Shared};
 use super::mailbox::{Latest, Mailbox};
 use super::message::Message;
+use super::name_conflict::ConflictWatch;
 use super::peers::Peers;
-use super::rivals::Watch;
-use super::seeds::{self, Own, Starting, World};
+use super::seeds::{self, LiveNetwork, OwnAddrs, Starting};
 use super::serve::Server;
 use super::stats::MeshStats;
 use super::views::View;
@@ -37,14 +37,14 @@ pub(super) async fn start(
     identity: Arc<NodeIdentity>,
     events: EventSink,
     leases: Arc<dyn LeaseServer>,
-    life: Life,
+    incarnation: Life,
 ) -> Result<MeshHandle, MeshStartError> {
     let (started, start) = oneshot::channel();
     let leases = (leases, Handle::current());
     let failed = |error: std::io::Error| MeshStartError::Thread(error.to_string());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
     let body = move || {
-        runtime.block_on(run(settings, identity, events, (leases, life), started));
+        runtime.block_on(run(settings, identity, events, (leases, incarnation), started));
         // Requests in flight are abandoned.
         runtime.shutdown_background();
     };
@@ -56,12 +56,12 @@ async fn run(
     settings: MeshSettings,
     identity: Arc<NodeIdentity>,
     events: EventSink,
-    (leases, life): (Leases, Life),
+    (leases, incarnation): (Leases, Life),
     started: oneshot::Sender<Result<MeshHandle, MeshStartError>>,
 ) {
     let (running, mut stop) = oneshot::channel();
     let (ended_tx, ended) = watch::channel(false);
-    let mesh = match Mesh::start(&settings, &identity, events, leases, life).await {
+    let mesh = match Mesh::start(&settings, &identity, events, leases, incarnation).await {
         Ok(mesh) => mesh,
         // The caller may be gone.
         Err(error) => return drop(started.send(Err(error))),
@@ -116,7 +116,7 @@ impl Mesh {
         identity: &NodeIdentity,
         events: EventSink,
         leases: Leases,
-        life: Life,
+        incarnation: Life,
     ) -> Result<Self, MeshStartError> {
         let started = Instant::now();
         let seeds = parse_seeds(&settings.seeds)?;
@@ -127,14 +127,14 @@ impl Mesh {
         if addr.port() == 0 {
             addr.set_port(bound.port());
         }
-        let own = Own { advertised: addr, bound };
+        let own = OwnAddrs { advertised: addr, bound };
         let me = &settings.node;
         let starting = Starting { me, own, endpoint: &endpoint, seeds: &seeds };
-        let (seen, alone) = tokio::join!(starting.seen(), starting.alone());
+        let (seen, is_only_seed) = tokio::join!(starting.query_seeds(), starting.is_only_seed());
         let seen = seen?;
-        let data_dir = life.is_stored.then(|| settings.data_dir.clone());
+        let data_dir = incarnation.is_stored.then(|| settings.data_dir.clone());
         let generation = generation::next(data_dir.as_deref(), wall_ms(), seen)?;
-        let tape = (life.tape)(generation).map_err(MeshStartError::Journal)?;
+        let tape = (incarnation.tape)(generation).map_err(MeshStartError::Journal)?;
 
         let stats = Arc::new(MeshStats::default());
         let mailbox = Mailbox::new(Arc::clone(&stats));
@@ -157,11 +157,11 @@ impl Mesh {
                 tracing::error!(%error, "failed to store the new generation");
             }
         };
-        let (rivals, claims) = mpsc::channel(1);
-        let parts = Parts {
+        let (conflicts, claims) = mpsc::channel(1);
+        let deps = Dependencies {
             core,
             tape,
-            clock: life.clock,
+            clock: incarnation.clock,
             signer,
             certificate: identity.certificate_for_mesh(),
             peers: Arc::clone(&peers),
@@ -169,18 +169,18 @@ impl Mesh {
             shared: Arc::clone(&shared),
             stats: Arc::clone(&stats),
             events,
-            rivals,
-            alone,
+            conflicts,
+            is_only_seed,
             persist: Box::new(persist),
         };
         let failed = |error: ractor::SpawnErr| MeshStartError::Thread(error.to_string());
-        let (actor, stopped) = Gossip::spawn(None, Gossip, parts).await.map_err(failed)?;
+        let (actor, stopped) = Gossip::spawn(None, Gossip, deps).await.map_err(failed)?;
 
         let server = Server::new(me.clone(), actor.clone(), mailbox.clone(), Arc::clone(&stats), leases, started);
         tokio::spawn(server.clone().accept(endpoint.clone(), Arc::clone(&peers)));
         tokio::spawn(server.read(connections));
         for seed in seeds {
-            let world = World {
+            let network = LiveNetwork {
                 own,
                 me: me.clone(),
                 endpoint: endpoint.clone(),
@@ -188,9 +188,9 @@ impl Mesh {
                 actor: actor.clone(),
                 mailbox: mailbox.clone(),
             };
-            tokio::spawn(seeds::follow(seed, world));
+            tokio::spawn(seeds::follow(seed, network));
         }
-        let watch = Watch {
+        let watch = ConflictWatch {
             me: me.clone(),
             own,
             started,
@@ -199,7 +199,7 @@ impl Mesh {
             shared: Arc::clone(&shared),
         };
         tokio::spawn(watch.run(claims));
-        tokio::spawn(count(actor.clone(), Arc::clone(&stats)));
+        tokio::spawn(update_member_gauges(actor.clone(), Arc::clone(&stats)));
         Ok(Self { addr, actor, stopped, peers, mailbox, latest, shared, stats, endpoint })
     }
 }
@@ -210,7 +210,7 @@ fn parse_seeds(seeds: &[String]) -> Result<Vec<HostPort>, MeshStartError> {
 }
 
 /// Updates the gauges of members by state.
-async fn count(actor: ActorRef<Message>, stats: Arc<MeshStats>) {
+async fn update_member_gauges(actor: ActorRef<Message>, stats: Arc<MeshStats>) {
     loop {
         let (reply, counts) = oneshot::channel();
         if actor.cast(Message::View(View::Counts(reply), None)).is_err() {

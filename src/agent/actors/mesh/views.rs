@@ -24,10 +24,11 @@ pub(super) enum View {
     /// The number of members in each state.
     Counts(oneshot::Sender<[u64; 3]>),
     /// The latest generation of a name, and its address.
-    Life(NodeName, oneshot::Sender<Option<(Generation, SocketAddr)>>),
+    Incarnation(NodeName, oneshot::Sender<Option<(Generation, SocketAddr)>>),
 }
 
-pub(super) fn answer(core: &MeshCore, now: Now, view: View) {
+/// Runs a query and sends its result.
+pub(super) fn respond(core: &MeshCore, now: Now, view: View) {
     // The caller may be gone.
     match view {
         View::Members(reply) => _ = reply.send(members(core, now)),
@@ -37,10 +38,11 @@ pub(super) fn answer(core: &MeshCore, now: Now, view: View) {
             _ = reply.send(core.records(now).map(age).collect());
         }
         View::Counts(reply) => _ = reply.send(counts(core, now)),
-        View::Life(name, reply) => {
+        View::Incarnation(name, reply) => {
             let all = core.members().map(|(member, _)| member).chain([core.identity()]);
-            let life = all.filter(|member| member.name == name).map(|member| (member.generation, member.addr)).next();
-            _ = reply.send(life);
+            let incarnation =
+                all.filter(|member| member.name == name).map(|member| (member.generation, member.addr)).next();
+            _ = reply.send(incarnation);
         }
     }
 }
@@ -77,8 +79,8 @@ fn members(core: &MeshCore, now: Now) -> Vec<MemberLine> {
         }
     };
     let me = (core.identity(), MemberState::Alive);
-    let own_earlier_lives = |(member, _): &(&Member, MemberState)| member.name != core.identity().name;
-    let mut lines: Vec<_> = core.listed_members(now).filter(own_earlier_lives).chain([me]).map(line).collect();
+    let is_other_node = |(member, _): &(&Member, MemberState)| member.name != core.identity().name;
+    let mut lines: Vec<_> = core.listed_members(now).filter(is_other_node).chain([me]).map(line).collect();
     lines.sort_by(|a, b| a.node.cmp(&b.node));
     lines
 }

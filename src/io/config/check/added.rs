@@ -52,9 +52,9 @@ fn gateway(checks: &mut Checks, config: &AgentConfig) {
     let options = &config.gateway_options;
     checks.at_most("gateway.models", options.models.len(), MAX_MODELS);
     if let Some(Size(bytes)) = options.max_body {
-        checks.measures("gateway.max_body", bytes, 1 << 10, 1 << 30);
+        checks.size_between("gateway.max_body", bytes, 1 << 10, 1 << 30);
     }
-    for (key, set, least, most) in [
+    for (key, set, min, max) in [
         ("gateway.keep_alive", options.keep_alive, Duration::ZERO, HOUR),
         ("gateway.poison_ttl", options.poison_ttl, Duration::ZERO, 24 * HOUR),
         ("gateway.connect_timeout", options.connect_timeout, SECOND / 10, HOUR),
@@ -62,7 +62,7 @@ fn gateway(checks: &mut Checks, config: &AgentConfig) {
         ("gateway.idle_timeout", options.idle_timeout, SECOND, 24 * HOUR),
     ] {
         if let Some(Span(duration)) = set {
-            checks.lasts(key, duration, least, most);
+            checks.duration_between(key, duration, min, max);
         }
     }
     if let Some(config) = &options.discovery {
@@ -90,7 +90,7 @@ fn discovery(checks: &mut Checks, config: &DiscoveryConfig) {
         checks.refuse(key("namespace"), format!("found {:?}, allowed {allowed}", format!("{name:.80}")));
     }
     checks.between(&key("port"), config.port.unwrap_or(1), 1, u16::MAX);
-    checks.lasts(&key("watch_timeout"), config.watch_timeout(), SECOND, HOUR);
+    checks.duration_between(&key("watch_timeout"), config.watch_timeout(), SECOND, HOUR);
     if let Some(url) = config.api_server.as_ref().filter(|url| !url.is_tls()) {
         checks.require(config.ca.is_none(), &key("ca"), || format!("found beside {url}; allowed with https://"));
         checks.require(config.token_file.is_none() || url.is_loopback(), &key("token_file"), || {
@@ -115,7 +115,7 @@ fn secret(checks: &mut Checks, config: &AgentConfig) {
         });
     }
     if let Some(Span(interval)) = config.tls_options.renew_every {
-        checks.lasts("tls.renew_every", interval, SECOND, MAX_RENEWAL_INTERVAL);
+        checks.duration_between("tls.renew_every", interval, SECOND, MAX_RENEWAL_INTERVAL);
         checks.require(config.uses_secret(), "tls.renew_every", || {
             "found without a secret; only certificates from a secret are renewed by the agent".to_owned()
         });

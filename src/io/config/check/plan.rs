@@ -14,7 +14,7 @@ const MAX_ENTRIES: usize = 16;
 const MAX_RUNS: usize = 200_000;
 /// Maximum paths in the fleet; each is probed every second of every run.
 const MAX_PATHS: usize = 16_384;
-const LONGEST: Duration = Duration::from_secs(4 * 3_600);
+const MAX_PHASE: Duration = Duration::from_secs(4 * 3_600);
 
 pub(in crate::io::config) fn check(plan: &Plan) -> Vec<Problem> {
     let mut checks = Checks::default();
@@ -50,10 +50,10 @@ pub(in crate::io::config) fn check(plan: &Plan) -> Vec<Problem> {
     checks.between("fleet.least_prompt_ms", fleet.least_prompt_ms, 0.0, 10_000.0);
     checks.between("fleet.step_ms", fleet.step_ms, 0.1, 10_000.0);
     checks.between("fleet.session_ms", fleet.session_ms, 0.0, 1_000.0);
-    checks.lasts("time.before", time.before, Duration::ZERO, LONGEST);
-    checks.lasts("time.fault", time.fault, Duration::from_secs(10), LONGEST);
-    checks.lasts("time.after", time.after, Duration::ZERO, LONGEST);
-    checks.lasts("time.patience", time.patience, Duration::ZERO, Duration::from_secs(600));
+    checks.duration_between("time.before", time.before, Duration::ZERO, MAX_PHASE);
+    checks.duration_between("time.fault", time.fault, Duration::from_secs(10), MAX_PHASE);
+    checks.duration_between("time.after", time.after, Duration::ZERO, MAX_PHASE);
+    checks.duration_between("time.patience", time.patience, Duration::ZERO, Duration::from_secs(600));
 
     policy(&mut checks, &plan.policy, ProbeConfig::default().interval);
     let known = plan.policy.classes();
@@ -67,7 +67,7 @@ pub(in crate::io::config) fn check(plan: &Plan) -> Vec<Problem> {
         });
         checks.between(&key("share"), class.share, 1, MAX_SHARE);
         checks.between(&key("slowdown"), class.slowdown, 1.0, 100.0);
-        checks.lasts(&key("slack"), class.slack, Duration::ZERO, Duration::from_secs(600));
+        checks.duration_between(&key("slack"), class.slack, Duration::ZERO, Duration::from_secs(600));
     }
     checks.0
 }

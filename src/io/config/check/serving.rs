@@ -46,8 +46,8 @@ pub(super) fn entry(checks: &mut Checks, section: &str, engine: &EngineEntry) {
     checks.require(engine.ca.is_none() || is_tls, &key("ca"), || {
         format!("found beside {}, which has no certificate; allowed for an engine at https://", engine.url)
     });
-    checks.lasts(&key("stuck_after"), engine.stuck_after, SECOND, HOUR);
-    checks.measures(&key("kv_bytes_per_token"), engine.kv_bytes_per_token, 1, 1 << 30);
+    checks.duration_between(&key("stuck_after"), engine.stuck_after, SECOND, HOUR);
+    checks.size_between(&key("kv_bytes_per_token"), engine.kv_bytes_per_token, 1, 1 << 30);
 }
 
 pub(super) fn gateway(checks: &mut Checks, config: &Config) {
@@ -60,9 +60,9 @@ pub(super) fn gateway(checks: &mut Checks, config: &Config) {
         });
     }
     checks.between("gateway.local_below_tokens", gateway.local_below_tokens, 0, 1_000_000_000);
-    checks.lasts("gateway.wait", gateway.wait, Duration::ZERO, HOUR);
-    checks.lasts("gateway.notice", gateway.notice, Duration::ZERO, HOUR);
-    checks.lasts("gateway.drain", gateway.drain, Duration::ZERO, HOUR);
+    checks.duration_between("gateway.wait", gateway.wait, Duration::ZERO, HOUR);
+    checks.duration_between("gateway.notice", gateway.notice, Duration::ZERO, HOUR);
+    checks.duration_between("gateway.drain", gateway.drain, Duration::ZERO, HOUR);
 }
 
 fn classes(checks: &mut Checks, gateway: &GatewayConfig, classes: &[Workload]) {
@@ -82,8 +82,8 @@ fn classes(checks: &mut Checks, gateway: &GatewayConfig, classes: &[Workload]) {
         format!("found shares of {reserved:.2} together, allowed at most {MAX_RESERVE}")
     });
     checks.between("gateway.classes", gateway.classes.len(), 0, MAX_RULES);
-    for (place, rule) in gateway.classes.iter().enumerate() {
-        let key = format!("gateway.classes[{place}]");
+    for (index, rule) in gateway.classes.iter().enumerate() {
+        let key = format!("gateway.classes[{index}]");
         known(checks, &format!("{key}.workload"), &rule.workload);
         checks.require(rule.client.is_some() || rule.model.is_some() || rule.route.is_some(), &key, || {
             "found none of client, model and route; the class of all other requests is gateway.workload".to_owned()

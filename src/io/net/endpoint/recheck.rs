@@ -13,7 +13,7 @@ use quinn::TransportErrorCode;
 use quinn::crypto::rustls::HandshakeData;
 use tokio::time::{sleep, timeout};
 
-use super::{CODE_IDENTITY, Connection, Endpoint, HANDSHAKE_LIMIT, SERVER_NAME, certificate_of};
+use super::{CODE_IDENTITY, Connection, Endpoint, HANDSHAKE_TIMEOUT, SERVER_NAME, certificate_of};
 use crate::base::model::NodeName;
 use crate::io::net::NodeIdentity;
 
@@ -77,7 +77,7 @@ impl Endpoint {
         connections.retain(|connection| !is_accepted(connection, &presented.identity));
         let (endpoint, identity) = (&self, &presented.identity);
         let recheck = |connection: Connection| async move {
-            let key = timeout(HANDSHAKE_LIMIT, endpoint.current_key(&connection, identity)).await.ok().flatten();
+            let key = timeout(HANDSHAKE_TIMEOUT, endpoint.current_key(&connection, identity)).await.ok().flatten();
             if (key.is_none() || key != public_key(&connection.quinn)) && connection.is_open() {
                 tracing::warn!(peer = %connection.peer, "closing a connection: {DROPPED}");
                 connection.quinn.close(CODE_IDENTITY, DROPPED.as_bytes());
@@ -101,7 +101,7 @@ impl Endpoint {
         };
         let key = public_key(&quinn);
         // If this side closed first, the peer would count a failed handshake.
-        tokio::spawn(timeout(HANDSHAKE_LIMIT, async move { quinn.closed().await }));
+        tokio::spawn(timeout(HANDSHAKE_TIMEOUT, async move { quinn.closed().await }));
         key
     }
 }

@@ -13,17 +13,17 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Runtime, UdpPoller};
 
 #[derive(Debug)]
-struct Single(Arc<dyn AsyncUdpSocket>);
+struct NoGroSocket(Arc<dyn AsyncUdpSocket>);
 
 /// Wraps a socket for quinn. Keeps quinn's default if GRO cannot be disabled.
 pub(super) fn wrap(runtime: &dyn Runtime, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     let same = socket.try_clone()?;
     let socket = runtime.wrap_udp_socket(socket)?;
-    Ok(if join_nothing(&same) { Arc::new(Single(socket)) } else { socket })
+    Ok(if disable_gro(&same) { Arc::new(NoGroSocket(socket)) } else { socket })
 }
 
 #[cfg(target_os = "linux")]
-fn join_nothing(socket: &UdpSocket) -> bool {
+fn disable_gro(socket: &UdpSocket) -> bool {
     use std::os::fd::AsRawFd as _;
 
     let off: libc::c_int = 0;
@@ -33,11 +33,11 @@ fn join_nothing(socket: &UdpSocket) -> bool {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn join_nothing(_: &UdpSocket) -> bool {
+fn disable_gro(_: &UdpSocket) -> bool {
     false
 }
 
-impl AsyncUdpSocket for Single {
+impl AsyncUdpSocket for NoGroSocket {
     fn max_receive_segments(&self) -> usize {
         1
     }
@@ -90,8 +90,8 @@ mod tests {
         let destination = receiver.local_addr().unwrap();
         let transmit =
             Transmit { destination, ecn: None, contents: sent.as_flattened(), segment_size: Some(1_200), src_ip: None };
-        let mut room = Arc::clone(&sender).create_io_poller();
-        poll_fn(|context| room.as_mut().poll_writable(context)).await.unwrap();
+        let mut poller = Arc::clone(&sender).create_io_poller();
+        poll_fn(|context| poller.as_mut().poll_writable(context)).await.unwrap();
         sender.try_send(&transmit).unwrap();
 
         for datagram in sent {

@@ -52,12 +52,12 @@ async fn connect_fails_if_the_server_refuses_the_client_certificate() {
 }
 
 /// One incarnation of an endpoint, on its own runtime.
-struct Life {
+struct Incarnation {
     runtime: tokio::runtime::Runtime,
     endpoint: Endpoint,
 }
 
-impl Life {
+impl Incarnation {
     /// Binds `addr`, retrying while an earlier incarnation releases it.
     async fn start(identity: &NodeIdentity, traffic: Traffic, addr: SocketAddr) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -93,7 +93,7 @@ async fn end_after_restart(traffic: Traffic, secrets: [ResetSecret; 2]) -> (Conn
     let [earlier, later] = secrets.map(|secret| identity("b").with_reset_secret(secret));
     let client = Endpoint::bind("127.0.0.1:0".parse().unwrap(), &identity("a"), traffic).unwrap();
 
-    let first = Life::start(&earlier, traffic, "127.0.0.1:0".parse().unwrap()).await;
+    let first = Incarnation::start(&earlier, traffic, "127.0.0.1:0".parse().unwrap()).await;
     let addr = first.endpoint.local_addr();
     let connection = client.connect(addr, None).await.unwrap();
     let accepted = first.endpoint.accept().await.unwrap();
@@ -101,7 +101,7 @@ async fn end_after_restart(traffic: Traffic, secrets: [ResetSecret; 2]) -> (Conn
     drop(accepted);
     assert!(connection.is_open(), "nobody told it");
 
-    let second = Life::start(&later, traffic, addr).await;
+    let second = Incarnation::start(&later, traffic, addr).await;
     let started = std::time::Instant::now();
     // Send periodically, as a prober does, to provoke the reset.
     let send = async {

@@ -124,8 +124,8 @@ impl Traffic {
 
 /// The server's two configurations: for peers on this machine, and for all others.
 pub(super) struct ServerConfigs {
-    near: Arc<ServerConfig>,
-    far: Arc<ServerConfig>,
+    loopback: Arc<ServerConfig>,
+    remote: Arc<ServerConfig>,
 }
 
 impl ServerConfigs {
@@ -140,11 +140,11 @@ impl ServerConfigs {
             config.transport_config(Arc::new(transport));
             Arc::new(config)
         };
-        Self { near: with(IpAddr::from([127, 0, 0, 1])), far: with(IpAddr::from([0, 0, 0, 0])) }
+        Self { loopback: with(IpAddr::from([127, 0, 0, 1])), remote: with(IpAddr::from([0, 0, 0, 0])) }
     }
 
     pub(super) fn for_peer(&self, peer: IpAddr) -> Arc<ServerConfig> {
-        Arc::clone(if is_loopback(peer) { &self.near } else { &self.far })
+        Arc::clone(if is_loopback(peer) { &self.loopback } else { &self.remote })
     }
 }
 
@@ -163,14 +163,14 @@ mod tests {
 
     #[test]
     fn segmentation_offload_is_optional_and_always_off_on_loopback() {
-        let far = IpAddr::from([10, 0, 0, 1]);
-        let near = IpAddr::from([127, 0, 0, 1]);
+        let remote = IpAddr::from([10, 0, 0, 1]);
+        let loopback = IpAddr::from([127, 0, 0, 1]);
         let offloads = |peer, segmentation_offload| {
             let config = Traffic::Rail.transport(peer, EndpointOptions { segmentation_offload });
             format!("{config:?}").contains("enable_segmentation_offload: true")
         };
-        assert!(offloads(far, true));
-        assert!(!offloads(far, false));
-        assert!(!offloads(near, true));
+        assert!(offloads(remote, true));
+        assert!(!offloads(remote, false));
+        assert!(!offloads(loopback, true));
     }
 }

@@ -29,7 +29,8 @@ pub(super) struct SelfIssued {
 impl NodeIdentity {
     /// Issues a certificate with the first of `secrets`, and accepts those of all.
     ///
-    /// It keeps the key of `previous`. Signed records and open connections thus stay valid across renewals and rotations.
+    /// It keeps the key of `previous`. Signed records and open connections thus stay valid across renewals and
+    /// rotations.
     pub(crate) fn from_secrets(
         cluster: &str,
         node: &NodeName,
@@ -71,8 +72,8 @@ impl NodeIdentity {
         id_in(parsed.issuer()).is_some_and(|id| secrets.iter().any(|secret| secret.id() == id))
     }
 
-    /// A new certificate, if this one is self-issued and at least `interval` old. It goes by the wall clock, as peers do, so
-    /// a clock that was set back or a host that was suspended renews too.
+    /// A new certificate, if this one is self-issued and at least `interval` old. It goes by the wall clock, as peers
+    /// do, so a clock that was set back or a host that was suspended renews too.
     pub(crate) fn renew_if_due(&self, interval: Duration) -> Option<Result<Self, TlsError>> {
         let SelfIssued { secrets, at } = self.self_issued.as_ref()?;
         let is_fresh = at.elapsed().is_ok_and(|age| age < interval);

@@ -30,35 +30,35 @@ impl Arrivals {
         Self { inner: Mutex::default(), awaited: Arc::clone(awaited) }
     }
 
-    /// Waits for `number`, which must have no other waiter. Calls `known` once the waiter is registered.
-    pub(crate) async fn arrived(&self, number: u64, known: impl FnOnce()) {
-        let (come, comes) = oneshot::channel();
+    /// Waits for `number`, which must have no other waiter. Calls `on_registered` once the waiter is registered.
+    pub(crate) async fn arrived(&self, number: u64, on_registered: impl FnOnce()) {
+        let (sender, receiver) = oneshot::channel();
         {
             let mut inner = self.lock();
             if let Some(at) = inner.early.iter().position(|early| *early == number) {
                 inner.early.remove(at);
                 return;
             }
-            if inner.waiting.insert(number, come).is_none() {
+            if inner.waiting.insert(number, sender).is_none() {
                 self.awaited.fetch_add(1, Ordering::Relaxed);
             }
         }
-        let _no_longer = Waiting { arrivals: self, number };
-        known();
-        if comes.await.is_err() {
+        let _guard = Waiting { arrivals: self, number };
+        on_registered();
+        if receiver.await.is_err() {
             // Nothing will arrive. The caller has a deadline.
             std::future::pending::<()>().await;
         }
     }
 
     /// Records an announcement and wakes its waiter.
-    pub(crate) fn come(&self, number: u64) {
+    pub(crate) fn deliver(&self, number: u64) {
         let mut inner = self.lock();
         match inner.waiting.remove(&number) {
-            Some(come) => {
+            Some(sender) => {
                 self.awaited.fetch_sub(1, Ordering::Relaxed);
                 // Fails only if the waiter has just given up.
-                let _ = come.send(());
+                let _ = sender.send(());
             }
             None => {
                 if inner.early.len() >= MAX_EARLY {
@@ -71,7 +71,7 @@ impl Arrivals {
 
     /// Whether `number` has been announced. Does not wait.
     #[cfg(test)]
-    pub(crate) async fn has_come(&self, number: u64) -> bool {
+    pub(crate) async fn has_arrived(&self, number: u64) -> bool {
         tokio::select! {
             biased;
             () = self.arrived(number, || {}) => true,
@@ -110,23 +110,23 @@ mod tests {
     #[tokio::test]
     async fn an_announcement_is_delivered_once_whether_early_or_awaited() {
         let arrivals = Arrivals::default();
-        arrivals.come(7);
-        assert!(arrivals.has_come(7).await);
-        assert!(!arrivals.has_come(7).await, "heard twice");
+        arrivals.deliver(7);
+        assert!(arrivals.has_arrived(7).await);
+        assert!(!arrivals.has_arrived(7).await, "delivered twice");
         assert_eq!(awaited(&arrivals), 0);
         let waits = arrivals.arrived(8, || {
             assert_eq!(awaited(&arrivals), 1);
-            arrivals.come(8);
+            arrivals.deliver(8);
         });
         waits.await;
         assert_eq!(awaited(&arrivals), 0);
-        assert!(!arrivals.has_come(8).await, "heard twice");
+        assert!(!arrivals.has_arrived(8).await, "delivered twice");
     }
 
     #[tokio::test]
     async fn the_oldest_early_announcement_is_evicted_first() {
         let arrivals = Arrivals::default();
-        (0..=MAX_EARLY as u64).rev().for_each(|number| arrivals.come(number));
-        assert!(!arrivals.has_come(MAX_EARLY as u64).await && arrivals.has_come(0).await);
+        (0..=MAX_EARLY as u64).rev().for_each(|number| arrivals.deliver(number));
+        assert!(!arrivals.has_arrived(MAX_EARLY as u64).await && arrivals.has_arrived(0).await);
     }
 }

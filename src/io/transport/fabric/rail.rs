@@ -25,15 +25,15 @@ pub(super) const MAX_SESSIONS: usize = 1_024;
 /// The most sessions per peer. A peer needs one, plus replacements for any whose end has not been noticed yet.
 pub(super) const MAX_PEER_SESSIONS: usize = 8;
 /// The time that [`Backend::close`] waits for the rail's tasks to end.
-const CLOSE_LIMIT: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that it then waits for the library, which can be slow with dead peers (2 s for UCX).
-const LIBRARY_LIMIT: Duration = Duration::from_secs(4);
+const LIBRARY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Counters of incoming writes and streams.
 #[derive(Default)]
 pub(super) struct Counters {
     /// Payload bytes received, whatever the outcome of their write.
-    pub(super) came_bytes: AtomicU64,
+    pub(super) received_bytes: AtomicU64,
     pub(super) landed: AtomicU64,
     pub(super) refused: AtomicU64,
     pub(super) broken: AtomicU64,
@@ -141,13 +141,13 @@ impl Backend for FabricRail {
     }
 
     fn refusals(&self) -> Vec<(&'static str, u64)> {
-        let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let (counters, connections) = (&self.shared.counters, self.endpoint.counters());
         vec![
-            ("refused", of(&counters.refused)),
-            ("broken", of(&counters.broken)),
-            ("malformed", of(&counters.malformed)),
-            ("fenced", of(&counters.fenced)),
+            ("refused", load(&counters.refused)),
+            ("broken", load(&counters.broken)),
+            ("malformed", load(&counters.malformed)),
+            ("fenced", load(&counters.fenced)),
             ("connection_refused", connections.refused),
             ("connection_failed", connections.failed),
         ]
@@ -168,7 +168,7 @@ impl Backend for FabricRail {
             self.shared.dialer.clear();
             self.endpoint.close().await;
             self.shared.tasks.close();
-            if tokio::time::timeout(CLOSE_LIMIT, self.shared.tasks.wait()).await.is_err() {
+            if tokio::time::timeout(CLOSE_TIMEOUT, self.shared.tasks.wait()).await.is_err() {
                 tracing::warn!(left = self.shared.tasks.len(), "rail closed with tasks still running");
             }
             close(&*self.shared.fabric, &self.address()).await;
@@ -178,7 +178,7 @@ impl Backend for FabricRail {
 
 /// Closes the library, abandoning it if that times out.
 async fn close(fabric: &dyn Fabric, rail: &str) {
-    if tokio::time::timeout(LIBRARY_LIMIT, fabric.close()).await.is_err() {
+    if tokio::time::timeout(LIBRARY_TIMEOUT, fabric.close()).await.is_err() {
         let library = fabric.name();
         tracing::warn!(rail, library, "library shutdown failed: timed out; abandoning its thread");
     }
@@ -213,6 +213,6 @@ mod tests {
     async fn a_library_that_hangs_on_close_is_abandoned() {
         let begun = tokio::time::Instant::now();
         close(&Hangs, "127.0.0.1:7982").await;
-        assert!(begun.elapsed() >= LIBRARY_LIMIT);
+        assert!(begun.elapsed() >= LIBRARY_TIMEOUT);
     }
 }

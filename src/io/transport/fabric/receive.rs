@@ -9,28 +9,28 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::rail::{MAX_PEER_SESSIONS, MAX_SESSIONS, Shared};
-use super::wire::{Done, Outcome, Reply, Request, cut};
+use super::wire::{Done, Outcome, Reply, Request, truncate};
 use super::{Entry, MAX_GREETING, Welcome};
 use crate::base::codec::{self, Wire};
 use crate::base::model::{LeaseId, NodeName};
 use crate::io::arena::{Arena, OutOfArena, Run};
 use crate::io::net::frame::{FrameError, read_frame};
 use crate::io::net::{Connection, Endpoint, ReadError, RecvStream, SendStream};
-use crate::io::transport::stream::{CODE_ANSWERED, CODE_CANCELLED, CODE_MALFORMED, hear, say};
+use crate::io::transport::stream::{CODE_CANCELLED, CODE_MALFORMED, CODE_RESPONDED, read_message, send_message};
 
 /// The timeout for reading a request or writing a response.
-const TALK_LIMIT: Duration = Duration::from_secs(10);
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The cap on the deadline that a sender may ask for.
-const LONGEST_DEADLINE: Duration = Duration::from_secs(3_600);
+const MAX_DEADLINE: Duration = Duration::from_secs(3_600);
 /// Added to the sender's deadline: a live sender cancels first, so this only catches one that cannot.
 const GRACE: Duration = Duration::from_millis(500);
 /// The time that a sender has to stop after its lease is voided or its deadline passes, and that an announcement may
 /// lag. Slightly longer than a sender waits for its library.
-const STOP_LIMIT: Duration = Duration::from_secs(6);
+const STOP_TIMEOUT: Duration = Duration::from_secs(6);
 /// The delay before rehashing; many times the latency from a device to memory.
-const SETTLES: Duration = Duration::from_millis(1);
+const REHASH_DELAY: Duration = Duration::from_millis(1);
 /// Bytes hashed between yields to the runtime.
-const HASHED_AT_ONCE: u64 = 256 * 1024;
+const HASH_CHUNK_BYTES: u64 = 256 * 1024;
 
 /// One peer's session.
 pub(super) struct Session {
@@ -56,10 +56,10 @@ async fn serve_connection(connection: Connection, shared: Arc<Shared>) {
 }
 
 async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut incoming: RecvStream) {
-    match timeout(TALK_LIMIT, hear(peer, &mut incoming)).await {
+    match timeout(MESSAGE_TIMEOUT, read_message(peer, &mut incoming)).await {
         Ok(Ok(Request::Hello { greeting })) => session(shared, peer, greeting, &mut out, &mut incoming).await,
         Ok(Ok(Request::Offer { session, lease, bytes, deadline_ms })) => {
-            let limit = Duration::from_millis(deadline_ms).min(LONGEST_DEADLINE) + GRACE;
+            let limit = Duration::from_millis(deadline_ms).min(MAX_DEADLINE) + GRACE;
             let offer = Offer { shared, peer, lease, bytes, limit };
             offer.serve(session, &mut out, &mut incoming).await;
         }
@@ -75,38 +75,39 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
 
 /// Opens a session and keeps it as long as its stream.
 async fn session(shared: &Shared, peer: &NodeName, greeting: Vec<u8>, out: &mut SendStream, incoming: &mut RecvStream) {
-    let refused = async |out: &mut SendStream, words: String| {
+    let refused = async |out: &mut SendStream, reason: String| {
         count(&shared.counters.refused);
-        answer(peer, out, &Reply::Refused(cut(&words))).await;
+        respond(peer, out, &Reply::Refused(truncate(&reason))).await;
     };
     // Check the session limits before the library does any work, and again afterwards.
-    let room = full(&shared.sessions(), peer);
-    if let Some(words) = room {
-        return refused(out, words).await;
+    let refusal = session_limit_error(&shared.sessions(), peer);
+    if let Some(reason) = refusal {
+        return refused(out, reason).await;
     }
     let (welcome, entry) = match shared.fabric.welcome(peer, greeting).await {
-        Ok(Welcome { words, entry }) if words.len() <= MAX_GREETING => (words, entry),
-        Ok(Welcome { words, .. }) => {
-            return refused(out, format!("welcome size: found {} bytes, allowed at most {MAX_GREETING}", words.len()))
+        Ok(Welcome { words: data, entry }) if data.len() <= MAX_GREETING => (data, entry),
+        Ok(Welcome { words: data, .. }) => {
+            return refused(out, format!("welcome size: found {} bytes, allowed at most {MAX_GREETING}", data.len()))
                 .await;
         }
         Err(error) => return refused(out, error.to_string()).await,
     };
     let number = shared.number();
     let session = Arc::new(Session { peer: peer.clone(), entry, over: CancellationToken::new() });
-    let room = {
+    let refusal = {
         let mut sessions = shared.sessions();
-        let room = full(&sessions, peer);
-        if room.is_none() {
+        let refusal = session_limit_error(&sessions, peer);
+        if refusal.is_none() {
             sessions.insert(number, Arc::clone(&session));
         }
-        room
+        refusal
     };
-    if let Some(words) = room {
+    if let Some(reason) = refusal {
         session.entry.close().await;
-        return refused(out, words).await;
+        return refused(out, reason).await;
     }
-    let welcomed = timeout(TALK_LIMIT, say(peer, out, &Reply::Welcome { session: number, welcome })).await;
+    let welcomed =
+        timeout(MESSAGE_TIMEOUT, send_message(peer, out, &Reply::Welcome { session: number, welcome })).await;
     if matches!(welcomed, Ok(Ok(()))) {
         // The peer sends nothing more, so any event ends the session.
         let _ = incoming.read_chunk(1, true).await;
@@ -114,15 +115,15 @@ async fn session(shared: &Shared, peer: &NodeName, greeting: Vec<u8>, out: &mut 
     shared.sessions().remove(&number);
     session.over.cancel();
     session.entry.close().await;
-    let _ = out.reset(CODE_ANSWERED);
+    let _ = out.reset(CODE_RESPONDED);
 }
 
 /// Returns the refusal message if a session limit has been reached.
-fn full(sessions: &HashMap<u64, Arc<Session>>, peer: &NodeName) -> Option<String> {
-    let of_peer = sessions.values().filter(|session| session.peer == *peer).count();
-    match (sessions.len(), of_peer) {
+fn session_limit_error(sessions: &HashMap<u64, Arc<Session>>, peer: &NodeName) -> Option<String> {
+    let peer_sessions = sessions.values().filter(|session| session.peer == *peer).count();
+    match (sessions.len(), peer_sessions) {
         (MAX_SESSIONS.., _) => Some(format!("{MAX_SESSIONS} sessions are open, no more are allowed")),
-        (_, MAX_PEER_SESSIONS..) => Some(format!("{peer} has {of_peer} sessions open, no more are allowed")),
+        (_, MAX_PEER_SESSIONS..) => Some(format!("{peer} has {peer_sessions} sessions open, no more are allowed")),
         _ => None,
     }
 }
@@ -150,12 +151,12 @@ impl Offer<'_> {
     async fn serve(&self, session: u64, out: &mut SendStream, incoming: &mut RecvStream) {
         let (peer, counters) = (self.peer, &self.shared.counters);
         let session = self.shared.sessions().get(&session).filter(|session| session.peer == *peer).cloned();
-        let Some(session) = session else { return answer(peer, out, &Reply::NoSession).await };
+        let Some(session) = session else { return respond(peer, out, &Reply::NoSession).await };
         let extents = match self.shared.landing.open(&self.lease, peer, self.bytes).await {
             Ok(extents) => extents,
-            Err(words) => {
+            Err(reason) => {
                 count(&counters.refused);
-                return answer(peer, out, &Reply::Refused(cut(&words))).await;
+                return respond(peer, out, &Reply::Refused(truncate(&reason))).await;
             }
         };
         // Every path from here must end in `quiet` or a fence.
@@ -164,38 +165,38 @@ impl Offer<'_> {
             Err(error) => {
                 self.shared.landing.quiet(&self.lease).await;
                 count(&counters.refused);
-                return answer(peer, out, &Reply::Refused(cut(&format!("the lease's extents: {error}")))).await;
+                return respond(peer, out, &Reply::Refused(truncate(&format!("the lease's extents: {error}")))).await;
             }
         };
-        let came_before = counters.came_bytes.load(Ordering::Relaxed);
+        let received_before = counters.received_bytes.load(Ordering::Relaxed);
         let number = self.shared.number();
         let placed = timeout(
-            TALK_LIMIT,
-            say(peer, out, &Reply::Place { extents: extents.into_iter().map(Into::into).collect(), number }),
+            MESSAGE_TIMEOUT,
+            send_message(peer, out, &Reply::Place { extents: extents.into_iter().map(Into::into).collect(), number }),
         )
         .await;
         let ended = match placed {
             Ok(Ok(())) => {
-                let mut heard = std::pin::pin!(self.heard(&session, number, incoming));
+                let mut put = std::pin::pin!(self.wait_for_put(&session, number, incoming));
                 tokio::select! {
                     biased;
                     () = self.shared.landing.voided(&self.lease) => {
-                        let words = "the lease was voided while its bytes came".to_owned();
-                        answer(peer, out, &Outcome::Refused(words)).await;
-                        match timeout(STOP_LIMIT, heard).await {
+                        let reason = "the lease was voided while its bytes came".to_owned();
+                        respond(peer, out, &Outcome::Refused(reason)).await;
+                        match timeout(STOP_TIMEOUT, put).await {
                             // A put that completed before the sender saw the refusal is also over.
                             Ok(Ended::Arrived(_) | Ended::Over) => Ended::Over,
                             Ok(Ended::Unknown) | Err(_) => Ended::Unknown,
                         }
                     }
-                    ended = &mut heard => ended,
+                    ended = &mut put => ended,
                 }
             }
             // A sender that never got the extents cannot have written to them.
             _ => Ended::Over,
         };
         let outcome = match ended {
-            Ended::Arrived(done) => Some(self.landed(run, done, came_before).await),
+            Ended::Arrived(done) => Some(self.landed(run, done, received_before).await),
             Ended::Over => None,
             Ended::Unknown => {
                 count(&counters.broken);
@@ -212,47 +213,47 @@ impl Offer<'_> {
             if matches!(outcome, Outcome::Refused(_)) {
                 count(&counters.refused);
             }
-            answer(peer, out, &outcome).await;
+            respond(peer, out, &outcome).await;
         }
     }
 
     /// Waits for the put to end. Outlasts the sender's deadline, because a sender reports an abort only after its last
     /// chunk has ended.
-    async fn heard(&self, session: &Session, number: u64, incoming: &mut RecvStream) -> Ended {
-        let heard = async {
-            let done = match timeout(self.limit + STOP_LIMIT, said(incoming)).await {
+    async fn wait_for_put(&self, session: &Session, number: u64, incoming: &mut RecvStream) -> Ended {
+        let put = async {
+            let done = match timeout(self.limit + STOP_TIMEOUT, read_report(incoming)).await {
                 Ok(Ended::Arrived(done)) => done,
                 Ok(ended) => return ended,
                 Err(_) => return Ended::Unknown,
             };
             // Wait for the announcement too: it travels through the library, while `Done` travels over QUIC.
-            match timeout(STOP_LIMIT, session.entry.arrived(number)).await {
+            match timeout(STOP_TIMEOUT, session.entry.arrived(number)).await {
                 Ok(()) => Ended::Arrived(done),
                 Err(_) => Ended::Unknown,
             }
         };
         tokio::select! {
-            ended = heard => ended,
+            ended = put => ended,
             () = session.over.cancelled() => Ended::Unknown,
         }
     }
 
     /// Verifies the arena's contents against the sender's hash and reports delivery to the ledger.
-    async fn landed(&self, run: Run, done: Done, came_before: u64) -> Outcome {
+    async fn landed(&self, run: Run, done: Done, received_before: u64) -> Outcome {
         let Shared { landing, arena, counters, .. } = self.shared;
-        counters.came_bytes.fetch_add(self.bytes, Ordering::Relaxed);
-        match is_there(done.hash, [hash(arena, run.clone()), hash(arena, run)]).await {
+        counters.received_bytes.fetch_add(self.bytes, Ordering::Relaxed);
+        match hash_matches(done.hash, [hash(arena, run.clone()), hash(arena, run)]).await {
             Ok(true) => {}
             Ok(false) => return Outcome::Corrupt,
-            Err(error) => return Outcome::Refused(cut(&error.to_string())),
+            Err(error) => return Outcome::Refused(truncate(&error.to_string())),
         }
         match landing.delivered(&self.lease, self.bytes, done.hash).await {
             Ok(()) => {
                 count(&counters.landed);
-                let came = counters.came_bytes.load(Ordering::Relaxed) - came_before;
-                Outcome::Landed { shared_bytes: came.saturating_sub(self.bytes) }
+                let received = counters.received_bytes.load(Ordering::Relaxed) - received_before;
+                Outcome::Landed { shared_bytes: received.saturating_sub(self.bytes) }
             }
-            Err(words) => Outcome::Refused(cut(&words)),
+            Err(reason) => Outcome::Refused(truncate(&reason)),
         }
     }
 }
@@ -260,7 +261,7 @@ impl Offer<'_> {
 async fn hash(arena: &Arena, mut run: Run) -> Result<[u8; 32], OutOfArena> {
     let mut hasher = blake3::Hasher::new();
     while run.left() > 0 {
-        let bytes = run.left().min(HASHED_AT_ONCE);
+        let bytes = run.left().min(HASH_CHUNK_BYTES);
         arena.hash_run(&mut run, bytes, &mut hasher)?;
         // Hashing is CPU-bound, so let other tasks run.
         tokio::task::yield_now().await;
@@ -270,19 +271,19 @@ async fn hash(arena: &Arena, mut run: Run) -> Result<[u8; 32], OutOfArena> {
 
 /// Whether the arena's hash matches `sent`. With relaxed ordering on the bus, a device's last bytes may land after its
 /// completion, so a mismatch is checked once more.
-async fn is_there<E>(
+async fn hash_matches<E>(
     sent: [u8; 32],
     [first, second]: [impl Future<Output = Result<[u8; 32], E>>; 2],
 ) -> Result<bool, E> {
     if first.await? == sent {
         return Ok(true);
     }
-    tokio::time::sleep(SETTLES).await;
+    tokio::time::sleep(REHASH_DELAY).await;
     Ok(second.await? == sent)
 }
 
 /// Reads the sender's report on its put.
-async fn said(incoming: &mut RecvStream) -> Ended {
+async fn read_report(incoming: &mut RecvStream) -> Ended {
     let frame = match read_frame(incoming, Done::LIMIT).await {
         Ok(frame) => frame,
         Err(FrameError::Io(error)) => {
@@ -298,8 +299,8 @@ async fn said(incoming: &mut RecvStream) -> Ended {
 }
 
 /// Sends a final reply. Errors are ignored, since the peer may be gone.
-async fn answer(peer: &NodeName, out: &mut SendStream, reply: &impl Wire) {
-    if matches!(timeout(TALK_LIMIT, say(peer, out, reply)).await, Ok(Ok(()))) {
+async fn respond(peer: &NodeName, out: &mut SendStream, reply: &impl Wire) {
+    if matches!(timeout(MESSAGE_TIMEOUT, send_message(peer, out, reply)).await, Ok(Ok(()))) {
         let _ = out.finish();
     }
 }
@@ -321,8 +322,8 @@ mod tests {
             ([late, wrong], Ok(false)),
             ([late, Err("gone")], Err("gone")),
         ];
-        for (looks, expected) in cases {
-            assert_eq!(is_there([1; 32], looks.map(std::future::ready)).await, expected);
+        for (hashes, expected) in cases {
+            assert_eq!(hash_matches([1; 32], hashes.map(std::future::ready)).await, expected);
         }
     }
 }

@@ -14,13 +14,13 @@ use super::{FabricError, Greeting, Link, Piece, Put};
 use crate::base::model::{Extent, LeaseId, NodeName};
 use crate::io::arena::{Arena, Run};
 use crate::io::net::RecvStream;
-use crate::io::transport::blocks::{Deadline, Late, Part, Reader};
+use crate::io::transport::blocks::{Deadline, Elapsed, Part, Reader};
 use crate::io::transport::dial::{Purpose, millis};
-use crate::io::transport::stream::{CODE_CANCELLED, CODE_UNFINISHED, Outgoing, gone, hear, open, say};
+use crate::io::transport::stream::{CODE_CANCELLED, CODE_UNFINISHED, Outgoing, gone, open, read_message, send_message};
 use crate::io::transport::{PathError, Peer, Write, Written, check_probe};
 
 /// Bytes hashed between yields to the runtime.
-const HASHED_AT_ONCE: u64 = 256 * 1024;
+const HASH_CHUNK_BYTES: u64 = 256 * 1024;
 const NO_GRACE: Duration = Duration::ZERO;
 /// The time that an aborted put has to drain.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -54,14 +54,14 @@ pub(super) async fn probe(
 ) -> Result<Duration, PathError> {
     check_probe(payload_bytes)?;
     let deadline = Deadline::from(deadline);
-    let outbound = in_time(peer, &deadline, NO_GRACE, outbound(shared, peer, &deadline)).await?;
+    let outbound = with_deadline(peer, &deadline, NO_GRACE, outbound(shared, peer, &deadline)).await?;
     let started = Instant::now();
     let probe = async {
         let probed = outbound.link.probe(payload_bytes, deadline.left()).await;
         probed.map_err(|error| path_error(&peer.node, &deadline, error))
     };
-    let probed = in_time(peer, &deadline, NO_GRACE, probe).await;
-    let probed = probed.map_err(|error| doubted(error, || outbound.link.doubt()));
+    let probed = with_deadline(peer, &deadline, NO_GRACE, probe).await;
+    let probed = probed.map_err(|error| add_suspected_cause(error, || outbound.link.doubt()));
     if matches!(probed, Err(PathError::PeerGone { .. } | PathError::TimedOut { .. })) {
         outbound.end();
     }
@@ -73,7 +73,7 @@ pub(super) async fn write(shared: &Arc<Shared>, peer: &Peer, write: Write) -> Re
     if blocks.bytes() == 0 {
         return Err(PathError::Local("the write is empty".to_owned()));
     }
-    let deadline = Deadline::of_write(deadline, &blocks);
+    let deadline = Deadline::for_write(deadline, &blocks);
     let mut source = blocks.read();
     // Validate the available blocks before contacting the peer; later ones are validated as they come.
     let first = match source.is_ready() {
@@ -88,7 +88,7 @@ pub(super) async fn write(shared: &Arc<Shared>, peer: &Peer, write: Write) -> Re
         shared: Arc::clone(shared),
         peer: peer.clone(),
         bytes: blocks.bytes(),
-        at_once: blocks.at_once(),
+        is_upfront: blocks.is_upfront(),
         cancel: cancel.clone(),
         deadline: deadline.clone(),
     };
@@ -99,12 +99,12 @@ pub(super) async fn write(shared: &Arc<Shared>, peer: &Peer, write: Write) -> Re
     });
     let _cancelled_when_dropped = cancel.drop_guard();
     let closed = |_| Err(PathError::Local("the rail is closed".to_owned()));
-    let written = in_time(peer, &deadline, NO_GRACE, async { outcome.await.unwrap_or_else(closed) }).await;
-    written.map_err(|error| doubted(error, || link.get().and_then(|link| link.doubt())))
+    let written = with_deadline(peer, &deadline, NO_GRACE, async { outcome.await.unwrap_or_else(closed) }).await;
+    written.map_err(|error| add_suspected_cause(error, || link.get().and_then(|link| link.doubt())))
 }
 
 /// Adds the link's suspected cause to a timeout. The deadline fires before the link could report it itself.
-fn doubted(error: PathError, what: impl FnOnce() -> Option<String>) -> PathError {
+fn add_suspected_cause(error: PathError, what: impl FnOnce() -> Option<String>) -> PathError {
     match error {
         PathError::TimedOut { peer, limit_ms, doubt: None } => PathError::TimedOut { peer, limit_ms, doubt: what() },
         other => other,
@@ -117,7 +117,7 @@ struct Job {
     shared: Arc<Shared>,
     peer: Peer,
     bytes: u64,
-    at_once: bool,
+    is_upfront: bool,
     cancel: CancellationToken,
     deadline: Deadline,
 }
@@ -126,7 +126,7 @@ struct Job {
 struct Offered {
     outbound: Arc<Outbound>,
     out: Outgoing,
-    back: RecvStream,
+    incoming: RecvStream,
     extents: Vec<Extent>,
     number: u64,
 }
@@ -145,36 +145,36 @@ impl Job {
             biased;
             // Dropping the offer resets its stream as cancelled.
             () = self.cancel.cancelled() => Err(path_error(&self.peer.node, &self.deadline, FabricError::Cancelled)),
-            offered = in_time(&self.peer, &self.deadline, NO_GRACE, self.offered(&lease)) => offered,
+            offered = with_deadline(&self.peer, &self.deadline, NO_GRACE, self.offered(&lease)) => offered,
         }?;
         // After the deadline, the put gets extra time only to drain.
-        in_time(&self.peer, &self.deadline, DRAIN, self.moved(offered, first, source)).await
+        with_deadline(&self.peer, &self.deadline, DRAIN, self.moved(offered, first, source)).await
     }
 
     /// Requests the target extents, retrying once if the session has ended meanwhile.
     async fn offered(&self, lease: &LeaseId) -> Result<Offered, PathError> {
         let node = &self.peer.node;
         // A streamed source has no known duration, so the lease's expiry bounds it.
-        let deadline_ms = if self.at_once { millis(self.deadline.limit) } else { u64::MAX };
+        let deadline_ms = if self.is_upfront { millis(self.deadline.limit) } else { u64::MAX };
         for _ in 0..2 {
             let outbound = outbound(&self.shared, &self.peer, &self.deadline).await?;
             let (session, lease) = (outbound.session, lease.clone());
             let request = Request::Offer { session, lease, bytes: self.bytes, deadline_ms };
             let offer = async |connection| {
-                let (mut out, mut back) = open(node, &connection).await?;
-                say(node, &mut out, &request).await?;
-                Ok((hear(node, &mut back).await?, out, back))
+                let (mut out, mut incoming) = open(node, &connection).await?;
+                send_message(node, &mut out, &request).await?;
+                Ok((read_message(node, &mut incoming).await?, out, incoming))
             };
             let run = self.shared.dialer.run(&self.peer, Purpose::Small, &self.deadline, offer);
-            let (reply, mut out, back) = run.await?;
+            let (reply, mut out, incoming) = run.await?;
             match reply {
                 Reply::Place { extents, number } => {
                     let extents = extents.into_iter().map(Into::into).collect();
-                    return Ok(Offered { outbound, out, back, extents, number });
+                    return Ok(Offered { outbound, out, incoming, extents, number });
                 }
                 Reply::NoSession => outbound.end(),
                 Reply::Refused(detail) => {
-                    out.answered = true;
+                    out.has_response = true;
                     return Err(PathError::Refused { peer: node.clone(), detail });
                 }
                 Reply::Welcome { .. } => {
@@ -188,7 +188,7 @@ impl Job {
     /// Puts the bytes and waits for the receiver's verdict.
     async fn moved(&self, offered: Offered, first: Option<Part>, source: Reader) -> Result<Written, PathError> {
         let node = &self.peer.node;
-        let Offered { outbound, mut out, mut back, extents, number } = offered;
+        let Offered { outbound, mut out, mut incoming, extents, number } = offered;
         // Cannot fail: it is set once per write.
         let _ = self.link.set(Arc::clone(&outbound.link));
         let Ok(remote) = Run::new(&extents, self.bytes, u64::MAX) else {
@@ -202,7 +202,7 @@ impl Job {
             tokio::select! {
                 moved = &mut work => (moved, None),
                 // An early response is a refusal, so stop sending.
-                early = hear::<Outcome>(node, &mut back) => {
+                early = read_message::<Outcome>(node, &mut incoming) => {
                     cancel.cancel();
                     (work.await, Some(early))
                 }
@@ -218,10 +218,10 @@ impl Job {
             (Some(early), _) => early?,
             (None, Err(error)) => return Err(path_error(node, &self.deadline, error)),
             (None, Ok(hash)) => {
-                say(node, &mut out, &Done { hash }).await?;
+                send_message(node, &mut out, &Done { hash }).await?;
                 out.done();
-                let outcome = hear(node, &mut back).await?;
-                out.answered = true;
+                let outcome = read_message(node, &mut incoming).await?;
+                out.has_response = true;
                 if let Outcome::Landed { shared_bytes } = outcome {
                     let elapsed = self.deadline.spent().saturating_sub(begun);
                     return Ok(Written { bytes: self.bytes, hash, elapsed, shared_bytes });
@@ -304,7 +304,7 @@ async fn hashed<H>(put: impl Future<Output = Put>, hash: impl Future<Output = H>
 
 async fn hash(arena: &Arena, mut run: Run, hasher: &mut blake3::Hasher) -> Result<(), FabricError> {
     while run.left() > 0 {
-        let bytes = run.left().min(HASHED_AT_ONCE);
+        let bytes = run.left().min(HASH_CHUNK_BYTES);
         arena.hash_run(&mut run, bytes, hasher).map_err(|error| FabricError::Local(error.to_string()))?;
         // Hashing is CPU-bound, so let other tasks run.
         tokio::task::yield_now().await;
@@ -315,45 +315,45 @@ async fn hash(arena: &Arena, mut run: Run, hasher: &mut blake3::Hasher) -> Resul
 /// Returns the cached link to a peer, or sets up a new one.
 async fn outbound(shared: &Arc<Shared>, peer: &Peer, deadline: &Deadline) -> Result<Arc<Outbound>, PathError> {
     let slot = shared.links.slot((peer.node.clone(), peer.address.clone()));
-    let mut kept = slot.lock().await;
-    if let Some(outbound) = kept.as_ref().filter(|outbound| !outbound.is_over()) {
+    let mut cached = slot.lock().await;
+    if let Some(outbound) = cached.as_ref().filter(|outbound| !outbound.is_over()) {
         return Ok(Arc::clone(outbound));
     }
-    *kept = None;
+    *cached = None;
     let node = &peer.node;
     let local = |error: FabricError| path_error(node, deadline, error);
     let Greeting { words, opening } = shared.fabric.greet(node).await.map_err(local)?;
     let request = Request::Hello { greeting: words };
     let hello = async |connection| {
-        let (mut out, mut back) = open(node, &connection).await?;
-        say(node, &mut out, &request).await?;
-        match hear(node, &mut back).await? {
-            Reply::Welcome { session, welcome } => Ok((session, welcome, out, back)),
+        let (mut out, mut incoming) = open(node, &connection).await?;
+        send_message(node, &mut out, &request).await?;
+        match read_message(node, &mut incoming).await? {
+            Reply::Welcome { session, welcome } => Ok((session, welcome, out, incoming)),
             Reply::Refused(detail) => Err(PathError::Refused { peer: node.clone(), detail }),
             Reply::Place { .. } | Reply::NoSession => Err(gone(node, "unexpected response to a hello".to_owned())),
         }
     };
-    let (session, welcome, out, mut back) = shared.dialer.run(peer, Purpose::Small, deadline, hello).await?;
+    let (session, welcome, out, mut incoming) = shared.dialer.run(peer, Purpose::Small, deadline, hello).await?;
     let link = opening.connect(welcome).await.map_err(local)?;
     let over = Arc::new(AtomicBool::new(false));
     let ended = Arc::clone(&over);
     shared.tasks.spawn(async move {
         // The peer sends nothing more, so any event ends the session.
-        let _ = back.read_chunk(1, true).await;
+        let _ = incoming.read_chunk(1, true).await;
         ended.store(true, Ordering::Relaxed);
     });
     let outbound = Arc::new(Outbound { session, link, _stream: out, over });
-    *kept = Some(Arc::clone(&outbound));
+    *cached = Some(Arc::clone(&outbound));
     Ok(outbound)
 }
 
-async fn in_time<T>(
+async fn with_deadline<T>(
     peer: &Peer,
     deadline: &Deadline,
     grace: Duration,
     work: impl Future<Output = Result<T, PathError>>,
 ) -> Result<T, PathError> {
-    let late = |Late| path_error(&peer.node, deadline, FabricError::TimedOut);
+    let late = |Elapsed| path_error(&peer.node, deadline, FabricError::TimedOut);
     deadline.within(grace, work).await.unwrap_or_else(|elapsed| Err(late(elapsed)))
 }
 

@@ -8,7 +8,7 @@ use crate::base::model::LeaseId;
 use crate::cores::mesh::first::Extent;
 
 /// The longest refusal message, in characters; longer ones are truncated.
-const MAX_WORDS: usize = 256;
+const MAX_REASON: usize = 256;
 
 /// The first message of a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,8 +77,8 @@ pub(super) enum Outcome {
 }
 
 /// Truncates a refusal to fit in a message.
-pub(super) fn cut(words: &str) -> String {
-    words.chars().take(MAX_WORDS).collect()
+pub(super) fn truncate(reason: &str) -> String {
+    reason.chars().take(MAX_REASON).collect()
 }
 
 impl Wire for Request {
@@ -135,7 +135,7 @@ mod tests {
         let long = vec![7; MAX_GREETING];
         encode(&Request::Hello { greeting: long.clone() }).unwrap();
         encode(&Reply::Welcome { session: u64::MAX, welcome: long }).unwrap();
-        encode(&Outcome::Refused(cut(&"𝄞".repeat(10_000)))).unwrap();
+        encode(&Outcome::Refused(truncate(&"𝄞".repeat(10_000)))).unwrap();
         let extents = vec![Extent { offset: u64::from(u32::MAX), bytes: 65_536 }; crate::cores::ledger::MAX_EXTENTS];
         encode(&Reply::Place { extents, number: u64::MAX }).unwrap();
     }

@@ -108,7 +108,7 @@ functions! {
 }
 
 /// Describes a status.
-pub(super) fn words(status: Status) -> &'static str {
+pub(super) fn describe(status: Status) -> &'static str {
     match status {
         SUCCESS => "success",
         IN_PROGRESS => "in progress",

@@ -10,7 +10,7 @@ use super::library::{self, Found};
 use super::objects::{Agent, Registered, Request};
 use crate::base::model::NodeName;
 use crate::io::transport::fabric::FabricError;
-use crate::io::transport::worker::{Announcement, Ends, Engine, Members, Memory, Place, Progress, Span};
+use crate::io::transport::worker::{Announcement, Area, Ends, Engine, Members, Memory, Progress, Span};
 
 /// A NIXL agent and its registered memory. The field order is the drop order.
 pub(crate) struct NixlEngine {
@@ -33,11 +33,11 @@ impl NixlEngine {
         let name = format!("{node}.{:016x}", u64::from_le_bytes(random));
         let api = Rc::new(library::load(found)?);
         let agent = Rc::new(Agent::new(api, &name, receives, config)?);
-        let register = |place| {
+        let register = |area| {
             // SAFETY: memory stays until after the engine is dropped.
-            unsafe { Registered::new(&agent, memory.region(place)) }
+            unsafe { Registered::new(&agent, memory.region(area)) }
         };
-        let registered = [register(Place::Arena)?, register(Place::Scratch)?];
+        let registered = [register(Area::Arena)?, register(Area::Scratch)?];
         let metadata = agent.metadata()?;
         Ok((Self { _registered: registered, agent }, metadata))
     }
@@ -45,15 +45,15 @@ impl NixlEngine {
 
 impl Engine for NixlEngine {
     type Peer = CString;
-    type Words = Vec<u8>;
+    type ConnectionInfo = Vec<u8>;
     type Request = Request;
 
     const NAME: &'static str = "NIXL";
     const WELCOME: &'static str = "NIXL welcome";
-    const NAP: Duration = Duration::from_micros(50);
-    const WAIT: Duration = Duration::from_micros(200);
+    const BUSY_SLEEP: Duration = Duration::from_micros(50);
+    const IDLE_SLEEP: Duration = Duration::from_micros(200);
 
-    fn know(
+    fn register(
         &mut self,
         metadata: &Vec<u8>,
         node: &NodeName,
@@ -93,12 +93,12 @@ impl Engine for NixlEngine {
         self.agent.announce(peer, &announcement.to_bytes()).map(|()| None).map_err(FabricError::PeerGone)
     }
 
-    fn turn(&mut self, members: &Members, looks: bool) -> bool {
-        if !looks {
+    fn poll(&mut self, members: &Members, expects_announcements: bool) -> bool {
+        if !expects_announcements {
             return false;
         }
         let announced = self.agent.announced();
-        announced.iter().filter_map(|words| Announcement::from_bytes(words)).for_each(|one| members.come(one));
+        announced.iter().filter_map(|message| Announcement::from_bytes(message)).for_each(|one| members.deliver(one));
         !announced.is_empty()
     }
 }

@@ -64,7 +64,7 @@ pub fn find(configured: Option<&Path>) -> Result<Found, LibraryError> {
     find_in(&match configured {
         Some(path) if path.extension().is_some_and(|extension| extension == "so") => vec![path.to_owned()],
         Some(folder) => vec![folder.join(NAME)],
-        None => usual(),
+        None => default_paths(),
     })
 }
 
@@ -82,10 +82,10 @@ pub(super) fn load(found: &Found) -> Result<Api, LibraryError> {
     Api::load(&found.path).map_err(|detail| LibraryError::Unusable { path: found.path.clone(), detail })
 }
 
-fn find_in(places: &[PathBuf]) -> Result<Found, LibraryError> {
-    let Some(path) = places.iter().find(|path| path.is_file()) else {
+fn find_in(candidates: &[PathBuf]) -> Result<Found, LibraryError> {
+    let Some(path) = candidates.iter().find(|path| path.is_file()) else {
         let mut folders: Vec<String> =
-            places.iter().filter_map(|path| path.parent()).map(|folder| folder.display().to_string()).collect();
+            candidates.iter().filter_map(|path| path.parent()).map(|folder| folder.display().to_string()).collect();
         folders.dedup();
         return Err(LibraryError::Missing { looked_in: folders.join(", ") });
     };
@@ -98,7 +98,7 @@ fn find_in(places: &[PathBuf]) -> Result<Found, LibraryError> {
     Ok(Found { path: path.clone(), version })
 }
 
-fn usual() -> Vec<PathBuf> {
+fn default_paths() -> Vec<PathBuf> {
     let prefixes = env::var_os("NIXL_PREFIX").map(PathBuf::from).into_iter();
     let prefixes = prefixes.chain(["/usr/local/nixl", "/opt/nvidia/nvda_nixl"].map(PathBuf::from));
     let installed = prefixes.flat_map(|prefix| BELOW.map(|below| prefix.join(below).join(NAME)));

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use super::NixlConfig;
 use super::api::{
-    AgentConfig, Api, DRAM, Handle, IN_PROGRESS, INVALID_PARAM, INVALID_STATE, SUCCESS, Status, VRAM, WRITE, words,
+    AgentConfig, Api, DRAM, Handle, IN_PROGRESS, INVALID_PARAM, INVALID_STATE, SUCCESS, Status, VRAM, WRITE, describe,
 };
 use super::fabric::NixlError;
 use crate::io::arena::Segment;
@@ -42,15 +42,15 @@ pub(crate) struct Request {
 
 /// Classifies a request's error status as a local fault or a path failure.
 fn fault(status: Status) -> FabricError {
-    let words = format!("{} ({status})", words(status));
+    let detail = format!("{} ({status})", describe(status));
     match status {
-        INVALID_PARAM | INVALID_STATE => FabricError::Local(words),
-        _ => FabricError::PeerGone(words),
+        INVALID_PARAM | INVALID_STATE => FabricError::Local(detail),
+        _ => FabricError::PeerGone(detail),
     }
 }
 
 fn check(what: &str, status: Status) -> Result<(), String> {
-    if status == SUCCESS { Ok(()) } else { Err(format!("{what}: {} ({status})", words(status))) }
+    if status == SUCCESS { Ok(()) } else { Err(format!("{what}: {} ({status})", describe(status))) }
 }
 
 impl Agent {
@@ -177,10 +177,10 @@ impl Agent {
     }
 
     /// Sends a notification to a peer.
-    pub(super) fn announce(&self, peer: &CStr, words: &[u8]) -> Result<(), String> {
-        // SAFETY: `words` is copied before the call returns.
+    pub(super) fn announce(&self, peer: &CStr, message: &[u8]) -> Result<(), String> {
+        // SAFETY: `message` is copied before the call returns.
         let status = unsafe {
-            (self.api.gen_notif)(self.handle, peer.as_ptr(), words.as_ptr().cast(), words.len(), self.options)
+            (self.api.gen_notif)(self.handle, peer.as_ptr(), message.as_ptr().cast(), message.len(), self.options)
         };
         check("sending a notification failed", status)
     }
@@ -285,7 +285,7 @@ impl Request {
             remote: ptr::null_mut(),
             refused: None,
         };
-        let well = |status: Status| if status < SUCCESS { Err(fault(status)) } else { Ok(()) };
+        let check_status = |status: Status| if status < SUCCESS { Err(fault(status)) } else { Ok(()) };
         let local = |status: Status| check("building a descriptor list failed", status).map_err(FabricError::Local);
         let api = &agent.api;
         // SAFETY: every handle is made here and owned by `request`, which destroys it; the caller
@@ -297,7 +297,7 @@ impl Request {
                 local((api.xfer_dlist_add_desc)(request.local, *from, *length, from_device))?;
                 local((api.xfer_dlist_add_desc)(request.remote, *to, *length, to_device))?;
             }
-            well((api.create_xfer_req)(
+            check_status((api.create_xfer_req)(
                 agent.handle,
                 WRITE,
                 request.local,
@@ -308,7 +308,7 @@ impl Request {
             ))?;
             let posted = (api.post_xfer_req)(agent.handle, request.handle, agent.options);
             // Part of the request may have started despite an error.
-            request.refused = well(posted).err();
+            request.refused = check_status(posted).err();
         }
         Ok(request)
     }
@@ -320,7 +320,7 @@ impl Request {
         // SAFETY: the agent and the request are both live.
         match unsafe { (self.agent.api.get_xfer_status)(self.agent.handle, self.handle) } {
             SUCCESS => Progress::Done,
-            IN_PROGRESS => Progress::UnderWay,
+            IN_PROGRESS => Progress::InFlight,
             status => Progress::Failed(fault(status)),
         }
     }

@@ -17,7 +17,7 @@ use crate::io::net::{RecvStream, SendStream};
 use crate::io::transport::Peer;
 use crate::io::transport::blocks::Deadline;
 use crate::io::transport::dial::{Dialer, Purpose, millis};
-use crate::io::transport::stream::{hear, open, say};
+use crate::io::transport::stream::{open, read_message, send_message};
 
 /// The longest period that a responder looks back.
 const MAX_PERIOD: Duration = Duration::from_secs(10);
@@ -86,7 +86,7 @@ impl LoadLog {
     }
 
     /// Answers the query that follows a probe of no bytes, if one does.
-    pub(super) async fn answer(&self, prober: &NodeName, out: &mut SendStream, incoming: &mut RecvStream) {
+    pub(super) async fn respond(&self, prober: &NodeName, out: &mut SendStream, incoming: &mut RecvStream) {
         let mut period = [0; 4];
         if incoming.read_exact(&mut period).await.is_ok() {
             let load = self.during(prober, Duration::from_micros(u32::from_le_bytes(period).into()));
@@ -116,16 +116,16 @@ pub(super) async fn query(dialer: &Dialer, peer: &Peer, start: Instant, deadline
     let deadline = Deadline::from(deadline);
     let request = Request::Probe { payload_bytes: 0, deadline_ms: millis(deadline.limit) };
     let exchange = async |connection| {
-        let (mut out, mut back) = open(&peer.node, &connection).await?;
-        say(&peer.node, &mut out, &request).await?;
+        let (mut out, mut incoming) = open(&peer.node, &connection).await?;
+        send_message(&peer.node, &mut out, &request).await?;
         // Fails if an earlier release has already ended the stream.
         let _ = out.write_all(&micros(start.elapsed()).to_le_bytes()).await;
         out.done();
-        let reply: Reply = hear(&peer.node, &mut back).await?;
-        out.answered = true;
+        let reply: Reply = read_message(&peer.node, &mut incoming).await?;
+        out.has_response = true;
         // Further bytes are ignored, so that a later release can append fields.
         let mut report = [0; REPORT_BYTES];
-        let has_report = reply == Reply::Echo && back.read_exact(&mut report).await.is_ok();
+        let has_report = reply == Reply::Echo && incoming.read_exact(&mut report).await.is_ok();
         Ok(ResponderLoad::decode(&report).filter(|_| has_report))
     };
     dialer.run(peer, Purpose::Small, &deadline, exchange).await.ok().flatten()

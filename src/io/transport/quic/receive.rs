@@ -16,12 +16,12 @@ use crate::io::arena::{BadExtents, Run};
 use crate::io::net::frame::{read_frame, write_frame};
 use crate::io::net::{Connection, Endpoint, ReadError, RecvStream, SendStream};
 use crate::io::transport::MAX_PROBE_BYTES;
-use crate::io::transport::stream::{CODE_ANSWERED, CODE_CANCELLED, CODE_MALFORMED};
+use crate::io::transport::stream::{CODE_CANCELLED, CODE_MALFORMED, CODE_RESPONDED};
 
 /// The timeout for reading a request or writing a response.
-const TALK_LIMIT: Duration = Duration::from_secs(10);
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The cap on the deadline that a sender may ask for.
-const LONGEST_DEADLINE: Duration = Duration::from_secs(3_600);
+const MAX_DEADLINE: Duration = Duration::from_secs(3_600);
 /// Added to the sender's deadline: a live sender cancels first, so this only catches one that cannot.
 const GRACE: Duration = Duration::from_millis(500);
 /// Stream chunks read at a time.
@@ -47,7 +47,7 @@ async fn serve_connection(connection: Connection, shared: Arc<Shared>, tasks: Ta
 
 async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut incoming: RecvStream) {
     let counters = &shared.counters;
-    let request = match timeout(TALK_LIMIT, request(&mut incoming)).await {
+    let request = match timeout(MESSAGE_TIMEOUT, request(&mut incoming)).await {
         Ok(Ok(request)) => request,
         Ok(Err(detail)) => {
             count(&counters.malformed);
@@ -68,7 +68,7 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
                 Ok(Ok(())) => {
                     count(&counters.probes);
                     if payload_bytes == 0 {
-                        let _ = timeout(GRACE, shared.load.answer(peer, &mut out, &mut incoming)).await;
+                        let _ = timeout(GRACE, shared.load.respond(peer, &mut out, &mut incoming)).await;
                     }
                     // Fails only if the prober is gone.
                     let _ = out.finish();
@@ -82,13 +82,13 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
             }
         }
         Request::Write { lease, bytes, deadline_ms } => {
-            let coming = Coming { incoming: &mut incoming, parts: None };
-            write(shared, peer, coming, &lease, bytes, limit(deadline_ms)).await
+            let streams = IncomingWrite { incoming: &mut incoming, parts: None };
+            write(shared, peer, streams, &lease, bytes, limit(deadline_ms)).await
         }
         // A streamed source has no known duration, so the lease's expiry bounds it.
         Request::Parts { lease, bytes } => {
-            let coming = Coming { incoming: &mut incoming, parts: Some(&mut out) };
-            write(shared, peer, coming, &lease, bytes, LONGEST_DEADLINE).await
+            let streams = IncomingWrite { incoming: &mut incoming, parts: Some(&mut out) };
+            write(shared, peer, streams, &lease, bytes, MAX_DEADLINE).await
         }
     };
     match reply {
@@ -97,10 +97,10 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
                 count(&counters.refused);
             }
             // Ignore errors: the sender may be gone or may have ended the stream.
-            let _ = timeout(TALK_LIMIT, answer(&mut out, &reply)).await;
-            let _ = incoming.stop(CODE_ANSWERED);
+            let _ = timeout(MESSAGE_TIMEOUT, respond(&mut out, &reply)).await;
+            let _ = incoming.stop(CODE_RESPONDED);
             if writing.is_some() {
-                let _ = timeout(TALK_LIMIT, out.stopped()).await;
+                let _ = timeout(MESSAGE_TIMEOUT, out.stopped()).await;
             }
         }
         None => {
@@ -114,7 +114,7 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
 async fn write(
     shared: &Shared,
     sender: &NodeName,
-    coming: Coming<'_>,
+    streams: IncomingWrite<'_>,
     lease: &LeaseId,
     bytes: u64,
     limit: Duration,
@@ -122,9 +122,9 @@ async fn write(
     let Shared { landing, counters, .. } = shared;
     let extents = match landing.open(lease, sender, bytes).await {
         Ok(extents) => extents,
-        Err(words) => return Some(Reply::refused(&words)),
+        Err(reason) => return Some(Reply::refused(&reason)),
     };
-    let came_before = counters.came_bytes.load(Ordering::Relaxed);
+    let received_before = counters.received_bytes.load(Ordering::Relaxed);
     // Every path from here must call `quiet`.
     let landed = tokio::select! {
         biased;
@@ -132,17 +132,17 @@ async fn write(
             landing.quiet(lease).await;
             return Some(Reply::refused("the lease was voided while its bytes came"));
         }
-        landed = timeout(limit, land(shared, coming, &extents, bytes)) => landed,
+        landed = timeout(limit, land(shared, streams, &extents, bytes)) => landed,
     };
     let reply = match landed {
         Ok(Ok(hashes)) if hashes.sent == hashes.found => match landing.delivered(lease, bytes, hashes.found).await {
             Ok(()) => {
                 count(&counters.landed);
                 counters.landed_bytes.fetch_add(bytes, Ordering::Relaxed);
-                let came = counters.came_bytes.load(Ordering::Relaxed) - came_before;
-                Some(Reply::Landed { shared_bytes: came.saturating_sub(bytes) })
+                let received = counters.received_bytes.load(Ordering::Relaxed) - received_before;
+                Some(Reply::Landed { shared_bytes: received.saturating_sub(bytes) })
             }
-            Err(words) => Some(Reply::refused(&words)),
+            Err(reason) => Some(Reply::refused(&reason)),
         },
         Ok(Ok(_)) => Some(Reply::Corrupt),
         Ok(Err(LandError::Extents(error))) => Some(Reply::refused(&format!("the lease's extents: {error}"))),
@@ -175,16 +175,21 @@ impl From<crate::io::arena::OutOfArena> for LandError {
 }
 
 /// The streams of an incoming write.
-struct Coming<'a> {
+struct IncomingWrite<'a> {
     incoming: &'a mut RecvStream,
     /// The stream on which each part is acknowledged, if the write comes in parts.
     parts: Option<&'a mut SendStream>,
 }
 
 /// Copies the payload into the arena straight from the connection's buffers, and hashes it by reading it back.
-async fn land(shared: &Shared, coming: Coming<'_>, extents: &[Extent], bytes: u64) -> Result<Hashes, LandError> {
+async fn land(
+    shared: &Shared,
+    streams: IncomingWrite<'_>,
+    extents: &[Extent],
+    bytes: u64,
+) -> Result<Hashes, LandError> {
     let Shared { arena, counters, .. } = shared;
-    let Coming { incoming, mut parts } = coming;
+    let IncomingWrite { incoming, mut parts } = streams;
     let mut landing = Run::disjoint(extents, bytes, arena.size()).map_err(LandError::Extents)?;
     let mut read_back = landing.clone();
     let mut hasher = blake3::Hasher::new();
@@ -194,12 +199,12 @@ async fn land(shared: &Shared, coming: Coming<'_>, extents: &[Extent], bytes: u6
     while let Some(count) = incoming.read_chunks(&mut pieces).await.map_err(LandError::Broken)? {
         for mut piece in pieces.iter_mut().take(count).map(std::mem::take) {
             while landing.left() > 0 && !piece.is_empty() {
-                let of_part = part.take(&mut piece, landing.left())?;
-                let landed = arena.scatter(&mut landing, &of_part)?;
-                counters.came_bytes.fetch_add(landed as u64, Ordering::Relaxed);
+                let payload = part.take(&mut piece, landing.left())?;
+                let landed = arena.scatter(&mut landing, &payload)?;
+                counters.received_bytes.fetch_add(landed as u64, Ordering::Relaxed);
                 if let Some(out) = parts.as_deref_mut().filter(|_| part.is_over()) {
                     // Fails only if the sender is gone or has stopped reading.
-                    let _ = answer_frame(out, &Reply::Came).await;
+                    let _ = send_reply(out, &Reply::Came).await;
                 }
             }
             if trailer.len() + piece.len() > HASH_BYTES {
@@ -234,15 +239,15 @@ impl Part {
         Self { head: Vec::with_capacity(PART_HEAD), left: left.unwrap_or_default() }
     }
 
-    /// Takes this part's payload from `piece`; returns nothing while reading the header. A part may be at most `most`
-    /// bytes long.
-    fn take(&mut self, piece: &mut Bytes, most: u64) -> Result<Bytes, LandError> {
+    /// Takes this part's payload from `piece`; returns nothing while reading the header. A part may be at most
+    /// `max_bytes` bytes long.
+    fn take(&mut self, piece: &mut Bytes, max_bytes: u64) -> Result<Bytes, LandError> {
         if self.left == 0 {
             self.head.extend_from_slice(&piece.split_to(piece.len().min(PART_HEAD - self.head.len())));
             if let Ok(head) = <[u8; PART_HEAD]>::try_from(self.head.as_slice()) {
                 self.head.clear();
                 self.left = u64::from_le_bytes(head);
-                if !(1..=most).contains(&self.left) {
+                if !(1..=max_bytes).contains(&self.left) {
                     return Err(LandError::Framing);
                 }
             }
@@ -260,7 +265,7 @@ impl Part {
 }
 
 async fn echo(out: &mut SendStream, incoming: &mut RecvStream, payload_bytes: u32) -> Result<(), ()> {
-    answer_frame(out, &Reply::Echo).await?;
+    send_reply(out, &Reply::Echo).await?;
     let mut left = payload_bytes as usize;
     while left > 0 {
         let chunk = incoming.read_chunk(left, true).await.map_err(drop)?.ok_or(())?;
@@ -275,12 +280,12 @@ async fn request(incoming: &mut RecvStream) -> Result<Request, String> {
     codec::decode(&frame).map_err(|error| error.to_string())
 }
 
-async fn answer(out: &mut SendStream, reply: &Reply) -> Result<(), ()> {
-    answer_frame(out, reply).await?;
+async fn respond(out: &mut SendStream, reply: &Reply) -> Result<(), ()> {
+    send_reply(out, reply).await?;
     out.finish().map_err(drop)
 }
 
-async fn answer_frame(out: &mut SendStream, reply: &Reply) -> Result<(), ()> {
+async fn send_reply(out: &mut SendStream, reply: &Reply) -> Result<(), ()> {
     let message = codec::encode(reply).map_err(drop)?;
     write_frame(out, &message).await.map_err(drop)
 }
@@ -292,7 +297,7 @@ fn abort(out: &mut SendStream, incoming: &mut RecvStream, code: crate::io::net::
 }
 
 fn limit(deadline_ms: u64) -> Duration {
-    Duration::from_millis(deadline_ms).min(LONGEST_DEADLINE) + GRACE
+    Duration::from_millis(deadline_ms).min(MAX_DEADLINE) + GRACE
 }
 
 fn count(counter: &AtomicU64) {

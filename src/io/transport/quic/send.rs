@@ -13,7 +13,7 @@ use crate::io::arena::{Arena, Run};
 use crate::io::net::{RecvStream, SendStream};
 use crate::io::transport::blocks::{Deadline, Part, Reader};
 use crate::io::transport::dial::{Dialer, Purpose, millis};
-use crate::io::transport::stream::{gone, hear, open, read_error, say, write_error};
+use crate::io::transport::stream::{gone, open, read_error, read_message, send_message, write_error};
 use crate::io::transport::{PathError, Peer, Write, Written, check_probe};
 
 /// Bytes that are read, hashed and handed to the connection at a time.
@@ -35,9 +35,9 @@ pub(super) async fn probe(
     let request = Request::Probe { payload_bytes, deadline_ms: millis(deadline.limit) };
     let probe = async |connection| {
         let started = Instant::now();
-        let (mut out, mut back) = open(&peer.node, &connection).await?;
+        let (mut out, mut incoming) = open(&peer.node, &connection).await?;
         let send = async {
-            say(&peer.node, &mut out, &request).await?;
+            send_message(&peer.node, &mut out, &request).await?;
             let mut sent = 0;
             while sent < payload_bytes as usize {
                 let start = sent % PATTERN_PERIOD;
@@ -49,8 +49,8 @@ pub(super) async fn probe(
             Ok(())
         };
         let receive = async {
-            match hear(&peer.node, &mut back).await? {
-                Reply::Echo => echo(&peer.node, &mut back, payload_bytes as usize).await,
+            match read_message(&peer.node, &mut incoming).await? {
+                Reply::Echo => echo(&peer.node, &mut incoming, payload_bytes as usize).await,
                 Reply::Refused(detail) => Err(PathError::Refused { peer: peer.node.clone(), detail }),
                 other @ (Reply::Landed { .. } | Reply::Corrupt | Reply::Came) => {
                     Err(gone(&peer.node, format!("unexpected response to a probe: {other:?}")))
@@ -58,7 +58,7 @@ pub(super) async fn probe(
             }
         };
         both(send, receive).await?;
-        out.answered = true;
+        out.has_response = true;
         Ok(started.elapsed())
     };
     dialer.run(peer, purpose, &deadline, probe).await
@@ -66,37 +66,37 @@ pub(super) async fn probe(
 
 pub(super) async fn write(dialer: &Dialer, arena: &Arena, peer: &Peer, write: Write) -> Result<Written, PathError> {
     let Write { lease, blocks, deadline } = write;
-    let (bytes, at_once) = (blocks.bytes(), blocks.at_once());
+    let (bytes, is_upfront) = (blocks.bytes(), blocks.is_upfront());
     if bytes == 0 {
         return Err(PathError::Local("the write is empty".to_owned()));
     }
-    let deadline = Deadline::of_write(deadline, &blocks);
+    let deadline = Deadline::for_write(deadline, &blocks);
     // Validate the available blocks before contacting the peer; later ones are validated as they come.
-    let mut there = blocks.read();
-    if there.is_ready() {
-        there.next(arena).await?;
+    let mut available = blocks.read();
+    if available.is_ready() {
+        available.next(arena).await?;
     }
-    let request = match at_once {
+    let request = match is_upfront {
         true => Request::Write { lease, bytes, deadline_ms: millis(deadline.limit) },
         false => Request::Parts { lease, bytes },
     };
     let transfer = async |connection| {
         let begun = deadline.spent();
-        let (mut out, mut back) = open(&peer.node, &connection).await?;
-        let (came, parts) = watch::channel(0);
+        let (mut out, mut incoming) = open(&peer.node, &connection).await?;
+        let (acked, parts) = watch::channel(0);
         let send = async {
-            say(&peer.node, &mut out, &request).await?;
-            let stream = Stream { peer: &peer.node, arena, out: &mut out, hasher: blake3::Hasher::new(), at_once };
-            let hash = stream.all(blocks.read(), parts).await?;
+            send_message(&peer.node, &mut out, &request).await?;
+            let stream = Stream { peer: &peer.node, arena, out: &mut out, hasher: blake3::Hasher::new(), is_upfront };
+            let hash = stream.send_all(blocks.read(), parts).await?;
             out.write_all(&hash).await.map_err(|error| write_error(&peer.node, error))?;
             out.done();
             Ok(hash)
         };
         let receive = async {
             loop {
-                match hear(&peer.node, &mut back).await? {
+                match read_message(&peer.node, &mut incoming).await? {
                     Reply::Landed { shared_bytes } => return Ok(shared_bytes),
-                    Reply::Came => came.send_modify(|parts| *parts += 1),
+                    Reply::Came => acked.send_modify(|parts| *parts += 1),
                     Reply::Corrupt => return Err(PathError::Corrupt { peer: peer.node.clone() }),
                     Reply::Refused(detail) => return Err(PathError::Refused { peer: peer.node.clone(), detail }),
                     Reply::Echo => return Err(gone(&peer.node, "unexpected response to a write: an echo".to_owned())),
@@ -104,7 +104,7 @@ pub(super) async fn write(dialer: &Dialer, arena: &Arena, peer: &Peer, write: Wr
             }
         };
         let (hash, shared_bytes) = both(send, receive).await?;
-        out.answered = true;
+        out.has_response = true;
         Ok(Written { bytes, hash, elapsed: deadline.spent().saturating_sub(begun), shared_bytes })
     };
     dialer.run(peer, Purpose::Bulk, &deadline, transfer).await
@@ -116,18 +116,18 @@ struct Stream<'a> {
     arena: &'a Arena,
     out: &'a mut SendStream,
     hasher: blake3::Hasher,
-    at_once: bool,
+    is_upfront: bool,
 }
 
 impl Stream<'_> {
     /// Sends each batch as the source supplies it, and returns the hash of the payload.
-    async fn all(mut self, mut source: Reader, mut came: watch::Receiver<u64>) -> Result<[u8; 32], PathError> {
+    async fn send_all(mut self, mut source: Reader, mut acked: watch::Receiver<u64>) -> Result<[u8; 32], PathError> {
         let mut parts = 0;
         loop {
             // Time counts while a part is in flight, so wait for its acknowledgement before waiting for the source.
             if !source.is_ready() {
                 let ended = |_| gone(self.peer, "ended the stream early".to_owned());
-                came.wait_for(|came| *came >= parts).await.map_err(ended)?;
+                acked.wait_for(|acked| *acked >= parts).await.map_err(ended)?;
             }
             let Part { run, last } = source.next(self.arena).await?;
             // The last batch may be empty.
@@ -142,7 +142,7 @@ impl Stream<'_> {
     }
 
     async fn part(&mut self, mut run: Run) -> Result<(), PathError> {
-        if !self.at_once {
+        if !self.is_upfront {
             self.out.write_all(&run.left().to_le_bytes()).await.map_err(|error| write_error(self.peer, error))?;
         }
         while run.left() > 0 {
@@ -181,10 +181,10 @@ async fn both<S, R>(
 }
 
 /// Reads the echo of a probe and compares it.
-async fn echo(peer: &NodeName, back: &mut RecvStream, expected: usize) -> Result<(), PathError> {
+async fn echo(peer: &NodeName, incoming: &mut RecvStream, expected: usize) -> Result<(), PathError> {
     let corrupt = || PathError::Corrupt { peer: peer.clone() };
     let mut seen = 0;
-    while let Some(chunk) = back.read_chunk(CHUNK, true).await.map_err(|error| read_error(peer, error))? {
+    while let Some(chunk) = incoming.read_chunk(CHUNK, true).await.map_err(|error| read_error(peer, error))? {
         let start = seen % PATTERN_PERIOD;
         if PATTERN.get(start..start + chunk.bytes.len()) != Some(&chunk.bytes[..]) {
             return Err(corrupt());

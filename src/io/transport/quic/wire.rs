@@ -8,7 +8,7 @@ use crate::base::model::LeaseId;
 /// The longest message, in bytes.
 pub(super) const MAX_MESSAGE: usize = 2_048;
 /// The longest refusal message, in bytes; longer ones are truncated.
-const MAX_WORDS: usize = 1_024;
+const MAX_REASON: usize = 1_024;
 
 /// The first message of a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,8 +42,8 @@ pub(super) enum Reply {
 }
 
 impl Reply {
-    pub(super) fn refused(words: &str) -> Self {
-        Self::Refused(words.chars().take(MAX_WORDS / 4).collect())
+    pub(super) fn refused(reason: &str) -> Self {
+        Self::Refused(reason.chars().take(MAX_REASON / 4).collect())
     }
 }
 

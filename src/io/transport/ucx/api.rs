@@ -247,26 +247,26 @@ impl Api {
     }
 
     /// Describes a status.
-    pub(super) fn words(&self, status: Status) -> String {
+    pub(super) fn describe(&self, status: Status) -> String {
         // SAFETY: a C string that lives as long as the library, for any status.
-        let words = unsafe { CStr::from_ptr((self.status_string)(status)) };
-        format!("{} ({status})", words.to_string_lossy())
+        let text = unsafe { CStr::from_ptr((self.status_string)(status)) };
+        format!("{} ({status})", text.to_string_lossy())
     }
 }
 
 /// A decoded `StatusPtr`.
-pub(super) enum Said {
+pub(super) enum Outcome {
     Done,
     Failed(Status),
-    UnderWay(*mut c_void),
+    InFlight(*mut c_void),
 }
 
-pub(super) fn said(pointer: StatusPtr) -> Said {
+pub(super) fn outcome(pointer: StatusPtr) -> Outcome {
     match pointer as isize {
-        0 => Said::Done,
+        0 => Outcome::Done,
         // This range fits in a `Status`.
-        error @ LAST_ERROR..0 => Said::Failed(error as Status),
-        _ => Said::UnderWay(pointer),
+        error @ LAST_ERROR..0 => Outcome::Failed(error as Status),
+        _ => Outcome::InFlight(pointer),
     }
 }
 
@@ -299,10 +299,10 @@ mod tests {
 
     #[test]
     fn request_pointers_are_distinguished_from_errors() {
-        assert!(matches!(said(std::ptr::null_mut()), Said::Done));
-        assert!(matches!(said(-25_isize as StatusPtr), Said::Failed(-25)));
-        assert!(matches!(said(-100_isize as StatusPtr), Said::Failed(-100)));
-        assert!(matches!(said(0x7000_usize as StatusPtr), Said::UnderWay(_)));
-        assert!(matches!(said(-4_096_isize as StatusPtr), Said::UnderWay(_)));
+        assert!(matches!(outcome(std::ptr::null_mut()), Outcome::Done));
+        assert!(matches!(outcome(-25_isize as StatusPtr), Outcome::Failed(-25)));
+        assert!(matches!(outcome(-100_isize as StatusPtr), Outcome::Failed(-100)));
+        assert!(matches!(outcome(0x7000_usize as StatusPtr), Outcome::InFlight(_)));
+        assert!(matches!(outcome(-4_096_isize as StatusPtr), Outcome::InFlight(_)));
     }
 }

@@ -8,25 +8,25 @@ use std::time::{Duration, Instant};
 
 use super::api::{
     AM_SEND_EAGER, CLOSE_FORCE, EP_ADDRESS, EP_ERROR_HANDLER, EP_ERROR_MODE, EP_TRANSPORTS, ERROR_MODE_PEER, EpAttr,
-    EpParams, Handle, IN_PROGRESS, OK, OP_FLAGS, OP_MEMORY, RequestParam, Said, Status, Transport, said,
+    EpParams, Handle, IN_PROGRESS, OK, OP_FLAGS, OP_MEMORY, Outcome, RequestParam, Status, Transport, outcome,
 };
 use super::objects::{ANNOUNCES, Request, Ucp};
 use super::transports::{Chosen, printed};
 use crate::io::transport::fabric::FabricError;
-use crate::io::transport::worker::{Announcement, Place, Progress, Span};
+use crate::io::transport::worker::{Announcement, Area, Progress, Span};
 
 /// The most transports queried per endpoint.
 const MAX_TRANSPORTS: usize = 32;
 /// The number of zero bytes appended to a peer's address or key.
 const PADDING: usize = 4 * 1024;
 /// The timeout for flushing an endpoint before closing it.
-const FLUSH_LIMIT: Duration = Duration::from_millis(500);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// An endpoint with keys to the peer's memory.
 pub(super) struct Endpoint {
     ucp: Rc<Ucp>,
     handle: Handle,
-    keys: Vec<(Place, Handle)>,
+    keys: Vec<(Area, Handle)>,
     /// The endpoint's error status, which the library may write until the endpoint is closed.
     failure: Box<AtomicI8>,
 }
@@ -78,14 +78,17 @@ impl Endpoint {
     }
 
     /// Unpacks a remote key to the peer's memory.
-    pub(super) fn take(&mut self, place: Place, key: &[u8]) -> Result<(), FabricError> {
+    pub(super) fn unpack_key(&mut self, area: Area, key: &[u8]) -> Result<(), FabricError> {
         let (key, mut handle) = (padded("key", key)?, ptr::null_mut());
         // SAFETY: the key is read before the call returns, and is trusted like the address.
         let status = unsafe { (self.ucp.api.ep_rkey_unpack)(self.handle, key.as_ptr().cast(), &raw mut handle) };
         if status != OK {
-            return Err(FabricError::Skew(format!("unpacking the peer's key failed: {}", self.ucp.api.words(status))));
+            return Err(FabricError::Skew(format!(
+                "unpacking the peer's key failed: {}",
+                self.ucp.api.describe(status)
+            )));
         }
-        self.keys.push((place, handle));
+        self.keys.push((area, handle));
         Ok(())
     }
 
@@ -93,20 +96,20 @@ impl Endpoint {
     fn check(&self, what: &str) -> Result<(), FabricError> {
         match self.failure.load(Ordering::Relaxed) {
             OK => Ok(()),
-            status => Err(FabricError::PeerGone(format!("{what}: {}", self.ucp.api.words(status)))),
+            status => Err(FabricError::PeerGone(format!("{what}: {}", self.ucp.api.describe(status)))),
         }
     }
 
     /// Starts writing spans.
     ///
     /// # Safety
-    /// Local addresses must be within the mapped memory of `place`.
-    pub(super) unsafe fn post(&self, place: Place, spans: &[Span]) -> Result<Request, FabricError> {
+    /// Local addresses must be within the mapped memory of `area`.
+    pub(super) unsafe fn post(&self, area: Area, spans: &[Span]) -> Result<Request, FabricError> {
         const WHAT: &str = "a put";
         self.check(WHAT)?;
-        let key = self.keys.iter().find(|(of, _)| *of == place).map(|(_, key)| *key);
+        let key = self.keys.iter().find(|(keyed, _)| *keyed == area).map(|(_, key)| *key);
         let key = key.ok_or_else(|| FabricError::Local("no key to the peer's memory".to_owned()))?;
-        let param = RequestParam { mask: OP_MEMORY, memory: self.ucp.memory(place), ..RequestParam::NONE };
+        let param = RequestParam { mask: OP_MEMORY, memory: self.ucp.memory(area), ..RequestParam::NONE };
         let (mut request, mut begun) = (Request::new(&self.ucp, WHAT), false);
         for (from, to, length) in spans {
             // SAFETY: the endpoint is open and the key belongs to it; the caller guarantees the local memory, and the
@@ -140,12 +143,12 @@ impl Endpoint {
         const WHAT: &str = "an announcement";
         self.check(WHAT)?;
         let mut request = Request::new(&self.ucp, WHAT);
-        let words = request.keep(announcement.to_bytes());
+        let message = request.store_message(announcement.to_bytes());
         let param = RequestParam { mask: OP_FLAGS, flags: AM_SEND_EAGER, ..RequestParam::NONE };
         // SAFETY: the endpoint is open, and the request keeps the message until it is sent.
         let sent = unsafe {
             let api = &self.ucp.api;
-            (api.am_send_nbx)(self.handle, ANNOUNCES, words, Announcement::BYTES, ptr::null(), 0, &raw const param)
+            (api.am_send_nbx)(self.handle, ANNOUNCES, message, Announcement::BYTES, ptr::null(), 0, &raw const param)
         };
         request.add(sent);
         Ok(request)
@@ -165,13 +168,14 @@ impl Endpoint {
         // SAFETY: the endpoint is open; the result goes to `attr` and to the entries that it points to.
         // A library that does not know this field leaves both alone.
         let status = unsafe { (self.ucp.api.ep_query)(self.handle, &raw mut attr) };
-        let told = entries.iter().take(attr.entry_count as usize).take_while(|entry| !entry.transport.is_null());
+        let chosen = entries.iter().take(attr.entry_count as usize).take_while(|entry| !entry.transport.is_null());
         // SAFETY: C strings of the library, which live as long as the endpoint.
-        let told = told.map(|entry| unsafe { Chosen { transport: text(entry.transport), device: text(entry.device) } });
-        let mut told: Vec<Chosen> = if status == OK { told.collect() } else { Vec::new() };
-        told.sort();
-        told.dedup();
-        if told.is_empty() { printed(&self.printed()) } else { told }
+        let chosen =
+            chosen.map(|entry| unsafe { Chosen { transport: text(entry.transport), device: text(entry.device) } });
+        let mut chosen: Vec<Chosen> = if status == OK { chosen.collect() } else { Vec::new() };
+        chosen.sort();
+        chosen.dedup();
+        if chosen.is_empty() { printed(&self.printed()) } else { chosen }
     }
 
     /// The output of `ucp_ep_print_info`; empty on failure.
@@ -196,7 +200,7 @@ impl Endpoint {
     /// before the peer has sent its handshake reply.
     pub(super) fn close(self) -> Closing {
         let flush = self.flush().unwrap_or_else(|_| Request::new(&self.ucp, "nothing"));
-        Closing { endpoint: self, flush: Some((flush, Instant::now() + FLUSH_LIMIT)), request: ptr::null_mut() }
+        Closing { endpoint: self, flush: Some((flush, Instant::now() + FLUSH_TIMEOUT)), request: ptr::null_mut() }
     }
 }
 
@@ -213,7 +217,7 @@ impl Closing {
     /// Advances the close.
     pub(super) fn step(&mut self) -> Closed {
         if let Some((request, until)) = &mut self.flush {
-            if matches!(request.progress(), Progress::UnderWay) && Instant::now() < *until {
+            if matches!(request.progress(), Progress::InFlight) && Instant::now() < *until {
                 return Closed::NotYet;
             }
             self.flush = None;
@@ -227,11 +231,11 @@ impl Closing {
         let Endpoint { ucp, handle, .. } = &self.endpoint;
         let param = RequestParam { mask: OP_FLAGS, flags: CLOSE_FORCE, ..RequestParam::NONE };
         // SAFETY: the endpoint is open and not used again: only this value owns it, and this runs once.
-        match said(unsafe { (ucp.api.ep_close_nbx)(*handle, &raw const param) }) {
-            Said::UnderWay(request) => self.request = request,
-            Said::Done => {}
-            Said::Failed(status) => {
-                tracing::warn!(error = ucp.api.words(status), "closing a UCX endpoint failed");
+        match outcome(unsafe { (ucp.api.ep_close_nbx)(*handle, &raw const param) }) {
+            Outcome::InFlight(request) => self.request = request,
+            Outcome::Done => {}
+            Outcome::Failed(status) => {
+                tracing::warn!(error = ucp.api.describe(status), "closing a UCX endpoint failed");
                 return Closed::Never;
             }
         }
@@ -258,11 +262,11 @@ impl Closing {
 }
 
 /// Pads a peer's address or key with zeros. The library is not given its length, and would read past a short one.
-fn padded(what: &str, words: &[u8]) -> Result<Vec<u8>, FabricError> {
-    if words.is_empty() {
+fn padded(what: &str, message: &[u8]) -> Result<Vec<u8>, FabricError> {
+    if message.is_empty() {
         return Err(FabricError::Skew(format!("the peer's {what} is empty")));
     }
-    Ok([words, &[0; PADDING]].concat())
+    Ok([message, &[0; PADDING]].concat())
 }
 
 /// # Safety

@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 use super::UcxConfig;
 use super::endpoint::{Closed, Closing, Endpoint};
 use super::fabric::{Expected, Keys, UcxError};
-use super::library::are_alike;
-use super::objects::{Request, Ucp, asked, sys};
+use super::library::are_compatible;
+use super::objects::{Request, Ucp, requested_tls, sys};
 use super::transports::{Host, doubt, listed};
 use crate::base::model::NodeName;
-use crate::io::transport::bell::wait;
 use crate::io::transport::fabric::FabricError;
-use crate::io::transport::worker::{Announcement, Ends, Engine, Members, Memory, Place, Progress, Span};
+use crate::io::transport::waker::wait;
+use crate::io::transport::worker::{Announcement, Area, Ends, Engine, Members, Memory, Progress, Span};
 
 /// The timeout for closing all endpoints at shutdown.
-const CLOSE_LIMIT: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time given to incoming connection handshakes before the worker is destroyed.
 const SETTLE: Duration = Duration::from_millis(50);
 
@@ -26,7 +26,7 @@ pub(crate) struct UcxEngine {
     endpoints: HashMap<u64, Endpoint>,
     closing: Vec<Closing>,
     next: u64,
-    asked: Option<String>,
+    requested_tls: Option<String>,
     expected: Expected,
     ucp: Rc<Ucp>,
 }
@@ -42,9 +42,15 @@ impl UcxEngine {
         let ucp = Rc::new(Ucp::new(config, receives, memory)?);
         // Fail at start-up if the library has no event descriptor.
         ucp.descriptor()?;
-        let keys = Keys { address: ucp.address()?, arena: ucp.key(Place::Arena)?, scratch: ucp.key(Place::Scratch)? };
-        let engine =
-            Self { endpoints: HashMap::new(), closing: Vec::new(), next: 0, asked: asked(config), expected, ucp };
+        let keys = Keys { address: ucp.address()?, arena: ucp.key(Area::Arena)?, scratch: ucp.key(Area::Scratch)? };
+        let engine = Self {
+            endpoints: HashMap::new(),
+            closing: Vec::new(),
+            next: 0,
+            requested_tls: requested_tls(config),
+            expected,
+            ucp,
+        };
         Ok((engine, keys))
     }
 
@@ -56,7 +62,7 @@ impl UcxEngine {
         self.closing.extend(self.endpoints.remove(&peer).map(Endpoint::close));
     }
 
-    fn close_further(&mut self) {
+    fn advance_closing(&mut self) {
         for mut closing in std::mem::take(&mut self.closing) {
             match closing.step() {
                 Closed::NotYet => self.closing.push(closing),
@@ -71,7 +77,7 @@ impl UcxEngine {
     fn report(&self, endpoint: &Endpoint, node: &NodeName) {
         let (chosen, Expected { rail, bandwidth_gbps }) = (endpoint.transports(), &self.expected);
         tracing::info!(%rail, peer = %node, transports = listed(&chosen), "UCX has chosen its transports");
-        if let Some(doubt) = doubt(&chosen, self.asked.as_deref(), *bandwidth_gbps, &Host::seen(sys())) {
+        if let Some(doubt) = doubt(&chosen, self.requested_tls.as_deref(), *bandwidth_gbps, &Host::seen(sys())) {
             tracing::warn!(%rail, peer = %node, found = doubt, "UCX chose a slower transport than expected");
         }
     }
@@ -79,23 +85,23 @@ impl UcxEngine {
 
 impl Engine for UcxEngine {
     type Peer = u64;
-    type Words = Keys;
+    type ConnectionInfo = Keys;
     type Request = Request;
 
     const NAME: &'static str = "UCX";
     const WELCOME: &'static str = "UCX welcome";
     // UCX wakes the thread on progress, so this only bounds the delay in noticing a cancellation or deadline.
-    const NAP: Duration = Duration::from_millis(1);
-    const WAIT: Duration = Duration::from_millis(1);
+    const BUSY_SLEEP: Duration = Duration::from_millis(1);
+    const IDLE_SLEEP: Duration = Duration::from_millis(1);
 
-    fn refuses(ours: &str, theirs: &str) -> Option<&'static str> {
-        (!are_alike(ours, theirs)).then_some("both must have the same minor version")
+    fn version_rule(ours: &str, theirs: &str) -> Option<&'static str> {
+        (!are_compatible(ours, theirs)).then_some("both must have the same minor version")
     }
 
-    fn know(&mut self, keys: &Keys, node: &NodeName, _is_used: impl Fn(&u64) -> bool) -> Result<u64, FabricError> {
+    fn register(&mut self, keys: &Keys, node: &NodeName, _is_used: impl Fn(&u64) -> bool) -> Result<u64, FabricError> {
         let mut endpoint = Endpoint::new(&self.ucp, &keys.address)?;
-        let keys = [(Place::Arena, &keys.arena), (Place::Scratch, &keys.scratch)];
-        if let Err(error) = keys.into_iter().try_for_each(|(place, key)| endpoint.take(place, key)) {
+        let keys = [(Area::Arena, &keys.arena), (Area::Scratch, &keys.scratch)];
+        if let Err(error) = keys.into_iter().try_for_each(|(area, key)| endpoint.unpack_key(area, key)) {
             self.closing.push(endpoint.close());
             return Err(error);
         }
@@ -109,13 +115,13 @@ impl Engine for UcxEngine {
         self.close(*peer);
     }
 
-    fn give_up(&mut self, peer: &u64) {
+    fn abort(&mut self, peer: &u64) {
         self.close(*peer);
     }
 
     unsafe fn post(&mut self, peer: &u64, ends: Ends, spans: &[Span]) -> Result<Request, FabricError> {
         // SAFETY: guaranteed by the caller; that memory stays mapped while this engine lives.
-        unsafe { self.endpoint(*peer)?.post(ends.place, spans) }
+        unsafe { self.endpoint(*peer)?.post(ends.area, spans) }
     }
 
     fn progress(&self, request: &mut Request) -> Progress {
@@ -130,10 +136,10 @@ impl Engine for UcxEngine {
         self.endpoint(*peer)?.announce(announcement).map(Some)
     }
 
-    fn turn(&mut self, members: &Members, _looks: bool) -> bool {
+    fn poll(&mut self, members: &Members, _expects_announcements: bool) -> bool {
         let moved = self.ucp.progress();
-        self.ucp.announced().into_iter().for_each(|one| members.come(one));
-        self.close_further();
+        self.ucp.announced().into_iter().for_each(|one| members.deliver(one));
+        self.advance_closing();
         moved
     }
 
@@ -141,16 +147,16 @@ impl Engine for UcxEngine {
         !self.closing.is_empty()
     }
 
-    fn rest(&mut self, bell: BorrowedFd<'_>, limit: Option<Duration>) {
+    fn sleep(&mut self, waker: BorrowedFd<'_>, limit: Option<Duration>) {
         match self.ucp.descriptor().and_then(|descriptor| Ok((descriptor, self.ucp.arm()?))) {
             Ok((descriptor, true)) => {
-                wait([bell, descriptor], limit);
+                wait([waker, descriptor], limit);
             }
             // Work is already pending.
             Ok((_, false)) => {}
             // Without a usable descriptor, poll.
             Err(_) => {
-                wait([bell], Some(limit.unwrap_or(Self::WAIT).min(Self::WAIT)));
+                wait([waker], Some(limit.unwrap_or(Self::IDLE_SLEEP).min(Self::IDLE_SLEEP)));
             }
         }
     }
@@ -163,10 +169,10 @@ impl Drop for UcxEngine {
         // UCX 1.13 aborts if a worker is destroyed before its handshake reply to a peer is sent.
         while !self.closing.is_empty() || begun.elapsed() < SETTLE {
             if !self.ucp.progress() {
-                std::thread::sleep(Self::WAIT);
+                std::thread::sleep(Self::IDLE_SLEEP);
             }
-            self.close_further();
-            if begun.elapsed() >= CLOSE_LIMIT && !self.closing.is_empty() {
+            self.advance_closing();
+            if begun.elapsed() >= CLOSE_TIMEOUT && !self.closing.is_empty() {
                 tracing::warn!(left = self.closing.len(), "closing UCX endpoints failed: timed out; leaking them");
                 std::mem::forget(std::mem::take(&mut self.closing));
             }

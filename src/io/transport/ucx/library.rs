@@ -91,7 +91,7 @@ fn fits(major: u32, minor: u32) -> bool {
 
 /// Whether two versions may be connected. An incompatibility would show too late: 1.13 aborts its process when 1.23
 /// connects to it.
-pub(super) fn are_alike(ours: &str, theirs: &str) -> bool {
+pub(super) fn are_compatible(ours: &str, theirs: &str) -> bool {
     fn minor(version: &str) -> Option<(&str, &str)> {
         let mut parts = version.split('.');
         Some((parts.next()?, parts.next()?))
@@ -164,11 +164,11 @@ mod tests {
 
     #[test]
     fn only_equal_minor_versions_are_connected() {
-        assert!(are_alike("1.13.1", "1.13.0") && are_alike("1.23.0", "1.23.0"));
+        assert!(are_compatible("1.13.1", "1.13.0") && are_compatible("1.23.0", "1.23.0"));
         for (ours, theirs) in
             [("1.13.1", "1.23.0"), ("1.23.0", "1.13.1"), ("1.1.0", "1.13.0"), ("1.13.1", ""), ("", "")]
         {
-            assert!(!are_alike(ours, theirs), "{ours}, {theirs}");
+            assert!(!are_compatible(ours, theirs), "{ours}, {theirs}");
         }
     }
 }

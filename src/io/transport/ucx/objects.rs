@@ -10,20 +10,20 @@ use std::rc::Rc;
 
 use super::api::{
     self, AM_ARGUMENT, AM_CALLBACK, AM_ID, AmHandler, Api, BUSY, FEATURE_AM, FEATURE_RMA, FEATURE_WAKEUP, Handle,
-    IN_PROGRESS, MEM_ADDRESS, MEM_LENGTH, MEM_PROT, MEM_TYPE, MemParams, OK, PARAM_FEATURES, PROT_LOCAL,
-    PROT_REMOTE_WRITE, Params, Said, Status, StatusPtr, THREAD_MODE_SINGLE, TYPE_CUDA, TYPE_HOST, WORKER_THREAD_MODE,
-    WorkerParams, said,
+    IN_PROGRESS, MEM_ADDRESS, MEM_LENGTH, MEM_PROT, MEM_TYPE, MemParams, OK, Outcome, PARAM_FEATURES, PROT_LOCAL,
+    PROT_REMOTE_WRITE, Params, Status, StatusPtr, THREAD_MODE_SINGLE, TYPE_CUDA, TYPE_HOST, WORKER_THREAD_MODE,
+    WorkerParams, outcome,
 };
 use super::fabric::UcxError;
 use super::{UcxConfig, library};
 use crate::io::arena::Segment;
 use crate::io::transport::fabric::FabricError;
-use crate::io::transport::worker::{Announcement, Memory, Place, Progress, Region};
+use crate::io::transport::worker::{Announcement, Area, Memory, Progress, Region};
 
 /// The active message that announces a put.
 pub(super) const ANNOUNCES: u32 = 0x5EA;
 /// The most announcements buffered between polls. Further ones are lost, and their puts fail.
-const MAX_COME: usize = 65_536;
+const MAX_RECEIVED: usize = 65_536;
 /// Seam's default settings, which the environment and the configuration override. Without keepalives, a dead peer on
 /// the same host goes unnoticed. With rendezvous enabled, UCX puts only over transports that can invalidate a remote
 /// key. TCP and shared memory cannot, so every put would be copied through small messages (openucx/ucx, issue 11929).
@@ -37,8 +37,8 @@ pub(super) struct Ucp {
     pub(super) api: Api,
     context: Handle,
     pub(super) worker: Handle,
-    mapped: Vec<(Place, Handle)>,
-    come: Box<RefCell<Vec<Announcement>>>,
+    mapped: Vec<(Area, Handle)>,
+    received: Box<RefCell<Vec<Announcement>>>,
     memory: Rc<Memory>,
 }
 
@@ -52,19 +52,19 @@ impl Ucp {
             context: ptr::null_mut(),
             worker: ptr::null_mut(),
             mapped: Vec::new(),
-            come: Box::default(),
+            received: Box::default(),
             memory: Rc::clone(memory),
         };
         ucp.make_context(configured)?;
         ucp.make_worker()?;
-        for place in [Place::Arena, Place::Scratch] {
-            ucp.map(place, receives)?;
+        for area in [Area::Arena, Area::Scratch] {
+            ucp.map(area, receives)?;
         }
         Ok(ucp)
     }
 
     fn check(&self, what: &str, status: Status) -> Result<(), UcxError> {
-        if status == OK { Ok(()) } else { Err(UcxError::Call(format!("{what}: {}", self.api.words(status)))) }
+        if status == OK { Ok(()) } else { Err(UcxError::Call(format!("{what}: {}", self.api.describe(status)))) }
     }
 
     fn make_context(&mut self, configured: &UcxConfig) -> Result<(), UcxError> {
@@ -107,7 +107,7 @@ impl Ucp {
             // SAFETY: the settings were read before; both texts are C strings and are copied.
             let status = unsafe { (self.api.config_modify)(config, c_key.as_ptr(), c_value.as_ptr()) };
             if status != OK {
-                return Err(wrong(self.api.words(status)));
+                return Err(wrong(self.api.describe(status)));
             }
         }
         Ok(())
@@ -133,8 +133,8 @@ impl Ucp {
             field_mask: AM_ID | AM_CALLBACK | AM_ARGUMENT,
             id: ANNOUNCES,
             flags: 0,
-            callback: come,
-            argument: (&raw const *self.come).cast_mut().cast(),
+            callback: on_active_message,
+            argument: (&raw const *self.received).cast_mut().cast(),
         };
         // SAFETY: the callback has the signature that the library expects, and its argument is boxed and outlives the
         // worker.
@@ -142,8 +142,8 @@ impl Ucp {
         self.check("setting the active message handler failed", status)
     }
 
-    fn map(&mut self, place: Place, receives: bool) -> Result<(), UcxError> {
-        let Region { segment, address, bytes: length } = self.memory.region(place);
+    fn map(&mut self, area: Area, receives: bool) -> Result<(), UcxError> {
+        let Region { segment, address, bytes: length } = self.memory.region(area);
         let params = MemParams {
             field_mask: MEM_ADDRESS | MEM_LENGTH | MEM_PROT | MEM_TYPE,
             address: address as *mut c_void,
@@ -159,19 +159,19 @@ impl Ucp {
         // SAFETY: this value keeps the memory alive, and unmaps it before releasing it.
         let status = unsafe { (self.api.mem_map)(self.context, &raw const params, &raw mut mapped) };
         self.check(&format!("mapping {length} bytes failed"), status)?;
-        self.mapped.push((place, mapped));
+        self.mapped.push((area, mapped));
         Ok(())
     }
 
     /// The handle of mapped memory, or null if it is not mapped, which the library accepts as none.
-    pub(super) fn memory(&self, place: Place) -> Handle {
-        self.mapped.iter().find(|(mapped, _)| *mapped == place).map_or(ptr::null_mut(), |(_, handle)| *handle)
+    pub(super) fn memory(&self, area: Area) -> Handle {
+        self.mapped.iter().find(|(mapped, _)| *mapped == area).map_or(ptr::null_mut(), |(_, handle)| *handle)
     }
 
-    /// The packed remote key that a peer needs to write to `place`.
-    pub(super) fn key(&self, place: Place) -> Result<Vec<u8>, UcxError> {
+    /// The packed remote key that a peer needs to write to `area`.
+    pub(super) fn key(&self, area: Area) -> Result<Vec<u8>, UcxError> {
         let (mut buffer, mut length) = (ptr::null_mut(), 0);
-        let memory = self.memory(place);
+        let memory = self.memory(area);
         // SAFETY: the context and its mapping are live; both out-pointers refer to live locals.
         let status = unsafe { (self.api.rkey_pack)(self.context, memory, &raw mut buffer, &raw mut length) };
         self.check("packing the remote key failed", status)?;
@@ -231,16 +231,16 @@ impl Ucp {
 
     /// The announcements received since the last call.
     pub(super) fn announced(&self) -> Vec<Announcement> {
-        self.come.take()
+        self.received.take()
     }
 
     /// Classifies an error status as a local fault or a path failure.
     pub(super) fn fault(&self, what: &str, status: Status) -> FabricError {
-        let words = format!("{what}: {}", self.api.words(status));
+        let detail = format!("{what}: {}", self.api.describe(status));
         match status {
             // Out of memory, invalid parameter or address, not implemented, limit exceeded, unsupported.
-            -4 | -5 | -7 | -8 | -19 | -21 | -22 => FabricError::Local(words),
-            _ => FabricError::PeerGone(words),
+            -4 | -5 | -7 | -8 | -19 | -21 | -22 => FabricError::Local(detail),
+            _ => FabricError::PeerGone(detail),
         }
     }
 }
@@ -267,7 +267,7 @@ impl Drop for Ucp {
 ///
 /// # Safety
 /// Must be called only by the library, with the argument registered for it.
-unsafe extern "C" fn come(
+unsafe extern "C" fn on_active_message(
     argument: *mut c_void,
     header: *const c_void,
     length: usize,
@@ -279,11 +279,11 @@ unsafe extern "C" fn come(
         return OK;
     }
     // SAFETY: the library guarantees `length` bytes at `header` for the duration of this call.
-    let words = unsafe { std::slice::from_raw_parts(header.cast::<u8>(), length) };
+    let message = unsafe { std::slice::from_raw_parts(header.cast::<u8>(), length) };
     // SAFETY: the argument is the boxed cell of the worker's owner, which outlives the worker.
     let all = unsafe { &*argument.cast_const().cast::<RefCell<Vec<Announcement>>>() };
-    if let (Some(announcement), Ok(mut all)) = (Announcement::from_bytes(words), all.try_borrow_mut())
-        && all.len() < MAX_COME
+    if let (Some(announcement), Ok(mut all)) = (Announcement::from_bytes(message), all.try_borrow_mut())
+        && all.len() < MAX_RECEIVED
     {
         all.push(announcement);
     }
@@ -294,23 +294,23 @@ unsafe extern "C" fn come(
 pub(crate) struct Request {
     ucp: Rc<Ucp>,
     what: &'static str,
-    under_way: VecDeque<*mut c_void>,
+    in_flight: VecDeque<*mut c_void>,
     failed: Option<Status>,
     /// A message buffer that the library reads until the call has ended.
-    words: Option<Box<[u8; Announcement::BYTES]>>,
+    message: Option<Box<[u8; Announcement::BYTES]>>,
 }
 
 impl Request {
     pub(super) fn new(ucp: &Rc<Ucp>, what: &'static str) -> Self {
-        Self { ucp: Rc::clone(ucp), what, under_way: VecDeque::new(), failed: None, words: None }
+        Self { ucp: Rc::clone(ucp), what, in_flight: VecDeque::new(), failed: None, message: None }
     }
 
     /// Adds a call's result. Returns false if any call has failed.
     pub(super) fn add(&mut self, pointer: StatusPtr) -> bool {
-        match said(pointer) {
-            Said::Done => {}
-            Said::UnderWay(request) => self.under_way.push_back(request),
-            Said::Failed(status) => self.failed = self.failed.or(Some(status)),
+        match outcome(pointer) {
+            Outcome::Done => {}
+            Outcome::InFlight(request) => self.in_flight.push_back(request),
+            Outcome::Failed(status) => self.failed = self.failed.or(Some(status)),
         }
         self.failed.is_none()
     }
@@ -321,21 +321,21 @@ impl Request {
     }
 
     /// Stores a message at a stable address for the library to read.
-    pub(super) fn keep(&mut self, words: [u8; Announcement::BYTES]) -> *const c_void {
-        (&raw const **self.words.insert(Box::new(words))).cast()
+    pub(super) fn store_message(&mut self, message: [u8; Announcement::BYTES]) -> *const c_void {
+        (&raw const **self.message.insert(Box::new(message))).cast()
     }
 
     /// Polls the calls. Reports a failure only once all have ended.
     pub(super) fn progress(&mut self) -> Progress {
         let api = &self.ucp.api;
-        while let Some(&request) = self.under_way.front() {
+        while let Some(&request) = self.in_flight.front() {
             // SAFETY: this value owns the request until it is freed.
             match unsafe { (api.request_check_status)(request) } {
-                IN_PROGRESS => return Progress::UnderWay,
+                IN_PROGRESS => return Progress::InFlight,
                 OK => {}
                 status => self.failed = self.failed.or(Some(status)),
             }
-            self.under_way.pop_front();
+            self.in_flight.pop_front();
             // SAFETY: it has ended and is used no more.
             unsafe { (api.request_free)(request) };
         }
@@ -345,11 +345,11 @@ impl Request {
 
 impl Drop for Request {
     fn drop(&mut self) {
-        if !self.under_way.is_empty() {
+        if !self.in_flight.is_empty() {
             // The library may still read the buffer, so leak it.
-            std::mem::forget(self.words.take());
+            std::mem::forget(self.message.take());
         }
-        for request in self.under_way.drain(..) {
+        for request in self.in_flight.drain(..) {
             // SAFETY: used no more here; the library keeps it until it has ended.
             unsafe { (self.ucp.api.request_free)(request) };
         }
@@ -357,7 +357,7 @@ impl Drop for Request {
 }
 
 /// UCX's `TLS` transport list, if the configuration or the environment sets it.
-pub(super) fn asked(configured: &UcxConfig) -> Option<String> {
+pub(super) fn requested_tls(configured: &UcxConfig) -> Option<String> {
     configured.params.get("TLS").cloned().or_else(|| std::env::var("UCX_TLS").ok())
 }
 

@@ -70,26 +70,26 @@ fn is_local(transport: &str) -> bool {
 }
 
 /// Returns a warning if RDMA was expected but not chosen, or if the NIC is far slower than the rail's configured
-/// bandwidth. `asked` is UCX's `TLS` list, if set.
-pub(super) fn doubt(chosen: &[Chosen], asked: Option<&str>, bandwidth_gbps: f64, host: &Host) -> Option<String> {
+/// bandwidth. `tls` is UCX's `TLS` list, if set.
+pub(super) fn doubt(chosen: &[Chosen], tls: Option<&str>, bandwidth_gbps: f64, host: &Host) -> Option<String> {
     let has = |kind: fn(&str) -> bool| chosen.iter().any(|one| kind(&one.transport));
     if chosen.is_empty() || has(is_rdma) || has(is_local) {
         return None;
     }
-    let asked = asked.filter(|asked| *asked != "all" && !asked.is_empty());
-    let chosen_words = listed(chosen);
-    match asked {
-        Some(asked) if !asked.starts_with('^') => {
-            let mut names = asked.split(',').map(|name| name.trim().trim_start_matches('\\'));
+    let tls = tls.filter(|tls| *tls != "all" && !tls.is_empty());
+    let chosen_list = listed(chosen);
+    match tls {
+        Some(tls) if !tls.starts_with('^') => {
+            let mut names = tls.split(',').map(|name| name.trim().trim_start_matches('\\'));
             if names.any(is_rdma) {
-                return Some(format!("{chosen_words}, though TLS = {asked:?} asks for RDMA"));
+                return Some(format!("{chosen_list}, though TLS = {tls:?} asks for RDMA"));
             }
         }
         // An exclusion list may well exclude RDMA on purpose.
         Some(_) => {}
         None => {
             if !host.rdma.is_empty() {
-                return Some(format!("{chosen_words}, though this host has RDMA by {}", host.rdma.join(", ")));
+                return Some(format!("{chosen_list}, though this host has RDMA by {}", host.rdma.join(", ")));
             }
         }
     }
@@ -98,7 +98,7 @@ pub(super) fn doubt(chosen: &[Chosen], asked: Option<&str>, bandwidth_gbps: f64,
     let gbps = *megabits as f64 / 1_000.0;
     // Allow a factor of two, since the configured speed may be that of a bonded pair.
     (bandwidth_gbps > 2.0 * gbps)
-        .then(|| format!("{chosen_words}: {device} has {gbps} Gb/s, and the rail promises {bandwidth_gbps}"))
+        .then(|| format!("{chosen_list}: {device} has {gbps} Gb/s, and the rail promises {bandwidth_gbps}"))
 }
 
 /// Parses UCX's printed endpoint info, for versions that cannot be queried. Lanes look like `lane[0]:  5:tcp/eth0.0
@@ -137,8 +137,8 @@ mod tests {
     #[test]
     fn tcp_is_reported_when_rdma_was_expected() {
         let tcp = chosen(&[("tcp", "eth0")]);
-        let asked = doubt(&tcp, Some("rc,tcp"), 25.0, &host(&[]));
-        assert_eq!(asked.as_deref(), Some("tcp on eth0, though TLS = \"rc,tcp\" asks for RDMA"));
+        let warning = doubt(&tcp, Some("rc,tcp"), 25.0, &host(&[]));
+        assert_eq!(warning.as_deref(), Some("tcp on eth0, though TLS = \"rc,tcp\" asks for RDMA"));
         for asks in ["ib", "tcp, ud_v", "\\dc_x,tcp"] {
             assert!(doubt(&tcp, Some(asks), 25.0, &host(&[])).is_some(), "{asks}");
         }

@@ -12,7 +12,7 @@ use rustix::process::{Resource, getrlimit};
 use super::api::{Api, AsyncEvent, query_port};
 use super::sysfs::{self, Address, NoPort, Port};
 use super::window::MAX_WRITES;
-use super::{VerbsConfig, words};
+use super::{VerbsConfig, handshake};
 
 /// The access flags for receiving: remote write, and local write, which remote write requires.
 pub(super) const RECEIVE_ACCESS: c_int = 1 | 2;
@@ -96,16 +96,16 @@ pub(super) fn failed(call: &'static str) -> VerbsError {
 }
 
 /// Converts the result of a call that returns an errno.
-pub(super) fn answered(call: &'static str, code: c_int) -> Result<(), VerbsError> {
+pub(super) fn check_errno(call: &'static str, code: c_int) -> Result<(), VerbsError> {
     match code {
         0 => Ok(()),
         code => Err(VerbsError::Call { call, detail: io::Error::from_raw_os_error(code.abs()).to_string() }),
     }
 }
 
-/// As `answered`, for a call that resolves a route to a peer. Losing the local address also counts as unreachable.
-pub(super) fn routed(call: &'static str, code: c_int) -> Result<(), VerbsError> {
-    answered(call, code).map_err(|error| match (code.abs(), error) {
+/// As `check_errno`, for a call that resolves a route to a peer. Losing the local address also counts as unreachable.
+pub(super) fn check_route(call: &'static str, code: c_int) -> Result<(), VerbsError> {
+    check_errno(call, code).map_err(|error| match (code.abs(), error) {
         (
             libc::ETIMEDOUT | libc::EHOSTUNREACH | libc::ENETUNREACH | libc::ENODATA,
             VerbsError::Call { call, detail },
@@ -137,7 +137,7 @@ pub(super) struct Device {
     /// The largest message of the port, in bytes.
     pub(super) max_message: u64,
     /// The most scatter/gather entries per work request.
-    pub(super) max_places: usize,
+    pub(super) max_gather_entries: usize,
     pub(super) mtu: u8,
     lid: u16,
     pub(super) domain: *mut sys::ibv_pd,
@@ -161,7 +161,7 @@ impl Device {
             service_level: config.service_level.unwrap_or_default(),
             port,
             max_message: 0,
-            max_places: 0,
+            max_gather_entries: 0,
             mtu: 0,
             lid: 0,
             domain: std::ptr::null_mut(),
@@ -175,7 +175,7 @@ impl Device {
         }
         // SAFETY: as above.
         let port = unsafe { query_port(context, device.port.number) };
-        let port = port.or_else(|code| answered("ibv_query_port", code).and(Err(failed("ibv_query_port"))))?;
+        let port = port.or_else(|code| check_errno("ibv_query_port", code).and(Err(failed("ibv_query_port"))))?;
         let mtu = Some(port.active_mtu).filter(|mtu| MTUS.contains(mtu)).and_then(|mtu| u8::try_from(mtu).ok());
         let unknown = || VerbsError::Call { call: "ibv_query_port", detail: format!("MTU {}", port.active_mtu) };
         device.mtu = mtu.ok_or_else(unknown)?;
@@ -184,11 +184,11 @@ impl Device {
         // SAFETY: a plain C structure, for which all zeros is valid.
         let mut limits: sys::ibv_device_attr = unsafe { std::mem::zeroed() };
         // SAFETY: an open device, and a structure of the size that the library knows.
-        answered("ibv_query_device", unsafe { (device.api.query_device)(context, &raw mut limits) })?;
-        device.max_places = usize::try_from(limits.max_sge).unwrap_or(1).max(1);
-        let most = limits.max_qp_wr.min(limits.max_cqe);
-        if i64::from(most) < i64::from(MIN_REQUESTS) {
-            let detail = format!("its queues hold {most} requests, {MIN_REQUESTS} are needed");
+        check_errno("ibv_query_device", unsafe { (device.api.query_device)(context, &raw mut limits) })?;
+        device.max_gather_entries = usize::try_from(limits.max_sge).unwrap_or(1).max(1);
+        let queue_depth = limits.max_qp_wr.min(limits.max_cqe);
+        if i64::from(queue_depth) < i64::from(MIN_REQUESTS) {
+            let detail = format!("its queues hold {queue_depth} requests, {MIN_REQUESTS} are needed");
             return Err(VerbsError::Call { call: "ibv_query_device", detail });
         }
         Ok(device)
@@ -200,8 +200,8 @@ impl Device {
     }
 
     /// Describes the local end of a link.
-    pub(super) fn end(&self, address: Address, queue_pair: u32, first_packet: u32) -> words::End {
-        words::End {
+    pub(super) fn end(&self, address: Address, queue_pair: u32, first_packet: u32) -> handshake::End {
+        handshake::End {
             queue_pair,
             first_packet,
             mtu: self.mtu,
@@ -314,10 +314,10 @@ impl Region {
     }
 
     /// The address, size and key that a peer needs to write to it.
-    pub(super) fn memory(&self) -> words::Memory {
+    pub(super) fn memory(&self) -> handshake::Memory {
         // SAFETY: as above.
         let key = unsafe { (*self.region).rkey };
-        words::Memory { address: self.address, bytes: self.bytes, key }
+        handshake::Memory { address: self.address, bytes: self.bytes, key }
     }
 }
 
@@ -341,22 +341,22 @@ impl Drop for Region {
 
 #[cfg(test)]
 mod tests {
-    use super::super::inside::fault;
+    use super::super::event_loop::fault;
     use super::*;
     use crate::io::transport::fabric::FabricError;
 
     #[test]
     fn an_unreachable_peer_is_not_a_local_fault() {
         for code in [libc::ETIMEDOUT, libc::EHOSTUNREACH, -libc::ENETUNREACH, libc::ENODATA] {
-            let error = routed("ibv_modify_qp to RTR", code).unwrap_err();
+            let error = check_route("ibv_modify_qp to RTR", code).unwrap_err();
             assert!(matches!(error, VerbsError::Unreachable { .. }), "{error:?}");
             assert!(
-                matches!(fault(error), FabricError::PeerGone(words) if words.starts_with("ibv_modify_qp to RTR: "))
+                matches!(fault(error), FabricError::PeerGone(detail) if detail.starts_with("ibv_modify_qp to RTR: "))
             );
         }
-        let error = routed("ibv_modify_qp to RTR", libc::EINVAL).unwrap_err();
+        let error = check_route("ibv_modify_qp to RTR", libc::EINVAL).unwrap_err();
         assert!(matches!(fault(error), FabricError::Local(_)));
-        assert_eq!(routed("ibv_modify_qp to RTR", 0), Ok(()));
+        assert_eq!(check_route("ibv_modify_qp to RTR", 0), Ok(()));
     }
 
     #[test]
@@ -364,10 +364,10 @@ mod tests {
         let refused =
             |limit| not_registered(1_000, 3_000, &io::Error::from_raw_os_error(libc::ENOMEM), limit).to_string();
         for limit in [2_000, 5_000] {
-            let words = refused(Some(limit));
+            let detail = refused(Some(limit));
             assert!(
-                words.contains(&format!("lock at most {limit} bytes (RLIMIT_MEMLOCK), this rail takes 3000")),
-                "{words}"
+                detail.contains(&format!("lock at most {limit} bytes (RLIMIT_MEMLOCK), this rail takes 3000")),
+                "{detail}"
             );
         }
         assert!(refused(None).starts_with("ibv_reg_mr: 1000 bytes: "), "{}", refused(None));

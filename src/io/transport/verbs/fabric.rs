@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use super::handshake::{self, End, Memory};
 use super::pair::Job;
 use super::plan::Plan;
-use super::words::{self, End, Memory};
 use super::worker::{Ready, Worker};
 use super::{VerbsConfig, VerbsError};
 use crate::base::codec;
@@ -49,7 +49,7 @@ impl Fabric for Verbs {
             let over = Arc::new(AtomicBool::new(false));
             let (pair, end) = self.worker.greet(Arc::clone(&over)).await?;
             let pair = Pair { worker: Arc::clone(&self.worker), number: pair };
-            let words = encoded(&words::Greeting { end: end.clone() })?;
+            let words = encoded(&handshake::Greeting { end: end.clone() })?;
             let opening = VerbsOpening { pair, end, over, ready: Arc::clone(&self.ready) };
             Ok(Greeting { words, opening: Box::new(opening) })
         })
@@ -65,7 +65,7 @@ impl Fabric for Verbs {
             let (pair, end) = self.worker.welcome(&greeting, Arc::clone(&arrivals)).await?;
             let pair = Pair { worker: Arc::clone(&self.worker), number: pair };
             let scratch = half(&self.ready.scratch);
-            let words = encoded(&words::Welcome { end, arena: self.ready.arena, scratch })?;
+            let words = encoded(&handshake::Welcome { end, arena: self.ready.arena, scratch })?;
             Ok(Welcome { words, entry: Arc::new(VerbsEntry { pair, arrivals }) })
         })
     }
@@ -112,7 +112,7 @@ impl Opening for VerbsOpening {
     fn connect(self: Box<Self>, welcome: Vec<u8>) -> BoxFuture<'static, Result<Arc<dyn Link>, FabricError>> {
         Box::pin(async move {
             let Self { pair, end, over, ready } = *self;
-            let words::Welcome { end, arena, scratch } = words::welcome(&welcome, &end, u64::from(HALF))?;
+            let handshake::Welcome { end, arena, scratch } = handshake::welcome(&welcome, &end, u64::from(HALF))?;
             pair.worker.connect(pair.number, end).await?;
             Ok(Arc::new(VerbsLink { pair, arena, scratch, over, ready }) as Arc<dyn Link>)
         })
@@ -129,29 +129,29 @@ struct VerbsLink {
 }
 
 /// Cancels a put on drop.
-struct Wanted<'a> {
+struct CancelGuard<'a> {
     pair: &'a Pair,
     put: u64,
 }
 
-impl Wanted<'_> {
-    fn give_up(&self) {
+impl CancelGuard<'_> {
+    fn abort(&self) {
         self.pair.worker.cancel(self.pair.number, self.put);
     }
 }
 
-impl Drop for Wanted<'_> {
+impl Drop for CancelGuard<'_> {
     fn drop(&mut self) {
-        self.give_up();
+        self.abort();
     }
 }
 
 impl VerbsLink {
-    async fn carry(
+    async fn run_put(
         &self,
         pieces: Vec<Piece>,
         ends: [(u64, u32); 2],
-        announces: Option<u32>,
+        immediate: Option<u32>,
         deadline: Duration,
         cancel: &CancellationToken,
     ) -> Put {
@@ -160,19 +160,19 @@ impl VerbsLink {
         let (done, ended) = oneshot::channel();
         let (id, plan) = (worker.number(), Plan::new(pieces, self.ready.limits));
         let deadline = Instant::now() + deadline;
-        let job = Job { id, plan, source, target, announces, deadline, done };
-        let wanted = Wanted { pair: &self.pair, put: id };
+        let job = Job { id, plan, source, target, immediate, deadline, done };
+        let guard = CancelGuard { pair: &self.pair, put: id };
         let mut put = std::pin::pin!(worker.put(self.pair.number, job, ended));
         let put = tokio::select! {
             biased;
             put = &mut put => put,
             () = cancel.cancelled() => {
-                wanted.give_up();
+                guard.abort();
                 put.await
             }
         };
         // The put has ended, so there is nothing to cancel.
-        std::mem::forget(wanted);
+        std::mem::forget(guard);
         put
     }
 }
@@ -190,7 +190,7 @@ impl Link for VerbsLink {
                 return refused;
             }
             let ends = [(self.ready.arena.address, self.ready.arena_key), (self.arena.address, self.arena.key)];
-            self.carry(pieces, ends, number.map(announced), deadline, cancel).await
+            self.run_put(pieces, ends, number.map(announced), deadline, cancel).await
         })
     }
 
@@ -198,7 +198,7 @@ impl Link for VerbsLink {
         Box::pin(async move {
             let pieces = scratch::pieces(payload_bytes.clamp(1, MAX_PROBE_BYTES));
             let ends = [(self.ready.scratch.address, self.ready.scratch_key), (self.scratch.address, self.scratch.key)];
-            self.carry(pieces, ends, None, deadline, &CancellationToken::new()).await.result
+            self.run_put(pieces, ends, None, deadline, &CancellationToken::new()).await.result
         })
     }
 

@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 use super::device::VerbsError;
+use super::handshake::End;
 use super::plan::Plan;
-use super::queue_pair::{Patience, QueuePair, Request};
+use super::queue_pair::{QueuePair, Request, RetrySettings};
 use super::status;
 use super::window::Window;
-use super::words::End;
 use crate::io::transport::fabric::{Arrivals, FabricError, Put};
 
 /// The time for an aborted put's last writes to drain before the queue pair is stopped.
 const DRAIN: Duration = Duration::from_secs(3);
 /// The most completions per iteration, so that other queue pairs are not starved.
-const AT_ONCE: usize = 256;
+const MAX_COMPLETIONS: usize = 256;
 
 /// The parameters of a put.
 pub(super) struct Job {
@@ -30,7 +30,7 @@ pub(super) struct Job {
     /// The remote base address and key.
     pub(super) target: (u64, u32),
     /// Immediate data for the last write. An empty write carries it if there is no other.
-    pub(super) announces: Option<u32>,
+    pub(super) immediate: Option<u32>,
     pub(super) deadline: Instant,
     pub(super) done: oneshot::Sender<Put>,
 }
@@ -41,7 +41,7 @@ struct Transfer {
     /// The number of its latest write; 0 before the first.
     last: u64,
     /// The reason for aborting, and the deadline for writes in flight to drain.
-    given_up: Option<(FabricError, Instant)>,
+    aborted: Option<(FabricError, Instant)>,
 }
 
 /// The sending end of a link.
@@ -61,9 +61,9 @@ impl Sending {
         Self { queue_pair, first_packet, window, transfers, over, failed: None }
     }
 
-    pub(super) fn connect(&mut self, peer: &End, patience: Patience) -> Result<(), VerbsError> {
-        self.queue_pair.receive_from(peer, patience)?;
-        self.queue_pair.send_from(self.first_packet, patience)
+    pub(super) fn connect(&mut self, peer: &End, retry: RetrySettings) -> Result<(), VerbsError> {
+        self.queue_pair.receive_from(peer, retry)?;
+        self.queue_pair.send_from(self.first_packet, retry)
     }
 
     pub(super) fn queue_pair(&mut self) -> &mut QueuePair {
@@ -81,19 +81,19 @@ impl Sending {
                 // Fails only if the caller has stopped waiting.
                 let _ = job.done.send(Put { result: Err(error), over: true });
             }
-            None => self.transfers.push_back(Transfer { job, last: 0, given_up: None }),
+            None => self.transfers.push_back(Transfer { job, last: 0, aborted: None }),
         }
     }
 
     pub(super) fn cancel(&mut self, id: u64, now: Instant) {
         if let Some(transfer) = self.transfers.iter_mut().find(|transfer| transfer.job.id == id) {
-            transfer.give_up(FabricError::Cancelled, now);
+            transfer.abort(FabricError::Cancelled, now);
         }
     }
 
     /// Polls completions. Returns true if there may be more.
-    pub(super) fn take(&mut self) -> bool {
-        for _ in 0..AT_ONCE {
+    pub(super) fn poll_completions(&mut self) -> bool {
+        for _ in 0..MAX_COMPLETIONS {
             let completion = match self.queue_pair.completion() {
                 Ok(Some(completion)) => completion,
                 Ok(None) => return false,
@@ -117,33 +117,33 @@ impl Sending {
     pub(super) fn step(&mut self, now: Instant) {
         for transfer in &mut self.transfers {
             if now >= transfer.job.deadline {
-                transfer.give_up(FabricError::TimedOut, now);
+                transfer.abort(FabricError::TimedOut, now);
             }
         }
-        if self.transfers.iter().any(|transfer| transfer.given_up.as_ref().is_some_and(|(_, until)| now >= *until)) {
+        if self.transfers.iter().any(|transfer| transfer.aborted.as_ref().is_some_and(|(_, until)| now >= *until)) {
             self.fail(FabricError::PeerGone("an aborted put did not drain in time".to_owned()));
         }
         let window = &self.window;
-        self.transfers.retain_mut(|transfer| !transfer.has_ended(window));
+        self.transfers.retain_mut(|transfer| !transfer.finish_if_done(window));
         if let Err(error) = self.post() {
             self.fail(FabricError::Local(error.to_string()));
         }
     }
 
     /// The next deadline at which [`step`](Self::step) must run even without an event.
-    pub(super) fn wakes(&self) -> Option<Instant> {
-        let of = |transfer: &Transfer| match &transfer.given_up {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let deadline = |transfer: &Transfer| match &transfer.aborted {
             Some((_, until)) => *until,
             None => transfer.job.deadline,
         };
-        self.transfers.iter().map(of).min()
+        self.transfers.iter().map(deadline).min()
     }
 
     /// Posts writes from the puts in round-robin order.
     fn post(&mut self) -> Result<(), VerbsError> {
         // Puts in a row that had nothing to write.
         let mut idle = 0;
-        while self.window.has_room() && idle < self.transfers.len() {
+        while self.window.has_capacity() && idle < self.transfers.len() {
             let Some(mut transfer) = self.transfers.pop_front() else { break };
             let posted = transfer.post(&mut self.queue_pair, &mut self.window);
             self.transfers.push_back(transfer);
@@ -162,9 +162,9 @@ impl Sending {
             tracing::debug!(%stopped, "stopping a broken queue pair failed");
         }
         for mut transfer in self.transfers.drain(..) {
-            if !transfer.has_ended(&self.window) {
+            if !transfer.finish_if_done(&self.window) {
                 let over = self.window.has_ended(transfer.last);
-                let error = transfer.given_up.take().map_or_else(|| error.clone(), |(error, _)| error);
+                let error = transfer.aborted.take().map_or_else(|| error.clone(), |(error, _)| error);
                 // Fails only if the caller has stopped waiting.
                 let _ = transfer.job.done.send(Put { result: Err(error), over });
             }
@@ -174,18 +174,18 @@ impl Sending {
 }
 
 impl Transfer {
-    fn give_up(&mut self, error: FabricError, now: Instant) {
-        self.job.plan.give_up();
-        self.job.announces = None;
-        self.given_up.get_or_insert((error, now + DRAIN));
+    fn abort(&mut self, error: FabricError, now: Instant) {
+        self.job.plan.abort();
+        self.job.immediate = None;
+        self.aborted.get_or_insert((error, now + DRAIN));
     }
 
-    /// Whether the put has ended. If so, sends its result to the caller.
-    fn has_ended(&mut self, window: &Window) -> bool {
-        if !self.job.plan.is_over() || self.job.announces.is_some() || !window.has_ended(self.last) {
+    /// Sends the result to the caller if the put has ended. Returns whether it has.
+    fn finish_if_done(&mut self, window: &Window) -> bool {
+        if !self.job.plan.is_over() || self.job.immediate.is_some() || !window.has_ended(self.last) {
             return false;
         }
-        let result = self.given_up.take().map_or(Ok(()), |(error, _)| Err(error));
+        let result = self.aborted.take().map_or(Ok(()), |(error, _)| Err(error));
         let (done, _) = oneshot::channel();
         // Fails only if the caller has stopped waiting.
         let _ = std::mem::replace(&mut self.job.done, done).send(Put { result, over: true });
@@ -194,12 +194,12 @@ impl Transfer {
 
     /// Posts its next write, if it has one.
     fn post(&mut self, queue_pair: &mut QueuePair, window: &mut Window) -> Result<bool, VerbsError> {
-        let Job { plan, source, target, announces, .. } = &mut self.job;
+        let Job { plan, source, target, immediate, .. } = &mut self.job;
         let step = match plan.next() {
             Some(step) => step,
             // Post an empty write, to carry the announcement or to get a completion for an aborted put whose last write
             // was unsignalled.
-            None if announces.is_some() || !window.is_told(self.last) => Default::default(),
+            None if immediate.is_some() || !window.is_signalled(self.last) => Default::default(),
             None => return Ok(false),
         };
         let is_last = plan.is_over();
@@ -212,7 +212,7 @@ impl Transfer {
             remote: target.0.wrapping_add(step.remote),
             remote_key: target.1,
             signalled: ticket.signalled,
-            announces: if is_last { announces.take() } else { None },
+            immediate: if is_last { immediate.take() } else { None },
         };
         self.last = ticket.number;
         // SAFETY: jobs are made of pieces of the arena or of the scratch memory, whose regions outlive all queue pairs.
@@ -234,13 +234,13 @@ impl Receiving {
     }
 
     /// Delivers announcements and reposts their receives. Returns true if there may be more.
-    pub(super) fn take(&mut self) -> bool {
-        for _ in 0..AT_ONCE {
+    pub(super) fn poll_completions(&mut self) -> bool {
+        for _ in 0..MAX_COMPLETIONS {
             match self.queue_pair.completion() {
                 Ok(None) => return false,
                 Ok(Some(completion)) if completion.status == status::SUCCESS => {
                     if let Some(number) = completion.announced {
-                        self.arrivals.come(u64::from(number));
+                        self.arrivals.deliver(u64::from(number));
                     }
                     if let Err(error) = self.queue_pair.receive() {
                         self.fail(&error.to_string());

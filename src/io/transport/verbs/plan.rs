@@ -10,7 +10,7 @@ pub(super) struct Limits {
     /// The most bytes; at least 1.
     pub(super) bytes: u64,
     /// The most scatter/gather entries; at least 1.
-    pub(super) places: usize,
+    pub(super) gather_entries: usize,
 }
 
 /// One write, which gathers several local ranges into one remote range.
@@ -40,7 +40,7 @@ impl Plan {
         self.pieces.is_empty()
     }
 
-    pub(super) fn give_up(&mut self) {
+    pub(super) fn abort(&mut self) {
         self.pieces.clear();
     }
 
@@ -48,15 +48,15 @@ impl Plan {
     pub(super) fn next(&mut self) -> Option<Step> {
         let first = self.pieces.front()?;
         let mut step = Step { remote: first.remote, ..Step::default() };
-        let most = self.limits.bytes.min(u64::from(u32::MAX));
+        let max_bytes = self.limits.bytes.min(u64::from(u32::MAX));
         while let Some(piece) = self.pieces.front_mut() {
-            let room = most.saturating_sub(step.bytes);
+            let free = max_bytes.saturating_sub(step.bytes);
             let follows = step.remote.checked_add(step.bytes) == Some(piece.remote);
-            if room == 0 || !follows || step.local.len() >= self.limits.places.max(1) {
+            if free == 0 || !follows || step.local.len() >= self.limits.gather_entries.max(1) {
                 break;
             }
-            let bytes = piece.bytes.min(room);
-            // No more than `most`.
+            let bytes = piece.bytes.min(free);
+            // No more than `max_bytes`.
             step.local.push((piece.local, u32::try_from(bytes).unwrap_or(u32::MAX)));
             step.bytes += bytes;
             piece.local += bytes;
@@ -74,7 +74,7 @@ impl Plan {
 mod tests {
     use super::*;
 
-    const LIMITS: Limits = Limits { bytes: 1_000, places: 4 };
+    const LIMITS: Limits = Limits { bytes: 1_000, gather_entries: 4 };
 
     fn piece(local: u64, remote: u64, bytes: u64) -> Piece {
         Piece { local, remote, bytes }
@@ -113,17 +113,17 @@ mod tests {
         pieces.extend((0..500).map(|at| piece(100_000 + at * 50, 10_001 + at * 7, 7)));
         pieces.extend((0..500).map(|at| piece(200_000 + at * 50, 90_000 + at * 8, 7)));
         let expected: u64 = pieces.iter().map(|piece| piece.bytes).sum();
-        let place = |local: u64| {
-            let of = |piece: &&Piece| (piece.local..piece.local + piece.bytes).contains(&local);
-            pieces.iter().find(of).map(|piece| piece.remote + local - piece.local)
+        let remote_of = |local: u64| {
+            let contains = |piece: &&Piece| (piece.local..piece.local + piece.bytes).contains(&local);
+            pieces.iter().find(contains).map(|piece| piece.remote + local - piece.local)
         };
         let mut seen = 0;
         for step in steps(pieces.clone()) {
-            assert!(step.local.len() <= LIMITS.places && (1..=LIMITS.bytes).contains(&step.bytes), "{step:?}");
+            assert!(step.local.len() <= LIMITS.gather_entries && (1..=LIMITS.bytes).contains(&step.bytes), "{step:?}");
             let mut remote = step.remote;
             for (local, bytes) in step.local {
-                assert_eq!(place(local), Some(remote));
-                assert_eq!(place(local + u64::from(bytes) - 1), Some(remote + u64::from(bytes) - 1));
+                assert_eq!(remote_of(local), Some(remote));
+                assert_eq!(remote_of(local + u64::from(bytes) - 1), Some(remote + u64::from(bytes) - 1));
                 remote += u64::from(bytes);
                 seen += u64::from(bytes);
             }
@@ -135,7 +135,7 @@ mod tests {
     fn an_aborted_plan_yields_no_more_writes() {
         let mut plan = Plan::new(vec![piece(0, 0, 5_000)], LIMITS);
         assert!(plan.next().is_some());
-        plan.give_up();
+        plan.abort();
         assert!(plan.is_over() && plan.next().is_none());
     }
 }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use rdma_sys as sys;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 
-use super::device::{Device, RECEIVE_ACCESS, VerbsError, answered, failed, routed};
+use super::device::{Device, RECEIVE_ACCESS, VerbsError, check_errno, check_route, failed};
 use super::sysfs::Address;
-use super::{status, words};
+use super::{handshake, status};
 
 /// A completion channel.
 pub(super) struct Channel {
@@ -65,7 +65,7 @@ pub(super) struct QueuePair {
     /// The source address.
     address: Address,
     /// Destroying the pair has failed.
-    stays: bool,
+    is_leaked: bool,
     channel: Rc<Channel>,
 }
 
@@ -89,12 +89,12 @@ pub(super) struct Request<'a> {
     /// Whether it generates a completion.
     pub(super) signalled: bool,
     /// Immediate data, delivered to the peer once the write has landed.
-    pub(super) announces: Option<u32>,
+    pub(super) immediate: Option<u32>,
 }
 
 /// The retry settings of a queue pair.
 #[derive(Clone, Copy)]
-pub(super) struct Patience {
+pub(super) struct RetrySettings {
     /// The retransmission timeout, as the exponent in 4.096 µs × 2^timeout.
     pub(super) timeout: u8,
     /// The number of retransmissions.
@@ -106,7 +106,7 @@ pub(super) struct Patience {
 }
 
 impl QueuePair {
-    /// Creates a pair with queue depths `sends` and `receives`, and `places` gather entries per send. Its events carry
+    /// Creates a pair with queue depths `sends` and `receives`, and `gather_entries` per send. Its events carry
     /// `tag`.
     pub(super) fn new(
         channel: &Rc<Channel>,
@@ -114,7 +114,7 @@ impl QueuePair {
         tag: u64,
         sends: u32,
         receives: u32,
-        places: usize,
+        gather_entries: usize,
     ) -> Result<Self, VerbsError> {
         let (channel, Device { api, context, domain, .. }) = (Rc::clone(channel), &*channel.device);
         let entries = c_int::try_from(sends.saturating_add(receives)).unwrap_or(c_int::MAX);
@@ -124,20 +124,20 @@ impl QueuePair {
             return Err(failed("ibv_create_cq"));
         }
         // SAFETY: a plain C structure, for which all zeros is valid.
-        let mut wanted: sys::ibv_qp_init_attr = unsafe { std::mem::zeroed() };
-        (wanted.send_cq, wanted.recv_cq) = (queue, queue);
-        wanted.qp_type = sys::ibv_qp_type::IBV_QPT_RC;
-        (wanted.cap.max_send_wr, wanted.cap.max_recv_wr) = (sends, receives);
-        (wanted.cap.max_send_sge, wanted.cap.max_recv_sge) = (u32::try_from(places).unwrap_or(1), 1);
+        let mut init: sys::ibv_qp_init_attr = unsafe { std::mem::zeroed() };
+        (init.send_cq, init.recv_cq) = (queue, queue);
+        init.qp_type = sys::ibv_qp_type::IBV_QPT_RC;
+        (init.cap.max_send_wr, init.cap.max_recv_wr) = (sends, receives);
+        (init.cap.max_send_sge, init.cap.max_recv_sge) = (u32::try_from(gather_entries).unwrap_or(1), 1);
         // SAFETY: the domain and the queue are of the same open device.
-        let pair = unsafe { (api.create_qp)(*domain, &raw mut wanted) };
+        let pair = unsafe { (api.create_qp)(*domain, &raw mut init) };
         if pair.is_null() {
             let error = failed("ibv_create_qp");
             // SAFETY: nothing uses it.
             unsafe { (api.destroy_cq)(queue) };
             return Err(error);
         }
-        Ok(Self { pair, queue, address, stays: false, channel })
+        Ok(Self { pair, queue, address, is_leaked: false, channel })
     }
 
     fn device(&self) -> &Device {
@@ -160,14 +160,14 @@ impl QueuePair {
     }
 
     /// Moves to RTR (ready to receive), from this peer only.
-    pub(super) fn receive_from(&mut self, peer: &words::End, patience: Patience) -> Result<(), VerbsError> {
+    pub(super) fn receive_from(&mut self, peer: &handshake::End, retry: RetrySettings) -> Result<(), VerbsError> {
         use sys::ibv_qp_attr_mask as Mask;
         let mut to = attributes(sys::ibv_qp_state::IBV_QPS_RTR);
         to.path_mtu = u32::from(peer.mtu.min(self.device().mtu));
         (to.dest_qp_num, to.rq_psn) = (peer.queue_pair, peer.first_packet);
         // Nothing is ever read, but some devices require at least 1.
         to.max_dest_rd_atomic = 1;
-        to.min_rnr_timer = patience.receive_pause;
+        to.min_rnr_timer = retry.receive_pause;
         to.ah_attr.is_global = 1;
         to.ah_attr.grh.dgid = sys::ibv_gid { raw: peer.gid };
         to.ah_attr.grh.sgid_index = self.address.gid_index;
@@ -189,11 +189,11 @@ impl QueuePair {
     }
 
     /// Moves to RTS (ready to send).
-    pub(super) fn send_from(&mut self, first_packet: u32, patience: Patience) -> Result<(), VerbsError> {
+    pub(super) fn send_from(&mut self, first_packet: u32, retry: RetrySettings) -> Result<(), VerbsError> {
         use sys::ibv_qp_attr_mask as Mask;
         let mut to = attributes(sys::ibv_qp_state::IBV_QPS_RTS);
         (to.sq_psn, to.max_rd_atomic) = (first_packet, 1);
-        (to.timeout, to.retry_cnt, to.rnr_retry) = (patience.timeout, patience.retries, patience.receive_retries);
+        (to.timeout, to.retry_cnt, to.rnr_retry) = (retry.timeout, retry.retries, retry.receive_retries);
         let mask = [
             Mask::IBV_QP_STATE,
             Mask::IBV_QP_SQ_PSN,
@@ -220,7 +220,7 @@ impl QueuePair {
         let mask = mask.iter().fold(0, |all, one| all | one.0);
         // SAFETY: the pair is live, and the structure is fully initialised.
         let code = unsafe { (self.device().api.modify_qp)(self.pair, &raw mut to, mask.cast_signed()) };
-        routed(call, code)
+        check_route(call, code)
     }
 
     /// Posts a receive for one announcement.
@@ -229,7 +229,7 @@ impl QueuePair {
             sys::ibv_recv_wr { wr_id: 0, next: std::ptr::null_mut(), sg_list: std::ptr::null_mut(), num_sge: 0 };
         let mut bad = std::ptr::null_mut();
         // SAFETY: the pair is there; the request is read before the call ends, and refers to no memory.
-        answered("ibv_post_recv", unsafe { sys::ibv_post_recv(self.pair, &raw mut request, &raw mut bad) })
+        check_errno("ibv_post_recv", unsafe { sys::ibv_post_recv(self.pair, &raw mut request, &raw mut bad) })
     }
 
     /// Posts a write.
@@ -239,29 +239,30 @@ impl QueuePair {
     /// value is gone.
     pub(super) unsafe fn write(&mut self, request: &Request<'_>) -> Result<(), VerbsError> {
         let lkey = request.local_key;
-        let mut places: Vec<sys::ibv_sge> =
+        let mut gather_entries: Vec<sys::ibv_sge> =
             request.local.iter().map(|&(addr, length)| sys::ibv_sge { addr, length, lkey }).collect();
         // SAFETY: a plain C structure, for which all zeros is valid.
-        let mut wanted: sys::ibv_send_wr = unsafe { std::mem::zeroed() };
-        wanted.wr_id = request.number;
-        (wanted.sg_list, wanted.num_sge) = (places.as_mut_ptr(), c_int::try_from(places.len()).unwrap_or(c_int::MAX));
-        wanted.opcode = sys::ibv_wr_opcode::IBV_WR_RDMA_WRITE;
-        if let Some(announced) = request.announces {
-            wanted.opcode = sys::ibv_wr_opcode::IBV_WR_RDMA_WRITE_WITH_IMM;
-            wanted.imm_data_invalidated_rkey_union.imm_data = announced.to_be();
+        let mut work_request: sys::ibv_send_wr = unsafe { std::mem::zeroed() };
+        work_request.wr_id = request.number;
+        (work_request.sg_list, work_request.num_sge) =
+            (gather_entries.as_mut_ptr(), c_int::try_from(gather_entries.len()).unwrap_or(c_int::MAX));
+        work_request.opcode = sys::ibv_wr_opcode::IBV_WR_RDMA_WRITE;
+        if let Some(announced) = request.immediate {
+            work_request.opcode = sys::ibv_wr_opcode::IBV_WR_RDMA_WRITE_WITH_IMM;
+            work_request.imm_data_invalidated_rkey_union.imm_data = announced.to_be();
         }
-        wanted.send_flags = if request.signalled { sys::ibv_send_flags::IBV_SEND_SIGNALED.0 } else { 0 };
-        wanted.wr.rdma = sys::rdma_t { remote_addr: request.remote, rkey: request.remote_key };
+        work_request.send_flags = if request.signalled { sys::ibv_send_flags::IBV_SEND_SIGNALED.0 } else { 0 };
+        work_request.wr.rdma = sys::rdma_t { remote_addr: request.remote, rkey: request.remote_key };
         let mut bad = std::ptr::null_mut();
         // SAFETY: the pair is live; the request and its gather list are read before the call returns; the caller
         // guarantees the memory that they refer to.
-        answered("ibv_post_send", unsafe { sys::ibv_post_send(self.pair, &raw mut wanted, &raw mut bad) })
+        check_errno("ibv_post_send", unsafe { sys::ibv_post_send(self.pair, &raw mut work_request, &raw mut bad) })
     }
 
     /// Asks for an event with the next completion.
     pub(super) fn arm(&mut self) -> Result<(), VerbsError> {
         // SAFETY: the queue is there until this value is dropped.
-        answered("ibv_req_notify_cq", unsafe { sys::ibv_req_notify_cq(self.queue, 0) })
+        check_errno("ibv_req_notify_cq", unsafe { sys::ibv_req_notify_cq(self.queue, 0) })
     }
 
     /// The next completion, if there is one.
@@ -295,9 +296,9 @@ impl QueuePair {
 
     fn destroy_pair(&mut self) -> bool {
         // SAFETY: the pair exists and is not used again; a failed destroy is not retried.
-        if !self.pair.is_null() && !self.stays && unsafe { (self.device().api.destroy_qp)(self.pair) } == 0 {
+        if !self.pair.is_null() && !self.is_leaked && unsafe { (self.device().api.destroy_qp)(self.pair) } == 0 {
             self.pair = std::ptr::null_mut();
-        } else if !self.pair.is_null() && !std::mem::replace(&mut self.stays, true) {
+        } else if !self.pair.is_null() && !std::mem::replace(&mut self.is_leaked, true) {
             tracing::warn!("destroying a queue pair failed; it is leaked until exit");
         }
         self.pair.is_null()

@@ -9,8 +9,8 @@ pub(super) const SUCCESS: u32 = 0;
 /// The error for a work request that ended with a non-zero `status`. Devices and drivers add codes, so an unknown one
 /// is an ordinary path failure.
 pub(super) fn error(status: u32, vendor: u32) -> FabricError {
-    let words = words(status);
-    let detail = format!("{words} (status {status}, vendor code {vendor})");
+    let text = describe(status);
+    let detail = format!("{text} (status {status}, vendor code {vendor})");
     match status {
         1..=4 | 6 | 8 | 14..=18 | 22 => FabricError::Local(detail),
         9 => FabricError::Skew(detail),
@@ -19,7 +19,7 @@ pub(super) fn error(status: u32, vendor: u32) -> FabricError {
     }
 }
 
-fn words(status: u32) -> &'static str {
+fn describe(status: u32) -> &'static str {
     match status {
         1 => "local length error",
         2 | 3 | 14..=18 | 22 => "invalid queue pair operation",
@@ -50,15 +50,15 @@ mod tests {
         assert!([1, 2, 4, 8].into_iter().all(|status| matches!(error(status, 0), FabricError::Local(_))));
         assert!(matches!(error(9, 0), FabricError::Skew(_)));
         assert!(matches!(error(10, 0), FabricError::Protection(_)));
-        let words = error(12, 129).to_string();
-        assert_eq!(words, "the far end no longer answers: retries are used up (status 12, vendor code 129)");
+        let text = error(12, 129).to_string();
+        assert_eq!(text, "the far end no longer answers: retries are used up (status 12, vendor code 129)");
     }
 
     #[test]
     fn an_unknown_status_is_an_ordinary_error() {
         for status in [23, 24, 99, u32::MAX] {
-            let FabricError::PeerGone(words) = error(status, 0) else { panic!("{status}") };
-            assert!(words.starts_with("an error that this version of Seam does not know"), "{words}");
+            let FabricError::PeerGone(text) = error(status, 0) else { panic!("{status}") };
+            assert!(text.starts_with("an error that this version of Seam does not know"), "{text}");
         }
     }
 }

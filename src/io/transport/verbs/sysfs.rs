@@ -280,12 +280,12 @@ pub fn choose(root: &Path, config: &VerbsConfig) -> Result<Chosen, NoPort> {
     if all.is_empty() {
         return Err(NoPort::NoDevice);
     }
-    let is_meant = |port: &&Port| {
+    let is_configured = |port: &&Port| {
         config.device.as_ref().is_none_or(|device| port.device == *device)
             && config.port.is_none_or(|number| port.number == number)
     };
     let mut tried: Vec<Result<Chosen, NoPort>> = Vec::new();
-    for port in all.iter().filter(is_meant) {
+    for port in all.iter().filter(is_configured) {
         match port.choose(config.gid_index) {
             Ok(chosen) => return Ok(chosen),
             error => tried.push(error),
@@ -295,8 +295,8 @@ pub fn choose(root: &Path, config: &VerbsConfig) -> Result<Chosen, NoPort> {
     match (errors.pop(), errors.is_empty()) {
         (Some(only), true) => Err(only),
         (Some(last), false) => {
-            let words: Vec<String> = errors.iter().chain([&last]).map(ToString::to_string).collect();
-            Err(NoPort::None(words.join("; ")))
+            let reasons: Vec<String> = errors.iter().chain([&last]).map(ToString::to_string).collect();
+            Err(NoPort::None(reasons.join("; ")))
         }
         (None, _) => {
             let there: Vec<String> = all.iter().map(|port| format!("{} port {}", port.device, port.number)).collect();

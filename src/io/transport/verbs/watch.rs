@@ -7,20 +7,20 @@ use std::time::Duration;
 
 use super::device::{Device, VerbsError};
 use super::sysfs;
-use crate::io::transport::bell::{Bell, wait};
+use crate::io::transport::waker::{Waker, wait};
 
 /// The polling interval, in addition to the device's own events.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The most events read per iteration.
-const EVENTS_AT_ONCE: usize = 64;
+const MAX_EVENTS: usize = 64;
 
 /// A handle to the monitor's results. Dropping it stops the thread.
-pub(super) struct Watch {
-    seen: Arc<Seen>,
+pub(super) struct PortWatch {
+    monitor: Arc<Monitor>,
 }
 
-struct Seen {
-    bell: Bell,
+struct Monitor {
+    waker: Waker,
     state: Mutex<State>,
 }
 
@@ -33,35 +33,35 @@ struct State {
     over: bool,
 }
 
-impl Watch {
+impl PortWatch {
     pub(super) fn start(device: Arc<Device>) -> Result<Self, VerbsError> {
-        let bell = Bell::new().map_err(|error| VerbsError::System(format!("eventfd: {error}")))?;
-        let seen = Arc::new(Seen { bell, state: Mutex::default() });
-        let inside = Arc::clone(&seen);
+        let waker = Waker::new().map_err(|error| VerbsError::System(format!("eventfd: {error}")))?;
+        let monitor = Arc::new(Monitor { waker, state: Mutex::default() });
+        let thread_side = Arc::clone(&monitor);
         let thread = std::thread::Builder::new().name("seam-verbs-port".to_owned());
-        thread.spawn(move || inside.run(&device)).map_err(|error| VerbsError::System(error.to_string()))?;
-        Ok(Self { seen })
+        thread.spawn(move || thread_side.run(&device)).map_err(|error| VerbsError::System(error.to_string()))?;
+        Ok(Self { monitor })
     }
 
     /// The reason that the port is down, if it is.
     pub(super) fn down(&self) -> Option<String> {
-        self.seen.state().down.clone()
+        self.monitor.state().down.clone()
     }
 
     /// The error counts since start.
     pub(super) fn errors(&self) -> Vec<(&'static str, u64)> {
-        self.seen.state().errors.iter().map(|(name, count)| (*name, *count)).collect()
+        self.monitor.state().errors.iter().map(|(name, count)| (*name, *count)).collect()
     }
 }
 
-impl Drop for Watch {
+impl Drop for PortWatch {
     fn drop(&mut self) {
-        self.seen.state().over = true;
-        self.seen.bell.ring();
+        self.monitor.state().over = true;
+        self.monitor.waker.wake();
     }
 }
 
-impl Seen {
+impl Monitor {
     fn state(&self) -> MutexGuard<'_, State> {
         // No update can panic halfway, so a poisoned lock is safe to use.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -72,10 +72,10 @@ impl Seen {
         let before: BTreeMap<&str, u64> = port.errors().into_iter().collect();
         let mut failed = false;
         while !self.state().over {
-            let [_, says] = wait([self.bell.as_fd(), device.events()], Some(INTERVAL));
-            self.bell.hush();
+            let [_, is_readable] = wait([self.waker.as_fd(), device.events()], Some(INTERVAL));
+            self.waker.clear();
             let mut kinds = Vec::new();
-            while says && kinds.len() < EVENTS_AT_ONCE {
+            while is_readable && kinds.len() < MAX_EVENTS {
                 // Reading an event blocks, so read one only while the descriptor is readable.
                 let Some(kind) = device.event() else { break };
                 kinds.push(kind);
@@ -83,21 +83,21 @@ impl Seen {
                     break;
                 }
             }
-            if says && kinds.is_empty() {
+            if is_readable && kinds.is_empty() {
                 // A removed device's descriptor stays readable without yielding events, so avoid spinning.
                 std::thread::sleep(INTERVAL);
             }
             let state = port.state_now();
             let errors = port.errors();
-            let mut seen = self.state();
+            let mut monitor = self.state();
             for kind in kinds {
                 failed |= kind == DEVICE_FATAL;
-                if let Some((name, words)) = fault(kind) {
-                    *seen.errors.entry(name).or_default() += 1;
+                if let Some((name, description)) = fault(kind) {
+                    *monitor.errors.entry(name).or_default() += 1;
                     tracing::warn!(
                         device = port.device,
                         port = port.number,
-                        event = words,
+                        event = description,
                         "RDMA device, port or queue failed"
                     );
                 }
@@ -105,7 +105,7 @@ impl Seen {
             for (name, count) in errors {
                 let base = before.get(name).copied().unwrap_or_default();
                 // A device that was reset counts from 0 again.
-                let counted = seen.errors.entry(name).or_default();
+                let counted = monitor.errors.entry(name).or_default();
                 *counted = (*counted).max(count.saturating_sub(base));
             }
             let down = match (failed, sysfs::is_active(&state)) {
@@ -113,12 +113,14 @@ impl Seen {
                 (false, true) => None,
                 (false, false) => Some(format!("port {} of {} is in the state {state}", port.number, port.device)),
             };
-            if seen.down != down {
+            if monitor.down != down {
                 match &down {
-                    Some(words) => tracing::error!(words, "RDMA port failed; its paths are down until it recovers"),
+                    Some(description) => {
+                        tracing::error!(words = description, "RDMA port failed; its paths are down until it recovers")
+                    }
                     None => tracing::info!(device = port.device, port = port.number, "the port carries again"),
                 }
-                seen.down = down;
+                monitor.down = down;
             }
         }
     }

@@ -29,12 +29,12 @@ pub(super) struct Window {
     signalled: u64,
     bytes: u64,
     /// Bytes posted since the last signalled write.
-    silent_bytes: u64,
+    unsignalled_bytes: u64,
     sizes: VecDeque<u64>,
 }
 
 impl Window {
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.posted - self.ended < u64::from(MAX_WRITES) && self.bytes < MAX_BYTES
     }
 
@@ -42,11 +42,11 @@ impl Window {
     pub(super) fn post(&mut self, bytes: u64, last: bool) -> Ticket {
         self.posted += 1;
         self.bytes += bytes;
-        self.silent_bytes += bytes;
+        self.unsignalled_bytes += bytes;
         self.sizes.push_back(bytes);
-        let signalled = last || self.posted - self.signalled >= SIGNAL_WRITES || self.silent_bytes >= SIGNAL_BYTES;
+        let signalled = last || self.posted - self.signalled >= SIGNAL_WRITES || self.unsignalled_bytes >= SIGNAL_BYTES;
         if signalled {
-            (self.signalled, self.silent_bytes) = (self.posted, 0);
+            (self.signalled, self.unsignalled_bytes) = (self.posted, 0);
         }
         Ticket { number: self.posted, signalled }
     }
@@ -65,7 +65,7 @@ impl Window {
     }
 
     /// Whether a signalled write covers this one.
-    pub(super) fn is_told(&self, number: u64) -> bool {
+    pub(super) fn is_signalled(&self, number: u64) -> bool {
         number <= self.signalled
     }
 }
@@ -77,18 +77,18 @@ mod tests {
     #[test]
     fn a_full_window_always_holds_a_signalled_write() {
         for bytes in [0, 1, 4_096, 65_536, 524_288, MAX_BYTES * 2] {
-            let (mut window, mut told) = (Window::default(), VecDeque::new());
+            let (mut window, mut signalled) = (Window::default(), VecDeque::new());
             for _ in 0..5_000 {
-                while !window.has_room() {
-                    window.end(told.pop_front().expect("nothing will ever be told"));
+                while !window.has_capacity() {
+                    window.end(signalled.pop_front().expect("no write is signalled"));
                 }
                 let ticket = window.post(bytes, false);
                 assert!(window.posted - window.ended <= u64::from(MAX_WRITES));
                 if ticket.signalled {
-                    told.push_back(ticket.number);
+                    signalled.push_back(ticket.number);
                 }
             }
-            assert!(told.len() as u64 * SIGNAL_WRITES <= u64::from(MAX_WRITES) * SIGNAL_WRITES);
+            assert!(signalled.len() as u64 * SIGNAL_WRITES <= u64::from(MAX_WRITES) * SIGNAL_WRITES);
         }
     }
 
@@ -98,7 +98,7 @@ mod tests {
         let tickets: Vec<Ticket> = (0..5).map(|at| window.post(10, at == 3)).collect();
         let signalled: Vec<bool> = tickets.iter().map(|ticket| ticket.signalled).collect();
         assert_eq!(signalled, [false, false, false, true, false]);
-        assert!(window.is_told(4) && !window.is_told(5));
+        assert!(window.is_signalled(4) && !window.is_signalled(5));
         window.end(4);
         assert!(window.has_ended(4) && !window.has_ended(5));
         assert_eq!(window.bytes, 10);

@@ -8,20 +8,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{oneshot, watch};
 
 use super::device::Device;
-use super::inside::{Inside, fault};
+use super::event_loop::{EventLoop, fault};
+use super::handshake::{self, End, Memory};
 use super::pair::Job;
 use super::plan::Limits;
 use super::sysfs::Address;
-use super::watch::Watch;
-use super::words::{self, End, Memory};
+use super::watch::PortWatch;
 use super::{VerbsConfig, VerbsError};
 use crate::io::arena::Arena;
-use crate::io::transport::bell::Bell;
 use crate::io::transport::fabric::{Arrivals, FabricError, Put};
 use crate::io::transport::starting;
+use crate::io::transport::waker::Waker;
 
 /// The capacity of the command queue; further commands are refused.
-const MAX_WAITING: usize = 1_024;
+const MAX_COMMANDS: usize = 1_024;
 
 /// The registered memory and device limits, available once the thread has started.
 #[derive(Clone, Debug)]
@@ -48,22 +48,22 @@ pub(super) enum Command {
 
 /// Pending releases and cancellations, bounded by the pairs and puts that exist.
 #[derive(Default)]
-pub(super) struct Unwanted {
+pub(super) struct Releases {
     pub(super) pairs: Vec<u64>,
     pub(super) puts: Vec<(u64, u64)>,
     pub(super) all: bool,
 }
 
 pub(super) struct Shared {
-    pub(super) bell: Bell,
-    unwanted: Mutex<Unwanted>,
+    pub(super) waker: Waker,
+    releases: Mutex<Releases>,
     stuck: Mutex<BTreeSet<u64>>,
 }
 
 impl Shared {
-    pub(super) fn unwanted(&self) -> MutexGuard<'_, Unwanted> {
+    pub(super) fn releases(&self) -> MutexGuard<'_, Releases> {
         // No update can panic halfway, so a poisoned lock is safe to use.
-        self.unwanted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Queue pairs that could not be destroyed, bounded by the device's own limit.
@@ -80,7 +80,7 @@ pub(super) struct Worker {
     puts: AtomicU64,
     ended: watch::Receiver<()>,
     device: Arc<Device>,
-    pub(super) port: Watch,
+    pub(super) port: PortWatch,
 }
 
 impl Worker {
@@ -88,20 +88,20 @@ impl Worker {
     pub(super) fn start(config: &VerbsConfig, receives: bool, arena: Arc<Arena>) -> Result<(Self, Ready), VerbsError> {
         let arena_bytes = arena.size();
         let device = Arc::new(Device::open(config)?);
-        let port = Watch::start(Arc::clone(&device))?;
-        let bell = Bell::new().map_err(|error| VerbsError::System(format!("eventfd: {error}")))?;
-        let shared = Arc::new(Shared { bell, unwanted: Mutex::default(), stuck: Mutex::default() });
-        let (commands, received) = sync_channel(MAX_WAITING);
+        let port = PortWatch::start(Arc::clone(&device))?;
+        let waker = Waker::new().map_err(|error| VerbsError::System(format!("eventfd: {error}")))?;
+        let shared = Arc::new(Shared { waker, releases: Mutex::default(), stuck: Mutex::default() });
+        let (commands, received) = sync_channel(MAX_COMMANDS);
         let (ready, started) = std::sync::mpsc::channel();
         let (alive, ended) = watch::channel(());
-        let (opened, told) = (Arc::clone(&device), Arc::clone(&shared));
+        let (opened, thread_shared) = (Arc::clone(&device), Arc::clone(&shared));
         let run = move || {
             let _ended_when_dropped = alive;
-            match Inside::new(&opened, receives, arena, told) {
-                Ok((inside, known)) => {
+            match EventLoop::new(&opened, receives, arena, thread_shared) {
+                Ok((event_loop, known)) => {
                     // Fails only if the caller is gone, in which case the command channel is closed too.
                     let _ = ready.send(Ok(known));
-                    inside.run(&received);
+                    event_loop.run(&received);
                 }
                 Err(error) => drop(ready.send(Err(error))),
             }
@@ -114,35 +114,35 @@ impl Worker {
 
     pub(super) async fn greet(&self, over: Arc<AtomicBool>) -> Result<(u64, End), FabricError> {
         let address = self.address().await?;
-        self.ask(|answer| Command::Greet(address, over, answer)).await
+        self.call(|reply| Command::Greet(address, over, reply)).await
     }
 
     pub(super) async fn connect(&self, pair: u64, peer: End) -> Result<(), FabricError> {
-        self.ask(|answer| Command::Connect(pair, peer, answer)).await
+        self.call(|reply| Command::Connect(pair, peer, reply)).await
     }
 
     pub(super) async fn welcome(&self, greeting: &[u8], arrivals: Arc<Arrivals>) -> Result<(u64, End), FabricError> {
         let address = self.address().await?;
-        let peer = words::greeting(greeting, &self.device.end(address, 0, 0))?.end;
-        self.ask(|answer| Command::Welcome(address, peer, arrivals, answer)).await
+        let peer = handshake::greeting(greeting, &self.device.end(address, 0, 0))?.end;
+        self.call(|reply| Command::Welcome(address, peer, arrivals, reply)).await
     }
 
     /// Looks up the source address for a new connection. Reading sysfs is slow, so it runs off the verbs thread.
     async fn address(&self) -> Result<Address, FabricError> {
-        self.carries()?;
+        self.check_port()?;
         let device = Arc::clone(&self.device);
         let address = tokio::task::spawn_blocking(move || device.address()).await;
         address.map_err(|error| FabricError::Local(error.to_string()))?.map_err(fault)
     }
 
-    async fn ask<T>(
+    async fn call<T>(
         &self,
         command: impl FnOnce(oneshot::Sender<Result<T, FabricError>>) -> Command,
     ) -> Result<T, FabricError> {
-        self.carries()?;
-        let (answer, answered) = oneshot::channel();
-        self.tell(command(answer))?;
-        answered.await.unwrap_or_else(|_| Err(ended()))
+        self.check_port()?;
+        let (reply, response) = oneshot::channel();
+        self.send_command(command(reply))?;
+        response.await.unwrap_or_else(|_| Err(ended()))
     }
 
     /// Allocates a put number.
@@ -151,7 +151,7 @@ impl Worker {
     }
 
     pub(super) async fn put(&self, pair: u64, job: Job, put: oneshot::Receiver<Put>) -> Put {
-        match self.carries().and_then(|()| self.tell(Command::Put(pair, job))) {
+        match self.check_port().and_then(|()| self.send_command(Command::Put(pair, job))) {
             Ok(()) => put.await.unwrap_or_else(|_| Put { result: Err(ended()), over: false }),
             Err(error) => Put { result: Err(error), over: true },
         }
@@ -159,16 +159,16 @@ impl Worker {
 
     /// Cancels a put.
     pub(super) fn cancel(&self, pair: u64, put: u64) {
-        self.shared.unwanted().puts.push((pair, put));
-        self.shared.bell.ring();
+        self.shared.releases().puts.push((pair, put));
+        self.shared.waker.wake();
     }
 
     /// Destroys a receiving queue pair. Returns true if nothing can still land through it.
     pub(super) async fn close_entry(&self, pair: u64) -> bool {
-        let (answer, closed) = oneshot::channel();
-        match self.commands.try_send(Command::Close(pair, answer)) {
+        let (reply, closed) = oneshot::channel();
+        match self.commands.try_send(Command::Close(pair, reply)) {
             Ok(()) => {
-                self.shared.bell.ring();
+                self.shared.waker.wake();
                 // No response means that the thread has exited, after trying to destroy every pair.
                 closed.await.unwrap_or_else(|_| !self.shared.stuck().contains(&pair))
             }
@@ -179,8 +179,8 @@ impl Worker {
 
     /// Releases a queue pair.
     pub(super) fn forget(&self, pair: u64) {
-        self.shared.unwanted().pairs.push(pair);
-        self.shared.bell.ring();
+        self.shared.releases().pairs.push(pair);
+        self.shared.waker.wake();
     }
 
     /// Stops the thread and waits until it has exited.
@@ -192,23 +192,23 @@ impl Worker {
     }
 
     fn end(&self) {
-        self.shared.unwanted().all = true;
-        self.shared.bell.ring();
+        self.shared.releases().all = true;
+        self.shared.waker.wake();
     }
 
     /// Returns an error if the port is down.
-    fn carries(&self) -> Result<(), FabricError> {
-        self.port.down().map_or(Ok(()), |words| Err(FabricError::PeerGone(words)))
+    fn check_port(&self) -> Result<(), FabricError> {
+        self.port.down().map_or(Ok(()), |reason| Err(FabricError::PeerGone(reason)))
     }
 
-    fn tell(&self, command: Command) -> Result<(), FabricError> {
+    fn send_command(&self, command: Command) -> Result<(), FabricError> {
         self.commands.try_send(command).map_err(|error| match error {
             TrySendError::Full(_) => {
-                FabricError::Local(format!("the verbs worker's queue is full ({MAX_WAITING} calls)"))
+                FabricError::Local(format!("the verbs worker's queue is full ({MAX_COMMANDS} calls)"))
             }
             TrySendError::Disconnected(_) => ended(),
         })?;
-        self.shared.bell.ring();
+        self.shared.waker.wake();
         Ok(())
     }
 }

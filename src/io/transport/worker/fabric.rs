@@ -14,12 +14,12 @@ use crate::io::transport::fabric::{Fabric, FabricError, Greeting, Link, MAX_GREE
 /// The welcome message: the data that a peer needs to write into this arena.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
-pub(super) struct Words<E: Engine> {
-    pub(super) library: E::Words,
+pub(super) struct WelcomeMessage<E: Engine> {
+    pub(super) library: E::ConnectionInfo,
     pub(super) target: Target,
 }
 
-impl<E: Engine> Wire for Words<E> {
+impl<E: Engine> Wire for WelcomeMessage<E> {
     const NAME: &'static str = E::WELCOME;
     const LIMIT: usize = MAX_GREETING;
 }
@@ -50,7 +50,8 @@ impl<T: Threaded> Fabric for T {
                 return Err(FabricError::Local("this host receives nothing".to_owned()));
             }
             let (entry, token) = WorkerEntry::admit(worker)?;
-            let words = Words::<T::Engine> { library: worker.words.clone(), target: Target::of(worker, token) };
+            let words =
+                WelcomeMessage::<T::Engine> { library: worker.info.clone(), target: Target::new(worker, token) };
             let words = codec::encode(&words).map_err(|error| FabricError::Local(error.to_string()))?;
             Ok(Welcome { words, entry })
         })
@@ -79,7 +80,7 @@ impl<E: Engine> Opening for WorkerOpening<E> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::inside::tests::Scripted;
+    use super::super::event_loop::tests::Scripted;
     use super::*;
     use crate::io::arena::Arena;
 

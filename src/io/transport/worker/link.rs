@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::fabric::Words;
+use super::fabric::WelcomeMessage;
 use super::members::Token;
-use super::{Announcement, Engine, Job, Place, Remote, Worker};
+use super::{Announcement, Area, Engine, Job, Remote, Worker};
 use crate::base::model::NodeName;
 use crate::io::arena::Segment;
 use crate::io::transport::fabric::scratch::HALF;
@@ -31,7 +31,7 @@ pub(super) struct Target {
 
 impl Target {
     /// Describes this side's memory for a peer.
-    pub(super) fn of<E: Engine>(worker: &Worker<E>, token: Token) -> Self {
+    pub(super) fn new<E: Engine>(worker: &Worker<E>, token: Token) -> Self {
         let (arena, version, scratch) = (&worker.arena, worker.version.clone(), worker.scratch);
         let (segment, address, arena_bytes) = (arena.segment(), arena.address() as u64, arena.size());
         Self { version, segment, arena: address, arena_bytes, scratch, token }
@@ -51,14 +51,14 @@ impl<E: Engine> WorkerLink<E> {
     /// Checks the peer's welcome and registers the peer with the library.
     pub(super) async fn connect(
         worker: Arc<Worker<E>>,
-        Words { library, target }: Words<E>,
+        WelcomeMessage { library, target }: WelcomeMessage<E>,
         peer: NodeName,
     ) -> Result<Arc<dyn Link>, FabricError> {
         let (ours, theirs) = (&worker.version, &target.version);
         let skew = (ours != theirs).then(|| format!("this side's {} is {ours}, the peer's {theirs}", E::NAME));
-        if let (Some(skew), Some(rule)) = (&skew, E::refuses(ours, theirs)) {
+        if let (Some(skew), Some(rule)) = (&skew, E::version_rule(ours, theirs)) {
             let detail = format!("{skew}; {rule}");
-            worker.warn_of(&peer, &detail);
+            worker.warn_about_skew(&peer, &detail);
             return Err(FabricError::Skew(detail));
         }
         let ends = [target.arena.checked_add(target.arena_bytes), target.scratch.checked_add(u64::from(HALF))];
@@ -68,9 +68,9 @@ impl<E: Engine> WorkerLink<E> {
             ));
         }
         if let Some(skew) = &skew {
-            worker.warn_of(&peer, skew);
+            worker.warn_about_skew(&peer, skew);
         }
-        let remote = worker.know(library, peer).await.map_err(|error| match &skew {
+        let remote = worker.register(library, peer).await.map_err(|error| match &skew {
             Some(skew) => FabricError::Skew(format!("{error}; {skew}")),
             None => error,
         })?;
@@ -94,7 +94,7 @@ impl<E: Engine> Link for WorkerLink<E> {
             let job = Job {
                 pieces,
                 remote: (self.target.segment, self.target.arena),
-                place: Place::Arena,
+                area: Area::Arena,
                 announcement,
                 deadline,
             };
@@ -136,13 +136,13 @@ impl<E: Engine> WorkerEntry<E> {
 
 impl<E: Engine> Drop for WorkerEntry<E> {
     fn drop(&mut self) {
-        self.worker.members.dismiss(&self.token);
+        self.worker.members.revoke(&self.token);
     }
 }
 
 impl<E: Engine> Entry for WorkerEntry<E> {
     fn arrived(&self, number: u64) -> BoxFuture<'_, ()> {
-        Box::pin(self.arrivals.arrived(number, || self.worker.line.bell.ring()))
+        Box::pin(self.arrivals.arrived(number, || self.worker.sender.waker.wake()))
     }
 
     fn close(&self) -> BoxFuture<'_, bool> {

@@ -55,7 +55,7 @@ impl Members {
     }
 
     /// Revokes a token. Its remaining waiters never resolve.
-    pub(super) fn dismiss(&self, token: &Token) {
+    pub(super) fn revoke(&self, token: &Token) {
         self.lock().remove(token);
     }
 
@@ -65,10 +65,10 @@ impl Members {
     }
 
     /// Delivers an announcement, or ignores it if its token is unknown.
-    pub(crate) fn come(&self, announcement: Announcement) {
+    pub(crate) fn deliver(&self, announcement: Announcement) {
         let arrivals = self.lock().get(&announcement.token).cloned();
         if let Some(arrivals) = arrivals {
-            arrivals.come(announcement.number);
+            arrivals.deliver(announcement.number);
         }
     }
 
@@ -85,19 +85,19 @@ mod tests {
     #[tokio::test]
     async fn announcements_are_per_token_and_revoked_tokens_are_ignored() {
         let members = Members::default();
-        let ((one, of_one), (other, of_other)) = (members.admit().unwrap(), members.admit().unwrap());
-        members.come(Announcement { token: one, number: 7 });
-        assert!(!of_other.has_come(7).await && of_one.has_come(7).await);
-        let awaited = of_other.arrived(8, || {
+        let ((one, first), (other, second)) = (members.admit().unwrap(), members.admit().unwrap());
+        members.deliver(Announcement { token: one, number: 7 });
+        assert!(!second.has_arrived(7).await && first.has_arrived(7).await);
+        let awaited = second.arrived(8, || {
             assert!(members.are_awaited());
-            members.come(Announcement { token: one, number: 8 });
-            members.come(Announcement { token: other, number: 8 });
+            members.deliver(Announcement { token: one, number: 8 });
+            members.deliver(Announcement { token: other, number: 8 });
         });
         awaited.await;
         assert!(!members.are_awaited());
-        members.dismiss(&one);
-        members.come(Announcement { token: one, number: 9 });
-        assert!(of_one.has_come(8).await && !of_one.has_come(9).await);
+        members.revoke(&one);
+        members.deliver(Announcement { token: one, number: 9 });
+        assert!(first.has_arrived(8).await && !first.has_arrived(9).await);
     }
 
     #[test]

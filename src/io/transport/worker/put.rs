@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::{Announcement, Ends, Engine, Memory, Place, Progress, Span};
+use super::{Announcement, Area, Ends, Engine, Memory, Progress, Span};
 use crate::io::arena::Segment;
 use crate::io::transport::fabric::{FabricError, Piece, Put};
 
@@ -20,7 +20,7 @@ const CHUNK_PIECES: usize = 512;
 const WINDOW: usize = 4;
 /// The timeouts for aborted requests to end.
 #[derive(Clone, Copy)]
-pub(super) struct Patience {
+pub(super) struct AbortTimeouts {
     /// The time for a put's last chunks to drain. Also the time without progress after which a put counts as stuck.
     pub(super) drain: Duration,
     /// The further time until the peer is aborted, even with other puts in flight. Well below `transfer.fence_max`,
@@ -29,7 +29,7 @@ pub(super) struct Patience {
     pub(super) stuck: Duration,
 }
 
-impl Default for Patience {
+impl Default for AbortTimeouts {
     fn default() -> Self {
         Self { drain: Duration::from_secs(3), stuck: Duration::from_secs(5) }
     }
@@ -42,7 +42,7 @@ pub(crate) struct Job {
     /// The peer's kind of memory, and the base address of the remote offsets.
     pub(crate) remote: (Segment, u64),
     /// The memory that the pieces refer to.
-    pub(crate) place: Place,
+    pub(crate) area: Area,
     /// The announcement to send once this put and all earlier ones are in the peer's memory.
     pub(crate) announcement: Option<Announcement>,
     /// The time allowed.
@@ -50,7 +50,7 @@ pub(crate) struct Job {
 }
 
 /// The channels to the caller of a put.
-pub(crate) struct Asker {
+pub(crate) struct Caller {
     /// Stops the put.
     pub(super) cancel: CancellationToken,
     /// Set, before the result is sent, if the link has become unusable.
@@ -62,11 +62,11 @@ pub(crate) struct Asker {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// Posting chunks.
-    Posts,
+    Posting,
     /// All chunks have completed locally; waiting for remote completion.
-    Flushes,
+    Flushing,
     /// Everything is in the peer's memory; sending the announcement.
-    Announces,
+    Announcing,
 }
 
 /// A put in flight.
@@ -76,15 +76,15 @@ pub(super) struct Transfer<E: Engine> {
     chunks: VecDeque<Vec<Span>>,
     posted: bool,
     stage: Stage,
-    under_way: Vec<E::Request>,
+    in_flight: Vec<E::Request>,
     announcement: Option<Announcement>,
     deadline: Instant,
-    asker: Asker,
+    caller: Caller,
     drain: Duration,
     /// The last time that a request was posted or ended.
     moved: Instant,
     /// The reason for aborting, and the deadline for chunks in flight to drain.
-    given_up: Option<(FabricError, Instant)>,
+    aborted: Option<(FabricError, Instant)>,
     /// A chunk has failed, and some of its bytes may still be in flight.
     failed: bool,
 }
@@ -94,87 +94,87 @@ pub(super) enum Step<E: Engine> {
     /// The put progressed.
     Moved,
     /// Nothing changed.
-    Waits,
+    Idle,
     /// The put has ended.
     Ended {
         /// The peer is unreachable.
         peer_gone: bool,
         /// Requests that did not drain in time. The caller must keep them until they end.
-        left: Vec<E::Request>,
+        abandoned: Vec<E::Request>,
     },
 }
 
 impl<E: Engine> Transfer<E> {
-    pub(super) fn new(peer: E::Peer, job: Job, memory: &Memory, asker: Asker, drain: Duration) -> Self {
-        let (local, (to, remote)) = (memory.region(job.place), job.remote);
+    pub(super) fn new(peer: E::Peer, job: Job, memory: &Memory, caller: Caller, drain: Duration) -> Self {
+        let (local, (to, remote)) = (memory.region(job.area), job.remote);
         Self {
             peer,
-            ends: Ends { place: job.place, from: local.segment, to },
+            ends: Ends { area: job.area, from: local.segment, to },
             chunks: chunks(&job.pieces, local.address as u64, remote),
             posted: false,
-            stage: Stage::Posts,
-            under_way: Vec::new(),
+            stage: Stage::Posting,
+            in_flight: Vec::new(),
             announcement: job.announcement,
             deadline: Instant::now() + job.deadline,
-            asker,
+            caller,
             drain,
             moved: Instant::now(),
-            given_up: None,
+            aborted: None,
             failed: false,
         }
     }
 
     pub(super) fn step(&mut self, engine: &mut E) -> Step<E> {
-        let before = self.under_way.len();
+        let before = self.in_flight.len();
         let mut failed = None;
-        self.under_way.retain_mut(|request| match engine.progress(request) {
-            Progress::UnderWay => true,
+        self.in_flight.retain_mut(|request| match engine.progress(request) {
+            Progress::InFlight => true,
             Progress::Done => false,
             Progress::Failed(error) => {
                 failed = Some(error);
                 false
             }
         });
-        let mut moved = self.under_way.len() < before;
+        let mut moved = self.in_flight.len() < before;
         if let Some(error) = failed {
             self.fail(error);
-        } else if self.asker.cancel.is_cancelled() {
-            self.give_up(FabricError::Cancelled);
+        } else if self.caller.cancel.is_cancelled() {
+            self.abort(FabricError::Cancelled);
         } else if Instant::now() >= self.deadline {
-            self.give_up(FabricError::TimedOut);
+            self.abort(FabricError::TimedOut);
         }
         moved |= self.post(engine);
         if moved {
             self.moved = Instant::now();
         }
-        if self.under_way.is_empty() {
+        if self.in_flight.is_empty() {
             return match self.stage {
                 // A put that was aborted before any post is over, and a failed one cannot be flushed.
-                Stage::Posts if self.failed || !self.posted && self.given_up.is_some() => self.end(),
-                Stage::Posts => self.enter(Stage::Flushes, engine),
-                Stage::Flushes if self.failed || self.given_up.is_some() => self.end(),
-                Stage::Flushes => self.enter(Stage::Announces, engine),
-                Stage::Announces => self.end(),
+                Stage::Posting if self.failed || !self.posted && self.aborted.is_some() => self.end(),
+                Stage::Posting => self.enter(Stage::Flushing, engine),
+                Stage::Flushing if self.failed || self.aborted.is_some() => self.end(),
+                Stage::Flushing => self.enter(Stage::Announcing, engine),
+                Stage::Announcing => self.end(),
             };
         }
-        match &self.given_up {
+        match &self.aborted {
             Some((_, until)) if Instant::now() >= *until => self.end(),
             _ if moved => Step::Moved,
-            _ => Step::Waits,
+            _ => Step::Idle,
         }
     }
 
     /// Posts chunks until the window is full.
     fn post(&mut self, engine: &mut E) -> bool {
         let mut moved = false;
-        while self.stage == Stage::Posts && self.given_up.is_none() && self.under_way.len() < WINDOW {
+        while self.stage == Stage::Posting && self.aborted.is_none() && self.in_flight.len() < WINDOW {
             let Some(chunk) = self.chunks.pop_front() else { break };
             // SAFETY: chunks are made of pieces of the arena or of the scratch memory, both of which
             // stay until after the engine is dropped.
             match unsafe { engine.post(&self.peer, self.ends, &chunk) } {
                 Ok(request) => {
                     self.posted = true;
-                    self.under_way.push(request);
+                    self.in_flight.push(request);
                 }
                 Err(error) => self.fail(error),
             }
@@ -186,61 +186,61 @@ impl<E: Engine> Transfer<E> {
     /// Starts a stage. If it has nothing to wait for, the next step moves on.
     fn enter(&mut self, stage: Stage, engine: &mut E) -> Step<E> {
         let begun = match (stage, &self.announcement) {
-            (Stage::Flushes, _) => engine.flush(&self.peer),
-            (Stage::Announces, Some(announcement)) => engine.announce(&self.peer, announcement),
-            (Stage::Posts, _) | (Stage::Announces, None) => Ok(None),
+            (Stage::Flushing, _) => engine.flush(&self.peer),
+            (Stage::Announcing, Some(announcement)) => engine.announce(&self.peer, announcement),
+            (Stage::Posting, _) | (Stage::Announcing, None) => Ok(None),
         };
         self.stage = stage;
         match begun {
-            Ok(request) => self.under_way.extend(request),
+            Ok(request) => self.in_flight.extend(request),
             Err(error) => self.fail(error),
         }
         Step::Moved
     }
 
     /// Whether the put is progressing and may still complete.
-    pub(super) fn moves(&self) -> bool {
-        self.given_up.is_none() && self.moved.elapsed() < self.drain
+    pub(super) fn is_progressing(&self) -> bool {
+        self.aborted.is_none() && self.moved.elapsed() < self.drain
     }
 
     /// Fails the put immediately if it has started. Returns its pending requests, to be aborted with the peer.
     pub(super) fn abandon(&mut self, error: &FabricError) -> Option<Vec<E::Request>> {
-        if !self.posted && self.stage == Stage::Posts {
+        if !self.posted && self.stage == Stage::Posting {
             return None;
         }
         self.fail(error.clone());
-        self.asker.over.store(true, Ordering::Relaxed);
+        self.caller.over.store(true, Ordering::Relaxed);
         match self.end() {
-            Step::Ended { left, .. } => Some(left),
-            Step::Moved | Step::Waits => None,
+            Step::Ended { abandoned, .. } => Some(abandoned),
+            Step::Moved | Step::Idle => None,
         }
     }
 
     fn fail(&mut self, error: FabricError) {
         self.failed = true;
-        self.give_up(error);
+        self.abort(error);
     }
 
-    fn give_up(&mut self, error: FabricError) {
+    fn abort(&mut self, error: FabricError) {
         self.chunks.clear();
-        self.given_up.get_or_insert((error, Instant::now() + self.drain));
+        self.aborted.get_or_insert((error, Instant::now() + self.drain));
     }
 
     fn end(&mut self) -> Step<E> {
         // In the announce stage everything is in the peer's memory. Before it, only a successful flush proves that
         // nothing is in flight.
-        let flushed = !self.posted || self.stage == Stage::Flushes && !self.failed && self.under_way.is_empty();
-        let over = flushed || self.stage == Stage::Announces;
-        let result = self.given_up.take().map_or(Ok(()), |(error, _)| Err(error));
+        let flushed = !self.posted || self.stage == Stage::Flushing && !self.failed && self.in_flight.is_empty();
+        let over = flushed || self.stage == Stage::Announcing;
+        let result = self.aborted.take().map_or(Ok(()), |(error, _)| Err(error));
         let peer_gone = matches!(result, Err(FabricError::PeerGone(_)));
-        if peer_gone || !self.under_way.is_empty() {
-            self.asker.over.store(true, Ordering::Relaxed);
+        if peer_gone || !self.in_flight.is_empty() {
+            self.caller.over.store(true, Ordering::Relaxed);
         }
-        if let Some(done) = self.asker.done.take() {
+        if let Some(done) = self.caller.done.take() {
             // Fails only if the caller has stopped waiting.
             let _ = done.send(Put { result, over });
         }
-        Step::Ended { peer_gone, left: std::mem::take(&mut self.under_way) }
+        Step::Ended { peer_gone, abandoned: std::mem::take(&mut self.in_flight) }
     }
 }
 

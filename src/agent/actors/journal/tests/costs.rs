@@ -48,10 +48,10 @@ fn decode_host(name: &str) -> [policy::Input; 3] {
 
 #[test]
 fn decisions_by_the_gateways_costs_are_replayed_exactly() {
-    let life = Life::new(|_| {});
+    let fixture = Fixture::new(|_| {});
     let config = AgentConfig::from_toml("node = {name = 'p0', roles = ['router']}\ntls.dev = true", "p0").unwrap();
     let mut core = CostedPolicy(Policy::new(GENERATION, settings::own(&config, &[rail()]), settings::policy(&config)));
-    let mut tape = life.journal.policy_tape();
+    let mut tape = fixture.journal.policy_tape();
     let mut step = |input: CostedInput| {
         let mut out = Vec::new();
         let turn = Turn::begin(&mut tape, &core, Now::default(), &input);
@@ -80,8 +80,8 @@ fn decisions_by_the_gateways_costs_are_replayed_exactly() {
             .into(),
     );
     drop(tape);
-    let folder = life.folder();
-    let _kept = life.close();
+    let folder = fixture.folder();
+    let _kept = fixture.close();
 
     let history = History::open(&[folder]).unwrap();
     let items = || history.lives()[0].items();

@@ -2,13 +2,13 @@ use super::*;
 
 #[test]
 fn full_segment_is_rotated_and_each_segment_has_a_snapshot() {
-    let mut life = Life::new(|config| config.segment_size = 64 << 10);
+    let mut fixture = Fixture::new(|config| config.segment_size = 64 << 10);
     for _ in 0..20 {
-        life.samples(200);
-        life.writer.round(Instant::now());
+        fixture.samples(200);
+        fixture.writer.round(Instant::now());
     }
-    let turns = life.turns;
-    let (dir, metrics) = life.close();
+    let steps = fixture.steps;
+    let (dir, metrics) = fixture.close();
     let segments = entries(&dir.path().join("journal"));
     assert!(segments.len() > 3, "{}", segments.len());
     let (last, others) = segments.split_last().unwrap();
@@ -17,7 +17,7 @@ fn full_segment_is_rotated_and_each_segment_has_a_snapshot() {
         assert_eq!(snapshots, 1, "one in each segment");
     }
     assert!(matches!(last.last(), Some(Entry::Closed(_))));
-    assert_eq!(played(segments.iter().flatten()), turns);
+    assert_eq!(replay(segments.iter().flatten()), steps);
     let bytes: u64 = list(&dir.path().join("journal")).unwrap().iter().map(|s| s.path.metadata().unwrap().len()).sum();
     assert_eq!(counted(&metrics, "seam_journal_bytes_total"), bytes);
     assert_eq!((counted(&metrics, LOST), counted(&metrics, GAPS)), (0, 0));
@@ -25,11 +25,11 @@ fn full_segment_is_rotated_and_each_segment_has_a_snapshot() {
 
 #[test]
 fn segment_is_rotated_at_max_age() {
-    let mut life = Life::new(|config| config.max_age = Duration::ZERO);
+    let mut fixture = Fixture::new(|config| config.max_age = Duration::ZERO);
     for expected in 1..4 {
-        life.turn(Input::Tick);
-        life.writer.round(Instant::now());
-        assert_eq!(life.entries().len(), expected);
+        fixture.step(Input::Tick);
+        fixture.writer.round(Instant::now());
+        assert_eq!(fixture.entries().len(), expected);
     }
 }
 
@@ -45,80 +45,81 @@ fn retention_deletes_only_this_nodes_oldest_segments() {
         path
     };
     let (own, other) = (old("p0", 3), old("p1", 3));
-    let mut life = Life::of(dir, GENERATION, |config| (config.segment_size, config.retain) = (size, 4 * size));
+    let mut fixture =
+        Fixture::with_dir(dir, GENERATION, |config| (config.segment_size, config.retain) = (size, 4 * size));
     for _ in 0..40 {
-        life.samples(200);
-        life.writer.round(Instant::now());
-        let own: Vec<_> = list(&life.folder()).unwrap().into_iter().filter(|found| found.node == node()).collect();
+        fixture.samples(200);
+        fixture.writer.round(Instant::now());
+        let own: Vec<_> = list(&fixture.folder()).unwrap().into_iter().filter(|found| found.node == node()).collect();
         let bytes: u64 = own.iter().map(|segment| segment.path.metadata().unwrap().len()).sum();
         // One step and one snapshot may exceed the limit.
         assert!(bytes <= 4 * size + 8192, "{bytes}");
     }
     assert!(!own.exists() && other.exists());
     std::fs::remove_file(other).unwrap();
-    let segments = life.entries();
+    let segments = fixture.entries();
     assert!(segments.len() >= 3, "{}", segments.len());
     let tape: Vec<&Entry> =
         segments.iter().flatten().skip_while(|entry| !matches!(entry, Entry::Snapshot(_))).collect();
-    assert!(played(tape) > 500, "it can be played from any snapshot on");
+    assert!(replay(tape) > 500, "it can be played from any snapshot on");
 }
 
 #[test]
 fn segment_grows_to_twice_the_size_of_large_snapshots() {
-    let mut life = Life::new(|config| config.segment_size = 64 << 10);
+    let mut fixture = Fixture::new(|config| config.segment_size = 64 << 10);
     for number in 0..800 {
-        life.turn(Input::PathUp(PathSpec { id: format!("p0>d{number}/r0/quic").parse().unwrap(), ..spec() }));
+        fixture.step(Input::PathUp(PathSpec { id: format!("p0>d{number}/r0/quic").parse().unwrap(), ..spec() }));
     }
-    life.writer.round(Instant::now());
-    let before = life.entries().len();
+    fixture.writer.round(Instant::now());
+    let before = fixture.entries().len();
     for _ in 0..50 {
-        life.turn(Input::Tick);
-        life.writer.round(Instant::now());
+        fixture.step(Input::Tick);
+        fixture.writer.round(Instant::now());
     }
     // Each segment begins with a snapshot of more than the size of a segment.
-    assert!(life.entries().len() <= before + 1, "{} from {before}", life.entries().len());
+    assert!(fixture.entries().len() <= before + 1, "{} from {before}", fixture.entries().len());
 }
 
 #[test]
 fn segments_that_snapshots_fill_are_retained_within_the_same_limit() {
     let (size, retain) = (16 << 10, 256 << 10);
-    let mut life = Life::new(|config| (config.segment_size, config.retain) = (size, retain));
+    let mut fixture = Fixture::new(|config| (config.segment_size, config.retain) = (size, retain));
     for number in 0..3_000 {
-        life.turn(Input::PathUp(PathSpec { id: format!("p0>d{number}/r0/quic").parse().unwrap(), ..spec() }));
+        fixture.step(Input::PathUp(PathSpec { id: format!("p0>d{number}/r0/quic").parse().unwrap(), ..spec() }));
     }
     let mut largest = 0;
     for _ in 0..60 {
-        life.samples(200);
-        life.writer.round(Instant::now());
+        fixture.samples(200);
+        fixture.writer.round(Instant::now());
         let bytes: Vec<u64> =
-            list(&life.folder()).unwrap().iter().map(|segment| segment.path.metadata().unwrap().len()).collect();
+            list(&fixture.folder()).unwrap().iter().map(|segment| segment.path.metadata().unwrap().len()).collect();
         largest = largest.max(bytes.iter().copied().max().unwrap());
         let all: u64 = bytes.iter().sum();
         // One buffer may exceed the limit.
         assert!(all <= retain + (64 << 10), "{bytes:?}");
     }
     assert!(largest > 2 * size, "{largest}");
-    assert!(list(&life.folder()).unwrap()[0].number > 0);
+    assert!(list(&fixture.folder()).unwrap()[0].number > 0);
 }
 
 #[test]
 fn only_steps_queued_before_rotation_precede_the_snapshot() {
-    let mut life = Life::new(|config| config.segment_size = 64 << 10);
+    let mut fixture = Fixture::new(|config| config.segment_size = 64 << 10);
     let clock = Clock::start();
-    let turn = |life: &mut Life, input: Input| {
+    let turn = |fixture: &mut Fixture, input: Input| {
         let (now, mut out) = (clock.now(), Vec::new());
-        let turn = Turn::begin(&mut life.tape, &life.core, now, &input);
-        life.core.step(now, input, &mut out);
+        let turn = Turn::begin(&mut fixture.tape, &fixture.core, now, &input);
+        fixture.core.step(now, input, &mut out);
         turn.end(&out);
     };
-    turn(&mut life, Input::PathUp(spec()));
+    turn(&mut fixture, Input::PathUp(spec()));
     for _ in 0..5 {
         // All are queued at once, and fill several segments before the recorder sees a new epoch.
-        (0..2_000).for_each(|number| turn(&mut life, sample(f64::from(number))));
-        life.writer.round(Instant::now());
+        (0..2_000).for_each(|number| turn(&mut fixture, sample(f64::from(number))));
+        fixture.writer.round(Instant::now());
     }
     let (mut waited, mut segments) = (0, 0);
-    for segment in list(&life.folder()).unwrap() {
+    for segment in list(&fixture.folder()).unwrap() {
         let reader = Reader::open(BufReader::new(File::open(segment.path).unwrap())).unwrap();
         let opened = reader.header().opened.mono;
         segments += 1;
@@ -133,20 +134,20 @@ fn only_steps_queued_before_rotation_precede_the_snapshot() {
 
 #[test]
 fn step_is_dropped_if_its_required_snapshot_does_not_fit() {
-    let mut life = Life::new(|config| config.max_age = Duration::ZERO);
+    let mut fixture = Fixture::new(|config| config.max_age = Duration::ZERO);
     for number in 0..100 {
-        life.turn(Input::PathUp(PathSpec { id: format!("p0>d{number}/r0/quic").parse().unwrap(), ..spec() }));
+        fixture.step(Input::PathUp(PathSpec { id: format!("p0>d{number}/r0/quic").parse().unwrap(), ..spec() }));
     }
-    life.writer.round(Instant::now());
-    life.writer.round(Instant::now());
+    fixture.writer.round(Instant::now());
+    fixture.writer.round(Instant::now());
     // A tick fits what is left, and a snapshot does not.
-    let rest = life.core.core_bytes() - 1;
-    let held = life.journal.sender.reserve(queue::MAX_BYTES - rest).unwrap();
-    life.turn(Input::Tick);
-    assert_eq!(life.counted(LOST), 1);
+    let rest = fixture.core.core_bytes() - 1;
+    let held = fixture.journal.sender.reserve(queue::MAX_BYTES - rest).unwrap();
+    fixture.step(Input::Tick);
+    assert_eq!(fixture.counted(LOST), 1);
     drop(held);
-    life.turn(Input::Tick);
-    life.writer.round(Instant::now());
-    let last = life.entries().pop().unwrap();
+    fixture.step(Input::Tick);
+    fixture.writer.round(Instant::now());
+    let last = fixture.entries().pop().unwrap();
     assert!(matches!(last[..], [Entry::Gap(_), Entry::Snapshot(_), Entry::Turn(_)]), "{last:?}");
 }

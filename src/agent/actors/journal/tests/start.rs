@@ -12,14 +12,14 @@ fn prepared(dir: &Path) -> Result<Option<Prepared>, FolderError> {
 
 /// A directory with one segment of an incarnation that did not close it.
 fn left_behind() -> (TempDir, PathBuf, PathBuf) {
-    let mut life = Life::new(|_| {});
+    let mut fixture = Fixture::new(|_| {});
     // One pack per round, so that a torn end loses only the last.
     for _ in 0..5 {
-        life.samples(1);
-        life.writer.round(Instant::now());
+        fixture.samples(1);
+        fixture.writer.round(Instant::now());
     }
-    let (folder, path) = (life.folder(), list(&life.folder()).unwrap().remove(0).path);
-    let Life { dir, .. } = life;
+    let (folder, path) = (fixture.folder(), list(&fixture.folder()).unwrap().remove(0).path);
+    let Fixture { dir, .. } = fixture;
     (dir, folder, path)
 }
 
@@ -31,12 +31,12 @@ fn prepare_returns_none_when_disabled() {
 
 #[test]
 fn locked_directory_refuses_a_second_journal_and_names_the_holder() {
-    let life = Life::new(|_| {});
-    let folder = life.folder();
+    let fixture = Fixture::new(|_| {});
+    let folder = fixture.folder();
     let error = prepared(&folder).map(drop).unwrap_err().to_string();
     let holder = format!("journal.dir: {} is in use by p0, process {};", folder.display(), std::process::id());
     assert!(error.starts_with(&holder), "{error}");
-    let (dir, _) = life.close();
+    let (dir, _) = fixture.close();
     assert!(prepared(&folder).unwrap().is_some());
     drop(dir);
 }
@@ -55,13 +55,13 @@ fn journal_may_share_the_agents_data_dir() {
 #[test]
 fn torn_end_of_the_previous_incarnation_is_truncated() {
     let (_dir, folder, path) = left_behind();
-    let whole = path.metadata().unwrap().len();
+    let full_length = path.metadata().unwrap().len();
     // The last bytes are missing, as after a power failure.
-    OpenOptions::new().write(true).open(&path).unwrap().set_len(whole - 3).unwrap();
+    OpenOptions::new().write(true).open(&path).unwrap().set_len(full_length - 3).unwrap();
     prepared(&folder).unwrap();
     let length = path.metadata().unwrap().len();
-    assert!(length < whole - 3, "{length} of {whole}");
-    assert_eq!(played(&entries(&folder)[0]), 8);
+    assert!(length < full_length - 3, "{length} of {full_length}");
+    assert_eq!(replay(&entries(&folder)[0]), 8);
 }
 
 #[test]
@@ -85,25 +85,25 @@ fn other_damage_is_left_as_it_is() {
 
 #[test]
 fn second_incarnation_keeps_the_segments_of_the_first() {
-    let mut life = Life::new(|_| {});
-    life.samples(2);
-    let (dir, _) = life.close();
-    let mut life = Life::of(dir, GENERATION + 1, |_| {});
-    life.samples(4);
-    let (dir, _) = life.close();
+    let mut fixture = Fixture::new(|_| {});
+    fixture.samples(2);
+    let (dir, _) = fixture.close();
+    let mut fixture = Fixture::with_dir(dir, GENERATION + 1, |_| {});
+    fixture.samples(4);
+    let (dir, _) = fixture.close();
     let segments = entries(&dir.path().join("journal"));
-    assert_eq!(segments.iter().map(played).collect::<Vec<_>>(), [3, 5]);
+    assert_eq!(segments.iter().map(replay).collect::<Vec<_>>(), [3, 5]);
 }
 
 #[test]
 fn flush_and_drop_both_write_all_entries() {
-    let mut life = Life::new(|_| {});
-    life.samples(2);
-    let Life { dir, journal, writer, mut core, mut tape, .. } = life;
+    let mut fixture = Fixture::new(|_| {});
+    fixture.samples(2);
+    let Fixture { dir, journal, writer, mut core, mut tape, .. } = fixture;
     let running = std::thread::spawn(move || writer.run());
     assert!(journal.flush(Duration::from_secs(60)));
     let folder = dir.path().join("journal");
-    assert_eq!(played(&entries(&folder)[0]), 3);
+    assert_eq!(replay(&entries(&folder)[0]), 3);
     let (now, mut out) = (Now { mono: Mono(9), wall_ms: 9 }, Vec::new());
     let turn = Turn::begin(&mut tape, &core, now, &Input::Tick);
     core.step(now, Input::Tick, &mut out);
@@ -111,6 +111,6 @@ fn flush_and_drop_both_write_all_entries() {
     drop((journal, tape));
     running.join().unwrap();
     let entries = entries(&folder);
-    assert_eq!(played(&entries[0]), 4);
+    assert_eq!(replay(&entries[0]), 4);
     assert!(!entries[0].iter().any(|entry| matches!(entry, Entry::Closed(_))));
 }

@@ -16,7 +16,7 @@ struct Zone {
     seen: Arc<Mutex<Vec<(Duration, NodeName, SocketAddr)>>>,
 }
 
-impl Seek for Zone {
+impl SeedNetwork for Zone {
     fn resolve<'a>(&'a self, _: &'a HostPort) -> BoxFuture<'a, Vec<SocketAddr>> {
         let now = self.started.elapsed();
         self.lookups.lock().unwrap().push(now);
@@ -41,7 +41,7 @@ impl Seek for Zone {
         self.listeners.iter().any(|(_, name, until)| *name == node.as_str() && self.started.elapsed() < *until)
     }
 
-    fn seen(&self, node: NodeName, addr: SocketAddr) -> BoxFuture<'_, bool> {
+    fn report_seed(&self, node: NodeName, addr: SocketAddr) -> BoxFuture<'_, bool> {
         self.seen.lock().unwrap().push((self.started.elapsed(), node, addr));
         Box::pin(async { true })
     }
@@ -52,23 +52,23 @@ async fn seed_is_found_despite_unreachable_addresses() {
     let own: IpAddr = "::".parse().unwrap();
     let ips = |list: &[&str]| list.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<IpAddr>>();
     let found = ips(&["2001:db8::1", "2001:db8::2", "2001:db8::3", "10.0.0.1", "10.0.0.2"]);
-    let by_turns = ips(&["2001:db8::1", "10.0.0.1", "2001:db8::2", "10.0.0.2", "2001:db8::3"]);
-    assert_eq!(to_try(found.clone(), own), by_turns);
-    assert_eq!(to_try(found.clone(), "10.9.9.9".parse().unwrap()), ips(&["10.0.0.1", "10.0.0.2"]));
-    assert_eq!(to_try(found, "2001:db8::9".parse().unwrap()).len(), 3);
+    let interleaved = ips(&["2001:db8::1", "10.0.0.1", "2001:db8::2", "10.0.0.2", "2001:db8::3"]);
+    assert_eq!(dial_order(found.clone(), own), interleaved);
+    assert_eq!(dial_order(found.clone(), "10.9.9.9".parse().unwrap()), ips(&["10.0.0.1", "10.0.0.2"]));
+    assert_eq!(dial_order(found, "2001:db8::9".parse().unwrap()).len(), 3);
 
     // One address family never responds.
     let started = Instant::now();
-    let addrs = by_turns.iter().map(|ip| SocketAddr::new(*ip, 7981)).collect();
-    let answers = async |addr: SocketAddr| match addr.is_ipv4() {
+    let addrs = interleaved.iter().map(|ip| SocketAddr::new(*ip, 7981)).collect();
+    let responds = async |addr: SocketAddr| match addr.is_ipv4() {
         true => Some(addr),
         false => std::future::pending().await,
     };
-    assert_eq!(first_of(addrs, answers).await, Some("10.0.0.1:7981".parse().unwrap()));
+    assert_eq!(first_success(addrs, responds).await, Some("10.0.0.1:7981".parse().unwrap()));
     assert_eq!(started.elapsed(), HEAD_START);
     // Immediate failures add no delay.
     let refused = async |_: SocketAddr| None::<()>;
-    assert_eq!(first_of(vec!["10.0.0.1:1".parse().unwrap(); 3], refused).await, None);
+    assert_eq!(first_success(vec!["10.0.0.1:1".parse().unwrap(); 3], refused).await, None);
     assert_eq!(started.elapsed(), HEAD_START);
 }
 
@@ -89,16 +89,16 @@ async fn seed_is_resolved_again_until_it_responds_and_after_it_moves() {
     following.abort();
 
     let lookups = zone.lookups.lock().unwrap().clone();
-    let in_vain = lookups.iter().filter(|at| **at < 60 * SECOND).count();
-    assert!((120..=125).contains(&in_vain), "{in_vain} look-ups in the minute without an address");
-    assert!(lookups.windows(2).take(in_vain).all(|pair| pair[1] - pair[0] <= EAGER_RETRY.0));
+    let failed_lookups = lookups.iter().filter(|at| **at < 60 * SECOND).count();
+    assert!((120..=125).contains(&failed_lookups), "{failed_lookups} look-ups in the minute without an address");
+    assert!(lookups.windows(2).take(failed_lookups).all(|pair| pair[1] - pair[0] <= EAGER_RETRY.0));
     let seen = zone.seen.lock().unwrap().clone();
     let (at, node, addr) = seen.first().unwrap();
     assert!(*at >= 60 * SECOND && *at <= 60 * SECOND + EAGER_RETRY.0, "{at:?}");
     assert_eq!((node.as_str(), *addr), ("s", first));
     // The seed stopped before its DNS record changed.
     let (at, node, addr) = seen.iter().find(|(_, _, addr)| *addr != first).unwrap();
-    assert!(*at >= 120 * SECOND && *at <= 120 * SECOND + CHECK + RETRY.1, "{at:?}");
+    assert!(*at >= 120 * SECOND && *at <= 120 * SECOND + CHECK_INTERVAL + RETRY.1, "{at:?}");
     assert_eq!((node.as_str(), *addr), ("s2", second));
 }
 
@@ -116,7 +116,7 @@ async fn nodes_converge_on_the_lowest_responding_address_of_a_seed() {
             seen: Arc::default(),
         };
         let following = tokio::spawn(follow("agents.example".parse().unwrap(), zone.clone()));
-        sleep(6 * LOOK).await;
+        sleep(6 * LOOKUP_INTERVAL).await;
         following.abort();
         let seen: Vec<SocketAddr> = zone.seen.lock().unwrap().iter().map(|(_, _, addr)| *addr).collect();
         assert!(seen.len() > 2 && seen[0] != at(2) && seen[1..].iter().all(|addr| *addr == at(2)), "{seen:?}");

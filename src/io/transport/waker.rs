@@ -7,20 +7,20 @@ use std::time::Duration;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 
 /// An eventfd that any thread can signal and one thread waits on.
-pub(super) struct Bell(OwnedFd);
+pub(super) struct Waker(OwnedFd);
 
-impl Bell {
+impl Waker {
     pub(super) fn new() -> io::Result<Self> {
         Ok(Self(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?))
     }
 
-    pub(super) fn ring(&self) {
+    pub(super) fn wake(&self) {
         // Fails only if the counter is full, in which case it is already signalled.
         let _ = rustix::io::write(&self.0, &1_u64.to_ne_bytes());
     }
 
     /// Clears the signal.
-    pub(super) fn hush(&self) {
+    pub(super) fn clear(&self) {
         // Fails if it is not signalled.
         let _ = rustix::io::read(&self.0, &mut [0; 8]);
     }
@@ -45,16 +45,16 @@ mod tests {
 
     #[test]
     fn repeated_signals_cause_one_wake_up() {
-        let (bell, other) = (Bell::new().unwrap(), Bell::new().unwrap());
-        bell.hush();
+        let (waker, other) = (Waker::new().unwrap(), Waker::new().unwrap());
+        waker.clear();
         for _ in 0..3 {
-            bell.ring();
+            waker.wake();
         }
         // Would block for ever without the signal.
-        assert_eq!(wait([other.as_fd(), bell.as_fd()], None), [false, true]);
-        bell.hush();
+        assert_eq!(wait([other.as_fd(), waker.as_fd()], None), [false, true]);
+        waker.clear();
         let before = std::time::Instant::now();
-        assert_eq!(wait([bell.as_fd()], Some(Duration::from_millis(20))), [false], "it still rings");
+        assert_eq!(wait([waker.as_fd()], Some(Duration::from_millis(20))), [false], "still signalled");
         assert!(before.elapsed() >= Duration::from_millis(20));
     }
 }

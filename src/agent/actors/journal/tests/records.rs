@@ -59,8 +59,8 @@ fn full_file_is_rotated_and_the_oldest_are_deleted() {
     std::fs::write(dir.path().join("decisions-p1-6-000000.jsonl"), "{}\n").unwrap();
     let record = record(1);
     let line = serde_json::to_string(&*record).unwrap().len() as u64 + 1;
-    let of_one_file = (64_u64 << 10).div_ceil(line);
-    for _ in 0..of_one_file * 3 {
+    let per_file = (64_u64 << 10).div_ceil(line);
+    for _ in 0..per_file * 3 {
         journal.decided(&record);
         writer.round(Instant::now());
     }

@@ -64,31 +64,32 @@ impl Schema {
         Self { types: serde_json::from_str(include_str!("types.json")).unwrap(), grown: true }
     }
 
-    /// Converts the next value, of type `of`, to the named form that `codec::decode_named` reads.
-    pub(super) fn named(&self, of: &str, bytes: &mut Bytes<'_>) -> Result<Vec<u8>, CodecError> {
-        let mut copy = Copy { schema: self, most: bytes.0.len().saturating_mul(MAX_GROWTH), named: Vec::new() };
-        copy.named(of, bytes)?;
-        Ok(copy.named)
+    /// Converts the next value, of type `type_name`, to the named form that `codec::decode_named` reads.
+    pub(super) fn named(&self, type_name: &str, bytes: &mut Bytes<'_>) -> Result<Vec<u8>, CodecError> {
+        let mut transcoder =
+            Transcoder { schema: self, max_bytes: bytes.0.len().saturating_mul(MAX_GROWTH), named: Vec::new() };
+        transcoder.named(type_name, bytes)?;
+        Ok(transcoder.named)
     }
 }
 
 /// A transcoder from bincode to named MessagePack.
-struct Copy<'s> {
+struct Transcoder<'s> {
     schema: &'s Schema,
     /// The output limit, in bytes.
-    most: usize,
+    max_bytes: usize,
     named: Vec<u8>,
 }
 
-impl Copy<'_> {
-    fn named(&mut self, of: &str, bytes: &mut Bytes<'_>) -> Result<(), CodecError> {
+impl Transcoder<'_> {
+    fn named(&mut self, type_name: &str, bytes: &mut Bytes<'_>) -> Result<(), CodecError> {
         let schema = self.schema;
-        let form = schema.types.get(of).ok_or_else(|| malformed(format!("the schema lacks {of}")))?;
+        let form = schema.types.get(type_name).ok_or_else(|| malformed(format!("the schema lacks {type_name}")))?;
         self.value(form, bytes)
     }
 
     fn value(&mut self, form: &Form, bytes: &mut Bytes<'_>) -> Result<(), CodecError> {
-        if self.named.len() > self.most {
+        if self.named.len() > self.max_bytes {
             return Err(malformed("too large after adding field names"));
         }
         let to = &mut self.named;

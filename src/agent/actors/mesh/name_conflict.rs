@@ -12,9 +12,9 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::actor::Shared;
-use super::frames::PATIENCE;
+use super::frames::MESSAGE_TIMEOUT;
 use super::message::Message;
-use super::seeds::{Own, hello};
+use super::seeds::{OwnAddrs, hello};
 use crate::base::model::NodeName;
 use crate::io::net::Endpoint;
 
@@ -22,41 +22,41 @@ use crate::io::net::Endpoint;
 /// the older one.
 const JOIN_PHASE: Duration = Duration::from_secs(120);
 /// Minimum interval between checks.
-const PAUSE: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Processes that started within this time of each other break the tie by address.
-const TOGETHER_MS: u64 = 1_000;
+const TIE_MS: u64 = 1_000;
 
 /// Checks reports of another process with this node's name.
-pub(super) struct Watch {
+pub(super) struct ConflictWatch {
     pub(super) me: NodeName,
-    pub(super) own: Own,
+    pub(super) own: OwnAddrs,
     pub(super) started: Instant,
     pub(super) endpoint: Endpoint,
     pub(super) actor: ActorRef<Message>,
     pub(super) shared: Arc<Shared>,
 }
 
-impl Watch {
+impl ConflictWatch {
     /// Contacts each reported address, and stops the mesh if an older process responds there.
     pub(super) async fn run(self, mut claims: mpsc::Receiver<SocketAddr>) {
         while let Some(addr) = claims.recv().await {
             if self.started.elapsed() > JOIN_PHASE {
                 return;
             }
-            if !self.own.is(addr) && self.is_older(addr).await {
+            if !self.own.contains(addr) && self.is_older(addr).await {
                 let fault = format!("node.name: {} is already a mesh member, at {addr}, and started first", self.me);
                 tracing::error!("{fault}");
                 // Only this task sets it.
                 let _ = self.shared.fault.set(fault);
                 return self.actor.stop(None);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
     /// Whether an older process with this node's name responds at `addr`.
     async fn is_older(&self, addr: SocketAddr) -> bool {
-        let Ok(Ok(connection)) = timeout(PATIENCE, self.endpoint.connect(addr, Some(&self.me))).await else {
+        let Ok(Ok(connection)) = timeout(MESSAGE_TIMEOUT, self.endpoint.connect(addr, Some(&self.me))).await else {
             return false;
         };
         let Ok(reply) = hello(&connection, &self.me).await else { return false };
@@ -67,7 +67,7 @@ impl Watch {
 
 /// Whether `mine` must exit in favour of `theirs`. Of any two, exactly one does.
 fn yields(mine: (u64, SocketAddr), theirs: (u64, SocketAddr)) -> bool {
-    if mine.0.abs_diff(theirs.0) < TOGETHER_MS { mine.1 > theirs.1 } else { mine.0 < theirs.0 }
+    if mine.0.abs_diff(theirs.0) < TIE_MS { mine.1 > theirs.1 } else { mine.0 < theirs.0 }
 }
 
 #[cfg(test)]

@@ -15,12 +15,12 @@ use crate::base::core::{Mono, Now};
 use schema::{Bytes, SCHEMA, Schema, malformed};
 
 /// Reads the entries of one segment.
-pub(super) struct First<R> {
+pub(super) struct Format1<R> {
     frames: Frames<R>,
     entry: Vec<u8>,
 }
 
-impl<R: Read> First<R> {
+impl<R: Read> Format1<R> {
     pub(super) fn new(frames: Frames<R>) -> Self {
         Self { frames, entry: Vec::new() }
     }
@@ -35,10 +35,10 @@ impl<R: Read> First<R> {
     }
 
     /// Skips the next entry and returns its size in bytes; `None` at the end of the file.
-    pub(super) fn pass(&mut self) -> Result<Option<u64>, Damage> {
+    pub(super) fn skip(&mut self) -> Result<Option<u64>, Damage> {
         let at = self.frames.at();
-        let passed = self.frames.read(&mut self.entry)?;
-        Ok(passed.then(|| self.frames.at() - at))
+        let skipped = self.frames.read(&mut self.entry)?;
+        Ok(skipped.then(|| self.frames.at() - at))
     }
 }
 
@@ -54,7 +54,8 @@ pub(super) fn stored(bytes: &[u8]) -> Result<(Stored<'static>, Vec<u8>), CodecEr
 
 fn stored_by(schema: &Schema, bytes: &[u8]) -> Result<(Stored<'static>, Vec<u8>), CodecError> {
     let mut bytes = Bytes(bytes);
-    let piece = |of: &str, bytes: &mut Bytes<'_>| schema.named(of, bytes).map(|named| Piece(named.into()));
+    let piece =
+        |type_name: &str, bytes: &mut Bytes<'_>| schema.named(type_name, bytes).map(|named| Piece(named.into()));
     let mut state = Vec::new();
     let stored = match bytes.number()? {
         0 => {
@@ -95,7 +96,7 @@ fn time(bytes: &mut Bytes<'_>) -> Result<Now, CodecError> {
 #[cfg(test)]
 mod tests {
     use super::super::frame::read_prologue;
-    use super::super::stored::Reading;
+    use super::super::stored::Decoder;
     use super::*;
 
     /// A later version may add a field to any struct, at any depth, and this one must still read the rest.
@@ -103,12 +104,12 @@ mod tests {
     fn unknown_field_in_every_journaled_struct_is_ignored() {
         let mut file = &include_bytes!("../../../tests/data/journal-format-1-variants.journal")[..];
         let (_, at) = read_prologue(&mut file).unwrap();
-        let mut entries = First::new(Frames::new(file, at));
+        let mut entries = Format1::new(Frames::new(file, at));
         entries.next().unwrap().expect("a header");
         let (schema, mut read) = (Schema::grown(), 0);
         while let Some(bytes) = entries.next().unwrap() {
             let text = |(stored, state): (Stored<'_>, Vec<u8>)| {
-                let entry = Reading::new(true, false).understood(stored, &state).unwrap();
+                let entry = Decoder::new(true, false).decode_stored(stored, &state).unwrap();
                 format!("{entry:?}")
             };
             assert_eq!(text(stored_by(&schema, bytes).unwrap()), text(stored(bytes).unwrap()));

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::outage::Outage;
 use super::output::Output;
-use super::queue::RECORDS;
+use super::queue::RECORDS_QUEUE;
 use super::retention;
 use crate::agent::folder;
 use crate::base::model::{Generation, NodeName};
@@ -19,7 +19,7 @@ use crate::io::metrics::Metrics;
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The record files of one incarnation. The first decision creates the first file.
-pub(super) struct Lines {
+pub(super) struct RecordFiles {
     node: NodeName,
     generation: Generation,
     config: RecordsConfig,
@@ -32,23 +32,23 @@ pub(super) struct Lines {
     outage: Outage,
 }
 
-impl Lines {
+impl RecordFiles {
     pub(super) fn new(node: NodeName, generation: Generation, config: RecordsConfig, metrics: Arc<Metrics>) -> Self {
         let outage = Outage::new("decision record");
         Self { node, generation, config, metrics, next: 0, open: None, unwritten: 0, outage }
     }
 
-    pub(super) fn decided(&mut self, record: &DecisionRecord, now: Instant) {
-        if self.open.is_none() && !self.outage.waits(now) {
-            self.begin();
+    pub(super) fn write_record(&mut self, record: &DecisionRecord, now: Instant) {
+        if self.open.is_none() && !self.outage.is_backing_off(now) {
+            self.open_next();
         }
-        let Some(output) = &mut self.open else { return self.metrics.dropped(RECORDS) };
+        let Some(output) = &mut self.open else { return self.metrics.dropped(RECORDS_QUEUE) };
         // Serialising to memory cannot fail, because a record has only string keys.
         if serde_json::to_writer(&mut *output, record)
             .and_then(|()| output.write_all(b"\n").map_err(serde_json::Error::io))
             .is_err()
         {
-            return self.metrics.dropped(RECORDS);
+            return self.metrics.dropped(RECORDS_QUEUE);
         }
         self.unwritten += 1;
         if output.len() >= self.config.rotate {
@@ -73,7 +73,7 @@ impl Lines {
         self.write_out();
         let Some(output) = &mut self.open else { return };
         match output.sync() {
-            Ok(()) => self.outage.over(output.path()),
+            Ok(()) => self.outage.record_success(output.path()),
             Err(error) => self.fail(&error),
         }
     }
@@ -90,7 +90,7 @@ impl Lines {
         }
     }
 
-    fn begin(&mut self) {
+    fn open_next(&mut self) {
         let name = format!("decisions-{}-{}-{:06}.jsonl", self.node, self.generation, self.next);
         let path = self.config.dir.join(name);
         match folder::make(&self.config.dir).and_then(|()| Output::create(path.clone())) {
@@ -100,14 +100,14 @@ impl Lines {
                 retention::trim(files(&self.config.dir, &self.node), output.path(), limit);
                 self.open = Some(output);
             }
-            Err(error) => self.outage.failed(&path, &error, Instant::now()),
+            Err(error) => self.outage.record_failure(&path, &error, Instant::now()),
         }
     }
 
     fn fail(&mut self, error: &std::io::Error) {
         let Some(output) = self.open.take() else { return };
-        self.metrics.dropped_many(RECORDS, std::mem::take(&mut self.unwritten));
-        self.outage.failed(output.path(), error, Instant::now());
+        self.metrics.dropped_many(RECORDS_QUEUE, std::mem::take(&mut self.unwritten));
+        self.outage.record_failure(output.path(), error, Instant::now());
     }
 }
 

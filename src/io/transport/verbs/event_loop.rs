@@ -12,25 +12,25 @@ use tokio::sync::oneshot;
 
 use super::VerbsError;
 use super::device::{Device, RECEIVE_DEPTH, Region};
+use super::handshake::{self, End};
 use super::pair::{Receiving, Sending};
 use super::plan::Limits;
-use super::queue_pair::{Channel, Patience, QueuePair};
+use super::queue_pair::{Channel, QueuePair, RetrySettings};
 use super::sysfs::Address;
 use super::window::MAX_WRITES;
-use super::words::{self, End};
-use super::worker::{Command, Ready, Shared, Unwanted};
+use super::worker::{Command, Ready, Releases, Shared};
 use crate::io::arena::Arena;
-use crate::io::transport::bell::wait;
 use crate::io::transport::fabric::{Arrivals, FabricError, Put, scratch};
+use crate::io::transport::waker::wait;
 
 /// The most queue pairs open at once; further ones are refused.
 const MAX_PAIRS: usize = 4_096;
 /// The most commands per iteration, so that completions are not starved.
-const COMMANDS_AT_ONCE: usize = 64;
+const MAX_COMMANDS_PER_ITERATION: usize = 64;
 /// The largest write in bytes; small enough that puts interleave.
 const MAX_WRITE_BYTES: u64 = 256 * 1024;
 /// The most scatter/gather entries per write.
-const MAX_PLACES: usize = 16;
+const MAX_GATHER_ENTRIES: usize = 16;
 /// The pause after a wake-up from the device that yields no event.
 const EMPTY_PAUSE: Duration = Duration::from_millis(10);
 /// A dead peer is detected after 5 times 134 ms, two thirds of a second, with Soft-RoCE; the InfiniBand specification
@@ -38,12 +38,12 @@ const EMPTY_PAUSE: Duration = Duration::from_millis(10);
 /// timeout is no shorter because a brief host stall would cause retransmission, and Soft-RoCE in Linux 6.1 then
 /// restarts a message in its middle, which its own receiver rejects as an invalid request. A peer that has run out of
 /// receives gets a quarter of a second.
-const PATIENCE: Patience = Patience { timeout: 15, retries: 4, receive_retries: 6, receive_pause: 24 };
+const RETRY: RetrySettings = RetrySettings { timeout: 15, retries: 4, receive_retries: 6, receive_pause: 24 };
 
 /// Logs a panic of the thread, after which every call fails.
-struct Watched;
+struct PanicLogger;
 
-impl Drop for Watched {
+impl Drop for PanicLogger {
     fn drop(&mut self) {
         if std::thread::panicking() {
             tracing::error!("verbs worker thread failed with a panic; its rail is down until the agent is restarted");
@@ -65,7 +65,7 @@ enum Pair {
 }
 
 /// The thread's state. The field order is the drop order.
-pub(super) struct Inside {
+pub(super) struct EventLoop {
     pairs: BTreeMap<u64, Pair>,
     /// Queue pairs with puts in flight.
     busy: BTreeSet<u64>,
@@ -82,7 +82,7 @@ pub(super) struct Inside {
     shared: Arc<Shared>,
 }
 
-impl Inside {
+impl EventLoop {
     pub(super) fn new(
         device: &Arc<Device>,
         receives: bool,
@@ -93,29 +93,32 @@ impl Inside {
             scratch::map().map_err(|error| VerbsError::System(format!("mapping probe memory failed: {error}")))?;
         let scratch_bytes = scratch.len() as u64;
         let all = arena.size() + scratch_bytes;
-        // SAFETY: both memories are fields of `Inside`, which drops the regions first; no reference into them exists.
-        let (of_arena, of_scratch) = unsafe {
-            let of_arena = Region::new(device, arena.address(), arena.size(), receives, all)?;
-            (of_arena, Region::new(device, scratch.as_mut_ptr() as usize, scratch_bytes, receives, all)?)
+        // SAFETY: both memories are fields of `EventLoop`, which drops the regions first; no reference into them
+        // exists.
+        let (arena_region, scratch_region) = unsafe {
+            let arena_region = Region::new(device, arena.address(), arena.size(), receives, all)?;
+            (arena_region, Region::new(device, scratch.as_mut_ptr() as usize, scratch_bytes, receives, all)?)
         };
-        let limits =
-            Limits { bytes: device.max_message.min(MAX_WRITE_BYTES), places: device.max_places.min(MAX_PLACES) };
+        let limits = Limits {
+            bytes: device.max_message.min(MAX_WRITE_BYTES),
+            gather_entries: device.max_gather_entries.min(MAX_GATHER_ENTRIES),
+        };
         let port = &device.port;
         let ready = Ready {
-            arena: of_arena.memory(),
-            arena_key: of_arena.local_key(),
-            scratch: of_scratch.memory(),
-            scratch_key: of_scratch.local_key(),
+            arena: arena_region.memory(),
+            arena_key: arena_region.local_key(),
+            scratch: scratch_region.memory(),
+            scratch_key: scratch_region.local_key(),
             limits,
             name: format!("verbs on port {} of {}", port.number, port.device),
         };
-        let inside = Self {
+        let event_loop = Self {
             pairs: BTreeMap::new(),
             busy: BTreeSet::new(),
             ready: BTreeSet::new(),
             next: 1,
             channel: Rc::new(Channel::new(device)?),
-            _regions: [of_arena, of_scratch],
+            _regions: [arena_region, scratch_region],
             device: Arc::clone(device),
             receives,
             limits,
@@ -123,19 +126,19 @@ impl Inside {
             _scratch: scratch,
             shared,
         };
-        Ok((inside, ready))
+        Ok((event_loop, ready))
     }
 
     pub(super) fn run(mut self, commands: &Receiver<Command>) {
-        let _said_when_dropped = Watched;
-        let mut says = false;
+        let _panic_logger = PanicLogger;
+        let mut is_readable = false;
         loop {
             let now = Instant::now();
-            if !self.obey(commands, now) {
+            if !self.run_commands(commands, now) {
                 return;
             }
-            let heard = self.hear();
-            if says && !heard {
+            let had_event = self.poll_completions();
+            if is_readable && !had_event {
                 // A removed device's descriptor stays readable without yielding events, so avoid spinning.
                 std::thread::sleep(EMPTY_PAUSE);
             }
@@ -149,29 +152,29 @@ impl Inside {
                 }
                 self.busy.remove(&number);
             }
-            [_, says] = wait([self.shared.bell.as_fd(), self.channel.events()], self.rest());
+            [_, is_readable] = wait([self.shared.waker.as_fd(), self.channel.events()], self.sleep_limit());
             // Clear the signal before polling, so that a later one wakes the next iteration.
-            self.shared.bell.hush();
+            self.shared.waker.clear();
         }
     }
 
     /// The time that the thread may sleep; `None` if it has no deadline to meet.
-    fn rest(&self) -> Option<Duration> {
+    fn sleep_limit(&self) -> Option<Duration> {
         if !self.ready.is_empty() {
             return Some(Duration::ZERO);
         }
-        let of = |number: &u64| match self.pairs.get(number) {
-            Some(Pair::Sending(sending)) => sending.wakes(),
+        let deadline = |number: &u64| match self.pairs.get(number) {
+            Some(Pair::Sending(sending)) => sending.next_deadline(),
             _ => None,
         };
-        self.busy.iter().filter_map(of).min().map(|until| until.saturating_duration_since(Instant::now()))
+        self.busy.iter().filter_map(deadline).min().map(|until| until.saturating_duration_since(Instant::now()))
     }
 
     /// Handles completion events and polls the ready queues. Returns false if there was no event.
-    fn hear(&mut self) -> bool {
-        let mut heard = false;
+    fn poll_completions(&mut self) -> bool {
+        let mut had_event = false;
         while let Some(number) = self.channel.event() {
-            heard = true;
+            had_event = true;
             self.ready.insert(number);
             if let Some(Err(error)) = self.pairs.get_mut(&number).map(|pair| pair.queue_pair().arm()) {
                 tracing::error!(%error, "rearming a completion queue failed");
@@ -179,30 +182,30 @@ impl Inside {
         }
         let pairs = &mut self.pairs;
         self.ready.retain(|number| match pairs.get_mut(number) {
-            Some(Pair::Sending(sending)) => sending.take(),
-            Some(Pair::Receiving(receiving)) => receiving.take(),
+            Some(Pair::Sending(sending)) => sending.poll_completions(),
+            Some(Pair::Receiving(receiving)) => receiving.poll_completions(),
             None => false,
         });
-        heard
+        had_event
     }
 
     /// Runs queued commands. Returns false if the thread should exit.
-    fn obey(&mut self, commands: &Receiver<Command>, now: Instant) -> bool {
-        for _ in 0..COMMANDS_AT_ONCE {
+    fn run_commands(&mut self, commands: &Receiver<Command>, now: Instant) -> bool {
+        for _ in 0..MAX_COMMANDS_PER_ITERATION {
             match commands.try_recv() {
-                Ok(command) => self.carry_out(command),
-                Err(TryRecvError::Empty) => return self.let_go(now),
+                Ok(command) => self.execute(command),
+                Err(TryRecvError::Empty) => return self.apply_releases(now),
                 Err(TryRecvError::Disconnected) => return false,
             }
         }
         // More may be queued, and their senders will not signal again.
-        self.shared.bell.ring();
+        self.shared.waker.wake();
         true
     }
 
     /// Applies cancellations and releases. Must run after all queued commands, which may precede them.
-    fn let_go(&mut self, now: Instant) -> bool {
-        let Unwanted { pairs, puts, all } = std::mem::take(&mut *self.shared.unwanted());
+    fn apply_releases(&mut self, now: Instant) -> bool {
+        let Releases { pairs, puts, all } = std::mem::take(&mut *self.shared.releases());
         for (pair, put) in puts {
             if let Some(Pair::Sending(sending)) = self.pairs.get_mut(&pair) {
                 sending.cancel(put, now);
@@ -212,20 +215,20 @@ impl Inside {
         !all
     }
 
-    fn carry_out(&mut self, command: Command) {
+    fn execute(&mut self, command: Command) {
         match command {
-            Command::Greet(address, over, answer) => {
-                let made = self.sending(address, over);
-                self.answer(answer, made);
+            Command::Greet(address, over, reply) => {
+                let created = self.sending(address, over);
+                self.reply(reply, created);
             }
-            Command::Welcome(address, peer, arrivals, answer) => {
-                let made = self.receiving(address, &peer, arrivals);
-                self.answer(answer, made);
+            Command::Welcome(address, peer, arrivals, reply) => {
+                let created = self.receiving(address, &peer, arrivals);
+                self.reply(reply, created);
             }
-            Command::Connect(number, peer, answer) => {
+            Command::Connect(number, peer, reply) => {
                 let connected = self.connect(number, &peer).map_err(fault);
                 // Fails only if the caller is gone, which also releases the pair.
-                let _ = answer.send(connected);
+                let _ = reply.send(connected);
             }
             Command::Put(number, job) => match self.pairs.get_mut(&number) {
                 Some(Pair::Sending(sending)) => {
@@ -237,21 +240,21 @@ impl Inside {
                     let _ = job.done.send(Put { result: Err(error), over: true });
                 }
             },
-            Command::Close(number, answer) => {
+            Command::Close(number, reply) => {
                 self.destroy(number);
                 // Also correct for a pair that was already closed. Fails only if the caller is gone.
-                let _ = answer.send(!self.shared.stuck().contains(&number));
+                let _ = reply.send(!self.shared.stuck().contains(&number));
             }
         }
     }
 
-    fn answer(
+    fn reply(
         &mut self,
-        answer: oneshot::Sender<Result<(u64, End), FabricError>>,
-        made: Result<(u64, End), FabricError>,
+        reply: oneshot::Sender<Result<(u64, End), FabricError>>,
+        created: Result<(u64, End), FabricError>,
     ) {
         // The caller is gone and will never release the pair.
-        if let Err(Ok((number, _))) = answer.send(made) {
+        if let Err(Ok((number, _))) = reply.send(created) {
             self.destroy(number);
         }
     }
@@ -266,7 +269,7 @@ impl Inside {
 
     fn sending(&mut self, address: Address, over: Arc<AtomicBool>) -> Result<(u64, End), FabricError> {
         // This end receives nothing, but the device needs a receive queue of at least one entry.
-        let (number, queue_pair, end) = self.queue_pair(address, MAX_WRITES, 1, self.limits.places, false)?;
+        let (number, queue_pair, end) = self.queue_pair(address, MAX_WRITES, 1, self.limits.gather_entries, false)?;
         self.pairs.insert(number, Pair::Sending(Sending::new(queue_pair, end.first_packet, over)));
         Ok((number, end))
     }
@@ -275,7 +278,7 @@ impl Inside {
         let (number, mut queue_pair, end) = self.queue_pair(address, 1, RECEIVE_DEPTH, 1, self.receives)?;
         // Post receives before the first announcement can arrive.
         (0..RECEIVE_DEPTH).try_for_each(|_| queue_pair.receive()).map_err(fault)?;
-        queue_pair.receive_from(peer, PATIENCE).map_err(fault)?;
+        queue_pair.receive_from(peer, RETRY).map_err(fault)?;
         self.pairs.insert(number, Pair::Receiving(Receiving::new(queue_pair, arrivals)));
         Ok((number, end))
     }
@@ -284,7 +287,7 @@ impl Inside {
         let Some(Pair::Sending(sending)) = self.pairs.get_mut(&number) else {
             return Err(VerbsError::System("the link is closed".to_owned()));
         };
-        sending.connect(peer, PATIENCE)
+        sending.connect(peer, RETRY)
     }
 
     fn queue_pair(
@@ -292,26 +295,28 @@ impl Inside {
         address: Address,
         sends: u32,
         receives: u32,
-        places: usize,
-        written: bool,
+        gather_entries: usize,
+        is_writable: bool,
     ) -> Result<(u64, QueuePair, End), FabricError> {
         if self.pairs.len() >= MAX_PAIRS {
             return Err(FabricError::Local(format!("{MAX_PAIRS} queue pairs are open")));
         }
         let number = self.next;
         self.next += 1;
-        let mut queue_pair = QueuePair::new(&self.channel, address, number, sends, receives, places).map_err(fault)?;
-        queue_pair.initialise(written).map_err(fault)?;
+        let mut queue_pair =
+            QueuePair::new(&self.channel, address, number, sends, receives, gather_entries).map_err(fault)?;
+        queue_pair.initialise(is_writable).map_err(fault)?;
         queue_pair.arm().map_err(fault)?;
         // Use a random first PSN, so that stale packets for an earlier pair with this number are dropped.
         let mut first_packet = [0; 4];
         getrandom::fill(&mut first_packet).map_err(|error| FabricError::Local(error.to_string()))?;
-        let end = self.device.end(address, queue_pair.number(), u32::from_le_bytes(first_packet) & words::MAX_PACKET);
+        let end =
+            self.device.end(address, queue_pair.number(), u32::from_le_bytes(first_packet) & handshake::MAX_PACKET);
         Ok((number, queue_pair, end))
     }
 }
 
-impl Drop for Inside {
+impl Drop for EventLoop {
     fn drop(&mut self) {
         let numbers: Vec<u64> = self.pairs.keys().copied().collect();
         numbers.into_iter().for_each(|number| self.destroy(number));

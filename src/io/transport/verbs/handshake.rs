@@ -72,14 +72,14 @@ impl Wire for Welcome {
 /// Decodes a greeting and checks that the peer's end is compatible with `own`.
 pub(super) fn greeting(bytes: &[u8], own: &End) -> Result<Greeting, FabricError> {
     let greeting: Greeting = decoded(bytes)?;
-    fits(&greeting.end, own)?;
+    check_compatible(&greeting.end, own)?;
     Ok(greeting)
 }
 
 /// Decodes a welcome, and checks that the peer's end is compatible with `own` and has `scratch_bytes` for probes.
 pub(super) fn welcome(bytes: &[u8], own: &End, scratch_bytes: u64) -> Result<Welcome, FabricError> {
     let welcome: Welcome = decoded(bytes)?;
-    fits(&welcome.end, own)?;
+    check_compatible(&welcome.end, own)?;
     let ends = [&welcome.arena, &welcome.scratch].map(|memory| memory.address.checked_add(memory.bytes));
     if ends.contains(&None) {
         return Err(FabricError::Protection("the peer's memory range overflows the address space".to_owned()));
@@ -95,8 +95,8 @@ fn decoded<T: Wire>(bytes: &[u8]) -> Result<T, FabricError> {
     codec::decode(bytes).map_err(|error| FabricError::Skew(format!("invalid verbs handshake: {error}")))
 }
 
-fn fits(peer: &End, own: &End) -> Result<(), FabricError> {
-    let skew = |words: String| Err(FabricError::Skew(words));
+fn check_compatible(peer: &End, own: &End) -> Result<(), FabricError> {
+    let skew = |detail: String| Err(FabricError::Skew(detail));
     // Queue pairs 0 and 1 are reserved for subnet management.
     if !(2..1 << NUMBER_BITS).contains(&peer.queue_pair) || peer.first_packet >= 1 << NUMBER_BITS {
         let End { queue_pair, first_packet, .. } = peer;
@@ -106,8 +106,8 @@ fn fits(peer: &End, own: &End) -> Result<(), FabricError> {
         return skew(format!("the peer's MTU has the number {}, allowed 1 to {MAX_MTU}", peer.mtu));
     }
     if peer.ethernet != own.ethernet {
-        let of = |ethernet| if ethernet { "Ethernet" } else { "InfiniBand" };
-        return skew(format!("the peer's port is one of {}, this one of {}", of(peer.ethernet), of(own.ethernet)));
+        let name = |ethernet| if ethernet { "Ethernet" } else { "InfiniBand" };
+        return skew(format!("the peer's port is one of {}, this one of {}", name(peer.ethernet), name(own.ethernet)));
     }
     if !peer.ethernet && !(1..FIRST_MULTICAST_LID).contains(&peer.lid) {
         return skew(format!("the peer's LID {} is not a unicast LID", peer.lid));
@@ -117,11 +117,11 @@ fn fits(peer: &End, own: &End) -> Result<(), FabricError> {
         return skew("the peer's address is no port's".to_owned());
     }
     if peer.ethernet && is_ipv4(&peer.gid) != is_ipv4(&own.gid) {
-        let of = |gid| if is_ipv4(gid) { "IPv4" } else { "IPv6" };
+        let name = |gid| if is_ipv4(gid) { "IPv4" } else { "IPv6" };
         return skew(format!(
             "the peer's address is one of {}, this one's of {}: choose others by rails.verbs.gid_index",
-            of(&peer.gid),
-            of(&own.gid)
+            name(&peer.gid),
+            name(&own.gid)
         ));
     }
     Ok(())
@@ -170,10 +170,10 @@ mod tests {
             (End { gid: [0xff; 16], ..end() }, "address is no port's"),
             (End { gid: [0x20; 16], ..end() }, "is one of IPv6, this one's of IPv4: choose others"),
         ];
-        for (peer, words) in cases {
+        for (peer, detail) in cases {
             let bytes = codec::encode(&Greeting { end: peer }).unwrap();
             let error = greeting(&bytes, &end()).unwrap_err();
-            assert!(matches!(&error, FabricError::Skew(found) if found.contains(words)), "{error}");
+            assert!(matches!(&error, FabricError::Skew(found) if found.contains(detail)), "{error}");
         }
         let infiniband = End { ethernet: false, lid: 7, ..end() };
         for lid in [0, 0xc000] {
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn the_longest_messages_fit() {
-        let most = End {
+        let largest = End {
             queue_pair: u32::MAX,
             first_packet: u32::MAX,
             mtu: u8::MAX,
@@ -196,9 +196,9 @@ mod tests {
             lid: u16::MAX,
             gid: [0xff; 16],
         };
-        codec::encode(&Greeting { end: most.clone() }).unwrap();
+        codec::encode(&Greeting { end: largest.clone() }).unwrap();
         let memory = Memory { address: u64::MAX, bytes: u64::MAX, key: u32::MAX };
-        codec::encode(&Welcome { end: most, arena: memory, scratch: memory }).unwrap();
+        codec::encode(&Welcome { end: largest, arena: memory, scratch: memory }).unwrap();
     }
 
     proptest! {
